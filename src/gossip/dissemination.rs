@@ -61,8 +61,9 @@ impl Disseminator {
             fetcher: Fetcher::new(),
             lag_trackers: BTreeMap::new(),
 
-            // We send a summary (a hash of our writes) to one member after the other, in the order
-            // of their ids. Starting from our own id makes the member after us the first receiver.
+            // The other members take turns to receive a summary (a hash) of our writes, in the
+            // order of their ids. We pretend that we had the last turn, so that node 3, for
+            // example, begins with node 4.
             last_summary_receiver: own_id,
 
             // All periodic tasks are due at once, so the first tick runs them.
@@ -90,15 +91,15 @@ impl Disseminator {
         // Let our replica process the message, and send its reply if it has one.
         let sender = envelope.from;
         let now_ms = context.now.monotonic_ms;
-        let mut result = self.replica.handle(envelope, context.now);
-        if let Some(reply) = result.reply.take() {
+        let mut handled = self.replica.handle(envelope, context.now);
+        if let Some(reply) = handled.reply.take() {
             self.send_reply(reply, context);
         }
 
-        // Some messages list all writes that their sender has. We use the list to measure the
-        // replication lag, and schedule a fetch if the sender has writes that we lack.
-        let is_behind_sender = result.is_behind;
-        if let Some(sender_writes) = result.into_sender_writes() {
+        // If the message listed the ids of all the sender's writes, the replica returns that list.
+        // We use it to measure the replication lag, and to fetch any writes that we lack.
+        let is_behind_sender = handled.is_behind;
+        if let Some(sender_writes) = handled.into_sender_writes() {
             self.track_lag(sender, &sender_writes, now_ms);
             if is_behind_sender {
                 self.fetcher.schedule_fetch(sender.member, sender_writes, now_ms);
@@ -124,11 +125,10 @@ impl Disseminator {
     fn finish_fetch_if_complete(&mut self, context: &mut CallContext<'_>) {
         let Some(fetch) = self.fetcher.take_completed(&self.replica) else { return };
 
-        // Other members may lack the fetched writes too. Send them a digest (the ids of all
-        // received writes), so that they can fetch what they lack.
+        // Other members may lack the fetched writes too, but we don't push fetched writes.
         let has_new_writes = fetch.write_ids_at_start != *self.replica.received_writes();
         if has_new_writes {
-            self.pusher.schedule_digest();
+            self.pusher.note_unpushed_writes();
         }
 
         // A replica that has not joined yet needs more data, so fetch from the next member at once.
@@ -140,6 +140,9 @@ impl Disseminator {
     /// Runs all timers that are due.
     pub fn tick(&mut self, context: &mut CallContext<'_>) {
         let now_ms = context.now.monotonic_ms;
+
+        // Gossip runs in rounds. In each round, we send the ids of recent writes to a few members,
+        // which can then request those that they lack. We also fetch the writes that we lack.
         if now_ms >= self.gossip_round_due_ms {
             self.gossip_round_due_ms = now_ms + GOSSIP_ROUND_MS;
             self.replica.handle_tick(context.now);
@@ -148,6 +151,7 @@ impl Disseminator {
             self.fetcher.fetch_missing_writes(&mut self.replica, context);
         }
 
+        // A summary is a hash of all our writes. The receiver compares it with its own hash.
         if now_ms >= self.summary_due_ms {
             self.summary_due_ms = now_ms + SUMMARY_INTERVAL_MS;
             self.send_summary(context);
@@ -160,6 +164,8 @@ impl Disseminator {
             self.tombstone_gc_due_ms = now_ms + TOMBSTONE_GC_INTERVAL_MS;
             self.replica.drop_tombstones(TOMBSTONES_PER_GC_MAX, context.now);
         }
+
+        // Finally, send new writes, with their values, to a few members.
         self.push_new_writes(context);
     }
 
@@ -177,7 +183,7 @@ impl Disseminator {
     /// Returns the replication lag between this replica and a member, or None if it is unknown.
     pub fn lag(&self, member: MemberId, now_ms: u64) -> Option<Lag> {
         let tracker = self.lag_trackers.get(&member)?;
-        let has_lost_data_since_report = self.replica.is_outdated(tracker.peer);
+        let has_lost_data_since_report = self.replica.is_outdated(tracker.peer_identity);
         if has_lost_data_since_report {
             return None;
         }
@@ -201,7 +207,7 @@ impl Disseminator {
         // restarts after losing data. Its earlier reports are only valid in the same incarnation.
         let own_writes = self.replica.received_writes();
         match self.lag_trackers.get_mut(&peer.member) {
-            Some(tracker) if tracker.peer.incarnation == peer.incarnation => {
+            Some(tracker) if tracker.peer_identity.incarnation == peer.incarnation => {
                 tracker.handle_report(peer_writes, own_writes, now_ms);
             }
             // This is the first report of the peer's incarnation, so we start to measure afresh.

@@ -109,8 +109,15 @@ impl FailureDetector {
         if self.swim_protocol.handle_data(packet, &mut self.runtime).is_err() {
             self.invalid_packet_count += 1;
         }
-        // If the packet gave this node a new identity, the library stops pinging until the next
-        // membership update. Apply an empty update, so that the pings resume.
+
+        // The packet may say that we were declared down. SWIM, our failure detection protocol,
+        // then rejoins the cluster and pauses its pings.
+        self.resume_pings_if_paused();
+    }
+
+    fn resume_pings_if_paused(&mut self) {
+        // Any update of the member list makes SWIM resume its pings, so we apply an empty update.
+        // If the pings aren't paused, the empty update does no harm.
         let no_updates = std::iter::empty();
         let should_broadcast = false;
         self.swim_protocol
@@ -450,8 +457,7 @@ mod tests {
         let old_identity = cluster.identity_of(1);
         let packet = declared_down_packet(&cluster.identity_of(2), &old_identity);
 
-        // Nodes 2 and 3 crash while the packet is in transit. This makes it the last packet that
-        // node 1 ever receives, so no later packet can prompt node 1 to resume its pings.
+        // Nodes 2 and 3 crash while the packet is in transit, so it's node 1's last packet.
         cluster.crash(2);
         cluster.crash(3);
 
@@ -461,7 +467,8 @@ mod tests {
         let new_identity = cluster.identity_of(1);
         assert!(new_identity.renewal > old_identity.renewal, "the node has a new identity");
 
-        // Node 1 must keep pinging under its new identity, and so detect both crashes.
+        // Renewing the identity pauses node 1's pings. Node 1 must resume them by itself, or it
+        // would never detect the two crashes.
         cluster.run_for_ms(30_000);
         assert!(cluster.live_nodes_seen_by(1).is_empty());
     }

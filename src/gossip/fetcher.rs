@@ -124,10 +124,11 @@ impl Fetcher {
     ) -> Option<MemberId> {
         // There are three reasons to fetch writes from another member. First, a replica that has
         // just started or is still joining the cluster doesn't know what it lacks, so any member
-        // will do. If no member is live, we still need that initial fetch on the next call.
+        // will do.
         if self.needs_initial_fetch || !replica.has_joined() {
             let source = self.choose_any_live_member(context);
-            self.needs_initial_fetch = source.is_none();
+            let must_try_again = source.is_none();
+            self.needs_initial_fetch = must_try_again;
             return source;
         }
 
@@ -136,8 +137,8 @@ impl Fetcher {
             return Some(source);
         }
 
-        // Third, we may have scheduled a fetch because a member reported writes that we lack.
-        self.take_source_of_scheduled_fetch(replica, context)
+        // Third, when a member reports writes that we lack, we schedule it as a source for later.
+        self.take_scheduled_source_if_due(replica, context)
     }
 
     /// Chooses a random responsive member whose data the replica has not copied yet.
@@ -152,7 +153,7 @@ impl Fetcher {
     }
 
     /// Removes the scheduled fetch if it is due, and returns its source if it is worth running.
-    fn take_source_of_scheduled_fetch(
+    fn take_scheduled_source_if_due(
         &mut self,
         replica: &Replica,
         context: &CallContext<'_>,

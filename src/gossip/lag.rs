@@ -39,7 +39,7 @@ impl Lag {
 #[derive(Debug)]
 pub(super) struct LagTracker {
     /// Replica whose lag is measured. It gets a new identity each time it loses data.
-    pub peer: Author,
+    pub peer_identity: Author,
     /// Ids of the writes that the peer has received, according to its reports.
     peer_writes: WriteIdSet,
     last_report_ms: u64,
@@ -58,7 +58,7 @@ struct Checkpoint {
 impl LagTracker {
     /// Starts to measure the replication lag of a peer, from the first report of its writes.
     pub fn new(
-        peer: Author,
+        peer_identity: Author,
         peer_writes: WriteIdSet,
         own_writes: &WriteIdSet,
         now_ms: u64,
@@ -67,11 +67,11 @@ impl LagTracker {
         // received all of these writes, we'll know that they are in sync up to the present moment.
         let checkpoint = Checkpoint::new(own_writes, &peer_writes, now_ms);
         Self {
-            peer,
+            peer_identity,
             peer_writes,
             last_report_ms: now_ms,
             checkpoint,
-            // We know nothing about the peer's past, so we count any time out of sync from now.
+            // We don't know when we were last in sync with the peer, so we assume it was just now.
             last_in_sync_ms: now_ms,
         }
     }
@@ -98,9 +98,10 @@ impl LagTracker {
             return;
         }
 
-        // While clients keep writing, that may never happen. So we keep a checkpoint: all writes
-        // that either side had at an earlier time. For example, once both sides have all writes
-        // that existed at 10:00, they are in sync up to 10:00, and we take the next checkpoint.
+        // While clients keep writing, one side is always a little ahead. So we also compare both
+        // sides with a checkpoint, which lists the writes that existed at some earlier time. For
+        // example, once both sides have every write from before 10:00, they are in sync up to
+        // 10:00. We then take a new checkpoint.
         let have_both_reached_checkpoint = self.checkpoint.writes.is_subset(&self.peer_writes)
             && self.checkpoint.writes.is_subset(own_writes);
         if have_both_reached_checkpoint {
@@ -194,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn lag_counts_missing_writes_of_both_sides_and_time_since_equality() {
+    fn lag_counts_missing_writes_of_both_sides_and_time_out_of_sync() {
         // Replica A measures the lag between itself and replica B. At 1.0 s, B reports that it has
         // the same writes as A.
         let mut writes_on_b = Writes { made_by_a: 3, made_by_b: 5 };
@@ -204,8 +205,8 @@ mod tests {
             Measured { a_lacks: 0, b_lacks: 0, out_of_sync_ms: 0, report_age_ms: 1_000 }
         );
 
-        // At 9.0 s, A finds the two in sync for the last time, so `out_of_sync_ms` counts from
-        // 9.0 s below. Then A makes a new write.
+        // At 9.0 s, the two are still in sync. Then A makes a new write, so `out_of_sync_ms` starts
+        // to count from 9.0 s.
         a.run_periodic_check_at(9_000);
         a.writes.made_by_a += 1;
         assert_eq!(
@@ -243,21 +244,23 @@ mod tests {
         let (start_ms, report_interval_ms) = (0, 1_000);
         let mut a = ReplicaA::in_sync_with_b(Writes { made_by_a: 0, made_by_b: 0 }, start_ms);
 
-        // Both make ten writes per second, and each always lacks the other's newest write. That
-        // write arrives before the next report, so the lag stays near one report interval.
+        // For 99 s, both make ten writes per second, and each always lacks the other's newest
+        // write. The two never have the same writes, but the lag must stay small.
+        let small_lag_ms = 2 * report_interval_ms;
+        let mut writes_on_b = a.writes;
         for second in 1..100 {
             let now_ms = second * report_interval_ms;
-            let count = 10 * second;
-            a.writes = Writes { made_by_a: count, made_by_b: count - 1 };
-            let writes_on_b = Writes { made_by_a: count - 1, made_by_b: count };
+            let all = 10 * second;
+            let all_but_newest = all - 1;
+            a.writes = Writes { made_by_a: all, made_by_b: all_but_newest };
+            writes_on_b = Writes { made_by_a: all_but_newest, made_by_b: all };
             a.receive_report_from_b(writes_on_b, now_ms);
-            assert!(a.lag_at(now_ms).out_of_sync_ms <= 2 * report_interval_ms, "{second}");
+            assert!(a.lag_at(now_ms).out_of_sync_ms <= small_lag_ms, "{second}");
         }
 
-        // Now B falls behind. A makes many more writes, but for 100 s, B keeps reporting the writes
-        // that it had in second 99. The lag grows by that whole time.
-        a.writes = Writes { made_by_a: 5_000, made_by_b: 990 };
-        let writes_on_b = Writes { made_by_a: 989, made_by_b: 990 };
+        // Now A gets all of B's writes, and makes many more of its own. B falls behind, and keeps
+        // reporting the same writes for 100 s. The lag grows by that whole time.
+        a.writes = Writes { made_by_a: 5_000, made_by_b: writes_on_b.made_by_b };
         for second in 100..200 {
             a.receive_report_from_b(writes_on_b, second * report_interval_ms);
         }
@@ -276,7 +279,8 @@ mod tests {
         let now_ms = start_ms + 10;
         a.receive_report_from_b(Writes { made_by_a: 1, made_by_b: 1 }, now_ms);
 
-        // A must not conclude that B lacks any writes.
+        // A must not conclude that B lacks any writes. A report's age counts from its arrival, so
+        // even this delayed report has age 0.
         assert_eq!(
             a.lag_at(now_ms),
             Measured { a_lacks: 0, b_lacks: 0, out_of_sync_ms: 0, report_age_ms: 0 }

@@ -200,17 +200,19 @@ impl Node {
     /// the current limit is sufficient, or if the local clock is wrong.
     #[must_use]
     pub fn wanted_reservation(&self, now: Now) -> Option<UnixMillis> {
-        // So that a restart never repeats a timestamp, writes only use timestamps below a limit
-        // that is saved on disk. A "reservation" is a new, higher limit. Our replicas share the
-        // limit, so we return the highest reservation that any of them wants.
-        //
-        // If our clock is wrong, that may be far in the future. A replica can notice this by
-        // checking the clock against other nodes. If any replica can, we only ask those that can.
-        let none_can_check_clock = !self.replicas().any(|replica| replica.can_check_clock(now));
-        self.replicas()
-            .filter(|replica| none_can_check_clock || replica.can_check_clock(now))
-            .filter_map(|replica| replica.wanted_reservation(now))
-            .max()
+        // Writes may only use timestamps that are reserved on disk, so that a restart never repeats
+        // one. Each replica wants to reserve them up to some time, and the latest time covers all.
+        let wanted_time = |replica: &Replica| replica.wanted_reservation(now);
+
+        // If our clock is wrong, a wanted time may be far in the future. A replica can check the
+        // clock once it has received messages from other members, so we prefer such replicas.
+        if self.can_check_clock(now) {
+            let checking_replicas = self.replicas().filter(|replica| replica.can_check_clock(now));
+            return checking_replicas.filter_map(wanted_time).max();
+        }
+
+        // No replica can check the clock, so we have to trust it.
+        self.replicas().filter_map(wanted_time).max()
     }
 
     /// Returns true if this node can compare its clock with another member's, or is the only member.

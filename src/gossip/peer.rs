@@ -26,15 +26,15 @@ const UNKNOWN_ID: MemberId = MemberId(0);
 // Types of SWIM messages.
 const PING_TAG: u8 = 0;
 const ACK_TAG: u8 = 1;
-const PING_REQUEST_TAG: u8 = 2;
+const PING_REQ_TAG: u8 = 2;
 const INDIRECT_PING_TAG: u8 = 3;
 const INDIRECT_ACK_TAG: u8 = 4;
 const FORWARDED_ACK_TAG: u8 = 5;
 const ANNOUNCE_TAG: u8 = 6;
-const MEMBER_LIST_TAG: u8 = 7;
+const FEED_TAG: u8 = 7;
 const GOSSIP_TAG: u8 = 8;
 const BROADCAST_TAG: u8 = 9;
-const DECLARED_DOWN_TAG: u8 = 10;
+const TURN_UNDEAD_TAG: u8 = 10;
 
 /// Error for data that does not fit into a packet.
 ///
@@ -81,8 +81,10 @@ impl Peer {
         address: &str,
         metadata: Bytes,
     ) -> Self {
-        // The fields are public API, so they keep their older names.
-        let address = address.into();
+        // A peer's identity has two counters: `start` grows each time the node starts, and
+        // `renewal` each time it rejoins after being wrongly declared down. `about` holds what the
+        // node publishes about itself.
+        let address = Arc::from(address);
         Self { id, start: restart_counter, renewal: renewal_count, address, about: metadata }
     }
 
@@ -147,8 +149,8 @@ pub(super) struct PeerCodec {
 
 impl PeerCodec {
     fn read_header(&self, reader: &mut Reader) -> Result<Header<Peer>, DecodeError> {
-        // The sender's incarnation is a counter that it raises to refute a rumor that it's down.
         let sender = Peer::read(reader)?;
+        // A node that is wrongly suspected to be down raises its incarnation to prove otherwise.
         let sender_incarnation = read_incarnation(reader)?;
         let mut receiver = Peer::read(reader)?;
 
@@ -244,10 +246,10 @@ fn write_message(writer: &mut Writer, message: &Message<Peer>) {
         Message::Ping(probe_number) => writer.raw(&[PING_TAG, *probe_number]),
         Message::Ack(probe_number) => writer.raw(&[ACK_TAG, *probe_number]),
 
-        // If B doesn't respond, A probes it indirectly through a helper node. Each of the four
-        // steps also names the peer (A or B) that neither sends nor receives in that step.
+        // If B doesn't respond, A probes it indirectly through a helper node, in four steps. The
+        // messages between A and the helper name B, and those between the helper and B name A.
         Message::PingReq { target: node_b, probe_number } => {
-            write_indirect(PING_REQUEST_TAG, probe_number, node_b); // A to helper
+            write_indirect(PING_REQ_TAG, probe_number, node_b); // A to helper
         }
         Message::IndirectPing { origin: node_a, probe_number } => {
             write_indirect(INDIRECT_PING_TAG, probe_number, node_a); // helper to B
@@ -261,13 +263,14 @@ fn write_message(writer: &mut Writer, message: &Message<Peer>) {
 
         // A node announces itself, and in response is "fed" a list of members.
         Message::Announce => writer.byte(ANNOUNCE_TAG),
-        Message::Feed => writer.byte(MEMBER_LIST_TAG),
+        Message::Feed => writer.byte(FEED_TAG),
 
+        // `Gossip` carries news about members, and `Broadcast` carries application data.
         Message::Gossip => writer.byte(GOSSIP_TAG),
         Message::Broadcast => writer.byte(BROADCAST_TAG),
 
         // The receiver was declared down but is still sending packets, so it is "undead".
-        Message::TurnUndead => writer.byte(DECLARED_DOWN_TAG),
+        Message::TurnUndead => writer.byte(TURN_UNDEAD_TAG),
     }
 }
 
@@ -282,7 +285,7 @@ fn read_message(reader: &mut Reader) -> Result<Message<Peer>, DecodeError> {
 
         // If B doesn't respond, A probes it indirectly through a helper node. The next four
         // messages are the steps: A to helper, helper to B, B to helper, and helper to A.
-        PING_REQUEST_TAG => Message::PingReq {
+        PING_REQ_TAG => Message::PingReq {
             probe_number: read_probe_number(reader)?,
             target: Peer::read(reader)?,
         },
@@ -301,13 +304,14 @@ fn read_message(reader: &mut Reader) -> Result<Message<Peer>, DecodeError> {
 
         // A node announces itself, and in response is "fed" a list of members.
         ANNOUNCE_TAG => Message::Announce,
-        MEMBER_LIST_TAG => Message::Feed,
+        FEED_TAG => Message::Feed,
 
+        // `Gossip` carries news about members, and `Broadcast` carries application data.
         GOSSIP_TAG => Message::Gossip,
         BROADCAST_TAG => Message::Broadcast,
 
         // The receiver was declared down but is still sending packets, so it is "undead".
-        DECLARED_DOWN_TAG => Message::TurnUndead,
+        TURN_UNDEAD_TAG => Message::TurnUndead,
         _ => return Err(reader.expected("a kind of message")),
     })
 }

@@ -25,10 +25,8 @@ pub(super) struct Pusher {
     requested_writes: WriteIdSet,
     /// Members that are next to receive gossip, in random order. Refilled when all have had a turn.
     next_receivers: Vec<MemberId>,
-    /// True if a digest (the ids of all received writes) must be sent with the next batch of writes.
-    ///
-    /// Members learn from the digest about writes that are not pushed, such as large values.
-    must_send_digest: bool,
+    /// True if the replica has new writes that are not pushed: large ones, or fetched ones.
+    has_unpushed_writes: bool,
     /// Earliest time at which the next batch of writes may be sent.
     next_push_ms: u64,
     /// True if the rate limit is holding back new writes, which a timer must send later.
@@ -41,7 +39,7 @@ impl Pusher {
             recent_writes: RecentWrites::default(),
             requested_writes: WriteIdSet::default(),
             next_receivers: Vec::new(),
-            must_send_digest: false,
+            has_unpushed_writes: false,
             next_push_ms: now_ms,
             needs_timer_for_next_push: false,
         }
@@ -64,18 +62,18 @@ impl Pusher {
             self.push_to_random_members(writes, replica, context);
         }
 
-        // Some writes are not pushed, such as those with large values. In their place we send a
-        // digest, which lists the ids of all our writes, so that members can fetch what they lack.
-        if self.must_send_digest {
-            self.must_send_digest = false;
+        // We never push certain writes, such as those with large values. If we have any, we send a
+        // few members the ids of all our writes instead, so that they can fetch what they lack.
+        if self.has_unpushed_writes {
+            self.has_unpushed_writes = false;
             self.next_push_ms = now_ms + PUSH_INTERVAL_MS;
-            self.send_digests(replica, context);
+            self.send_all_write_ids(replica, context);
         }
     }
 
-    /// Schedules a message with the ids of all writes, so that members can fetch what they lack.
-    pub const fn schedule_digest(&mut self) {
-        self.must_send_digest = true;
+    /// Notes that some new writes are not pushed. Members get the ids of all writes instead.
+    pub const fn note_unpushed_writes(&mut self) {
+        self.has_unpushed_writes = true;
     }
 
     /// Returns the time at which rate-limited writes may be sent, or None if no writes are waiting.
@@ -146,20 +144,19 @@ impl Pusher {
         replica: &Replica,
         context: &mut CallContext<'_>,
     ) {
-        // A push goes to FANOUT members. In a small cluster that is every member, so the author of
-        // a write has already reached them all. We then keep only the writes that we authored.
+        // Some of the writes are our own, and others we're relaying for their authors. Each author
+        // pushes to FANOUT members, which in a small cluster is everyone, so we needn't relay.
         let is_small_cluster = context.live_members.len() <= FANOUT;
         if is_small_cluster {
             let this_replica = replica.author();
             writes.retain(|write| write.entry.write_id().author == this_replica);
         }
 
-        // We don't push large writes, because members would receive them several times. Instead, we
-        // schedule a digest (the ids of all our writes), from which members learn what to fetch.
+        // We don't push large writes, because members would receive them several times.
         let is_small = |write: &PushedWrite| write.entry.size() <= GOSSIP_PUSHED_BYTES_MAX;
         let (small_writes, large_writes): (Vec<_>, Vec<_>) = writes.into_iter().partition(is_small);
         if !large_writes.is_empty() {
-            self.schedule_digest();
+            self.note_unpushed_writes();
         }
         if small_writes.is_empty() {
             return;
@@ -169,14 +166,14 @@ impl Pusher {
             send_writes(member, &small_writes, replica, context);
         }
 
-        // The pushes may miss some members. So we remember the writes, and announce their ids in
-        // the next few gossip rounds. The larger the cluster, the more rounds that takes.
-        let rounds_to_announce = announcement_rounds(context.live_members.len());
-        self.recent_writes.add(small_writes, rounds_to_announce);
+        // The pushes may miss some members. So we remember the writes for a few gossip rounds, in
+        // which we offer them to further members. A larger cluster needs more rounds.
+        let rounds = announcement_rounds(context.live_members.len());
+        self.recent_writes.add(small_writes, rounds);
     }
 
-    /// Sends the ids of all received writes to a few random members.
-    fn send_digests(&mut self, replica: &Replica, context: &mut CallContext<'_>) {
+    /// Sends a digest (the ids of all received writes) to a few random members.
+    fn send_all_write_ids(&mut self, replica: &Replica, context: &mut CallContext<'_>) {
         for member in self.choose_receivers(context) {
             if let Some(digest) = replica.digest(member, context.now) {
                 context.send(digest);

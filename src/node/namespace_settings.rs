@@ -32,6 +32,13 @@ pub(super) fn published_settings(
     published.map(|(name, durability)| pack(hash_name(name.as_str()), *durability)).collect()
 }
 
+/// Returns the namespaces for which [`published_settings`] has no room.
+pub(super) fn unpublished_namespaces(
+    namespaces: &BTreeMap<Keyspace, ReplicaKind>,
+) -> impl Iterator<Item = &Keyspace> {
+    namespaces.keys().skip(CRDT_CLAIMS_MAX)
+}
+
 /// Hashes the name of a namespace, leaving one bit free for the durability flag.
 pub(super) fn hash_name(name: &str) -> NameHash {
     xxh3_64(name.as_bytes()) & !DURABLE_FLAG

@@ -114,9 +114,10 @@ pub(crate) async fn read_page(
     query: ListQuery,
     filter: Option<impl Fn(&str) -> bool + Send + 'static>,
 ) -> Result<KeyPage<VisibleValue>> {
-    // We scan a copy of the replica. Values expire by the wall clock, so we also need its time.
+    // We scan a copy of the replica. The scan omits expired values, so it needs the current time,
+    // which `wall` reads from the node's wall clock.
     let replica = replicas.replica(kind).await?;
-    let wall_clock_time = replicas.wall();
+    let now = replicas.wall();
 
     // To fill the page, the scan must skip tombstones. With a filter, it may have to skip any key.
     let map = replica.map();
@@ -128,8 +129,8 @@ pub(crate) async fn read_page(
         None => true,
     };
     let scan = move || {
-        let query = PageQuery { keyspace: keyspace.as_str(), query: &query };
-        replica.page(query, wall_clock_time, passes_filter).map_err(rejection_error)
+        let page_query = PageQuery { keyspace: keyspace.as_str(), query: &query };
+        replica.page(page_query, now, passes_filter).map_err(rejection_error)
     };
 
     // Run a short scan right here. A long one would stall the async runtime, so it gets a thread.

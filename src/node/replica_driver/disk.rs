@@ -204,13 +204,14 @@ impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
         &mut self,
         queue: &mut mpsc::UnboundedReceiver<DiskCommand>,
     ) -> Result<Option<DiskCommand>, String> {
-        // While we're idle, we also finish any snapshot that a background job has saved. `biased`
-        // checks the job first, so that new commands can't keep a saved snapshot waiting.
+        // While we wait, a background job may finish saving a snapshot. We then remove the log
+        // entries that the snapshot replaces. `biased` checks the job first, so that a stream of
+        // commands can't delay this forever.
         loop {
             tokio::select! {
                 biased;
                 saved = wait_for_snapshot_job(&mut self.snapshot_job) => {
-                    self.finish_snapshot(saved?).await?;
+                    self.compact_log(saved?).await?;
                 }
                 command = queue.recv() => return Ok(command),
             }
@@ -262,7 +263,7 @@ impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
         // one.
         if self.snapshot_job.is_some() {
             let older_snapshot = wait_for_snapshot_job(&mut self.snapshot_job).await?;
-            self.finish_snapshot(older_snapshot).await?;
+            self.compact_log(older_snapshot).await?;
         }
 
         let snapshot = self.reset_log_to_snapshot(source).await?;
@@ -308,7 +309,7 @@ impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
     }
 
     /// Removes the log entries that a saved snapshot replaces.
-    async fn finish_snapshot(&mut self, saved: SavedSnapshot) -> Result<(), String> {
+    async fn compact_log(&mut self, saved: SavedSnapshot) -> Result<(), String> {
         let SavedSnapshot { meta, bytes } = saved;
         self.storage.get().adopt_snapshot(meta);
         self.storage.run(move |storage| storage.compact(meta.index)).await?;
@@ -319,13 +320,13 @@ impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
     /// Ends the worker after a disk operation has failed.
     async fn record_and_report_failure(self, reason: String) {
         // Try to mark the disk as failed, so that the next start knows that data may be missing.
-        // The disk may reject this write too, and then there is nothing more we can do.
+        // We can't if a panic has destroyed the storage, or if the disk rejects this write too.
         if let Some(storage) = self.storage.into_inner() {
             let mark = move || mark_failed(storage.into_disk(), self.options, &self.metadata);
             _ = run_blocking(mark).await;
         }
 
-        // The receiver may have ended already.
+        // Report the failure to the task that sends us commands, unless that task has ended.
         _ = self.events.send(DiskEvent::Failed(reason));
     }
 

@@ -24,7 +24,7 @@ use crate::error::Error;
 use crate::gossip::ReplicaKind;
 use crate::keyspace::Keyspace;
 use crate::node::namespace_settings::{
-    NameHash, PackedSetting, hash_name, pack, published_settings, unpack,
+    NameHash, PackedSetting, hash_name, pack, published_settings, unpack, unpublished_namespaces,
 };
 use crate::protocol::DurabilityConflict;
 
@@ -63,7 +63,7 @@ struct Decision {
     /// The replica that stores the namespace.
     chosen_kind: ReplicaKind,
     /// True if this node saves the decision to disk, so that it still applies after a restart.
-    is_persistent: bool,
+    is_saved: bool,
 }
 
 /// The durability (durable or volatile) that each member has configured for one CRDT namespace.
@@ -73,7 +73,7 @@ impl MemberSettings<'_> {
     /// Decides by majority vote whether each CRDT namespace is durable or volatile.
     ///
     /// A tie keeps the earlier decision, so that existing data stays accessible.
-    pub fn decide(&self) -> DurabilityDecisions {
+    pub fn decide_by_majority(&self) -> DurabilityDecisions {
         let mut by_namespace = BTreeMap::new();
         for (name_hash, votes) in self.votes_by_namespace() {
             if let Some(decision) = self.decide_namespace(name_hash, votes) {
@@ -83,59 +83,63 @@ impl MemberSettings<'_> {
         DurabilityDecisions { by_namespace }
     }
 
-    /// Groups the durability settings of all members by namespace.
+    /// Returns the votes of all members, for each namespace that this node decides on.
     fn votes_by_namespace(&self) -> BTreeMap<NameHash, Votes> {
-        // Each member publishes one setting per namespace: its vote on whether the durable or the
-        // volatile replica should store the namespace. Add our settings to those of the others.
-        let published_by_us = published_settings(self.own_settings);
-        let mut settings_by_member = self.other_settings.clone();
-        settings_by_member.insert(self.own_id, &published_by_us);
+        // Each member publishes one vote for each of its namespaces: durable or volatile.
+        let own_votes = published_settings(self.own_settings);
+        let mut votes_by_member = self.other_settings.clone();
+        votes_by_member.insert(self.own_id, &own_votes);
 
-        let mut votes: BTreeMap<NameHash, Votes> = BTreeMap::new();
-        for (member, settings) in settings_by_member {
-            for setting in settings {
-                let (name_hash, replica_kind) = unpack(*setting);
-                votes.entry(name_hash).or_default().insert(member, replica_kind);
+        let mut votes_by_namespace: BTreeMap<NameHash, Votes> = BTreeMap::new();
+        for (member, packed_votes) in votes_by_member {
+            for packed_vote in packed_votes {
+                let (name_hash, vote) = unpack(*packed_vote);
+                votes_by_namespace.entry(name_hash).or_default().insert(member, vote);
             }
         }
 
-        // Gossip has room for a limited number of settings, so we may have published only those of
-        // our first namespaces. We have no vote on the rest, so we leave them undecided.
-        let configured_namespaces = self.own_settings.keys();
-        for unpublished in configured_namespaces.skip(published_by_us.len()) {
-            votes.remove(&hash_name(unpublished.as_str()));
+        // If we have very many namespaces, we can't publish a vote for each. We don't decide on a
+        // namespace of ours without our own vote, so we discard the others' votes on it too.
+        for namespace in unpublished_namespaces(self.own_settings) {
+            votes_by_namespace.remove(&hash_name(namespace.as_str()));
         }
-        votes
+        votes_by_namespace
     }
 
     /// Decides whether one CRDT namespace is durable or volatile.
     ///
     /// Returns None if there is no clear majority for a namespace that only other members use.
     fn decide_namespace(&self, name_hash: NameHash, votes: Votes) -> Option<Decision> {
-        // Each member that has the namespace in its configuration votes on which kind of replica
-        // stores it: the durable or the volatile one. There is only a winner if the members that
-        // we haven't heard from yet could not overturn the majority.
+        // Each member that has configured the namespace votes for durable or volatile. There is
+        // only a winner if the members that we haven't heard from could not overturn the majority.
         let winner = majority(&votes, self.unheard_members);
 
-        // If we have no vote, the namespace isn't in our configuration, and we just follow the
-        // winner. A provisional decision is not saved to disk, while a persistent one is.
-        let have_we_voted = votes.contains_key(&self.own_id);
-        if !have_we_voted {
-            return winner.map(|kind| Decision::provisional(kind, votes));
+        let have_we_configured_it = votes.contains_key(&self.own_id);
+        match winner {
+            // We save decisions on our own namespaces, so that they still apply after a restart.
+            Some(kind) if have_we_configured_it => Some(Decision::saved(kind, votes)),
+            Some(kind) => Some(Decision::unsaved(kind, votes)),
+
+            // Our own namespaces need a decision even without a winner, while others can wait.
+            None if have_we_configured_it => Some(self.decide_without_winner(name_hash, votes)),
+            None => None,
+        }
+    }
+
+    fn decide_without_winner(&self, name_hash: NameHash, votes: Votes) -> Decision {
+        // The votes don't settle whether the durable or the volatile replica stores the namespace.
+        // If we've decided on a replica before, it may already have data, so we stay with it.
+        if let Some(kind) = self.earlier_decision(name_hash) {
+            return Decision::saved(kind, votes);
         }
 
-        // Without a winner, we keep our earlier decision, since that replica may already have data.
-        if let Some(kind) = winner.or_else(|| self.earlier_decision(name_hash)) {
-            return Some(Decision::persistent(kind, votes));
-        }
-
-        // The namespace is new to us. We choose by the votes so far, but only save our choice once
-        // we've heard from all members.
+        // The namespace is new to us, so we choose by the votes so far. More votes could change our
+        // choice, so we only save it to disk once we've heard from all members.
         let kind = self.replica_kind_for_new_namespace(&votes);
         if self.unheard_members == 0 {
-            Some(Decision::persistent(kind, votes))
+            Decision::saved(kind, votes)
         } else {
-            Some(Decision::provisional(kind, votes))
+            Decision::unsaved(kind, votes)
         }
     }
 
@@ -150,8 +154,8 @@ impl MemberSettings<'_> {
     /// Chooses the replica that stores a new namespace, from the votes known so far.
     fn replica_kind_for_new_namespace(&self, votes: &Votes) -> ReplicaKind {
         // The members vote on whether the durable or the volatile replica stores the namespace. If
-        // we're a newcomer to the cluster, the others may already have data in the namespace, so
-        // we follow their majority and leave out our own vote.
+        // we've only just joined the cluster, the others may already have stored data. Our vote
+        // must not overrule where they keep that data, so we first count only their votes.
         if self.is_newcomer {
             let mut other_votes = votes.clone();
             other_votes.remove(&self.own_id);
@@ -160,7 +164,8 @@ impl MemberSettings<'_> {
             }
         }
 
-        // Otherwise, all votes count. In a tie we choose the durable replica, as the safer one.
+        // We're not a newcomer, or the others have no majority. So we count all votes, including
+        // ours. In a tie we choose the durable replica, as the safer one.
         majority_so_far(votes).unwrap_or(ReplicaKind::Durable)
     }
 }
@@ -188,13 +193,13 @@ fn majority(votes: &Votes, outstanding_votes: usize) -> Option<ReplicaKind> {
 
 impl Decision {
     /// Creates a decision that this node saves to disk.
-    const fn persistent(chosen_kind: ReplicaKind, votes: Votes) -> Self {
-        Self { votes, chosen_kind, is_persistent: true }
+    const fn saved(chosen_kind: ReplicaKind, votes: Votes) -> Self {
+        Self { votes, chosen_kind, is_saved: true }
     }
 
     /// Creates a decision that this node forgets when it restarts.
-    const fn provisional(chosen_kind: ReplicaKind, votes: Votes) -> Self {
-        Self { votes, chosen_kind, is_persistent: false }
+    const fn unsaved(chosen_kind: ReplicaKind, votes: Votes) -> Self {
+        Self { votes, chosen_kind, is_saved: false }
     }
 
     fn members_voting_against(&self, kind: ReplicaKind) -> BTreeSet<MemberId> {
@@ -206,7 +211,7 @@ impl Decision {
 impl DurabilityDecisions {
     /// Returns the durability decisions that must survive a restart, encoded for the disk.
     pub fn decisions_to_save(&self) -> BTreeSet<PackedSetting> {
-        let decisions = self.by_namespace.iter().filter(|(_, decision)| decision.is_persistent);
+        let decisions = self.by_namespace.iter().filter(|(_, decision)| decision.is_saved);
         decisions.map(|(name_hash, decision)| pack(*name_hash, decision.chosen_kind)).collect()
     }
 
@@ -235,14 +240,14 @@ impl DurabilityDecisions {
         for (keyspace, &own_vote) in own_votes {
             let Some(decision) = self.decision_for(keyspace.as_str()) else { continue };
 
-            // It's a conflict if any member has voted differently. If the decision also went
-            // against us, we refuse requests on the keyspace.
+            // It's a conflict if any member has voted differently, or the decision went against us.
             let disagreeing_members = decision.members_voting_against(own_vote);
             let is_decided_against_us = decision.chosen_kind != own_vote;
             if is_decided_against_us || !disagreeing_members.is_empty() {
+                let have_we_voted_durable = own_vote == ReplicaKind::Durable;
                 conflicts.push(DurabilityConflict {
                     keyspace: keyspace.clone(),
-                    durable: own_vote == ReplicaKind::Durable,
+                    durable: have_we_voted_durable,
                     others: disagreeing_members,
                     is_refused: is_decided_against_us,
                 });
@@ -268,13 +273,15 @@ fn wrong_durability_error(kind_in_cluster: ReplicaKind, namespace: &str) -> Erro
         "the namespace {namespace} has {cluster_setting} in this cluster, and {caller_setting} here"
     );
 
-    // The fix is to use the same setting everywhere. On the command line, the setting is a prefix
-    // of the namespace's name, so we show the name with the correct prefix.
+    // The user must write the same setting into the configuration of every node. The command line
+    // has no such setting, and uses a prefix such as "crdt-durable:" before the name instead.
     let prefixed_name = match kind_in_cluster {
         ReplicaKind::Durable => format!("crdt-durable:{namespace}"),
         ReplicaKind::Volatile => format!("crdt:{namespace}"),
     };
     let fix =
         format!("write the same in all configurations, and {prefixed_name} on the command line");
+
+    // Programs can recognize this error by its detail `reason=durable`, which names the setting.
     Error::invalid(format!("{problem}; {fix}")).with_detail("reason", "durable")
 }

@@ -105,14 +105,13 @@ impl EventLogger {
     }
 
     fn log_replica_joined(&self, kind: ReplicaKind, status: &Status) {
-        // The incarnation is a number that grows each time the replica starts after losing data.
+        // We log to the target for CRDT events. In the log, `space` is the kind of replica (durable
+        // or volatile), and `registers` is its number of keys. The incarnation is a number that
+        // grows each time the replica starts after losing data.
         let Incarnation(incarnation) = status.author.incarnation;
-        let key_count = status.registers;
-
-        // Users rely on the names of log fields, so `space` and `registers` keep their old names.
         info!(
             target: CRDT, node = self.name, space = kind.as_str(), incarnation,
-            registers = key_count, "the replica has joined and serves requests"
+            registers = status.registers, "the replica has joined and serves requests"
         );
     }
 
@@ -123,7 +122,7 @@ impl EventLogger {
         previous: ObservedReplica,
         current: ObservedReplica,
     ) {
-        // Users rely on the names of log fields, so `space` and `faults` keep their old names.
+        // In each log line, the field `space` is the kind of replica: durable or volatile.
         let node = &self.name;
         if current.divergences > previous.divergences {
             error!(

@@ -106,7 +106,7 @@ impl CrdtHandle {
         // Each error states whether the write had no effect (`None`) or may have had one (`Unknown`).
         let not_executed = |error: Error| error.with_outcome(Outcome::None);
         let maybe_executed = |error: Error| error.with_outcome(Outcome::Unknown);
-        self.check_disk().map_err(not_executed)?;
+        self.check_node_has_replicas().map_err(not_executed)?;
         let deadline = Instant::now() + time_limit;
 
         // Send the write to the replica driver. The queue closes when the node stops.
@@ -151,8 +151,7 @@ impl CrdtHandle {
         kind: ReplicaKind,
         read: impl FnOnce(&Replica) -> T,
     ) -> Result<T> {
-        // A node without a disk has no replicas.
-        self.check_disk()?;
+        self.check_node_has_replicas()?;
 
         // A background task owns the replicas, and publishes copies of them after each change. We
         // read from the latest copies, so that we don't have to wait for the task.
@@ -218,7 +217,7 @@ impl CrdtHandle {
     }
 
     /// Returns an error if the node has no disk for CRDT replicas, and therefore no replicas.
-    fn check_disk(&self) -> Result<()> {
+    fn check_node_has_replicas(&self) -> Result<()> {
         if self.has_disk {
             return Ok(());
         }

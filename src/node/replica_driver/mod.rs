@@ -99,6 +99,12 @@ pub(super) struct Context {
     pub driver: mpsc::WeakSender<driver_inbox::Input>,
 }
 
+impl Context {
+    fn monotonic_ms(&self) -> u64 {
+        self.options.monotonic.now().0
+    }
+}
+
 /// Receiving ends of the channels through which a [`CrdtHandle`] calls the CRDT replicas.
 pub(super) struct Channels {
     requests: mpsc::Receiver<Request>,

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::disk::{DiskCommand, DiskTask, SnapshotSource, log_entry};
-use super::replica_metadata::{RecoveredLog, ReplicaMetadata};
+use super::replica_metadata::{ReplayedLog, ReplicaMetadata};
 use crate::clock::UnixMillis;
 use crate::crdt::{Incarnation, MemberList, Replica, SavedState, StartOptions};
 use crate::limits::CRDT_RECORD_BYTES_MAX;
@@ -32,7 +32,7 @@ pub(super) struct Persister {
     /// Newest metadata of the replicas. It was sent to the disk task, and may not be durable yet.
     newest_metadata: ReplicaMetadata,
     /// Replica state that was read from disk at startup. None once the replica has taken it over.
-    recovered: Option<RecoveredLog>,
+    recovered: Option<ReplayedLog>,
     /// CRDT replica that cannot start until its new log file has been written to disk.
     starting_replica: Option<Replica>,
     /// Offset between the numbers of the replica's change records and their indexes in the on-disk log.
@@ -46,7 +46,7 @@ pub(super) struct Persister {
     /// Size of the log records written since the last snapshot, in bytes.
     log_bytes: u64,
     /// Number of log bytes that the snapshot being saved will replace. None if no snapshot is being saved.
-    log_bytes_being_compacted: Option<u64>,
+    log_bytes_at_snapshot_start: Option<u64>,
     /// Size in bytes that the log must reach before a snapshot replaces it.
     snapshot_threshold_bytes_min: u64,
 }
@@ -55,7 +55,7 @@ impl Persister {
     pub fn new(
         disk_task: DiskTask,
         metadata_on_disk: ReplicaMetadata,
-        recovered: RecoveredLog,
+        recovered: ReplayedLog,
         snapshot_threshold_bytes_min: u64,
     ) -> Self {
         Self {
@@ -65,16 +65,16 @@ impl Persister {
             newest_metadata: metadata_on_disk.clone(),
             metadata_on_disk,
 
-            // The replica's changes are saved in a log of numbered records. Our position in that
-            // log stays at 0 until `start_replica` is called.
+            // The replica's changes are saved as numbered records, each at the log index
+            // `log_base_index + record number`. `start_replica` sets these numbers as needed.
             log_base_index: 0,
             last_record_sent_to_disk: 0,
             last_durable_record: 0,
 
-            // These sizes determine when a new snapshot replaces the log.
+            // These sizes determine when a snapshot replaces the log. No snapshot has started yet.
             snapshot_bytes: recovered.snapshot_bytes,
             log_bytes: recovered.record_bytes,
-            log_bytes_being_compacted: None,
+            log_bytes_at_snapshot_start: None,
             snapshot_threshold_bytes_min,
 
             // `start_replica` will create the replica from what was recovered from disk.
@@ -84,7 +84,7 @@ impl Persister {
     }
 
     /// Starts the durable replica. Returns None if it must wait for a new log, in which case
-    /// [`Persister::take_starting_replica`] returns it later.
+    /// [`Persister::handle_log_started`] returns it later.
     pub fn start_replica(&mut self, options: StartOptions) -> Option<Replica> {
         let recovered = self.recovered.take().expect("the replica starts once");
 
@@ -124,37 +124,38 @@ impl Persister {
     fn start_new_log(
         &mut self,
         options: StartOptions,
-        incomplete_state: Option<SavedState>,
+        salvaged_state: Option<SavedState>,
         old_last_index: u64,
     ) {
-        // The replica is new or may have lost data, so it begins afresh and will copy what it lacks
-        // from other members. Any state that we could still recover gives it a head start.
-        let replica = match incomplete_state {
-            Some(state) => begin_replica_with_incomplete_state(options, state),
+        // The replica is new, or a disk failure may have destroyed some of its data. It will copy
+        // what it lacks from other members. It keeps any salvaged state, to have less to copy.
+        let replica = match salvaged_state {
+            Some(state) => begin_replica_with_salvaged_state(options, state),
             None => begin_empty_replica(options),
         };
 
         // A new log begins with a snapshot of the replica. We never reuse a log index, so the
         // snapshot gets the first index after the old log.
         self.log_base_index = old_last_index + 1;
-        self.disk_task.send(DiskCommand::StartLog(self.snapshot_source(&replica)));
+        self.disk_task.send(DiskCommand::StartLog(self.copy_for_snapshot(&replica)));
 
         // We hold the replica back until the disk task reports that the new log is on disk.
         self.starting_replica = Some(replica);
     }
 
-    /// Handles the report that a new log is on disk.
-    pub fn handle_log_started(&mut self, snapshot_bytes: u64) {
+    /// Handles the report that a new log is on disk. Returns the replica that has waited for it.
+    pub fn handle_log_started(&mut self, snapshot_bytes: u64) -> Replica {
         // So far, the new log consists only of the snapshot with which it begins.
         self.snapshot_bytes = snapshot_bytes;
         self.log_bytes = 0;
 
         // The new log replaces any log that a disk failure has damaged.
         self.clear_disk_failure_flag();
+        self.take_starting_replica()
     }
 
     /// Returns the replica that was held back until its new log was on disk.
-    pub fn take_starting_replica(&mut self) -> Replica {
+    fn take_starting_replica(&mut self) -> Replica {
         let mut replica = self.starting_replica.take().expect("a replica waits for its new log");
 
         // A replica may only use timestamps that are reserved on disk, so that a restart never
@@ -190,10 +191,10 @@ impl Persister {
             return;
         }
 
-        // If our first list is not the cluster's first list, we're joining an existing cluster. We
-        // remember that we're a newcomer, so that we follow the namespace settings of the others.
-        let is_our_first_list = !self.has_ever_been_member();
-        if is_our_first_list && !is_first_list_of_cluster(member_list) {
+        // If we become a member of a cluster that already existed, we're a newcomer. The other
+        // members may already have data, so a newcomer follows their choice of where to store it.
+        let is_becoming_member = !self.has_ever_been_member();
+        if is_becoming_member && !is_list_of_new_cluster(member_list) {
             self.newest_metadata.is_newcomer = true;
         }
 
@@ -213,13 +214,13 @@ impl Persister {
     }
 
     /// Saves the decisions on which namespaces are durable, and whether this node is a newcomer.
-    pub fn save_durability_decisions(
+    pub fn save_decisions_and_newcomer_flag(
         &mut self,
         decisions: BTreeSet<PackedSetting>,
         has_heard_all_members: bool,
     ) {
-        // Each decision is a namespace with its setting (durable or volatile), packed into a
-        // number. We save the decisions in the metadata, so that they still apply after a restart.
+        // The decisions say for each namespace whether it is durable or volatile. We save them in
+        // the metadata, so that they still apply after a restart.
         let metadata = &mut self.newest_metadata;
         let have_decisions_changed = decisions != metadata.durability_decisions;
         metadata.durability_decisions = decisions;
@@ -289,8 +290,8 @@ impl Persister {
 
     fn replace_log_with_snapshot(&mut self, replica: &Replica) {
         // Remember how much of the log the snapshot replaces, to subtract it once it is saved.
-        self.log_bytes_being_compacted = Some(self.log_bytes);
-        self.disk_task.send(DiskCommand::ReplaceLog(self.snapshot_source(replica)));
+        self.log_bytes_at_snapshot_start = Some(self.log_bytes);
+        self.disk_task.send(DiskCommand::ReplaceLog(self.copy_for_snapshot(replica)));
     }
 
     /// Notes that the log is on disk up to `last_index`. Returns the number of the last saved change record.
@@ -301,10 +302,10 @@ impl Persister {
 
     /// Starts to save a snapshot if the log has become large.
     pub fn save_snapshot_if_due(&mut self, replica: &Replica) {
-        let is_saving = self.log_bytes_being_compacted.is_some();
+        let is_saving = self.log_bytes_at_snapshot_start.is_some();
         if !is_saving && self.log_bytes >= self.snapshot_threshold() {
-            self.log_bytes_being_compacted = Some(self.log_bytes);
-            self.disk_task.send(DiskCommand::SaveSnapshot(self.snapshot_source(replica)));
+            self.log_bytes_at_snapshot_start = Some(self.log_bytes);
+            self.disk_task.send(DiskCommand::SaveSnapshot(self.copy_for_snapshot(replica)));
         }
     }
 
@@ -313,7 +314,7 @@ impl Persister {
     /// The log now contains only the records that were added while the snapshot was being saved.
     pub fn handle_snapshot_saved(&mut self, snapshot_bytes: u64) {
         self.snapshot_bytes = snapshot_bytes;
-        self.log_bytes -= self.log_bytes_being_compacted.take().unwrap_or(0);
+        self.log_bytes -= self.log_bytes_at_snapshot_start.take().unwrap_or(0);
     }
 
     /// Returns the size that the log must reach before a snapshot replaces it, in bytes.
@@ -324,7 +325,7 @@ impl Persister {
         self.snapshot_threshold_bytes_min.max(self.snapshot_bytes / 2)
     }
 
-    fn snapshot_source(&self, replica: &Replica) -> Box<SnapshotSource> {
+    fn copy_for_snapshot(&self, replica: &Replica) -> Box<SnapshotSource> {
         Box::new(SnapshotSource { replica: replica.clone(), log_base_index: self.log_base_index })
     }
 
@@ -341,14 +342,14 @@ pub(super) fn begin_empty_replica(options: StartOptions) -> Replica {
 }
 
 /// Creates a replica from saved state that may lack some of its writes.
-fn begin_replica_with_incomplete_state(options: StartOptions, state: SavedState) -> Replica {
+fn begin_replica_with_salvaged_state(options: StartOptions, state: SavedState) -> Replica {
     // Each time a replica may have lost data, it begins a new life, called an incarnation. It only
     // reuses state from its previous incarnation, and our disk never holds any older state.
     let previous_incarnation = state.author().incarnation;
     Replica::begin(options, Some(state), previous_incarnation)
 }
 
-const fn is_first_list_of_cluster(member_list: &MemberList) -> bool {
+const fn is_list_of_new_cluster(member_list: &MemberList) -> bool {
     // A list's epoch is the index of its Raft log entry, and the first entry creates the cluster.
     member_list.epoch <= FIRST_INDEX
 }

@@ -61,12 +61,12 @@ pub(in crate::node) struct ReplicaMetadata {
 pub(super) struct OpenedDisk<D> {
     pub storage: Storage<D>,
     pub metadata: ReplicaMetadata,
-    pub log: RecoveredLog,
+    pub log: ReplayedLog,
 }
 
 /// State of the durable replica, as read from its snapshot and log at the start.
 #[derive(Debug, Default)]
-pub(super) struct RecoveredLog {
+pub(super) struct ReplayedLog {
     /// State of the replica after replaying the log. None if the replica has never been saved.
     pub saved_state: Option<SavedState>,
     /// Index of the last log entry.
@@ -93,9 +93,11 @@ impl ReplicaMetadata {
         writer.byte(FORMAT_VERSION);
         writer.fixed(self.member.0);
 
-        // The node reserves timestamps on disk before it uses them for writes. After a restart, its
-        // clock resumes at `reserved_until`, so it never repeats a timestamp.
+        // The node's writes only use timestamps below `reserved_until`. After a restart, the node's
+        // clock resumes at that time, so no timestamp repeats.
         writer.unsigned(self.reserved_until.0);
+
+        // After a disk failure, the next start must assume that saved data is missing.
         writer.byte(u8::from(self.has_disk_failed));
 
         // The member list consists of its epoch (a version number) and the member ids.
@@ -104,6 +106,8 @@ impl ReplicaMetadata {
         for member in &self.member_list.members {
             writer.fixed(member.0);
         }
+
+        // A newcomer has joined an existing cluster, and hasn't heard from all members yet.
         writer.byte(u8::from(self.is_newcomer));
 
         // For each namespace, the members decide by vote whether it is durable or only kept in
@@ -124,6 +128,7 @@ impl ReplicaMetadata {
         }
 
         let mut metadata = Self::new(MemberId(reader.fixed("a member")?));
+        // All timestamps that the node has used so far lie before `reserved_until`.
         metadata.reserved_until = UnixMillis(reader.unsigned("a reserved clock time")?);
         metadata.has_disk_failed = read_flag(&mut reader)?;
         metadata.member_list = read_member_list(&mut reader)?;
@@ -164,15 +169,15 @@ pub(super) fn open<D: Disk>(
     own_id: MemberId,
     clock_skew_max_ms: u64,
 ) -> Result<OpenedDisk<D>> {
-    // A node has two directories: one for Raft, and one for its CRDT replicas, which we open here.
+    // `disk` is the replica directory, in which this node saves the data that it gossips.
     let opened = Storage::open(disk, options);
     let (storage, recovered) = opened.map_err(|error| storage_error(&error))?;
 
     // A new directory has no metadata yet.
     let metadata = decode_metadata(&recovered)?.unwrap_or_else(|| ReplicaMetadata::new(own_id));
 
-    // Both directories store the node's id, and `own_id` is the one from the Raft directory. If the
-    // ids differ, that directory was replaced, and the replicas belong to the node's former id.
+    // The node keeps its id in a separate Raft directory. If someone has replaced the Raft
+    // directory, the node has a new id, and must not use replicas that were saved under the old id.
     if metadata.member != own_id {
         return Err(Error::invalid(format!(
             "the directory has the replicas of member {:016x}, but this node is {:016x}: its Raft \
@@ -226,9 +231,9 @@ fn replay(
     recovered: Recovered,
     member: MemberId,
     clock_skew_max_ms: u64,
-) -> Result<RecoveredLog, DecodeError> {
+) -> Result<ReplayedLog, DecodeError> {
     // Every log begins with a snapshot. Without one, the replica has never been saved.
-    let Some((meta, snapshot)) = recovered.snapshot else { return Ok(RecoveredLog::default()) };
+    let Some((meta, snapshot)) = recovered.snapshot else { return Ok(ReplayedLog::default()) };
     let mut saved_state = SavedState::decode(&snapshot, clock_skew_max_ms)?;
 
     // Each time a replica may have lost data, it begins a new life, called an incarnation. We reuse
@@ -240,7 +245,7 @@ fn replay(
         return Err(expected("a snapshot of this member's latest incarnation"));
     }
 
-    // Apply the changes that were logged after the snapshot. Each entry holds one record of them.
+    // Apply the log entries after the snapshot. Each entry holds one record: a batch of changes.
     let mut last_index = meta.index;
     let mut record_bytes = 0;
     for entry in recovered.entries {
@@ -253,7 +258,7 @@ fn replay(
     }
 
     let snapshot_bytes = snapshot.len() as u64;
-    Ok(RecoveredLog { saved_state: Some(saved_state), last_index, snapshot_bytes, record_bytes })
+    Ok(ReplayedLog { saved_state: Some(saved_state), last_index, snapshot_bytes, record_bytes })
 }
 
 /// Returns the error for a snapshot or record that is not the expected one.
@@ -291,7 +296,6 @@ mod tests {
         let members = BTreeSet::from([MemberId(1), MemberId(7)]);
         ReplicaMetadata {
             member: MemberId(7),
-            // The node may give its writes timestamps below 300.
             reserved_until: UnixMillis(300),
             has_disk_failed: true,
             member_list: MemberList { epoch: 9, members },

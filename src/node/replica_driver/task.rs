@@ -47,7 +47,8 @@ const SHUTDOWN_LINGER_MS: u64 = 1_500;
 pub(super) struct ReplicaDriver {
     context: Context,
     channels: Channels,
-    gossip: Node,
+    /// Owns the replicas, and exchanges their writes with other nodes.
+    gossip_node: Node,
     /// Saves the replicas to disk. None if the node runs without CRDT replicas.
     persister: Option<Persister>,
     /// Member list that the replicas use. None until they start.
@@ -70,16 +71,16 @@ impl ReplicaDriver {
     pub fn new(context: Context, channels: Channels, persister: Option<Persister>) -> Self {
         let options = &context.options;
         let metadata = context.metadata.clone();
-        // The start number counts this node's restarts, so that peers can recognize a new process.
+        // The start number grows with each restart, so that peers can recognize a new process.
         let me = Peer::new(context.own_id, context.start_number, &options.address(), metadata);
         Self {
-            gossip: Node::new(me, context.seed),
+            gossip_node: Node::new(me, context.seed),
             persister,
             member_list_in_use: None,
-            writes: PendingWrites::new(options.probe.clone()),
+            writes: PendingWrites::new(options.observer().cloned()),
             durability: Arc::default(),
             logger: EventLogger::new(options.name.clone()),
-            started_ms: options.monotonic.now().0,
+            started_ms: context.monotonic_ms(),
             next_status_report_ms: 0,
             last_write_ms: None,
             shutdown_deadline_ms: None,
@@ -93,13 +94,13 @@ impl ReplicaDriver {
     pub async fn run(mut self) {
         // This task runs the node's CRDT replicas. A separate task, the Raft driver, must stop the
         // whole node if the replicas fail. If we panic, the guard notifies the Raft driver.
-        let raft_driver = self.context.driver.clone();
-        let _panic_guard = PanicGuard(raft_driver.clone());
-        let result = self.process().await;
+        let weak_raft_driver = self.context.driver.clone();
+        let _panic_guard = PanicGuard(weak_raft_driver.clone());
+        let result = self.run_event_loop().await;
 
         // If we've failed with an error, notify the Raft driver too, unless it has already stopped.
         if let Err(reason) = &result
-            && let Some(raft_driver) = raft_driver.upgrade()
+            && let Some(raft_driver) = weak_raft_driver.upgrade()
         {
             _ = raft_driver.send(driver_inbox::Input::ReplicasFailed(reason.clone())).await;
         }
@@ -120,7 +121,7 @@ impl ReplicaDriver {
     }
 
     /// Processes events until the node is closed, the Raft driver has stopped, or the disk fails.
-    async fn process(&mut self) -> Result<(), String> {
+    async fn run_event_loop(&mut self) -> Result<(), String> {
         self.update_members();
         self.use_member_list_on_disk();
         loop {
@@ -128,7 +129,8 @@ impl ReplicaDriver {
 
             // Wait for the next event, at most until the next timer or the shutdown is due.
             let is_shutting_down = self.shutdown_deadline_ms.is_some();
-            let due_ms = self.gossip.due_ms().min(self.shutdown_deadline_ms.unwrap_or(u64::MAX));
+            let due_ms =
+                self.gossip_node.due_ms().min(self.shutdown_deadline_ms.unwrap_or(u64::MAX));
             let pause = Duration::from_millis(due_ms.saturating_sub(self.now().monotonic_ms));
             let accepts_requests = self.accepts_requests();
 
@@ -144,7 +146,7 @@ impl ReplicaDriver {
                 },
                 message = self.channels.gossip_messages.receive() => {
                     // Gossip counts and ignores invalid messages.
-                    _ = self.gossip.handle(message, self.now());
+                    _ = self.gossip_node.handle(message, self.now());
                 }
                 request = self.channels.requests.recv(), if accepts_requests => match request {
                     Some(request) => self.handle_request(request, self.now()),
@@ -192,7 +194,7 @@ impl ReplicaDriver {
         match request {
             Request::Write(write) => {
                 self.last_write_ms = Some(now.monotonic_ms);
-                self.writes.execute(write, &mut self.gossip, now);
+                self.writes.execute(write, &mut self.gossip_node, now);
             }
             Request::Status(status_sender) => {
                 // The caller may have gone away.
@@ -205,16 +207,16 @@ impl ReplicaDriver {
         for _ in 0..MESSAGES_PER_BATCH_MAX {
             let Some(message) = self.channels.gossip_messages.try_receive() else { return };
             // Gossip counts and ignores invalid messages.
-            _ = self.gossip.handle(message, now);
+            _ = self.gossip_node.handle(message, now);
         }
     }
 
     /// Runs the gossip timers if they are due. Ticks missed during a pause are not made up for.
     fn tick_if_due(&mut self, now: Now) {
-        if self.gossip.due_ms() > now.monotonic_ms {
+        if self.gossip_node.due_ms() > now.monotonic_ms {
             return;
         }
-        self.gossip.tick(now);
+        self.gossip_node.tick(now);
 
         // While clients write, the node ticks up to 100 times per second. With thousands of known
         // nodes, a report after each tick would take too long.
@@ -226,7 +228,7 @@ impl ReplicaDriver {
 
     /// Logs new events of the replicas, and reports to the Raft driver which nodes are up.
     fn report_status(&mut self, now: Now) {
-        self.logger.log_changes(&self.gossip, self.writes.clock_rejections, now);
+        self.logger.log_changes(&self.gossip_node, self.writes.clock_rejections, now);
         self.publish_peers(now);
 
         // Gossip may have delivered new namespace settings of other members.
@@ -237,31 +239,29 @@ impl ReplicaDriver {
 
     /// Handles a report of the disk task. Returns the reason if the disk has failed.
     fn handle_disk_event(&mut self, event: DiskEvent) -> Result<(), String> {
-        // The persister has a background task that writes to disk, and reports each finished write
-        // with an event. We now do whatever had to wait for that write.
+        // Our persister writes to disk in the background, and reports each finished write with an
+        // event. We now do whatever had to wait for that write.
         let now = self.now();
-        let persister = self.persister.as_mut().expect("only a persister has a disk task");
         match event {
             DiskEvent::MetadataSaved(metadata) => self.handle_metadata_saved(metadata, now),
 
-            // A replica that needs a new log is held back at startup until that log is on disk.
-            // Now it can start to gossip with the other members.
+            // The durable replica can't run without a log on disk. Now that we've created its log,
+            // we start the replica, and give it the member list.
             DiskEvent::LogStarted { snapshot_bytes } => {
-                persister.handle_log_started(snapshot_bytes);
-                let replica = persister.take_starting_replica();
-                self.gossip.start(ReplicaKind::Durable, replica, now);
-                self.apply_member_list(now);
+                let replica = self.persister_mut().handle_log_started(snapshot_bytes);
+                self.gossip_node.start(ReplicaKind::Durable, replica, now);
+                self.pass_member_list_to_replicas(now);
             }
 
             // The writes in these log records are now durable, so gossip can send them to other
             // members, and we can acknowledge them to their clients.
             DiskEvent::RecordsSaved { last_index } => {
-                let last_record = persister.handle_records_saved(last_index);
-                self.gossip.handle_durable(last_record, now);
+                let last_record = self.persister_mut().handle_records_saved(last_index);
+                self.gossip_node.handle_durable(last_record, now);
                 self.writes.handle_durable(last_record);
             }
 
-            DiskEvent::SnapshotSaved { bytes } => persister.handle_snapshot_saved(bytes),
+            DiskEvent::SnapshotSaved { bytes } => self.persister_mut().handle_snapshot_saved(bytes),
             DiskEvent::Failed(reason) => {
                 self.logger.log_disk_failure(&reason);
                 return Err(reason);
@@ -272,16 +272,15 @@ impl ReplicaDriver {
 
     fn handle_metadata_saved(&mut self, metadata: ReplicaMetadata, now: Now) {
         // Writes may only use timestamps that are reserved on disk, so that a restart never repeats
-        // one. The saved metadata holds that reservation, so we pass it on to the replicas.
-        self.gossip.reserve(metadata.reserved_until);
+        // one. The gossip node owns our replicas, so we pass the saved reservation to that node.
+        self.gossip_node.reserve(metadata.reserved_until);
 
-        // The metadata also holds the member list, which also only applies once it's on disk.
-        let persister = self.persister.as_mut().expect("only a persister has a disk task");
-        persister.metadata_on_disk = metadata;
+        // The metadata also holds the member list, which we may use now that it's on disk.
+        self.persister_mut().metadata_on_disk = metadata;
         self.use_member_list_on_disk();
 
         // Writes that were blocked for lack of a reserved timestamp may be able to proceed now.
-        self.writes.retry_blocked_writes(&mut self.gossip, now);
+        self.writes.retry_blocked_writes(&mut self.gossip_node, now);
     }
 
     /// Stops accepting requests, and sets the time at which the driver stops.
@@ -289,7 +288,7 @@ impl ReplicaDriver {
         const IMMEDIATELY: u64 = 0;
 
         // Keep gossiping for a moment, so that recent in-memory writes reach other nodes.
-        let has_live_peers = self.gossip.peers().any(|peer| peer.is_up);
+        let has_live_peers = self.gossip_node.peers().any(|peer| peer.is_up);
         self.shutdown_deadline_ms = match self.last_write_ms {
             Some(last_write_ms) if has_live_peers => Some(last_write_ms + SHUTDOWN_LINGER_MS),
             _ => Some(IMMEDIATELY),
@@ -305,9 +304,8 @@ impl ReplicaDriver {
         // We're shutting down, but each write that we've accepted should still get its result.
         self.process_output();
         while self.writes.has_unfinished_writes() {
-            // Writes may only use timestamps below a limit that is saved on disk. A write that has
-            // hit the limit is blocked until we've saved a higher one. If we aren't saving one (for
-            // example, because the clock is wrong), the write would wait forever, so we reject it.
+            // A write is blocked if its timestamp would exceed a limit that we keep on disk. Unless
+            // we're already saving a higher limit, the write would wait forever, so we reject it.
             if self.writes.has_blocked_writes() && !self.is_saving_timestamp_limit() {
                 self.writes.reject_blocked_writes();
                 continue;
@@ -319,7 +317,7 @@ impl ReplicaDriver {
             self.process_output();
         }
 
-        // No more writes will come, so the limit no longer has to leave room for any.
+        // We had raised the limit in advance for future writes, which now won't come.
         self.lower_timestamp_limit_at_shutdown().await
     }
 
@@ -332,7 +330,7 @@ impl ReplicaDriver {
         // example, if the limit is 900 but we only got to 500, the next start can resume at 501
         // instead of jumping ahead to 900.
         if let Some(persister) = &mut self.persister
-            && let Some(first_unused_timestamp) = self.gossip.first_unused_time()
+            && let Some(first_unused_timestamp) = self.gossip_node.first_unused_time()
         {
             persister.lower_timestamp_limit(first_unused_timestamp);
         }
@@ -353,13 +351,16 @@ impl ReplicaDriver {
         }
     }
 
+    fn persister_mut(&mut self) -> &mut Persister {
+        self.persister.as_mut().expect("a node with replicas has a persister")
+    }
+
     fn is_saving_timestamp_limit(&self) -> bool {
         self.persister.as_ref().is_some_and(Persister::is_saving_timestamp_limit)
     }
 
     fn now(&self) -> Now {
-        let options = &self.context.options;
-        Now { monotonic_ms: options.monotonic.now().0, wall: options.clock.now() }
+        Now { monotonic_ms: self.context.monotonic_ms(), wall: self.context.options.clock.now() }
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use crate::clock::Now;
 use crate::crdt::{ReplicaRejection, WriteResult};
 use crate::entry::Ttl;
-use crate::gossip::{Node, ReplicaKind};
+use crate::gossip::{self, ReplicaKind};
 use crate::hlc::ClockRejection;
 use crate::kv::QualifiedKey;
 use crate::node::options::NodeObserver;
@@ -48,7 +48,7 @@ pub(super) type ResultSender = oneshot::Sender<Result<WriteResult, ReplicaReject
 #[derive(Default)]
 pub(super) struct PendingWrites {
     /// Writes that wait for a timestamp, because the node must first reserve more timestamps on disk.
-    blocked_on_timestamp_limit: VecDeque<Write>,
+    blocked_writes: VecDeque<Write>,
     /// Executed writes that are not on disk yet, oldest first.
     waiting_for_disk: VecDeque<UnsyncedWrite>,
     /// Results that are ready to be sent to their callers.
@@ -72,19 +72,19 @@ impl PendingWrites {
     }
 
     /// Executes a write. If no timestamp is available for it yet, queues the write for a retry.
-    pub fn execute(&mut self, write: Write, gossip: &mut Node, now: Now) {
+    pub fn execute(&mut self, write: Write, node: &mut gossip::Node, now: Now) {
         let has_caller_left = write.result_sender.is_closed();
         if has_caller_left {
             return;
         }
 
-        match self.apply_to_replica(&write, gossip, now) {
+        match self.apply_to_replica(&write, node, now) {
             Ok(result) => self.finish_when_durable(write.result_sender, result),
 
             // We reserve timestamps on disk before we use them, so that a restart never repeats
-            // one. We've run out, so the write is blocked until the next reservation is on disk.
+            // one. We've run out, so the write is blocked until we've reserved more.
             Err(ReplicaRejection::Clock(ClockRejection::Unreserved)) => {
-                self.blocked_on_timestamp_limit.push_back(write);
+                self.blocked_writes.push_back(write);
             }
 
             // Any other rejection is final. We count those due to clock skew, for monitoring.
@@ -112,22 +112,22 @@ impl PendingWrites {
     fn apply_to_replica(
         &self,
         write: &Write,
-        gossip: &mut Node,
+        node: &mut gossip::Node,
         now: Now,
     ) -> Result<WriteResult, ReplicaRejection> {
-        // The gossip node owns the replicas. If the replica hasn't started yet, it can't have
-        // joined the cluster either, so we reject the write.
+        // The gossip node owns our replicas, but the requested one may not have started yet.
+        // To the client, that's the same as a replica that is still joining the cluster.
         let Write { replica_kind, key, action, .. } = write;
-        if gossip.replica(*replica_kind).is_none() {
+        if node.replica(*replica_kind).is_none() {
             return Err(ReplicaRejection::NotJoined);
         }
 
         // Apply the write. The gossip node also starts to spread it to the other members.
         let result = match action {
             WriteAction::Put(value, ttl) => {
-                gossip.put(*replica_kind, key, value.clone(), *ttl, now)?
+                node.put(*replica_kind, key, value.clone(), *ttl, now)?
             }
-            WriteAction::Delete => gossip.delete(*replica_kind, key, now)?,
+            WriteAction::Delete => node.delete(*replica_kind, key, now)?,
         };
 
         // In a simulation, an observer records all executed writes.
@@ -138,16 +138,16 @@ impl PendingWrites {
     }
 
     /// Retries the writes that could not get a timestamp earlier.
-    pub fn retry_blocked_writes(&mut self, gossip: &mut Node, now: Now) {
-        for write in std::mem::take(&mut self.blocked_on_timestamp_limit) {
-            self.execute(write, gossip, now);
+    pub fn retry_blocked_writes(&mut self, node: &mut gossip::Node, now: Now) {
+        for write in std::mem::take(&mut self.blocked_writes) {
+            self.execute(write, node, now);
         }
     }
 
     /// Rejects the writes that are still waiting for a timestamp when the node stops.
     pub fn reject_blocked_writes(&mut self) {
         let no_timestamp = ReplicaRejection::Clock(ClockRejection::Unreserved);
-        for write in std::mem::take(&mut self.blocked_on_timestamp_limit) {
+        for write in std::mem::take(&mut self.blocked_writes) {
             self.finished.push((write.result_sender, Err(no_timestamp)));
         }
         self.respond();
@@ -173,7 +173,7 @@ impl PendingWrites {
     }
 
     pub fn has_blocked_writes(&self) -> bool {
-        !self.blocked_on_timestamp_limit.is_empty()
+        !self.blocked_writes.is_empty()
     }
 
     pub fn has_unfinished_writes(&self) -> bool {

@@ -71,7 +71,7 @@ fn decide(cluster: Cluster<'_>, tested_node: TestedNode) -> DurabilityDecisions 
         earlier_decisions: &cluster.earlier_decision.map(encode_setting).into_iter().collect(),
         is_newcomer: tested_node == Newcomer,
     };
-    settings.decide()
+    settings.decide_by_majority()
 }
 
 /// Checks the decision of a node, and whether it reports a conflict.
@@ -189,7 +189,7 @@ fn decide_with_peer(
         earlier_decisions: &BTreeSet::new(),
         is_newcomer: false,
     };
-    settings.decide()
+    settings.decide_by_majority()
 }
 
 #[test]

@@ -15,18 +15,20 @@ impl ReplicaDriver {
         let members = self.context.members.borrow_and_update().clone();
         self.context.links.set_cluster(members.cluster);
 
-        // Gossip looks for other nodes at seed addresses: the configured ones, and the members'.
+        // Gossip looks for other nodes at seed addresses. As seeds, we use the join addresses from
+        // our configuration, and the addresses of all members.
         let mut seeds: Vec<Arc<str>> = Vec::new();
         if let Some(network) = &self.context.options.network {
             seeds.extend(network.join.iter().map(|address| Arc::from(address.as_str())));
         }
         seeds.extend(members.addresses.values().map(Arc::clone));
-        self.gossip.set_seeds(seeds);
+        self.gossip_node.set_seeds(seeds);
 
-        // Save the member list, which our replicas will use once it's on disk. A former member
-        // saves it too, since that is how its replicas learn that they have been removed. Only a
-        // node that has never been a member has no use for the list.
+        // A node without a persister has no replicas, and only replicas need the member list.
         let Some(persister) = &mut self.persister else { return };
+
+        // Save the list to disk, from where it reaches our replicas. We also save it if we've been
+        // removed from the cluster, because our replicas must learn of the removal.
         let is_member = members.list.members.contains(&self.context.own_id);
         if is_member || persister.has_ever_been_member() {
             persister.save_member_list(&members.list);
@@ -51,7 +53,7 @@ impl ReplicaDriver {
             self.start_replicas(&list_on_disk, now);
         }
         self.member_list_in_use = Some(list_on_disk);
-        self.apply_member_list(now);
+        self.pass_member_list_to_replicas(now);
     }
 
     /// Starts the volatile and the durable replica.
@@ -59,26 +61,25 @@ impl ReplicaDriver {
         // A node has two replicas: a volatile one in memory, and a durable one on disk.
         let volatile_options = self.start_options(ReplicaKind::Volatile, members);
         let durable_options = self.start_options(ReplicaKind::Durable, members);
-        let Some(persister) = &mut self.persister else { return };
 
         // The volatile replica always begins empty, and gets its data from the other members.
-        self.gossip.start(ReplicaKind::Volatile, begin_empty_replica(volatile_options), now);
+        self.gossip_node.start(ReplicaKind::Volatile, begin_empty_replica(volatile_options), now);
 
         // The durable replica usually resumes from its log at once. If the persister must first
         // write a new log, it returns None, and `handle_disk_event` starts the replica afterwards.
-        if let Some(durable_replica) = persister.start_replica(durable_options) {
-            self.gossip.start(ReplicaKind::Durable, durable_replica, now);
+        if let Some(durable_replica) = self.persister_mut().start_replica(durable_options) {
+            self.gossip_node.start(ReplicaKind::Durable, durable_replica, now);
         }
     }
 
     fn start_options(&self, kind: ReplicaKind, members: &MemberList) -> StartOptions {
-        // The restart counter lets other members tell this run of the node from earlier ones. Those
-        // runs only used timestamps below the limit on disk, so the replica's clock resumes there.
-        let restart_counter = self.context.start_number;
         StartOptions {
             member: self.context.own_id,
-            number: restart_counter,
+            // This number grows with each start, so members can tell this run from earlier runs.
+            number: self.context.start_number,
             members: members.clone(),
+            // Earlier runs have reserved the timestamps below this limit, and may have used them.
+            // The replica's clock resumes at the limit, so that no timestamp repeats.
             reserved: self.timestamp_limit_on_disk(),
             is_durable: kind == ReplicaKind::Durable,
             options: self.context.options.crdt,
@@ -86,9 +87,9 @@ impl ReplicaDriver {
     }
 
     /// Passes the current member list to the running replicas.
-    pub(super) fn apply_member_list(&mut self, now: Now) {
+    pub(super) fn pass_member_list_to_replicas(&mut self, now: Now) {
         if let Some(list) = &self.member_list_in_use {
-            self.gossip.set_list(list, now);
+            self.gossip_node.set_list(list, now);
         }
         // The majority of the members decides which namespaces are durable, and may have changed.
         self.decide_durability();

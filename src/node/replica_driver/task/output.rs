@@ -35,27 +35,26 @@ impl ReplicaDriver {
 
     /// Saves a higher timestamp limit before writes reach the current one.
     fn raise_timestamp_limit_if_needed(&mut self) {
-        // So that a restart never repeats a timestamp, writes may only use timestamps below a limit
-        // that is saved on disk. A write that hits the limit is blocked, so we raise it in advance.
-        // There is no need to if we're idle, or already saving a new limit.
+        // Writes may only use timestamps below a limit that is saved on disk, so that a restart
+        // never repeats a timestamp. While clients are writing, we raise the limit in advance.
         let now = self.now();
         if self.is_idle(now) || self.is_saving_timestamp_limit() {
             return;
         }
 
-        // We derive the limit from our clock, so a wrong clock could put it far into the future.
-        if self.is_waiting_to_check_clock(now) {
+        // The new limit is based on our clock, so we first want to compare ours with a peer's.
+        if self.is_waiting_for_peer_clocks(now) {
             return;
         }
 
-        // Ask the replicas for the new limit. They return None if the current limit is still high
-        // enough, or if our clock is wrong.
+        // Raising the limit reserves more timestamps. Our gossip node knows how far to reserve.
         let Some(persister) = &mut self.persister else { return };
-        if let Some(new_limit) = self.gossip.wanted_reservation(now) {
+        if let Some(new_limit) = self.gossip_node.wanted_reservation(now) {
             persister.raise_timestamp_limit(new_limit);
         } else {
-            // Blocked writes would wait in vain for a new limit. A retry lets them succeed or fail.
-            self.writes.retry_blocked_writes(&mut self.gossip, now);
+            // The limit is already high enough, or our clock is wrong. Either way, no new limit is
+            // coming, so writes that are blocked on the limit must not keep waiting for one.
+            self.writes.retry_blocked_writes(&mut self.gossip_node, now);
         }
     }
 
@@ -66,37 +65,37 @@ impl ReplicaDriver {
         !has_recent_write && !self.writes.has_blocked_writes()
     }
 
-    fn is_waiting_to_check_clock(&self, now: Now) -> bool {
+    fn is_waiting_for_peer_clocks(&self, now: Now) -> bool {
         // A machine can boot with a wrong clock. So after a start, we wait until we can check ours
         // against the clock of another node. If none responds in time, we trust our own.
         let has_timed_out = now.monotonic_ms >= self.started_ms + CLOCK_CHECK_TIMEOUT_MS;
-        !has_timed_out && !self.gossip.can_check_clock(now)
+        !has_timed_out && !self.gossip_node.can_check_clock(now)
     }
 
     /// Sends new changes of the durable replica to the disk task.
     fn save_records(&mut self) {
-        // Our durable replica lives inside `self.gossip`, and batches its changes into numbered
-        // records. We hand those to the persister, which appends them to a log on disk.
+        // The gossip node owns our durable replica, which batches its changes into numbered
+        // records. We hand the records to the persister, which saves them in a log on disk.
         let Some(persister) = &mut self.persister else { return };
 
-        // If the disk falls behind, we stop, and further changes pile up in the next record.
+        // If the disk falls behind, the persister accepts no more records, and we continue later.
         while persister.accepts_record() {
-            let Some((record_number, record)) = self.gossip.poll_record() else { break };
+            let Some((record_number, record)) = self.gossip_node.poll_record() else { break };
 
-            // The persister also needs the replica, to save a snapshot in place of a huge record.
-            let Some(replica) = self.gossip.replica(ReplicaKind::Durable) else { break };
+            // If a record is huge, the persister saves a snapshot of the whole replica instead.
+            let Some(replica) = self.gossip_node.replica(ReplicaKind::Durable) else { break };
             persister.save_record(record_number, record, replica);
         }
 
         // Once the log has grown large, a snapshot of the replica replaces it.
-        if let Some(replica) = self.gossip.replica(ReplicaKind::Durable) {
+        if let Some(replica) = self.gossip_node.replica(ReplicaKind::Durable) {
             persister.save_snapshot_if_due(replica);
         }
     }
 
     fn send_messages(&mut self) {
         let members = self.context.members.borrow();
-        while let Some(message) = self.gossip.poll_transmit() {
+        while let Some(message) = self.gossip_node.poll_transmit() {
             // Gossip may not know the address of a member yet, but the Raft log contains it.
             let address = message.address.or_else(|| members.addresses.get(&message.to).cloned());
             if let Some(address) = address {
@@ -107,22 +106,21 @@ impl ReplicaDriver {
 
     /// Publishes copies of the replicas for readers.
     fn publish_replicas(&mut self) {
-        // Our two replicas (durable and volatile) live inside `self.gossip`, which only this task
-        // can access. Readers get copies of them, so that they never have to wait for this task.
+        // The gossip node owns our two replicas (durable and volatile), and only this task can
+        // access it. Readers get copies of the replicas, so that they never wait for this task.
         let mut replicas = BTreeMap::new();
         for kind in REPLICA_KINDS {
-            if let Some(replica) = self.gossip.replica(kind) {
+            if let Some(replica) = self.gossip_node.replica(kind) {
                 replicas.insert(kind, replica.clone());
             }
         }
 
-        // In a simulation, pass the replicas to the probe, which checks their invariants.
-        if let Some(probe) = &self.context.options.probe {
-            probe.replicas(self.context.own_id, self.member_list_in_use.as_ref(), &replicas);
+        // In a simulation, an observer checks the invariants of the replicas.
+        if let Some(observer) = self.context.options.observer() {
+            observer.replicas(self.context.own_id, self.member_list_in_use.as_ref(), &replicas);
         }
 
-        // Along with the copies, we publish the durability of each namespace, which tells readers
-        // whether the durable or the volatile replica stores that namespace.
+        // Readers must also know which replica stores each namespace. `durability` tells them that.
         let durability = Arc::clone(&self.durability);
         self.channels.published.send_replace(PublishedReplicas {
             replicas,

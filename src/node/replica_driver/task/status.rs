@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::ReplicaDriver;
-use crate::clock::{Now, UnixMillis};
+use crate::clock::Now;
 use crate::crdt::MemberId;
-use crate::gossip::{KnownPeer, ReplicaKind};
+use crate::gossip::KnownPeer;
 use crate::node::metadata::{GossipPeer, GossipView, PublishedMetadata};
 use crate::node::namespace_settings::PackedSetting;
 use crate::node::replica_driver::REPLICA_KINDS;
 use crate::node::replica_driver::durability::MemberSettings;
-use crate::protocol::{CrdtStatus, DurabilityConflict, PeerStatus, ReplicaStatus};
+use crate::protocol::{CrdtStatus, PeerStatus, ReplicaStatus};
 use crate::raft::RaftId;
 
 impl ReplicaDriver {
@@ -19,15 +19,16 @@ impl ReplicaDriver {
     pub(super) fn publish_peers(&self, now: Now) {
         // The Raft driver uses gossip's view of the other nodes, for example to find failed ones.
         let mut nodes = BTreeMap::new();
-        for known_peer in self.gossip.peers() {
+        for known_peer in self.gossip_node.peers() {
             nodes.insert(RaftId(known_peer.peer.id.0), status_for_raft_driver(known_peer));
         }
 
-        // Replace the view, but keep the time at which we first published one. A node that is
-        // missing from the view counts as down since that time.
-        self.context.gossip.send_modify(|view| {
-            let first_published_ms = view.as_ref().map_or(now.monotonic_ms, |old| old.since_ms);
-            *view = Some(GossipView { since_ms: first_published_ms, nodes });
+        // Replace the published view. A view also says since when we've been watching the other
+        // nodes, so we carry that time over from the old view.
+        let view_sender = &self.context.gossip;
+        view_sender.send_modify(|view| {
+            let watching_since_ms = view.as_ref().map_or(now.monotonic_ms, |old| old.since_ms);
+            *view = Some(GossipView { since_ms: watching_since_ms, nodes });
         });
     }
 
@@ -53,21 +54,21 @@ impl ReplicaDriver {
             }
         }
 
-        // Decide. Without a clear majority, our earlier decisions stand, and a newcomer (a node
-        // that was recently added to the cluster) follows the other members.
-        let decisions = MemberSettings {
+        // Count the settings as votes. Our own history only matters if no clear majority emerges.
+        let settings = MemberSettings {
             own_id,
             own_settings: &self.context.options.namespaces,
             other_settings,
             unheard_members,
             earlier_decisions: persister.durability_decisions(),
             is_newcomer: persister.is_newcomer(),
-        }
-        .decide();
+        };
+        let decisions = settings.decide_by_majority();
 
         // Save the decisions, so that they still apply after a restart.
         let has_heard_all_members = unheard_members == 0;
-        persister.save_durability_decisions(decisions.decisions_to_save(), has_heard_all_members);
+        let decisions_to_save = decisions.decisions_to_save();
+        persister.save_decisions_and_newcomer_flag(decisions_to_save, has_heard_all_members);
         if decisions != *self.durability {
             self.durability = Arc::new(decisions);
         }
@@ -78,50 +79,28 @@ impl ReplicaDriver {
         // Report each running replica, with the replication lag between it and the other members.
         let mut replicas = BTreeMap::new();
         for kind in REPLICA_KINDS {
-            if let Some(replica) = self.gossip.replica(kind) {
-                let replication_lags = self.gossip.lags(kind, now);
+            if let Some(replica) = self.gossip_node.replica(kind) {
+                let replication_lags = self.gossip_node.lags(kind, now);
                 replicas.insert(kind, ReplicaStatus::from_replica(replica, replication_lags));
             }
         }
 
         // Report each other node that we know of through gossip.
-        let peers =
-            self.gossip.peers().map(|peer| PeerStatus::from_peer(peer, now.monotonic_ms)).collect();
+        let peers = self
+            .gossip_node
+            .peers()
+            .map(|peer| PeerStatus::from_peer(peer, now.monotonic_ms))
+            .collect();
 
-        CrdtStatus::from(StatusParts {
-            replicas,
-            peers,
-            durability_conflicts: self.durability.conflicts(&self.context.options.namespaces),
-            timestamp_limit: self.timestamp_limit_on_disk(),
-            clock_rejections: self.writes.clock_rejections,
-            malformed_messages: self.gossip.malformed(),
-            dropped_messages: self.channels.gossip_messages.dropped(),
-        })
-    }
-}
-
-/// The fields of a [`CrdtStatus`], under the names that the replica driver uses for them.
-struct StatusParts {
-    replicas: BTreeMap<ReplicaKind, ReplicaStatus>,
-    peers: Vec<PeerStatus>,
-    durability_conflicts: Vec<DurabilityConflict>,
-    timestamp_limit: UnixMillis,
-    clock_rejections: u64,
-    malformed_messages: u64,
-    dropped_messages: u64,
-}
-
-impl From<StatusParts> for CrdtStatus {
-    fn from(parts: StatusParts) -> Self {
-        // The fields on the left are public API, so they keep their older names.
-        Self {
-            spaces: parts.replicas,
-            sights: parts.peers,
-            disputes: parts.durability_conflicts,
-            reserved: parts.timestamp_limit,
-            clock_refusals: parts.clock_rejections,
-            malformed: parts.malformed_messages,
-            lost: parts.dropped_messages,
+        // The field names are public API, so they can't follow the terms that we use here.
+        CrdtStatus {
+            spaces: replicas,
+            sights: peers,
+            disputes: self.durability.conflicts(&self.context.options.namespaces),
+            reserved: self.timestamp_limit_on_disk(),
+            clock_refusals: self.writes.clock_rejections,
+            malformed: self.gossip_node.malformed(),
+            lost: self.channels.gossip_messages.dropped(),
         }
     }
 }
