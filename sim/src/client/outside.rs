@@ -68,11 +68,6 @@ impl RemoteOperation {
     pub const fn history_index(&self) -> u32 {
         self.history_index
     }
-
-    #[deprecated(note = "renamed to `history_index`")] // TEMPORARY
-    pub const fn call_index(&self) -> u32 {
-        self.history_index()
-    }
 }
 
 impl Clients {

@@ -94,19 +94,19 @@ fn print_spread_header() {
 }
 
 fn print_spread_row(measurement: &Spread) {
-    // A row shows how fast writes spread through one cluster: the median time until a write arrives
-    // at a node, and the 50th and 99th percentile of the time until it has arrived at all nodes.
-    let median_ms = measurement.median_arrival_ms();
-    let all_p50_ms = measurement.percentile_ms(50);
-    let all_p99_ms = measurement.percentile_ms(99);
+    // Print the cluster's size and its rate of message loss.
+    print!("{:>6} {:>4}%", measurement.nodes, measurement.loss_percent);
 
-    // The row also shows the bytes that a node sends: per write, and per second while it is idle.
-    let Spread { nodes, loss_percent, bytes_per_write, idle_bytes, .. } = measurement;
-    let (idle_replica_bytes, idle_failure_detector_bytes) = idle_bytes;
-    println!(
-        "{nodes:>6} {loss_percent:>4}% {median_ms:>6} ms {all_p50_ms:>6} ms {all_p99_ms:>6} ms \
-         {bytes_per_write:>8.0} {idle_replica_bytes:>10.0} {idle_failure_detector_bytes:>9.0}"
-    );
+    // Print how long a write takes to reach a typical node, and how long to reach all nodes.
+    print!(" {:>6} ms", measurement.median_arrival_ms());
+    for percentile in [50, 99] {
+        print!(" {:>6} ms", measurement.time_to_reach_all_nodes_ms(percentile));
+    }
+
+    // Print the bytes that a node sends for each write, and per second while there are no writes.
+    let (replication_bytes_per_s, failure_detection_bytes_per_s) = measurement.idle_bytes;
+    print!(" {:>8.0}", measurement.bytes_per_write);
+    println!(" {replication_bytes_per_s:>10.0} {failure_detection_bytes_per_s:>9.0}");
 }
 
 /// Measures and prints the traffic that makes two replicas equal again.

@@ -24,8 +24,8 @@ const KEY_BYTES: usize = 22;
 const VALUE_BYTES: usize = 64;
 /// Arbitrary byte that fills a value whose content does not matter.
 const ANY_FILL_BYTE: u8 = 9;
-/// Number of distinct values that are written.
-const DISTINCT_VALUES: usize = 251;
+/// Number of different bytes with which values are filled.
+const FILL_BYTE_COUNT: usize = 251;
 /// Number of unreplicated writes after which the replica's send queue is cleared.
 const WRITES_PER_QUEUE_CLEARING: usize = 1_000;
 /// Simulated time within which both nodes must join the cluster, in milliseconds.
@@ -70,12 +70,14 @@ impl ReplicaPair {
     /// Panics if the second replica does not receive all keys.
     #[must_use]
     pub fn new(key_count: usize) -> Self {
+        // Start a simulated cluster of two nodes.
         let node_count = 2;
         let seed = 1;
         let mut swarm = Swarm::new(node_count, seed);
         assert!(swarm.run_until(JOIN_TIME_MAX_MS, Swarm::has_converged), "both nodes join");
 
-        // Write all keys on one node only, and then run both nodes until the other has caught up.
+        // Fill both replicas with the same keys. Replicating each write separately would be slow,
+        // so we write all keys on one node, and then let the other node fetch them in bulk.
         let mut pair = Self { swarm, key_count };
         pair.write_without_replicating(0..key_count);
         pair.run_until_equal();
@@ -102,8 +104,9 @@ impl ReplicaPair {
     /// # Panics
     /// Panics if the two replicas do not become equal, or do not drop the tombstones.
     pub fn measure_repair_after_restore(&mut self, deleted_count: usize) -> Repair {
-        // Take a snapshot of the lagging node, delete some keys on both nodes, and then restore the
-        // snapshot. The lagging node now has the deleted keys again.
+        // We have two nodes with equal replicas. Take a snapshot of one node, and then delete some
+        // keys on both nodes, until not even tombstones remain. Restoring the snapshot brings the
+        // deleted keys back on that one node, which now lags behind.
         let (_, old_snapshot) = self.swarm.replica(LAGGING_NODE).snapshot();
         let deleted_keys = self.delete_and_drop_tombstones(deleted_count);
         self.restore_lagging_node(&old_snapshot);
@@ -144,19 +147,19 @@ impl ReplicaPair {
     }
 
     fn restore_lagging_node(&mut self, snapshot: &Bytes) {
-        // A node that goes back to a snapshot forgets which write ids it has used since. To keep
-        // them unique, write ids contain an incarnation number, which we must now increase.
-        let old_incarnation = self.swarm.replica(LAGGING_NODE).author().incarnation;
-        let new_incarnation_number = old_incarnation.0 + 1;
+        // An incarnation is a period in which a node loses no data. The node has lost none since
+        // we took the snapshot, so the snapshot belongs to the node's current incarnation.
+        let snapshot_incarnation = self.swarm.replica(LAGGING_NODE).author().incarnation;
+
+        // Going back to the snapshot does lose data, so the node must begin a new incarnation.
+        let new_incarnation_number = snapshot_incarnation.0 + 1;
         self.swarm.stop(LAGGING_NODE);
 
-        // Create a replica from the snapshot. We also pass the incarnation in which we took the
-        // snapshot, because the replica would discard a snapshot of any other incarnation.
+        // Create a replica from the snapshot, and restart the node with that replica.
         let parameters = self.swarm.start_parameters(LAGGING_NODE, new_incarnation_number);
-        let snapshot_state = SavedState::decode(snapshot, parameters.options.clock_bound_ms)
+        let saved_state = SavedState::decode(snapshot, parameters.options.clock_bound_ms)
             .expect("the snapshot is valid");
-        let restored_replica = Replica::begin(parameters, Some(snapshot_state), old_incarnation);
-
+        let restored_replica = Replica::begin(parameters, Some(saved_state), snapshot_incarnation);
         self.swarm.start(LAGGING_NODE, new_incarnation_number, Some(restored_replica));
     }
 
@@ -176,9 +179,7 @@ impl ReplicaPair {
         }
         clear_send_queue(&mut replica);
 
-        // Restart the node. Its incarnation number stays the same, since only data loss changes it.
-        let incarnation_number = replica.author().incarnation.0;
-        self.swarm.start(WRITER_NODE, incarnation_number, Some(replica));
+        self.swarm.restart_with_data(WRITER_NODE, replica);
     }
 
     /// Runs the nodes until both replicas are equal, and returns the cost.
@@ -211,10 +212,13 @@ fn write_numbered_key(replica: &mut Replica, key_number: usize, now: Now) {
     let reserved_until = now.wall.after(TIMESTAMP_HEADROOM_MS);
     replica.reserve(reserved_until);
 
-    let fill_byte = u8::try_from(key_number % DISTINCT_VALUES).expect("fits in u8");
-    let value = value(VALUE_BYTES, fill_byte);
+    // Fill the value with one repeated byte. We vary that byte, so that neighboring keys differ.
+    let fill_byte = u8::try_from(key_number % FILL_BYTE_COUNT).expect("fits in u8");
+    let new_value = value(VALUE_BYTES, fill_byte);
     let ttl = None;
-    replica.put(&numbered_key(key_number), value, ttl, now).expect("the replica accepts writes");
+    replica
+        .put(&numbered_key(key_number), new_value, ttl, now)
+        .expect("the replica accepts writes");
 }
 
 fn clear_send_queue(replica: &mut Replica) {

@@ -45,6 +45,10 @@ impl Spread {
     /// Returns the time in milliseconds within which this percentage of the writes reached all nodes.
     #[must_use]
     pub fn percentile_ms(&self, percent: usize) -> u64 {
+        self.time_to_reach_all_nodes_ms(percent)
+    }
+
+    pub(super) fn time_to_reach_all_nodes_ms(&self, percent: usize) -> u64 {
         percentile(&self.until_all_ms, percent)
     }
 
@@ -130,10 +134,11 @@ fn measure_writes(swarm: &mut Swarm, node_count: u64, writes: usize, seed: u64) 
 
 /// Starts a cluster and waits until every node has exchanged data with all others.
 fn start_cluster(nodes: u64, seed: u64) -> Swarm {
-    // A large cluster would take too long to bootstrap, so we start its nodes alone and merge them.
     let mut swarm = if nodes <= BOOTSTRAP_NODES_MAX {
         Swarm::new(nodes, seed)
     } else {
+        // Starting this many nodes together would take too long. It is faster to start each node
+        // as a cluster of its own, and then merge the clusters.
         Swarm::from_single_nodes(nodes, seed)
     };
 
@@ -141,7 +146,8 @@ fn start_cluster(nodes: u64, seed: u64) -> Swarm {
     // distort our measurements, so we wait until no replica has a member left to ask.
     let have_asked_all =
         |swarm: &Swarm| swarm.ids().all(|id| swarm.replica(id).members_to_ask().next().is_none());
-    assert!(swarm.run_until(START_TIME_MAX_MS, have_asked_all), "all nodes exchange data");
+    let has_finished_in_time = swarm.run_until(START_TIME_MAX_MS, have_asked_all);
+    assert!(has_finished_in_time, "all nodes exchange data");
 
     // Gossip messages have an entry for each node that has ever written. We let every node write
     // once now, so that messages already have their full size when we begin to measure traffic.
@@ -185,21 +191,20 @@ pub fn longest_delay_while_member_is_down(writes: usize, seed: u64) -> u64 {
     const DOWN_MEMBER: u64 = 3;
     let node_count = 3;
     let mut swarm = Swarm::new(node_count, seed);
-    let have_running_nodes_joined =
-        |swarm: &Swarm| swarm.ids().all(|id| swarm.replica(id).has_joined());
-    assert!(swarm.run_until(ARRIVAL_TIME_MAX_MS, have_running_nodes_joined), "all nodes join");
+    assert!(
+        swarm.run_until(ARRIVAL_TIME_MAX_MS, Swarm::have_running_nodes_joined),
+        "all nodes join"
+    );
 
     // Stop one member for good, and restart the reader without its data. The reader now wants to
     // fetch data from all other members, including the member that is down.
     swarm.stop(DOWN_MEMBER);
     swarm.restart_without_data(READER);
-    assert!(
-        swarm.run_until(ARRIVAL_TIME_MAX_MS, have_running_nodes_joined),
-        "the restarted node joins"
-    );
+    let has_rejoined = swarm.run_until(ARRIVAL_TIME_MAX_MS, Swarm::have_running_nodes_joined);
+    assert!(has_rejoined, "the restarted node joins");
 
-    // A writer does not send large values on its own, so the reader has to fetch them too. We
-    // measure how long that takes. It takes long if the reader waits for the member that is down.
+    // Write large values, which reach the reader only when the reader fetches them. If the reader
+    // is stuck waiting for the member that is down, we will measure a long delay.
     let fill_byte = 1;
     let mut longest_ms = 0;
     for number in 0..writes {

@@ -139,6 +139,13 @@ impl Swarm {
         self.start(id, incarnation_number, existing_replica);
     }
 
+    /// Starts a stopped node again with the replica that [`Self::stop`] has returned.
+    pub(super) fn restart_with_data(&mut self, id: u64, replica: Replica) {
+        // A node's incarnation number changes only when the node loses data, so we keep the number.
+        let incarnation_number = replica.author().incarnation.0;
+        self.start(id, incarnation_number, Some(replica));
+    }
+
     /// Stops a running node, and starts it again with an empty replica.
     pub(super) fn restart_without_data(&mut self, id: u64) {
         // The node forgets which write ids it has used. To keep them unique, write ids contain an
@@ -161,12 +168,12 @@ impl Swarm {
         let mut node = Node::new(identity, self.rng.next());
         node.set_seeds([address(1).as_str().into()]);
 
-        // Give the node its replica and the current member list. We simulate no disks, so the
-        // replica is always volatile (in memory), even if the caller has kept it from an earlier
-        // start.
+        // Give the node its replica. We simulate no disks, so replicas are volatile (in memory).
         let replica =
             existing_replica.unwrap_or_else(|| self.empty_replica(id, incarnation_number));
         node.start(ReplicaKind::Volatile, replica, now);
+
+        // Give the node the list of cluster members, and add the node to the simulated network.
         node.set_list(&self.member_list, now);
         self.nodes.insert(id, node);
 
@@ -322,6 +329,10 @@ impl Swarm {
         self.nodes.keys().copied()
     }
 
+    pub(super) fn have_running_nodes_joined(&self) -> bool {
+        self.ids().all(|id| self.replica(id).has_joined())
+    }
+
     /// Returns true if all nodes have joined the cluster and have received the same writes.
     #[must_use]
     pub fn has_converged(&self) -> bool {
@@ -362,7 +373,7 @@ impl Swarm {
         // Tick again when the next timer expires, but at least 1 ms from now, so time advances.
         let next_timer_ms = node.due_ms();
         self.schedule_tick(id, next_timer_ms.max(now.monotonic_ms + 1));
-        self.send_messages_and_update_tick(id);
+        self.send_outgoing_messages(id);
     }
 
     fn schedule_tick(&mut self, id: u64, at_ms: u64) {
@@ -377,7 +388,10 @@ impl Swarm {
         if next_timer_ms > self.now_ms && next_timer_ms < self.next_tick_ms[&node_id] {
             self.schedule_tick(node_id, next_timer_ms);
         }
+        self.send_outgoing_messages(node_id);
+    }
 
+    fn send_outgoing_messages(&mut self, node_id: u64) {
         // Move the node's outgoing messages to the network, except those with an invalid address.
         while let Some(message) = self.take_outgoing_message(node_id) {
             if let Some(receiver) = receiver_id(&message) {

@@ -51,9 +51,9 @@ const DEFAULT_SEED_COUNT: u64 = 20;
 /// Default number of runs, each with another seed, in which a deliberate bug must be found.
 const SEEDS_PER_BUG: u64 = 100;
 /// With at least this many runs, the simulator fails unless every kind of fault has occurred.
-const RUNS_TO_COVER_ALL_FAULTS: u64 = 20;
+const SEEDS_TO_COVER_ALL_FAULTS: u64 = 20;
 /// With at least this many runs, the simulator fails unless a leader has demoted a voter.
-const RUNS_TO_COVER_DEMOTION: u64 = 60;
+const SEEDS_TO_COVER_DEMOTION: u64 = 60;
 /// Largest percentage of seeds that may test too little, for example because no fault occurred.
 const WEAK_SEEDS_PERCENT_MAX: u64 = 5;
 /// Message for runs that have not tested the CRDT replicas enough.
@@ -114,13 +114,13 @@ struct Totals {
     failed: u64,
     /// Number of successful runs that tested little, because no fault occurred or because the
     /// outcomes of most operations are unknown.
-    seeds_testing_too_little: u64,
+    weak_seeds: u64,
     operations: u64,
     faults: BTreeMap<FaultKind, u64>,
     replicas: ReplicaCounts,
     /// Number of times that a leader demoted a voter to learner.
     demoted_voters: u64,
-    simulated: Duration,
+    simulated_time: Duration,
     /// Real time of the runs, summed over all threads. Excludes the repeated runs that check
     /// determinism.
     real_time_of_all_threads: Duration,
@@ -278,11 +278,12 @@ fn run_and_check_determinism(args: &Args, seed: u64) -> Report {
         return first;
     }
 
-    // The runs differ. We don't know at which event, so we report only the two hashes, and leave
-    // the failure's list of events empty.
-    let both_hashes = format!("hash {:016x}, and {:016x}", first.hash, second.hash);
-    let violation = REPEATABLE.broken(both_hashes);
-    Report { result: Err(violation), failure: Some(Failure::default()), ..first }
+    // The runs differ, which violates the invariant that runs are repeatable. We don't know at
+    // which event they differ, so the report shows only the two hashes.
+    let details = format!("hash {:016x}, and {:016x}", first.hash, second.hash);
+    let violation = REPEATABLE.broken(details);
+    let failure_without_events = Failure::default();
+    Report { result: Err(violation), failure: Some(failure_without_events), ..first }
 }
 
 /// Simulates one seed in a new thread, and prints the events that `trace_filter` selects.
@@ -320,7 +321,9 @@ impl Totals {
     fn add(&mut self, report: &Report) {
         self.seeds += 1;
         self.failed += u64::from(report.result.is_err());
-        self.seeds_testing_too_little += u64::from(tests_too_little(report));
+
+        // A seed is weak if its run has passed but proves little, for example if no fault occurred.
+        self.weak_seeds += u64::from(tests_too_little(report));
 
         self.operations += report.result.as_ref().map_or(0, |summary| summary.operations);
         for (kind, count) in &report.faults {
@@ -329,7 +332,7 @@ impl Totals {
         self.replicas.add(&report.replica_counts);
         self.demoted_voters += report.demoted_voters;
 
-        self.simulated += report.simulated;
+        self.simulated_time += report.simulated_time;
         self.real_time_of_all_threads += report.real_time;
     }
 
@@ -337,7 +340,7 @@ impl Totals {
     fn speedup(&self) -> f64 {
         // Avoid a division by zero if no seed was run.
         let real_time = self.real_time_of_all_threads.max(Duration::from_nanos(1));
-        self.simulated.as_secs_f64() / real_time.as_secs_f64()
+        self.simulated_time.as_secs_f64() / real_time.as_secs_f64()
     }
 }
 
@@ -384,9 +387,9 @@ fn print_summary(totals: &Totals, wall_time: Duration) {
          ratio={speedup:.0}x",
         totals.seeds,
         totals.failed,
-        totals.seeds_testing_too_little,
+        totals.weak_seeds,
         totals.operations,
-        totals.simulated.as_secs(),
+        totals.simulated_time.as_secs(),
         wall_time.as_secs_f64(),
     );
 }
@@ -398,9 +401,8 @@ fn coverage_gaps(totals: &Totals) -> Vec<String> {
         gaps.push("no seed was run".to_owned());
     }
 
-    // A few runs may miss a rare situation by chance, so we require each situation only after
-    // enough runs.
-    if totals.seeds >= RUNS_TO_COVER_ALL_FAULTS {
+    // A few seeds may miss a rare fault by chance, so we expect all faults only after many seeds.
+    if totals.seeds >= SEEDS_TO_COVER_ALL_FAULTS {
         let missing_faults = FaultKind::all().filter(|kind| !totals.faults.contains_key(kind));
         let names: Vec<_> = missing_faults.map(FaultKind::as_str).collect();
         if !names.is_empty() {
@@ -410,13 +412,15 @@ fn coverage_gaps(totals: &Totals) -> Vec<String> {
             gaps.push(REPLICA_COVERAGE_GAP.to_owned());
         }
     }
-    if totals.seeds >= RUNS_TO_COVER_DEMOTION && totals.demoted_voters == 0 {
+
+    // After many seeds, some leader should also have demoted a voter to a learner.
+    if totals.seeds >= SEEDS_TO_COVER_DEMOTION && totals.demoted_voters == 0 {
         gaps.push("no leader has made a voter a learner".to_owned());
     }
 
-    // A seed is "weak" if its run tests too little, for example because no fault occurred. We
-    // tolerate a small percentage of weak seeds.
-    let weak_seeds = totals.seeds_testing_too_little;
+    // A seed is "weak" if it tests too little, for example because no fault occurred. We tolerate
+    // a small percentage of weak seeds.
+    let weak_seeds = totals.weak_seeds;
     if weak_seeds * 100 > totals.seeds * WEAK_SEEDS_PERCENT_MAX {
         gaps.push(format!("too many weak seeds: {weak_seeds} of {}", totals.seeds));
     }

@@ -77,15 +77,15 @@ fn crash_disks(disks: [&HostDisk; 2], data_loss: DataLoss) -> CrashKind {
             CrashKind::PowerFailure
         }
         DataLoss::Random { crash_seed } => {
-            // First crash each disk on its own. A disk loses power if the seed chooses a power
-            // failure, or if an earlier error has left the disk in need of a reboot.
+            // A crash may or may not come with a power failure. Each disk decides that for itself,
+            // from the seed and its own state, so the two disks can disagree.
             let crash_kinds = disks.map(|disk| disk.crash_and_maybe_lose_power(crash_seed));
             if !crash_kinds.contains(&CrashKind::PowerFailure) {
                 return CrashKind::ProcessOnly;
             }
 
-            // At least one disk has lost power. Both disks are in the same computer, so the other
-            // disk must lose power too. We cut the power of both, since a repeat does no harm.
+            // The disks are in the same computer, so if one loses power, both must. This changes
+            // nothing on a disk that has already lost power above.
             disks.into_iter().for_each(|disk| disk.lose_power(crash_seed));
             CrashKind::PowerFailure
         }

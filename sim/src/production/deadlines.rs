@@ -128,7 +128,7 @@ impl RunState {
     }
 
     /// Stops tracking a request or call, and checks that it has not timed out early.
-    pub fn untrack_deadline(&mut self, id: DeadlineId, has_timed_out: bool) {
+    pub fn untrack_and_check_deadline(&mut self, id: DeadlineId, has_timed_out: bool) {
         match id {
             DeadlineId::Request(id) => self.untrack_request_deadline(id, has_timed_out),
             DeadlineId::Call(id) => self.untrack_call_deadline(id, has_timed_out),

@@ -123,15 +123,10 @@ impl EventLog {
         end_us: u64,
         readable_names: &Replacements,
         node_descriptions: Vec<String>,
-        is_final_check: bool,
+        is_whole_run_check: bool,
     ) -> Failure {
         let end_time = SimTime { step: self.last_step, at_us: end_us };
         let all_events: Vec<_> = self.lines.iter().map(|line| line.event).collect();
-
-        // The report shows only the relevant events. To find them, it needs the numbers that the
-        // violation mentions, such as 17 in "request 17". It also needs `is_final_check`: a check
-        // after the end of the run examines the whole run, and not only the latest events.
-        let mentioned_numbers = NumbersInViolation::in_text(&violation.details);
 
         // In the text of an event, replace long node ids with readable names such as "n1".
         let format_event = |position: usize| {
@@ -139,11 +134,15 @@ impl EventLog {
             event_line(event.time, *node, &readable_names.apply(text))
         };
 
-        Failure::new(
+        // Keep only the events that explain the violation. For example, if the violation mentions
+        // "request 17", we keep the events of request 17. If the check has examined the whole run,
+        // the cause may lie long before the latest events.
+        let mentioned_numbers = NumbersInViolation::in_text(&violation.details);
+        Failure::with_relevant_events(
             end_time,
             &all_events,
             &mentioned_numbers,
-            is_final_check,
+            is_whole_run_check,
             format_event,
             node_descriptions,
         )

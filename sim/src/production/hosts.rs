@@ -55,7 +55,7 @@ pub(super) struct Host {
     /// Handle of the running node, or None if no node runs.
     pub handle: Option<NodeHandle>,
     /// Newest copy of the node's state machine, from which clients read.
-    pub machine: StateMachine,
+    pub readable_state_machine: StateMachine,
     pub is_paused: bool,
     /// Simulated time at which the last pause ended, in microseconds.
     pub last_resumed_at_us: u64,
@@ -85,7 +85,7 @@ pub(super) struct Host {
 /// Identity of a node on a simulated machine. Each replacement of the machine's disks makes a new
 /// node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Incarnation {
+pub(super) struct HostAndDisks {
     pub host_index: u8,
     pub replaced_disks: u64,
 }
@@ -94,7 +94,7 @@ pub(super) struct Incarnation {
 struct NodeConfig {
     disks: Disks<HostDisk>,
     options: NodeOptions,
-    ids_and_seed: RandomNumbers,
+    random_numbers: RandomNumbers,
 }
 
 /// Role of a host in the cluster.
@@ -125,9 +125,9 @@ pub(super) enum ProcessState {
     /// The process runs, and its node is starting or running.
     Up,
     /// The node has stopped by itself, but its process still exists.
-    NodeStopped,
+    NodeStoppedByItself,
     /// The node was closed properly, but its process still exists.
-    NodeClosed,
+    NodeClosedOnRequest,
 }
 
 impl Host {
@@ -142,7 +142,7 @@ impl Host {
             replica_disk: HostDisk::default(),
             process_state: ProcessState::Down,
             handle: None,
-            machine: StateMachine::new(EPOCH),
+            readable_state_machine: StateMachine::new(EPOCH),
             is_paused: false,
             last_resumed_at_us: 0,
             has_disk_fault: false,
@@ -194,8 +194,8 @@ impl Host {
 
     /// Returns the identity of the node on this machine, which changes each time the disks are
     /// replaced.
-    pub const fn incarnation(&self) -> Incarnation {
-        Incarnation { host_index: self.index, replaced_disks: self.replaced_disks }
+    pub const fn host_and_disks(&self) -> HostAndDisks {
+        HostAndDisks { host_index: self.index, replaced_disks: self.replaced_disks }
     }
 
     /// Kills the node's process, which loses its memory. The disks and the clock survive.
@@ -203,7 +203,7 @@ impl Host {
         Handle::current().kill(self.process);
         self.process_state = ProcessState::Down;
         self.handle = None;
-        self.machine = StateMachine::new(EPOCH);
+        self.readable_state_machine = StateMachine::new(EPOCH);
         self.is_paused = false;
         self.has_disk_fault = false;
         self.close_sender = None;
@@ -232,6 +232,13 @@ impl Host {
         self.has_disk_fault |= is_full;
         for disk in [&self.raft_disk, &self.replica_disk] {
             disk.set_full(is_full);
+        }
+    }
+
+    /// Makes the disks full again if they were full before a crash cleared their faults.
+    fn restore_full_disk_fault(&mut self) {
+        if self.is_disk_full {
+            self.set_disk_full(true);
         }
     }
 
@@ -279,7 +286,8 @@ impl Host {
         let mut options = NodeOptions::alone(self.name(), self.clock.clone());
         options.network = Some(self.network_options(member_addresses));
 
-        // The initial nodes found (bootstrap) the cluster together. All other nodes must join it.
+        // The initial nodes bootstrap the cluster together. Only they may be its founders, and all
+        // other nodes must join later.
         options.bootstrap_expect = usize::try_from(plan.nodes).expect("a run has few hosts");
         options.may_found = self.role == HostRole::Bootstrapper;
 
@@ -287,8 +295,7 @@ impl Host {
         options.crdt = replica_options(plan);
         options.storage = plan.storage_options();
 
-        // The largest size of a CRDT replica's log is also the smallest size that triggers a
-        // snapshot, because the snapshot replaces the log.
+        // A CRDT replica takes a snapshot once the records in its log reach this size.
         options.crdt_snapshot_bytes_min = plan.record_bytes_max;
 
         // The probe is the hook through which the simulator observes the node.
@@ -350,7 +357,7 @@ fn replica_options(plan: &Plan) -> crdt::Options {
 
 /// Generates the random ids and the seed for a simulated node. A real node gets them from the
 /// operating system.
-fn draw_ids_and_seed(rng: &mut Rng) -> RandomNumbers {
+fn draw_random_numbers(rng: &mut Rng) -> RandomNumbers {
     RandomNumbers {
         // Raft ids start at 1.
         id: RaftId(rng.next().max(1)),
@@ -370,14 +377,15 @@ impl SharedState {
     pub fn start_node(&self, host_index: u8) {
         let state = &mut *self.lock();
         let host = &mut state.hosts[usize::from(host_index)];
-        if host.process_state != ProcessState::Down || host.role == HostRole::Spare {
+        let is_already_started = host.process_state != ProcessState::Down;
+        let is_unused = host.role == HostRole::Spare;
+        if is_already_started || is_unused {
             return;
         }
 
-        // A crash clears all faults of the simulated disks, but a full disk must stay full.
-        if host.is_disk_full {
-            host.set_disk_full(true);
-        }
+        // If the host has crashed, that has cleared all injected disk faults. But a real disk that
+        // is full would still be full after a crash.
+        host.restore_full_disk_fault();
 
         host.process_state = ProcessState::Up;
         host.start_count += 1;
@@ -402,8 +410,8 @@ impl SharedState {
         config: NodeConfig,
         close_receiver: oneshot::Receiver<()>,
     ) {
-        let NodeConfig { disks, options, ids_and_seed } = config;
-        let mut node = match ClusterNode::open_on(disks, options, ids_and_seed).await {
+        let NodeConfig { disks, options, random_numbers } = config;
+        let mut node = match ClusterNode::open_on(disks, options, random_numbers).await {
             Ok(node) => node,
             Err(error) => {
                 self.lock().handle_failed_start(host_index, &error.to_string());
@@ -436,22 +444,25 @@ impl SharedState {
 impl RunState {
     /// Returns the configuration of the node that is starting on a host.
     fn configure_node(&mut self, host_index: u8, shared: SharedState) -> NodeConfig {
+        // A starting node needs a few random numbers, such as its node id.
         let host = &self.hosts[usize::from(host_index)];
         let mut rng = host.rng_for_current_start(&self.plan);
-        let ids_and_seed = draw_ids_and_seed(&mut rng);
+        let random_numbers = draw_random_numbers(&mut rng);
 
-        // Remember where the node runs, so that a failure report can show the host's name instead
-        // of the node's long id.
-        self.node_hosts.entry(ids_and_seed.id).or_insert(host.incarnation());
+        // For failure reports, remember which host and which set of disks the node id belongs to.
+        self.node_hosts.entry(random_numbers.id).or_insert(host.host_and_disks());
 
         // The node looks for its cluster at the addresses of all expected members.
         let expected_members = self.hosts.iter().filter(|host| host.role.should_be_member());
         let addresses = expected_members.map(Host::address).collect();
-        let observer = host.observer(shared, &self.plan, rng.next());
+
+        // The observer reports the node's state changes to the simulator, which checks them.
+        let observer_seed = rng.next();
+        let observer = host.observer(shared, &self.plan, observer_seed);
         let options = host.node_options(&self.plan, self.membership_rules, addresses, observer);
 
         let disks = Disks { raft: host.raft_disk.clone(), crdt: Some(host.replica_disk.clone()) };
-        NodeConfig { disks, options, ids_and_seed }
+        NodeConfig { disks, options, random_numbers }
     }
 
     fn handle_failed_start(&mut self, host_index: u8, reason: &str) {
@@ -474,14 +485,14 @@ impl RunState {
 
     /// Records that a node has closed as requested.
     fn record_closed_node(&mut self, host_index: u8) {
-        self.host_mut(host_index).process_state = ProcessState::NodeClosed;
+        self.host_mut(host_index).process_state = ProcessState::NodeClosedOnRequest;
         let text = format_args!("has closed as requested");
         self.event_log.add(Some(host_index), EventKind::Major, text);
     }
 
     /// Records that a node has stopped by itself, or has failed to start.
     fn record_stopped_node(&mut self, host_index: u8, reason: &str) {
-        self.host_mut(host_index).process_state = ProcessState::NodeStopped;
+        self.host_mut(host_index).process_state = ProcessState::NodeStoppedByItself;
         let text = format_args!("has stopped: {reason}");
         self.event_log.add(Some(host_index), EventKind::Major, text);
     }

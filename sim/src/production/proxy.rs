@@ -26,7 +26,7 @@ use tokio::sync::Notify;
 use crate::names::NodeName;
 
 /// Network id of the first remote client of the Raft store. The lower ids belong to hosts.
-pub(super) const FIRST_RAFT_CLIENT: Endpoint = 8;
+const FIRST_RAFT_CLIENT: Endpoint = 8;
 /// Network id of the first remote client of the CRDT replicas.
 pub(super) const FIRST_REPLICA_CLIENT: Endpoint = 20;
 /// Number of clients that call a CRDT replica from within the process of its node.
@@ -65,6 +65,12 @@ impl Link {
     pub const fn reversed(self) -> Self {
         Self { from: self.to, to: self.from }
     }
+}
+
+/// Decision on how many bytes of a chunk the proxy forwards.
+enum ChunkVerdict {
+    PassWhole,
+    TruncateTo(usize),
 }
 
 /// Handle to the proxy. Clones share the same state.
@@ -233,7 +239,9 @@ impl Proxy {
 
             // Injected faults can block the link for a while, or end the stream within this chunk.
             self.wait_while_blocked(link).await;
-            if let Some(truncated_len) = self.apply_truncation(link, chunk.len()) {
+            if let ChunkVerdict::TruncateTo(truncated_len) =
+                self.apply_truncation(link, chunk.len())
+            {
                 let _ = writer.write_all(&chunk[..truncated_len]).await;
                 break;
             }
@@ -258,21 +266,22 @@ impl Proxy {
         self.0.faults_changed.notified().await;
     }
 
-    /// Returns the length to which a chunk must be truncated, or None if the whole chunk may pass.
-    fn apply_truncation(&self, link: Link, chunk_len: usize) -> Option<usize> {
-        // A truncation is an injected fault that lets only a number of further bytes pass over one
-        // link. Count the chunk against that number.
+    /// Counts a chunk against the link's truncation, if it has one.
+    fn apply_truncation(&self, link: Link, chunk_len: usize) -> ChunkVerdict {
+        // A truncation is an injected fault that lets only a limited number of bytes pass over one
+        // link. A link without a truncation has no limit.
         let mut state = self.lock();
-        let truncation = state.truncation.as_mut().filter(|truncation| truncation.link == link)?;
+        let truncation = state.truncation.as_mut().filter(|truncation| truncation.link == link);
+        let Some(truncation) = truncation else { return ChunkVerdict::PassWhole };
         if chunk_len <= truncation.remaining_bytes {
             truncation.remaining_bytes -= chunk_len;
-            return None;
+            return ChunkVerdict::PassWhole;
         }
 
         // The limit lies within this chunk. A truncation strikes only once, so remove it.
         let truncated_len = truncation.remaining_bytes;
         state.truncation = None;
-        Some(truncated_len)
+        ChunkVerdict::TruncateTo(truncated_len)
     }
 
     fn lock(&self) -> MutexGuard<'_, ProxyState> {
@@ -283,6 +292,11 @@ impl Proxy {
 async fn write_and_flush(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
     writer.write_all(bytes).await?;
     writer.flush().await
+}
+
+/// Returns the endpoint of a remote client of the Raft store.
+pub(super) const fn raft_client_endpoint(client_index: u8) -> Endpoint {
+    FIRST_RAFT_CLIENT + client_index
 }
 
 /// Returns the IP address of a host or client.

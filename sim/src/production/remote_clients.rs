@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use madsim::time::sleep;
 use plimsoll::check::history::{CallResult, LogPosition, Request, ReturnValue};
-use plimsoll::client::{Client, ClientOptions, PositionRecorder};
+use plimsoll::client::{Client, ClientOptions, OperationPosition, PositionRecorder};
 use plimsoll::cluster::{ClusterAccess, ClusterSession};
 use plimsoll::error::{Error, ErrorKind, Outcome};
 use plimsoll::history::recorder::answers;
@@ -23,7 +23,7 @@ use plimsoll::kv::{Action, CommandResult, QualifiedKey, SessionId, SessionStamp}
 
 use super::event_log::EventKind;
 use super::hosts::secret;
-use super::proxy::{Endpoint, FIRST_RAFT_CLIENT, client_proxy_address};
+use super::proxy::{Endpoint, client_proxy_address, raft_client_endpoint};
 use super::state::{RunState, SharedState, create_process, spawn_in};
 use crate::client::outside::RemoteOperation;
 use crate::invariants::{Promise, Violation};
@@ -72,20 +72,13 @@ pub(super) struct RemoteClient {
     /// Concurrent operations share the recorder; see [`Self::await_response`].
     position_recorder: Arc<PositionRecorder>,
     /// Largest number of operations that start at once.
-    burst_max: u64,
+    operations_per_burst_max: u64,
     /// Average time between two bursts of operations, in milliseconds.
     burst_period_ms: u64,
     /// Longest timeout of an operation, in milliseconds.
     timeout_max_ms: u64,
     /// Seed for the random choices of this client.
     pub seed: u64,
-}
-
-/// Place in the Raft log at which the cluster has executed an operation.
-struct Execution {
-    log_position: LogPosition,
-    /// Session and sequence number that identify a write; None for a read.
-    session_stamp: Option<SessionStamp>,
 }
 
 /// Returns the options of a simulated client that reaches all hosts through the proxy.
@@ -102,14 +95,13 @@ impl SharedState {
     pub fn start_remote_clients(&self, client_indexes: &[u8]) {
         let mut state = self.lock();
 
-        // By default, the simulator hands a client's requests directly to a node. Mark these
-        // clients as remote, which means that they use the network instead. The call returns the
-        // clients' watches (subscriptions to key changes), because we now have to run them.
+        // Mark the clients as remote, which means that they reach the nodes over the network. Their
+        // watches (subscriptions to key changes) must use the network too, so we take them over.
         let watches = state.clients.make_remote(client_indexes);
 
         for &index in client_indexes {
             // Give the client its own network endpoint, so that a fault can hit it alone.
-            let endpoint = FIRST_RAFT_CLIENT + index;
+            let endpoint = raft_client_endpoint(index);
             let process = create_process(&format!("c{index}"), endpoint);
             state.remote_clients.push((endpoint, process));
 
@@ -124,24 +116,26 @@ impl SharedState {
 }
 
 impl RemoteClient {
-    fn new(shared: SharedState, locked_state: &RunState, index: u8, endpoint: Endpoint) -> Self {
-        // The caller holds the lock of `shared`, so we read the settings from `locked_state`.
-        let plan = &locked_state.plan;
-        let options = client_options(endpoint, locked_state.host_count());
-
-        // The client reports the Raft log position of each operation to this recorder.
+    fn new(shared: SharedState, state: &RunState, index: u8, endpoint: Endpoint) -> Self {
+        // Create the library's client. It reports the Raft log position of each operation to the
+        // recorder.
+        let options = client_options(endpoint, state.host_count());
         let position_recorder = Arc::<PositionRecorder>::default();
         let client = Client::with_observer(options, position_recorder.clone());
+
+        // Reads use the client directly. Writes go through a session on top of the client, so that
+        // a retried write executes only once.
+        let session = ClusterSession::new(ClusterAccess::Client(client.clone()));
         Self {
             shared,
             index,
-            session: ClusterSession::new(ClusterAccess::Client(client.clone())),
+            session,
             client,
             position_recorder,
-            burst_max: plan.burst_max,
-            burst_period_ms: plan.burst_period_ms,
-            timeout_max_ms: locked_state.client_timeout_ms(),
-            seed: client_seed(plan, index),
+            operations_per_burst_max: state.plan.burst_max,
+            burst_period_ms: state.plan.burst_period_ms,
+            timeout_max_ms: state.client_timeout_ms(),
+            seed: client_seed(&state.plan, index),
         }
     }
 
@@ -152,7 +146,7 @@ impl RemoteClient {
         sleep(Duration::from_millis(start_ms)).await;
 
         while !self.shared.lock().are_faults_repaired {
-            let operation_count = rng.between(1, self.burst_max);
+            let operation_count = rng.between(1, self.operations_per_burst_max);
             for _ in 0..operation_count {
                 tokio::spawn(Arc::clone(&self).perform_operation());
             }
@@ -173,11 +167,14 @@ impl RemoteClient {
     fn start_operation(&self) -> RemoteOperation {
         let state = &mut *self.shared.lock();
         let request_id = state.next_request_id();
-        let RunState { clients, plan, choices: random_choices, event_log, .. } = state;
+        let RunState { clients, plan, random_choices, event_log, .. } = state;
 
-        // Generate a random operation. `clients` records its start for the linearizability check,
-        // with the same time as the event that we log below.
-        clients.set_time(event_log.next_time());
+        // We record the start of the operation twice: in the clients' history, and then in the
+        // event log. Both records should show the same time.
+        let start_time = event_log.next_time();
+        clients.set_time(start_time);
+
+        // Generate a random operation, which also adds it to the history.
         let operation =
             clients.start_remote_operation(self.index, plan, random_choices, request_id);
 
@@ -191,12 +188,12 @@ impl RemoteClient {
     async fn read(&self, operation: &RemoteOperation) {
         let timeout = self.timeout_for(operation);
         let read = self.send_read(operation, timeout);
-        let (result, execution) = self.await_response(&describe(operation), timeout, read).await;
+        let (result, position) = self.await_response(&describe(operation), timeout, read).await;
         match result {
             Ok(result) => {
                 // The linearizability check needs to know at which position of the Raft log the
                 // cluster has executed the read.
-                let read_position = execution.map(|execution| execution.log_position);
+                let read_position = position.map(|OperationPosition { label, .. }| label);
                 self.finish_with_read_position(operation, result, read_position);
             }
             Err(error) => self.handle_failure(operation, &error),
@@ -209,16 +206,14 @@ impl RemoteClient {
         description: &str,
         timeout: Duration,
         call: impl Future<Output = Result<T, Error>>,
-    ) -> (Result<T, Error>, Option<Execution>) {
+    ) -> (Result<T, Error>, Option<OperationPosition>) {
         let result = self.await_and_check_timing(description, timeout, call).await;
 
-        // The result lacks the log position, which the client library passes to our recorder
-        // instead. Take the position at once, before a concurrent call overwrites it.
-        let execution = self.position_recorder.take().map(|position| Execution {
-            log_position: position.label,
-            session_stamp: position.stamp,
-        });
-        (result, execution)
+        // The client library doesn't return the Raft log position at which the call was executed.
+        // It stores the position in `position_recorder` instead. We take the position at once,
+        // before a concurrent call overwrites it.
+        let position = self.position_recorder.take();
+        (result, position)
     }
 
     /// Sends a read to the cluster, and converts the response to a [`CallResult`].
@@ -254,10 +249,10 @@ impl RemoteClient {
         // Send the command. Along with the result, we learn where in the Raft log it was executed.
         let timeout = self.timeout_for(&operation);
         let write = self.session.write(command, timeout);
-        let (result, execution) = self.await_response(&describe(&operation), timeout, write).await;
+        let (result, position) = self.await_response(&describe(&operation), timeout, write).await;
         let error = match result {
             Ok(response) => {
-                self.handle_write_response(&mut operation, &response, execution);
+                self.handle_write_response(&mut operation, &response, position);
                 return;
             }
             Err(error) => error,
@@ -278,20 +273,20 @@ impl RemoteClient {
     /// Retries a write with an unknown outcome until its result is known.
     async fn resolve_unknown_outcome(&self, mut operation: RemoteOperation, write_id: &str) {
         // Give each operation its own sequence of random backoffs.
-        let salt = u64::from(operation.call_index());
+        let salt = u64::from(operation.history_index());
         let mut rng = Rng::for_purpose(self.seed, salt);
         let timeout = self.timeout_for(&operation);
         let description = format!("asking for the outcome of request {}", operation.request_id.0);
         loop {
             sleep(self.draw_resolve_backoff(&mut rng)).await;
 
-            // Send the write again under the same id, so that the cluster executes it at most
-            // once. Along with the result, we learn where in the Raft log it was executed.
-            let retry = self.session.resolve(write_id, timeout);
-            let (result, execution) = self.await_response(&description, timeout, retry).await;
+            // Ask for the outcome. The session remembers the write by its id and sends it again,
+            // but the cluster executes it at most once. We also learn its position in the Raft log.
+            let request = self.session.resolve(write_id, timeout);
+            let (result, position) = self.await_response(&description, timeout, request).await;
             match result {
                 Ok((_command, response)) => {
-                    return self.handle_write_response(&mut operation, &response, execution);
+                    return self.handle_write_response(&mut operation, &response, position);
                 }
                 // The session no longer knows the write, so the outcome stays unknown for ever.
                 Err(error) if has_reason(&error, "forgotten") => {
@@ -343,23 +338,24 @@ impl RemoteClient {
         &self,
         operation: &mut RemoteOperation,
         response: &CommandResult,
-        execution: Option<Execution>,
+        position: Option<OperationPosition>,
     ) {
         // The response must be of the kind that the request calls for.
         let Some(result) = answers::from_reply(&operation.request, response) else {
             return self.record_invalid_response(operation, &format!("{response:?}"));
         };
 
-        // An executed write must have a position in the Raft log, and a session stamp: the
-        // client's session and a sequence number, which together identify the write.
-        let Some(Execution { log_position, session_stamp: Some(session_stamp) }) = execution else {
+        // An executed write must have a position in the Raft log, and a stamp that identifies the
+        // write (the client's session and a sequence number).
+        let Some(OperationPosition { label: log_position, stamp: Some(stamp) }) = position else {
             return self.record_invalid_response(operation, &format!("{response:?}"));
         };
 
-        // Check that the nodes really applied the write with this stamp at this log position.
+        // Record the stamp, so that we can find the write among the commands that the nodes have
+        // applied. Then check that the nodes really applied it at the reported position.
         {
             let mut state = self.shared.lock();
-            state.clients.record_remote_stamp(operation, session_stamp);
+            state.clients.record_remote_stamp(operation, stamp);
             if let Err(violation) = state.clients.check_log_position(operation, log_position) {
                 state.record_violation(violation);
             }
@@ -375,16 +371,16 @@ impl RemoteClient {
             format_args!("the outcome of request {request} is unknown to client {}", self.index);
         state.event_log.add_client_event(EventKind::Request(request), text);
 
-        // The write id is the text form of a stamp: the client's session and a sequence number.
-        // We need the stamp to recognize the write if the nodes apply it after all.
-        let Some(stamp) = parse_write_id(write_id) else {
+        // The nodes may still apply the write. To recognize it then, we need its session stamp (the
+        // client's session and a sequence number), which we can extract from the write id.
+        let Some(session_stamp) = session_stamp_in(write_id) else {
             state.record_violation(malformed_write_id(request, write_id));
             return;
         };
 
         // Update the history of operations, which the linearizability check examines.
         state.set_history_time_to_now();
-        state.clients.record_remote_stamp(operation, stamp);
+        state.clients.record_remote_stamp(operation, session_stamp);
         state.clients.record_unknown_outcome(operation);
     }
 
@@ -422,26 +418,31 @@ impl RemoteClient {
         result: CallResult,
         read_position: Option<LogPosition>,
     ) {
+        self.log_result(operation, &result);
+
+        // The linearizability check examines a history of all operations. The history needs to know
+        // when the operation has ended, which is now. For a successful read, it also needs the read
+        // position: the last entry of the Raft log that the read has seen.
+        let mut state = self.shared.lock();
+        state.set_history_time_to_now();
+        state.clients.finish_remote_operation(operation, result, read_position);
+    }
+
+    fn log_result(&self, operation: &RemoteOperation, result: &CallResult) {
         let mut state = self.shared.lock();
         let request = operation.request_id.0;
-        let description = state.clients.describe_result(operation, &result);
+        let description = state.clients.describe_result(operation, result);
         let text = format_args!(
             "client {} receives the result of request {request}: {description}",
             self.index
         );
         state.event_log.add_client_event(EventKind::Request(request), text);
-
-        // The linearizability check examines a history of all operations. Record there that this
-        // operation ends now. A successful read also records its read position, which is the last
-        // entry of the Raft log that it has seen.
-        state.set_history_time_to_now();
-        state.clients.finish_remote_operation(operation, result, read_position);
     }
 
     /// Returns the timeout of an operation: 25, 50, 75 or 100 % of the longest timeout.
     fn timeout_for(&self, operation: &RemoteOperation) -> Duration {
         // Vary the timeouts, so that some operations time out in the middle of a fault.
-        let position_in_history = u64::from(operation.call_index());
+        let position_in_history = u64::from(operation.history_index());
         let quarters = 1 + position_in_history % 4;
         let timeout_ms = self.timeout_max_ms * quarters / 4;
         Duration::from_millis(timeout_ms.max(TIMEOUT_MIN_MS))
@@ -463,7 +464,7 @@ impl RemoteClient {
 
         // The simulation also fails if the call has reported a timeout before its deadline.
         let has_timed_out = result.as_ref().is_err_and(is_client_timeout);
-        self.shared.lock().untrack_deadline(deadline_id, has_timed_out);
+        self.shared.lock().untrack_and_check_deadline(deadline_id, has_timed_out);
         result
     }
 }
@@ -489,7 +490,7 @@ fn write_id_in(error: &Error) -> Option<&str> {
 
 /// Parses a write id of the form `<session epoch>-<session index>-<sequence number>`.
 /// Returns None if the id is malformed.
-fn parse_write_id(id: &str) -> Option<SessionStamp> {
+fn session_stamp_in(id: &str) -> Option<SessionStamp> {
     let mut parts = id.split('-');
     let epoch = u64::from_str_radix(parts.next()?, 16).ok()?;
     let index = parts.next()?.parse().ok()?;

@@ -37,8 +37,8 @@ const IDLE_PERIODS_MAX: u64 = 60;
 impl RemoteClient {
     /// Receives the changes of a watch until the run ends, and reopens the watch after errors.
     pub async fn run_watch(self: Arc<Self>, mut watch: RemoteWatch) {
-        // The watch gets a new id if we have to reset it below. The event log should show one
-        // number for the watch throughout the run, so we use its first id.
+        // A watch's id changes whenever the watch starts over. The event log needs a number that
+        // never changes, so we number the watch by the id that it has now.
         let watch_number = watch.id;
         let mut rng = Rng::for_purpose(self.seed, WATCH_SEED_SALT);
         self.clear_watch_progress(watch_number);
@@ -85,19 +85,21 @@ impl RemoteClient {
         resume_after: Option<Version>,
         rng: &mut Rng,
     ) -> Result<(), Error> {
-        // Open a stream of the changes to the watched keys.
+        // Open a stream of the changes to the watched keys. If we have had a stream before,
+        // `resume_after` is the version at which that stream ended.
         let description = format!("watch {watch_number}");
         let prefix = watch.prefix.clone();
         let open = self.client.watch(&watch.keyspace, prefix, resume_after, WATCH_TIMEOUT);
         let stream = self.await_and_check_timing(&description, WATCH_TIMEOUT, open).await?;
 
-        // We detect gaps by comparing each change with the last version received. A new watch has
-        // no such version yet, so it uses the version at which its stream starts.
+        // To detect gaps, we compare each change with the previous version, `watch.last`. A new
+        // watch has received nothing yet, so we begin with the version at which its stream starts.
         if watch.last.is_none() {
             watch.last = Some(stream.resume_version());
         }
 
-        // Receive changes until the stream has been idle for a random number of periods.
+        // Receive changes for a random time. We measure that time in idle periods, which are short
+        // intervals in which no change arrives.
         let idle_periods_max = rng.between(1, IDLE_PERIODS_MAX);
         self.receive_changes(stream, watch, watch_number, idle_periods_max).await
     }
@@ -110,13 +112,13 @@ impl RemoteClient {
         watch_number: u64,
         idle_periods_max: u64,
     ) -> Result<(), Error> {
+        // We limit the total idle time of the stream, so a change does not reset the count.
         let mut idle_periods = 0;
         while idle_periods < idle_periods_max {
             tokio::select! {
                 biased;
                 received = stream.next() => {
-                    // Each change comes with the epoch, a random number that tells the revisions
-                    // of this cluster from those of other clusters.
+                    // The epoch identifies the cluster in which the change was made.
                     let (epoch, change) = received?;
                     let text = format_args!("receives revision {}", change.revision);
                     self.log_watch_event(watch_number, text);

@@ -25,6 +25,8 @@ use super::replica_checker::{ReadSource, ReplicaSession};
 use super::state::{REFUSAL_DELAY, SharedState, spawn_in};
 use crate::crdt::requests::ReplicaRequest;
 
+const NO_KEY_FILTER: Option<fn(&str) -> bool> = None;
+
 /// One put, delete, get or list that a simulated client performs on a CRDT replica.
 pub(super) struct ReplicaCall {
     pub shared: SharedState,
@@ -115,8 +117,8 @@ impl ReplicaCall {
         value: &Encoded,
         ttl: Option<Ttl>,
     ) -> CallStatus {
-        // Once a replica accepts the put, the simulator checks that the expiry time matches the TTL
-        // that we asked for. No two puts have the same value, so we store the TTL under the value.
+        // Remember which TTL we asked for, so that the put's expiry time can be checked later. Each
+        // put writes a unique value, so the value identifies the put.
         self.shared.lock().record_requested_ttl(value, ttl);
 
         let request = replicas.put(key.clone(), value.clone(), ttl, self.timeout);
@@ -136,15 +138,15 @@ impl ReplicaCall {
     }
 
     async fn get(&self, replicas: &Replicas, key: &QualifiedKey) -> CallStatus {
-        // Read the key, and check that the request keeps to its timeout.
+        // As a test client, we read the key only to check the response and its timing.
         let request = replicas.get(key.clone(), self.timeout);
         let value = match self.await_and_check_timing(request).await {
             Ok(value) => value,
             Err(error) => return self.handle_error(&error),
         };
 
-        // Within a session with one replica, a client must never read an older value than before.
-        // If the simulator can't tell which replica has responded, there is no session to check.
+        // A session lasts as long as we keep using one replica, and its reads must never go back in
+        // time. If we can't tell which replica has responded, we have no session to check.
         if let Some(session) = self.current_session() {
             self.shared.lock().check_read_response(session, key, value.as_ref());
         }
@@ -153,19 +155,18 @@ impl ReplicaCall {
 
     /// Lists all keys, page by page, and checks each page.
     async fn list(&self, replicas: &Replicas) -> CallStatus {
-        // As a test client, we list all keys page by page, only to check each page.
-        let no_filter = None::<fn(&str) -> bool>;
+        // As a test client, we page through all keys and check each page. We don't keep the keys.
         let mut start_after = String::new();
         loop {
             let query = ListQuery::new().after(start_after.as_str()).limit(self.page_size);
-            let request = replicas.page(&query, no_filter, self.timeout);
+            let request = replicas.page(&query, NO_KEY_FILTER, self.timeout);
             let page = match self.await_and_check_timing(request).await {
                 Ok(page) => page,
                 Err(error) => return self.handle_error(&error),
             };
 
-            // We check a page against what the client has seen in its session with this replica.
-            // If the simulator can't tell which replica has responded, we stop without an error.
+            // The page must agree with what we have seen since we began to use this replica (our
+            // session). If we can't tell which replica has responded, we can't check, and stop.
             let Some(session) = self.current_session() else {
                 return CallStatus::Succeeded;
             };
@@ -207,15 +208,17 @@ impl ReplicaCall {
         value: Option<&Encoded>,
         response: ReplicaWriteResult,
     ) -> CallStatus {
-        // Check that the response matches the write that the replica has stored, and require the
-        // client to see this write for the rest of its session with that replica. If the simulator
-        // can't tell which replica has responded, there is no session, and we skip the check.
+        // A session lasts as long as we keep using one replica. If we can't tell which replica has
+        // responded, we have no session to check.
         if let Some(session) = self.current_session() {
-            self.shared.lock().check_write_response(session, key, value, response);
+            let mut state = self.shared.lock();
+            state.check_write_response(session.replica_kind, key, value, response);
+
+            // Later reads in the session must return this write or a newer one.
+            state.record_seen_write(session, key, response.stamp);
         }
 
-        // For the client, the write has succeeded. A failed check is reported separately, and
-        // fails the whole simulation.
+        // A failed check ends the whole simulation, so it does not affect the status of the call.
         CallStatus::Succeeded
     }
 
@@ -297,27 +300,27 @@ impl ReplicaCall {
         &self,
         request: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        // The request enforces its own timeout, and we only check that it does so correctly. While
-        // we track the deadline, the simulation fails if the request runs well past it.
-        let deadline_id = self.track_deadline();
+        // The request must enforce its own timeout. We register its deadline with the simulator,
+        // which fails the run if the request is still pending long after the deadline.
+        let deadline_id = self.track_deadline(self.timeout);
         let result = request.await;
 
-        // The simulation also fails if the request has reported a timeout before its deadline.
-        // Other errors, such as a broken connection, may come at any time.
+        // The request has ended. If it has timed out, check that it did not give up early. Other
+        // errors, such as a broken connection, may come at any time.
         let has_timed_out = result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Timeout);
-        self.shared.lock().untrack_deadline(deadline_id, has_timed_out);
+        self.shared.lock().untrack_and_check_deadline(deadline_id, has_timed_out);
         result
     }
 
     /// Starts tracking the deadline of a request that is sent now.
-    fn track_deadline(&self) -> DeadlineId {
+    fn track_deadline(&self, timeout: Duration) -> DeadlineId {
         let mut state = self.shared.lock();
         match self.route {
             // A local request runs in the host's process. If a fault pauses that process, the
             // request can't time out, so its deadline has to take the host into account.
-            Route::Local { host_index } => state.track_request_deadline(host_index, self.timeout),
+            Route::Local { host_index } => state.track_request_deadline(host_index, timeout),
             // A remote client has its own process, and must keep its deadline whatever hosts do.
-            Route::Remote { .. } => state.track_call_deadline(self.describe(), self.timeout),
+            Route::Remote { .. } => state.track_call_deadline(self.describe(), timeout),
         }
     }
 }

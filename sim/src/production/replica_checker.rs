@@ -182,7 +182,7 @@ impl ReplicaChecker {
         replica_kind: ReplicaKind,
         replicas: &[(u8, &Replica)],
     ) -> Result<(), Violation> {
-        self.write_logs[replica_kind_index(replica_kind)].check_end(replicas)
+        self.write_logs[replica_kind_index(replica_kind)].check_converged(replicas)
     }
 
     /// Checks at the end of a run that no rejected write has taken effect.
@@ -237,8 +237,8 @@ impl ReplicaChecker {
             return;
         }
 
-        // A removed node can receive the list that removes it. We count a list as current only
-        // once one of the members on that list uses it.
+        // A list takes effect only when one of its own members uses it. If the reporter is not on
+        // the list, the reporter has merely learned of its own removal.
         if !list.members.contains(&reporter) {
             return;
         }
@@ -247,8 +247,8 @@ impl ReplicaChecker {
         let hosts = list.members.iter().filter_map(|member| self.member_hosts.get(member));
         self.current_member_hosts = hosts.copied().collect();
 
-        // The write logs track which writes the replicas must have. If only a removed member had
-        // a write, that write is now lost, and the logs must forget it.
+        // If only a removed member had a write, that write is now lost. Our logs of all writes must
+        // forget it, or we would expect the remaining replicas to have it.
         for write_log in &mut self.write_logs {
             write_log.forget_lost_writes(&self.current_member_hosts);
         }
@@ -323,18 +323,18 @@ impl RunState {
         member_list: Option<&MemberList>,
         replicas: &BTreeMap<ReplicaKind, Replica>,
     ) {
-        // Update the members before we check anything. If a removed member had the only copy of a
-        // write, that write is lost, and the checks below must not expect it.
+        // First update the checker's view of the members. If a removed member had the only copy of
+        // a write, that write is lost, and the checks below must not expect it.
         self.replica_checker.member_hosts.insert(member, host_index);
         if let Some(member_list) = member_list {
             self.replica_checker.update_current_members(member, member_list);
         }
 
-        // Check each of the node's replicas. Faults can set clocks back, so the checks need the
-        // highest time that any clock has ever shown.
-        let highest_clock_reading = self.highest_clock_reading();
+        // Check each of the node's replicas. A value may have expired on any node, and it stays
+        // expired if a clock jumps back. So we pass the highest time that any clock has shown.
+        let highest_time_on_any_clock = self.highest_clock_reading();
         for (replica_kind, replica) in replicas {
-            self.check_replica(host_index, *replica_kind, replica, highest_clock_reading);
+            self.check_replica(host_index, *replica_kind, replica, highest_time_on_any_clock);
         }
     }
 
@@ -344,7 +344,7 @@ impl RunState {
         host_index: u8,
         replica_kind: ReplicaKind,
         replica: &Replica,
-        highest_clock_reading: UnixMillis,
+        highest_time_on_any_clock: UnixMillis,
     ) {
         let host = &self.hosts[usize::from(host_index)];
         let checker = &mut self.replica_checker;
@@ -353,16 +353,15 @@ impl RunState {
 
         // Compare the replica's contents with the log of all writes. What the replica may contain
         // depends on the current members and on the clocks, since values expire.
-        let members_and_clocks =
-            members_and_clocks(members, checker.member_list_epoch, host, highest_clock_reading);
-        let changes = match write_log.check_replica(host_index, replica, &members_and_clocks) {
+        let conditions =
+            members_and_clocks(members, checker.member_list_epoch, host, highest_time_on_any_clock);
+        let changes = match write_log.check_replica(host_index, replica, &conditions) {
             Ok(changes) => changes,
             Err(violation) => return self.record_violation(violation),
         };
 
-        // A replica drops a tombstone once it believes that the delete is known to all members.
-        // Check that the members really have every write that the replica believes them to have.
-        if let Err(violation) = write_log.check_known_to_all(host_index, replica, members) {
+        // The replica assumes that certain writes have reached all members. Check that they have.
+        if let Err(violation) = write_log.check_assumed_replication(host_index, replica, members) {
             return self.record_violation(violation);
         }
 
@@ -435,21 +434,22 @@ impl RunState {
     /// Checks the response to a successful put of `value`, or to a delete if there is no value.
     pub fn check_write_response(
         &mut self,
-        session: ReplicaSession,
+        replica_kind: ReplicaKind,
         key: &QualifiedKey,
         value: Option<&Encoded>,
         response: ReplicaWriteResult,
     ) {
-        // The response acknowledges the write. The acknowledgement must have the same timestamp
-        // and expiry time as the write that the replica has stored.
-        let ReplicaWriteResult { stamp: timestamp, deadline: expiry_time, .. } = response;
-        let write_log = self.replica_checker.write_log(session.replica_kind);
-        let result = write_log.check_acknowledgement(key, value, (timestamp, expiry_time));
+        // The response acknowledges the write. It must have the same stamp (timestamp) and the same
+        // deadline (expiry time) as the write that the replica has stored.
+        let write_log = self.replica_checker.write_log(replica_kind);
+        let result =
+            write_log.check_acknowledgement(key, value, (response.stamp, response.deadline));
         self.record_any_violation(result);
+    }
 
-        // Record that the client has seen this timestamp. For the rest of the session, a read of
-        // the key must return this write or a newer one.
-        record_seen_stamp(self.seen_stamps(session), key, timestamp);
+    /// Records that a client has made or read the write with this timestamp.
+    pub fn record_seen_write(&mut self, session: ReplicaSession, key: &QualifiedKey, stamp: Stamp) {
+        record_seen_stamp(self.seen_stamps(session), key, stamp);
     }
 
     /// Remembers a write that a node has reported as not executed, to check that it never appears.
@@ -477,21 +477,19 @@ impl RunState {
         key: &QualifiedKey,
         value: Option<&VisibleValue>,
     ) {
-        // Each write has a stamp (a timestamp), and a newer write has a greater stamp. Look up the
-        // newest stamp that this session has seen for the key, and then record the one just read.
-        let seen_stamps = self.seen_stamps(session);
-        let previous_stamp = seen_stamps.get(key).copied();
+        // Each write has a stamp (a timestamp). Look up the stamp of the newest write to this key
+        // that the client has seen before this read, and then record what it has seen now.
+        let last_seen_stamp = self.seen_stamps(session).get(key).copied();
         if let Some(value) = value {
-            record_seen_stamp(seen_stamps, key, value.stamp);
+            self.record_seen_write(session, key, value.stamp);
         }
 
-        // The value must come from a recorded write that is no older than the previous stamp.
-        //
-        // If there is no value, it may have expired. Clocks differ and can jump back, so we allow
-        // that if any clock has ever reached the value's expiry time.
+        // The read must return the last seen write or a newer write. It may return nothing if one
+        // of these writes is a delete or has expired. Any node may expire a write, so we judge
+        // expiry by the highest time that any clock has shown.
         let highest_clock_reading = self.highest_clock_reading();
         let write_log = self.replica_checker.write_log(session.replica_kind);
-        let result = write_log.check_read(key, value, previous_stamp, highest_clock_reading);
+        let result = write_log.check_read(key, value, last_seen_stamp, highest_clock_reading);
         self.record_any_violation(result);
     }
 
@@ -526,17 +524,18 @@ fn members_and_clocks<'a>(
     host: &Host,
     highest_on_any_node: UnixMillis,
 ) -> MembersAndClocks<'a> {
-    // Faults can set a clock back, so besides the current time we need the highest time that the
-    // clock has shown. Reading the clock updates that record, so read the clock first.
+    // We collect the facts against which the replica on `host` is checked. Faults can set a clock
+    // back, so besides the current time we need the highest time that the host's clock has shown.
     let wall_time = host.wall_time();
-    let highest_on_node = host.highest_clock_reading();
+    let highest_on_node = host.highest_clock_reading().max(wall_time);
     MembersAndClocks {
         listed_nodes: member_hosts,
         epoch: member_list_epoch,
         wall: wall_time,
         highest_on_node,
         highest_on_any_node,
-        // We don't know when a write arrived, so use the highest time ever as an upper bound.
+        // This field serves to check that the replica accepts no write from the future. We don't
+        // track when writes arrive at the host, so we use the highest time ever as an upper bound.
         highest_since_write_arrival: highest_on_node,
     }
 }

@@ -27,6 +27,7 @@ use super::state::{SharedState, create_process, spawn_in};
 use crate::crdt::requests::{ReplicaRequest, keys_by_replica_kind, unique_value};
 use crate::crdt::{REPLICA_KINDS, replica_kind_index};
 use crate::rng::Rng;
+use crate::scenario::Plan;
 
 /// Number of replica clients that connect over the network.
 const REMOTE_REPLICA_CLIENTS: u8 = 2;
@@ -62,19 +63,21 @@ impl SharedState {
     pub fn start_replica_clients(&self, proxy: &Proxy, seed: u64) {
         let start_client = |index: u8, process: ProcessId, route: Route| {
             let keys = keys_by_replica_kind(&self.lock().plan);
-            let rng = Rng::for_purpose(seed ^ SEED_SALT, u64::from(index));
+            let rng = rng_for_client(seed, index);
             let client = ReplicaClient { shared: self.clone(), index, route, keys, rng };
             spawn_in(process, client.run());
         };
         let host_count = self.lock().host_count();
 
-        // Start the local clients in a process of the simulator, so that they outlive host crashes.
+        // Local clients call a host's node directly. They share one process that never crashes, so
+        // they outlive the crashes of their hosts.
         let client_process = self.lock().client_process;
         for index in 0..LOCAL_REPLICA_CLIENTS {
             start_client(index, client_process, Route::Local { host_index: index % host_count });
         }
 
-        // Each remote client gets its own process and network endpoint, which faults can hit.
+        // Each remote client gets its own process and network endpoint. Its connections pass
+        // through the proxy, which injects network faults.
         for endpoint in REMOTE_CLIENT_ENDPOINTS {
             let index = replica_client_index(endpoint);
             let process = create_process(&format!("replica client {index}"), endpoint);
@@ -88,23 +91,25 @@ impl SharedState {
     /// accepts the write.
     pub async fn try_replica_write(&self, host_index: u8, replica_kind: ReplicaKind) -> bool {
         // At the end of a run, we make a test write to see whether a replica accepts writes again.
-        // Any key will do, but the value must be unique, so we build it from the call's number.
-        let call_number = self.lock().begin_replica_call();
-        let all_keys = keys_by_replica_kind(&self.lock().plan);
-        let keys = all_keys[replica_kind_index(replica_kind)].clone();
-        let value = unique_value(call_number, TEST_WRITE_PADDING_BYTES);
-        let request = ReplicaRequest::Put { key: keys[0].clone(), value, ttl: None };
+        // Any of the replica's keys will do.
+        let keys = replica_keys(&self.lock().plan, replica_kind);
+        let key = keys[0].clone();
 
-        // Perform the put directly on the host. The call reports to the simulator's shared state,
-        // like the call of any other client.
+        // The value must be unique, so we build it from the number of the call.
+        let call_number = self.lock().begin_replica_call();
+        let value = unique_value(call_number, TEST_WRITE_PADDING_BYTES);
+        let request = ReplicaRequest::Put { key, value, ttl: None };
+
+        // Perform the put directly on the host, without the network.
         let call = ReplicaCall {
             shared: self.clone(),
             client: TEST_WRITE_CLIENT,
             route: Route::Local { host_index },
             replica_kind,
             request,
+            // Every call carries the keys and a page size, in case its request is a list.
             keys,
-            page_size: 1, // Only a list request uses the page size.
+            page_size: 1,
             timeout: TEST_WRITE_TIMEOUT,
         };
         call.perform().await == CallStatus::Succeeded
@@ -151,14 +156,16 @@ impl ReplicaClient {
 
     /// Generates a random put, delete, get or list, and adds it to the trace.
     fn generate_call(&mut self) -> ReplicaCall {
-        // Choose the volatile or the durable replica, and one of the keys used with that replica.
+        // Each node has two replicas, a volatile and a durable one, with separate keys. Choose a
+        // replica and one of its keys.
         let replica_kind = self.rng.pick(&REPLICA_KINDS);
         let keys = self.keys[replica_kind_index(replica_kind)].clone();
         let key_count = keys.len() as u64;
         let key_index = usize::try_from(self.rng.below(key_count)).expect("a run has few keys");
         let key = keys[key_index].clone();
 
-        // Choose a put, delete, get or list request, and log a description of it.
+        // Choose a put, delete, get or list request, as the run's settings (its plan) prescribe,
+        // and log it. A put builds its value from the call's number, which makes the value unique.
         let mut state = self.shared.lock();
         let call_number = state.begin_replica_call();
         let request = ReplicaRequest::random(&state.plan, key, call_number, &mut self.rng);
@@ -169,8 +176,7 @@ impl ReplicaClient {
         // Use 25 % to 100 % of the full timeout, so that some calls time out during a fault.
         let timeout_ms = state.client_timeout_ms() * self.rng.between(1, 4) / 4;
 
-        // A list request fetches the keys in pages of a random size, and then checks the pages
-        // against `keys`. The other requests ignore the page size.
+        // In case the request is a list, choose how many keys it fetches per page.
         let page_size = self.rng.between(1, key_count);
         ReplicaCall {
             shared: self.shared.clone(),
@@ -183,4 +189,14 @@ impl ReplicaClient {
             timeout: Duration::from_millis(timeout_ms.max(TIMEOUT_MIN_MS)),
         }
     }
+}
+
+/// Returns a random number generator that differs for each client.
+fn rng_for_client(run_seed: u64, client_index: u8) -> Rng {
+    Rng::for_purpose(run_seed ^ SEED_SALT, u64::from(client_index))
+}
+
+/// Returns all keys that clients use with one kind of replica.
+fn replica_keys(plan: &Plan, replica_kind: ReplicaKind) -> Vec<QualifiedKey> {
+    keys_by_replica_kind(plan)[replica_kind_index(replica_kind)].clone()
 }

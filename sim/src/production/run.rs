@@ -155,7 +155,7 @@ impl Run {
         seed: u64,
         trace_filter: Option<Filter>,
     ) -> Self {
-        // Create the simulated hosts for the nodes, and the simulator's own processes.
+        // Create the hosts that will run the nodes, and helper processes for everything else.
         let mut rng = Rng::for_purpose(seed, FAULT_SEED_SALT);
         let has_automatic_membership = membership_rules.is_some();
         let hosts = new_hosts(&plan, has_automatic_membership, &mut rng);
@@ -183,9 +183,10 @@ impl Run {
             membership: MembershipMonitor::default(),
         };
 
-        // All connections pass through a proxy that injects network faults. Start it, then the
-        // clients.
+        // All connections pass through a proxy that injects network faults, so start it first.
         run.start_proxy_for_all_hosts();
+
+        // Start the remote clients of the Raft store, and the clients of the CRDT replicas.
         run.shared.start_remote_clients(&remote_clients);
         run.shared.start_replica_clients(&run.proxy, seed);
         run
@@ -230,6 +231,7 @@ impl Run {
         let revision = self.expect_equal_state_machines().await?;
         self.expect_watches_to_catch_up(revision).await?;
         self.expect_equal_replicas().await?;
+        self.check_replica_calls()?;
         self.expect_stable_voters().await?;
         self.expect_tolerance_of_small_faults().await?;
 
@@ -271,11 +273,11 @@ impl Run {
                 ProcessState::Up => continue,
                 // The host is unused, or the start of its node is already scheduled.
                 ProcessState::Down => continue,
-                // The node has exited because of a disk error, so it may lose unsynced data.
-                ProcessState::NodeStopped => self.random_data_loss(),
-                // The node has exited after a clean shutdown, which must have synced everything. To
-                // verify that, we drop all unsynced data.
-                ProcessState::NodeClosed => DataLoss::AllUnsynced,
+                // The node has hit a disk error, so it may lose unsynced data.
+                ProcessState::NodeStoppedByItself => self.random_data_loss(),
+                // A node that closes must sync all its data. We test that by dropping all unsynced
+                // data: a correct node has none, and so loses nothing.
+                ProcessState::NodeClosedOnRequest => DataLoss::AllUnsynced,
             };
 
             // Take the host down with that data loss, and restart its node after a random downtime.

@@ -33,7 +33,7 @@ use super::clock::correct_wall_time;
 use super::deadlines::Deadlines;
 use super::event_log::{EventKind, EventLog};
 use super::faults::FaultKind;
-use super::hosts::{Host, HostRole, Incarnation};
+use super::hosts::{Host, HostAndDisks, HostRole};
 use super::proxy::{Endpoint, ip_address};
 use super::replica_checker::ReplicaChecker;
 use super::run::MembershipRules;
@@ -68,7 +68,7 @@ pub(super) struct RunState {
     /// Number of injected faults of each kind.
     pub fault_counts: BTreeMap<FaultKind, u64>,
     pub event_log: EventLog,
-    pub choices: Choices,
+    pub random_choices: Choices,
     coverage: Coverage,
     /// Number of requests so far, which is also the id of the latest one.
     request_count: u64,
@@ -83,7 +83,7 @@ pub(super) struct RunState {
     pub are_faults_repaired: bool,
     /// Command at each log index, as reported by the first node to apply it. All other nodes must
     /// apply the same command.
-    applied: BTreeMap<u64, AppliedCommand>,
+    applied_commands: BTreeMap<u64, AppliedCommand>,
     /// First invariant violation found. It ends the simulation after the current 100 ms step.
     pub violation: Option<Violation>,
     /// Process in which the timers of the clients run.
@@ -95,7 +95,7 @@ pub(super) struct RunState {
     /// Number of times that a leader demoted a voter to learner.
     pub demoted_voters: u64,
     /// Host on which each node was started, by the node's Raft id.
-    pub node_hosts: BTreeMap<RaftId, Incarnation>,
+    pub node_hosts: BTreeMap<RaftId, HostAndDisks>,
     /// Simulated wall-clock time at the start of the run.
     pub clock_start: UnixMillis,
     /// True once the simulation has ended and the linearizability check has begun.
@@ -110,31 +110,39 @@ impl SharedState {
         client_process: ProcessId,
         trace_filter: Option<Filter>,
     ) -> Self {
-        let replica_checker = ReplicaChecker::new(hosts.len(), CRDT_CLOCK_BOUND_MS_DEFAULT);
+        let max_clock_skew_ms = CRDT_CLOCK_BOUND_MS_DEFAULT;
+        let replica_checker = ReplicaChecker::new(hosts.len(), max_clock_skew_ms);
         Self(Arc::new(Mutex::new(RunState {
+            // The clients.
             clients: Clients::new(&plan),
-            choices: random_client_choices(&plan),
-            plan,
+            random_choices: random_client_choices(&plan),
+            client_process,
+            remote_clients: Vec::new(),
+            request_count: 0,
+            watch_versions: BTreeMap::new(),
+
+            // The cluster.
             hosts,
             leader: None,
-            fault_counts: BTreeMap::new(),
-            event_log: EventLog::new(trace_filter),
-            coverage: Coverage::default(),
-            request_count: 0,
-            deadlines: Deadlines::default(),
-            watch_versions: BTreeMap::new(),
-            removed_hosts: Vec::new(),
-            remote_clients: Vec::new(),
-            are_faults_repaired: false,
-            applied: BTreeMap::new(),
-            violation: None,
-            client_process,
-            replica_checker,
-            membership_rules: None,
-            demoted_voters: 0,
             node_hosts: BTreeMap::new(),
-            clock_start: correct_wall_time(),
+            removed_hosts: Vec::new(),
+            membership_rules: None,
+
+            // The checks.
+            replica_checker,
+            applied_commands: BTreeMap::new(),
+            deadlines: Deadlines::default(),
             is_checking_history: false,
+            violation: None,
+
+            // The run's settings, progress and statistics.
+            plan,
+            clock_start: correct_wall_time(),
+            event_log: EventLog::new(trace_filter),
+            are_faults_repaired: false,
+            fault_counts: BTreeMap::new(),
+            demoted_voters: 0,
+            coverage: Coverage::default(),
         })))
     }
 
@@ -148,17 +156,18 @@ impl SharedState {
     }
 
     /// Delivers an event to the simulated clients, then sends their requests and sets their timers.
-    pub fn notify_clients(&self, notify: impl FnOnce(&mut Clients, &mut Context<'_>)) {
-        // The simulated clients do no IO. `notify` passes an event to them, and they react with
-        // actions for us to perform. We release the lock first, because each action takes it again.
-        let actions = self.lock().collect_client_actions(notify);
+    pub fn notify_clients(&self, deliver_event: impl FnOnce(&mut Clients, &mut Context<'_>)) {
+        // The simulated clients do no IO. We pass them an event, and they react with actions for us
+        // to perform.
+        let actions = self.lock().collect_client_actions(deliver_event);
         for action in actions {
             match action {
                 // A client sets a timer.
                 ClientAction::Wake { at_us, token } => self.schedule_wake_up(at_us, token),
-                // A client sends a request to a node.
-                ClientAction::Ask { node, id, request, patience_ms: timeout_ms } => {
-                    self.send_request(node, id, request, Duration::from_millis(timeout_ms));
+                // A client sends a request to a node, and waits up to `patience_ms` for a response.
+                ClientAction::Ask { node, id, request, patience_ms } => {
+                    let timeout = Duration::from_millis(patience_ms);
+                    self.send_request(node, id, request, timeout);
                 }
             }
         }
@@ -180,7 +189,8 @@ impl SharedState {
         let text = format_args!("receives request {}: {}", id.0, state.describe_request(id));
         state.event_log.add(Some(node), EventKind::Request(id.0), text);
 
-        // If the node is down, refuse the connection after a short delay.
+        // A node that is down has no handle, and we refuse the request after a short delay. The
+        // node's process may be dead, so the refusal has to run in the clients' process.
         let host = state.host(node);
         let Some(handle) = host.handle.clone() else {
             spawn_in(state.client_process, self.clone().refuse_request(node, id));
@@ -212,10 +222,10 @@ impl SharedState {
         let mut result = handle.request(request, timeout).await;
 
         // The result of a read contains no data, only the log index at which it is safe to read.
-        // The simulated client then looks up its keys in the node's state machine, so we give the
-        // client a copy of the latest one.
+        // Simulated clients then look up their keys in the host's readable copy of the node's state
+        // machine, so we bring that copy up to date.
         let latest_state = handle.published().borrow().clone();
-        self.lock().host_mut(node).machine = latest_state.machine;
+        self.lock().host_mut(node).readable_state_machine = latest_state.machine;
 
         // The copy can be newer than the read requires. For example, the read may be safe at index
         // 10 while the node has applied 12. The client really sees index 12, so we report that.
@@ -235,7 +245,7 @@ impl SharedState {
         let is_first_to_apply = match change {
             StateChange::Applied(command) => {
                 let mut state = self.lock();
-                let is_first = !state.applied.contains_key(&command.index);
+                let is_first = !state.applied_commands.contains_key(&command.index);
                 state.record_applied_command(node, command);
                 is_first
             }
@@ -246,8 +256,8 @@ impl SharedState {
             }
         };
 
-        // Report the node's progress to the clients. They record where in the log each write took
-        // effect, but only once: when the first node applies it.
+        // Report the node's progress to the clients. They hear of each command from every node, so
+        // they need `is_first_to_apply` to record the command only once.
         self.notify_clients(|clients, context| {
             clients.progress(node, change, is_first_to_apply, context);
         });
@@ -286,24 +296,25 @@ impl RunState {
     /// send, and the timers that they want to set.
     fn collect_client_actions(
         &mut self,
-        notify: impl FnOnce(&mut Clients, &mut Context<'_>),
+        deliver_event: impl FnOnce(&mut Clients, &mut Context<'_>),
     ) -> Vec<ClientAction> {
         let mut actions = Vec::new();
         let nodes = ClusterView { hosts: &self.hosts, leader: self.leader };
 
-        // The clients do no IO. They see the simulation through this context, and order us to send
-        // a request or set a timer by appending an action to `orders`.
+        // The clients do no IO, and see the simulation only through this context. They append their
+        // actions, such as sending a request, to our list. They number their requests with our
+        // request counter.
         let mut context = Context {
             now_us: now_us(),
             step: self.event_log.step_and_time().step,
             plan: &self.plan,
             nodes: &nodes,
-            choices: &mut self.choices,
+            choices: &mut self.random_choices,
             coverage: &mut self.coverage,
             orders: &mut actions,
             requests: &mut self.request_count,
         };
-        notify(&mut self.clients, &mut context);
+        deliver_event(&mut self.clients, &mut context);
         actions
     }
 
@@ -332,8 +343,8 @@ impl RunState {
         let text = format_args!("applies index {index} of term {term}");
         self.event_log.add(Some(node), EventKind::Applied(index), text);
 
-        let Some(first) = self.applied.get(&index) else {
-            self.applied.insert(index, applied.clone());
+        let Some(first) = self.applied_commands.get(&index) else {
+            self.applied_commands.insert(index, applied.clone());
             return;
         };
 
@@ -363,7 +374,7 @@ impl RunState {
     /// Waiting for the [`RunState`] to be dropped is not enough: leaked tasks can keep it alive.
     pub fn free_large_buffers(&mut self) {
         self.clients = Clients::new(&self.plan);
-        self.applied.clear();
+        self.applied_commands.clear();
         self.event_log.clear();
     }
 
@@ -416,7 +427,7 @@ impl Nodes for ClusterView<'_> {
     }
 
     fn machine(&self, node: u8) -> Option<&StateMachine> {
-        Some(&self.hosts[usize::from(node)].machine)
+        Some(&self.hosts[usize::from(node)].readable_state_machine)
     }
 
     fn leads(&self, node: u8) -> bool {

@@ -82,26 +82,6 @@ impl Failure {
         Self { time, is_whole_run: is_whole_run_check, events, nodes: node_states }
     }
 
-    #[cfg(madsim)]
-    #[deprecated(note = "renamed to `with_relevant_events`")] // TEMPORARY
-    pub(crate) fn new(
-        time: SimTime,
-        all_events: &[Event],
-        mentioned_numbers: &NumbersInViolation,
-        is_whole_run_check: bool,
-        format_event: impl Fn(usize) -> String,
-        node_states: Vec<String>,
-    ) -> Self {
-        Self::with_relevant_events(
-            time,
-            all_events,
-            mentioned_numbers,
-            is_whole_run_check,
-            format_event,
-            node_states,
-        )
-    }
-
     /// Returns the text of the failure report: the violation, the relevant events and the node states.
     #[must_use]
     pub fn report(&self, run_name: &str, violation: &Violation) -> String {

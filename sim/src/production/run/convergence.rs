@@ -51,6 +51,13 @@ impl Run {
 
         let mut state = self.shared.lock();
         state.event_log.add(None, EventKind::Major, format_args!("all replicas are equal"));
+        Ok(())
+    }
+
+    /// Completes the statistics of the replica clients' calls, and checks their outcomes.
+    pub(super) fn check_replica_calls(&self) -> Result<(), Violation> {
+        // The run is ending, so we can now count the writes that replicas have merged from peers.
+        let mut state = self.shared.lock();
         state.replica_checker.update_merge_statistics();
 
         // A client call that is still pending now violates the invariant that every operation ends.
@@ -84,8 +91,9 @@ impl Run {
         let latest_time_in_writes = state.replica_checker.latest_time_in_writes();
         let latest_time = state.highest_clock_reading().max(latest_time_in_writes);
 
-        // To never reuse a timestamp, a restarted replica skips ahead of its earlier clock by up to
-        // `CLOCK_RESERVE_MS`. Its next write may be that much later, so we add the same margin.
+        // A replica may be about to use an even later time: after a restart, its timestamps skip
+        // ahead by up to `CLOCK_RESERVE_MS`, so that none is used twice. Our new time must be past
+        // these timestamps too.
         let new_time = latest_time.after(CLOCK_RESERVE_MS);
         for host in &mut state.hosts {
             host.set_wall_time(new_time);

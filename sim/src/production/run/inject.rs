@@ -249,13 +249,16 @@ impl Run {
         if !self.is_up(host) {
             return;
         }
+
+        // Choose when the restart happens. The crash seed later decides whether the node crashes or
+        // closes cleanly, and which unsynced data survives a crash.
         let crash_seed = self.rng.next();
         let restart_delay_ms = self.random_duration_ms(RESTART_DELAY_MS);
         let details = format_args!("in {restart_delay_ms} ms");
         self.shared.lock().record_fault(FaultKind::ClockSetBack, Some(host), details);
 
-        // A node must save on disk which timestamps it is about to use. We slow down the disk until
-        // the restart, to catch a node that uses the timestamps without waiting for the disk.
+        // A node reserves a range of timestamps on disk before it uses them. We slow down the disk
+        // until the restart, to catch a node that doesn't wait for its reservation to be saved.
         self.shared.lock().host(host).set_disk_delay(DISK_DELAY_BEFORE_RESTART_US);
         self.schedule(
             restart_delay_ms,

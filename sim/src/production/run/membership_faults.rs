@@ -42,29 +42,33 @@ pub(super) struct SettledCluster {
 impl Run {
     /// Returns the state of the cluster, or None while a membership change is incomplete.
     pub(super) async fn settled_cluster(&self) -> Option<SettledCluster> {
-        // Ask every host that should be a member for its status.
+        // A cluster is settled when no membership change is in progress. To find out, we ask every
+        // host that should be a member for its status, and build the member list that we expect.
         let mut statuses = Vec::new();
-        let mut expected_members = BTreeMap::new();
+        let mut expected_list = BTreeMap::new();
         let mut host_by_member = BTreeMap::new();
         for host_index in self.expected_members() {
             let status = self.status(host_index).await?;
             let id = status.raft.id;
             let state = self.shared.lock();
             let host = state.host(host_index);
-            expected_members.insert(id, Member { id, name: host.name(), address: host.address() });
+            expected_list.insert(id, Member { id, name: host.name(), address: host.address() });
             host_by_member.insert(id, host_index);
             statuses.push(status);
         }
 
-        // Every member must know the current members, and the right members must vote.
+        // Find the leader. If several nodes claim to lead, we arbitrarily take the last one.
         let leader = statuses.iter().rfind(|status| status.raft.role == Role::Leader)?;
-        let all_know_members = statuses.iter().all(|status| status.members == expected_members);
+
+        // Every member must have the expected member list, and the right members must vote.
+        let all_know_members = statuses.iter().all(|status| status.members == expected_list);
         let has_expected_voters = self.has_expected_voters(&leader.raft, &host_by_member);
         if !all_know_members || !has_expected_voters || self.has_leaving_host() {
             return None;
         }
 
-        // Compare the state machines by their hashes.
+        // The membership is settled, even if followers still lag behind the leader's writes. We
+        // report that separately, and compare the state machines by their digests (hashes).
         let has_equal_state_machines = statuses.iter().all(|status| {
             status.raft.applied == leader.raft.applied && status.digest == leader.digest
         });
@@ -181,14 +185,15 @@ impl Run {
         let details = format_args!("to {new_address}");
         self.shared.lock().record_fault(FaultKind::MoveHost, Some(host_index), details);
 
-        // A node only learns its address when it starts, so we crash it and restart it later.
+        // A node advertises its address to the other members. It reads that address only at
+        // startup, so we crash the node and restart it later.
         let data_loss = self.random_data_loss();
         let downtime_ms = self.random_downtime_ms();
         self.shared.crash_host(host_index, data_loss);
         self.schedule(downtime_ms, ScheduledEvent::StartNode(host_index));
 
-        // The other members reach the host through a proxy, so it is the proxy that has to move to
-        // the new address. Behind the proxy, the host listens where it did before.
+        // The advertised address belongs to a proxy, which forwards connections to the node's fixed
+        // listen address. So we move the proxy from the old address to the new one.
         self.proxy.close_address(old_address);
         self.start_proxy(host_index, new_address, member_listen_address(host_index));
     }

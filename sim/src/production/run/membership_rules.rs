@@ -13,7 +13,7 @@ use super::{FaultKind, Run, ScheduledEvent};
 use crate::invariants::{Promise, Violation};
 use crate::names::member_names;
 use crate::production::event_log::EventKind;
-use crate::production::hosts::Incarnation;
+use crate::production::hosts::HostAndDisks;
 use crate::production::state::now_us;
 use crate::rng::Rng;
 use crate::scenario::Plan;
@@ -72,7 +72,7 @@ pub(super) struct MembershipMonitor {
     /// Host of each current or former member.
     host_by_member: BTreeMap<RaftId, u8>,
     /// Raft id of every node seen so far. A host gets a new id when its disks are replaced.
-    raft_ids: BTreeMap<Incarnation, RaftId>,
+    raft_ids: BTreeMap<HostAndDisks, RaftId>,
     /// Simulated time at which the latest long outage of a node ends, in microseconds.
     ///
     /// Such an outage lasts so long that the leader may demote the node from voter to learner.
@@ -130,14 +130,15 @@ impl MembershipRules {
         let best_voter_count = eligible_hosts.len().min(self.voters_max);
         let best_domain_count = self.count_domains(&eligible_hosts).min(best_voter_count);
 
-        // Find the hosts of the actual voters. A voter that is not a member is never right.
+        // Find the hosts of the actual voters. Every voter must be a member.
         let mut voter_hosts = Vec::new();
         for voter in &status.voters {
             let Some(&host) = host_by_member.get(voter) else { return false };
             voter_hosts.push(host);
         }
 
-        // The voters must reach both numbers, and all remaining members must be learners.
+        // We need the best number of voters, in the best number of failure domains. All other
+        // members must be learners.
         let non_voters: BTreeSet<RaftId> =
             host_by_member.keys().copied().filter(|id| !status.voters.contains(id)).collect();
         voter_hosts.len() == best_voter_count
@@ -248,9 +249,11 @@ impl Run {
 
     /// Checks that the leader leaves the voters unchanged while the cluster is healthy.
     pub(super) async fn expect_stable_voters(&mut self) -> Result<(), Violation> {
-        // Our caller has repaired all faults, and has waited until the right members are voters. So
-        // every voter is reachable and as configured, and the leader has no reason to replace one.
+        // This check only applies to runs in which the leader replaces voters automatically.
         let Some(rules) = self.automatic_membership_rules() else { return Ok(()) };
+
+        // All faults are repaired by now, and the right members are voters. The leader therefore
+        // has no reason to change the voters.
         let voters_before = self.membership.voters.clone();
 
         // Wait long enough for the leader to contact every host, and for a failure timeout to pass.
@@ -287,17 +290,18 @@ impl Run {
 
     /// Records the Raft id of the node that runs on a simulated machine.
     pub(super) fn observe_node(&mut self, host_index: u8, id: RaftId) {
-        let incarnation = self.shared.lock().host(host_index).incarnation();
-        self.membership.raft_ids.insert(incarnation, id);
+        let host_and_disks = self.shared.lock().host(host_index).host_and_disks();
+        self.membership.raft_ids.insert(host_and_disks, id);
     }
 
     /// Checks the membership that a leader reports, and compares it with the last observed one.
     pub(super) fn check_membership(&mut self, leader: &MemberStatus) -> Result<(), Violation> {
+        // We check the membership changes that the leader makes automatically. Only some runs
+        // enable such changes.
         let Some(rules) = self.automatic_membership_rules() else { return Ok(()) };
 
-        // We compare the leader's membership with the one from our last check. That makes no sense
-        // if the leader has applied less of the log than we last saw, or is halfway through a
-        // change.
+        // A new leader may still be applying old log entries, and then reports an older membership
+        // than we have already checked. We skip that, and also a half-finished change of voters.
         let is_outdated = leader.raft.applied < self.membership.last_checked_log_index;
         if is_outdated || is_changing_voters(&leader.raft) {
             return Ok(());
@@ -445,9 +449,9 @@ impl Run {
 
     /// Returns the Raft id of the member on a host, or None if the member has not reported it yet.
     fn current_member_on(&self, host: u8) -> Option<RaftId> {
-        // Each time a host gets empty disks, it begins a new incarnation with a new Raft id.
-        let incarnation = self.shared.lock().host(host).incarnation();
-        self.membership.raft_ids.get(&incarnation).copied()
+        // Each time a host gets empty disks, it runs a new node with a new Raft id.
+        let host_and_disks = self.shared.lock().host(host).host_and_disks();
+        self.membership.raft_ids.get(&host_and_disks).copied()
     }
 }
 

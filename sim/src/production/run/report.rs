@@ -13,7 +13,7 @@ use super::{FaultKind, Run};
 use crate::invariants::Violation;
 use crate::names::NodeName;
 use crate::panics::{self, last_panicked_process};
-use crate::production::hosts::{Host, Incarnation, ProcessState};
+use crate::production::hosts::{Host, HostAndDisks, ProcessState};
 use crate::production::replica_checker::ReplicaCounts;
 use crate::production::state::{RunState, SharedState, now};
 use crate::report::Failure;
@@ -30,8 +30,7 @@ pub(in crate::production) struct Report {
     pub failure: Option<Failure>,
     /// Hash of all recorded events. Two runs of a seed must have the same hash.
     pub hash: u64,
-    /// Simulated time that the run covered.
-    pub simulated: Duration,
+    pub simulated_time: Duration,
     /// Real time that the run took.
     pub real_time: Duration,
     /// Number of injected faults of each kind.
@@ -56,10 +55,11 @@ fn run_with_start_hook(
     let start = Instant::now();
     let (plan, membership_rules) = draw_settings(seed);
 
-    // Create the runtime first: it seeds the iteration order of this thread's hash maps.
+    // Create the simulated runtime. It derives all randomness from the seed, even the order of hash
+    // maps, so it must exist before the simulation creates any.
     let runtime = Runtime::with_seed_and_config(seed, runtime_config(&plan));
 
-    // Run the simulation. A panic would destroy `run`, so we keep a handle to its shared state.
+    // Run the simulation. We keep a handle to its shared state, so that the state survives a panic.
     let mut shared_state = None;
     let result = block_on_and_catch_panic(runtime, seed, async {
         let run = Run::new(plan, membership_rules, seed, trace_filter);
@@ -116,7 +116,7 @@ fn report_panic_during_setup(panic: &(dyn Any + Send)) -> Report {
         // The run has no events and no nodes yet, so the details of the failure are empty.
         failure: Some(Failure::default()),
         hash: 0,
-        simulated: Duration::ZERO,
+        simulated_time: Duration::ZERO,
         real_time: Duration::ZERO,
         faults: BTreeMap::new(),
         replica_counts: ReplicaCounts::default(),
@@ -179,7 +179,7 @@ impl RunState {
             result,
             failure,
             hash: self.event_log.hash(),
-            simulated: end,
+            simulated_time: end,
             // The caller measures the real time, and fills it in.
             real_time: Duration::ZERO,
             faults: self.fault_counts.clone(),
@@ -191,22 +191,24 @@ impl RunState {
     fn explain_failure(
         &self,
         violation: &Violation,
-        end: Duration,
-        replacements: &Replacements,
+        end_time: Duration,
+        readable_names: &Replacements,
     ) -> Failure {
-        let host_descriptions =
-            self.hosts.iter().map(|host| replacements.apply(&describe_host(host, end))).collect();
-        let end_us = u64::try_from(end.as_micros()).expect("the simulated time fits into 64 bits");
+        // Describe each host, with readable names such as "n1" in place of long node ids.
+        let describe = |host| readable_names.apply(&describe_host(host, end_time));
+        let host_descriptions = self.hosts.iter().map(describe).collect();
+        let end_us =
+            u64::try_from(end_time.as_micros()).expect("the simulated time fits into 64 bits");
 
-        // Most checks fail right after the cause, so the latest events explain the failure. But we
-        // only check the clients' history at the end of the run, when the cause may be long past.
-        let is_found_at_end_of_run = self.is_checking_history;
+        // Most checks fail right after the cause, so the report can focus on the latest events. But
+        // the check of the clients' history covers the whole run, so its cause may be long past.
+        let is_whole_run_check = self.is_checking_history;
         self.event_log.failure_report(
             violation,
             end_us,
-            replacements,
+            readable_names,
             host_descriptions,
-            is_found_at_end_of_run,
+            is_whole_run_check,
         )
     }
 
@@ -214,7 +216,7 @@ impl RunState {
     fn text_substitutions(&self) -> Replacements {
         // Map each Raft id to the name of its host.
         let mut names = BTreeMap::new();
-        for (id, &Incarnation { host_index, replaced_disks }) in &self.node_hosts {
+        for (id, &HostAndDisks { host_index, replaced_disks }) in &self.node_hosts {
             // A host that has lost its disks runs a new node with another id: `n1 (disk 2)`.
             let name = match replaced_disks {
                 0 => NodeName(host_index).to_string(),
@@ -230,15 +232,13 @@ impl RunState {
     }
 }
 
-/// Describes the last known state of a host. `end` is the simulated time at the end of the run.
-fn describe_host(host: &Host, end: Duration) -> String {
+/// Describes the last known state of a host.
+fn describe_host(host: &Host, run_end_time: Duration) -> String {
     let name = NodeName(host.index);
     let state = match host.process_state {
         ProcessState::Down => "down",
-        // The node has exited by itself, for example after a disk error.
-        ProcessState::NodeStopped => "stopped",
-        // The node has shut down cleanly, at our request.
-        ProcessState::NodeClosed => "closed",
+        ProcessState::NodeStoppedByItself => "stopped",
+        ProcessState::NodeClosedOnRequest => "closed",
         ProcessState::Up if host.is_paused => "paused",
         ProcessState::Up => "running",
     };
@@ -246,11 +246,12 @@ fn describe_host(host: &Host, end: Duration) -> String {
     // If the node is up, we add the last Raft status that it has reported.
     match &host.status {
         Some((reported_at, status)) if host.process_state == ProcessState::Up => {
-            // A paused node cannot report its status, so the status may be old. If so, we say that.
-            let age = end.saturating_sub(*reported_at);
-            let is_recent = age < Duration::from_millis(1);
+            // A responsive node reports its status as the run ends, so the age is about zero. A
+            // paused node can't do that, in which case we show how old its status is.
+            let age = run_end_time.saturating_sub(*reported_at);
+            let is_up_to_date = age < Duration::from_millis(1);
             let age_note =
-                if is_recent { String::new() } else { format!(" {age:.1?} before the end") };
+                if is_up_to_date { String::new() } else { format!(" {age:.1?} before the end") };
             format!("{name}: {state}{age_note}, {}", status_text(&status.raft))
         }
         _ => format!("{name}: {state}"),

@@ -16,9 +16,10 @@ const SETTINGS_SEED_SALT: u64 = 0x6d61_6473;
 pub(super) fn draw_settings(seed: u64) -> (Plan, Option<MembershipRules>) {
     // Start from a plan without faults, because this simulator draws its own.
     let scenario = Scenario::custom("production", "the production node", Rates::none());
-    let mut plan = scenario.plan(seed, None);
+    let requested_node_count = None;
+    let mut plan = scenario.plan(seed, requested_node_count);
 
-    // Most clusters start with three nodes. A repeated value is drawn more often.
+    // Three out of five clusters start with three nodes. Spare hosts can join later.
     let mut rng = Rng::for_purpose(seed, SETTINGS_SEED_SALT);
     plan.nodes = rng.pick(&[3, 3, 3, 5, 1]);
     plan.spares = rng.pick(&[0, 1, 1, 2]);
@@ -34,8 +35,8 @@ pub(super) fn draw_settings(seed: u64) -> (Plan, Option<MembershipRules>) {
     // log exceed this size, so we keep the size small.
     plan.record_bytes_max = rng.pick(&[4 * 1024, 32 * 1024]);
 
-    // In some runs, the leader automatically replaces failed voters, by randomly chosen membership
-    // rules. It then needs spare hosts as replacements.
+    // In some runs, the leader automatically replaces failed voters. These runs need spare hosts as
+    // replacements, and rules such as how long a voter may be unreachable.
     let mut membership_rules = None;
     if MembershipRules::should_enable(&plan, &mut rng) {
         plan.spares = 2;
