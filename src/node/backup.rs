@@ -97,21 +97,22 @@ pub fn restore_to<D: Disk>(
 pub fn recover_alone<D: Disk>(disk: D, cluster: ClusterId, epoch: u64) -> Result<Member> {
     // When most members of a cluster are lost for good, a survivor can start a new cluster from its
     // own data. First find out from the data directory which member the survivor is.
-    let (storage, stored) = open(disk)?;
-    let Some(identity) = readable_identity(&stored) else {
+    let (storage, old_data) = open(disk)?;
+    let Some(identity) = readable_identity(&old_data) else {
         return Err(Error::invalid("the data directory does not belong to a cluster"));
     };
-    let Some(survivor) = raft::own_member(&identity, &stored) else {
+    let Some(survivor) = raft::own_member(&identity, &old_data) else {
         return Err(Error::invalid(
             "the data directory does not belong to a member: the node never joined the cluster, or \
              was removed from it",
         ));
     };
 
-    // Keep the data, but make the survivor the only member. The new cluster id keeps the other old
-    // members out, and the new epoch keeps new key versions distinct from old ones.
-    let new_cluster = raft::force_new_cluster(&identity, survivor.clone(), stored, cluster, epoch)
-        .map_err(|error| Error::invalid(error.to_string()))?;
+    // Keep the data, but make the survivor the only member. `cluster` and `epoch` are fresh random
+    // ids, so that neither old members nor clients mistake the new cluster for the old one.
+    let new_cluster =
+        raft::force_new_cluster(&identity, survivor.clone(), old_data, cluster, epoch)
+            .map_err(|error| Error::invalid(error.to_string()))?;
     save_new_cluster(storage, new_cluster)?;
     Ok(survivor)
 }

@@ -41,8 +41,8 @@ pub(super) struct RaftEvents {
     is_removed: bool,
     /// True if this node's clock differed too much from most other clocks at the last tick.
     was_clock_wrong: bool,
-    /// True if, at the last tick, this node led although no majority of the clocks had agreed.
-    was_leading_without_clock_majority: bool,
+    /// True if this node has warned that it leads although no majority of the clocks agrees.
+    has_warned_of_disagreeing_clocks: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -54,6 +54,8 @@ struct ObservedMember {
 impl RaftEvents {
     /// Starts to observe a Raft node from its current role and term.
     pub fn new(node: &Node, name: String) -> Self {
+        // We log an event whenever the Raft node's state differs from what we last saw. These
+        // fields hold that last seen state.
         Self {
             name,
             previous_role: node.role(),
@@ -63,7 +65,7 @@ impl RaftEvents {
             members: None,
             is_removed: false,
             was_clock_wrong: false,
-            was_leading_without_clock_majority: false,
+            has_warned_of_disagreeing_clocks: false,
         }
     }
 
@@ -139,7 +141,7 @@ impl RaftEvents {
     /// Logs membership changes, and changes in whether this node's clock agrees with the other clocks.
     ///
     /// These checks are too expensive to run after every input, so they run once per tick.
-    pub fn on_tick(&mut self, node: &Node, now: Now) {
+    pub fn log_member_and_clock_changes(&mut self, node: &Node, now: Now) {
         let status = node.status();
         self.report_members(node.members(), &status);
         if status.is_removed && !self.is_removed {
@@ -148,7 +150,7 @@ impl RaftEvents {
         }
         self.is_removed = status.is_removed;
         self.report_wrong_clock(node.is_clock_wrong(now));
-        self.report_leading_without_clock_majority(&status);
+        self.warn_if_elected_while_clocks_disagreed(&status);
     }
 
     /// Logs when the wall clock starts or stops disagreeing with the clocks of the other members.
@@ -164,16 +166,16 @@ impl RaftEvents {
         self.was_clock_wrong = is_clock_wrong;
     }
 
-    fn report_leading_without_clock_majority(&mut self, status: &Status) {
-        // A node can be elected while the voters' wall clocks are so far apart that no majority
-        // agrees on the time. Its status then marks the clock as unresolved. Warn when this begins.
-        let is_leading_without_clock_majority = status.clock_unresolved;
-        if is_leading_without_clock_majority && !self.was_leading_without_clock_majority {
+    fn warn_if_elected_while_clocks_disagreed(&mut self, status: &Status) {
+        // A new leader takes the time from the voters' wall clocks, which works only if most of
+        // those clocks are close together. If they weren't, `clock_unresolved` is true for as long
+        // as this node leads. We warn only once.
+        if status.clock_unresolved && !self.has_warned_of_disagreeing_clocks {
             let node = &self.name;
             let term = status.term;
             warn!(target: CLOCK, node, term, "leads although no majority of the clocks agrees");
         }
-        self.was_leading_without_clock_majority = is_leading_without_clock_majority;
+        self.has_warned_of_disagreeing_clocks = status.clock_unresolved;
     }
 
     /// Logs which members were added, changed or removed since the last tick.

@@ -99,10 +99,10 @@ impl NodeHandle {
         command: Command,
         timeout: Duration,
     ) -> (Result<AppliedWrite, Failure>, MayHaveBeenRepeated) {
-        // Besides the result, we report whether it may come from a repeat of the command. The node
-        // keeps proposing a command until it applies the command's log entry. But if the node falls
-        // behind, it may receive a snapshot in place of that entry, and so propose the command
-        // again although it was executed. We detect this risk by counting installed snapshots.
+        // The node proposes a command again and again, until it sees the command in its log. A
+        // snapshot from the leader replaces part of the log, so it can hide that the command has
+        // already run. If the node installs a snapshot while we wait, the command may thus have
+        // been repeated.
         let snapshots_before = self.installed_snapshots();
         let response = self.request(Request::Write(command), timeout).await;
         let may_have_been_repeated = self.installed_snapshots() != snapshots_before;

@@ -155,8 +155,11 @@ impl Acceptor {
 
     /// Receives the frames of another node until the connection ends.
     async fn receive_from_peer(&self, mut receiver: FrameReceiver, peer: Greeting) {
+        // The metrics count this connection as open until we return.
         let metrics = &self.node.metrics;
-        let _gauge_guard = metrics.track_open_connection(ConnectionKind::FromMember);
+        let _open_connection = metrics.track_open_connection(ConnectionKind::FromMember);
+
+        // Report the connection to our node. The id is optional only because clients have none.
         if let Some(id) = peer.id {
             let connected = Input::Connected(id, peer.address);
             if self.node.inbox.send(connected).await.is_err() {
@@ -173,9 +176,11 @@ impl Acceptor {
                 Frame::Hello(hello) => Input::Hello(hello),
                 Frame::JoinRequest(request) => Input::JoinRequest(request),
                 Frame::JoinRejected(reason) => Input::JoinRejected(reason),
-                // Gossip has its own queue, which drops messages when full and never delays Raft.
+                // Gossip is for the CRDT replicas. They have their own queue, which drops messages
+                // when it is full, so that gossip never delays Raft.
                 Frame::Gossip(message) => {
-                    self.node.crdt.gossip.send(message);
+                    let gossip_queue = &self.node.crdt.gossip;
+                    gossip_queue.send(message);
                     continue;
                 }
             };

@@ -148,9 +148,8 @@ impl PublishedMetadata {
         let name = reader.text("a name")?;
         let node = NodeMetadata::read(&mut reader)?;
 
-        // A list of CRDT namespaces follows. Each is a fixed-size number, which packs a hash of the
-        // namespace's name and a "durable" flag. Given that size, the reader can reject a count
-        // that is too large for the remaining bytes.
+        // A list follows, with one fixed-size setting for each CRDT namespace. We pass the size of
+        // a setting to `count`, which checks that the whole list fits into the remaining bytes.
         let bytes_per_namespace = size_of::<PackedSetting>();
         let namespace_count = reader.count(bytes_per_namespace, "the number of namespaces")?;
         let mut namespaces = Vec::new();

@@ -284,8 +284,7 @@ fn log_node_start(options: &NodeOptions, identity: &Identity) {
     let address_for_members = network.and_then(NetworkOptions::member_listen_address);
     let address_for_clients = network.and_then(|network| network.listen_clients.as_deref());
 
-    // A node counts its starts on disk, so the log shows how often it has been restarted. Like our
-    // other log messages, this one has the node as its subject: "[the node] starts".
+    // A node counts its starts on disk, so the log shows how often it has been restarted.
     let start_count = identity.start;
     info!(
         target: NODE,
@@ -293,6 +292,7 @@ fn log_node_start(options: &NodeOptions, identity: &Identity) {
         id = %identity.id,
         start = start_count,
         cluster = identity.cluster.map(|cluster| cluster.to_string()),
+        // The next two fields are the addresses on which the node listens.
         members = address_for_members,
         clients = address_for_clients,
         "starts"

@@ -8,7 +8,7 @@ use super::{saved_identity, storage_error};
 use crate::crdt::{self, Incarnation, Replica, SavedState, StartOptions};
 use crate::error::{Error, Result};
 use crate::kv::StateMachine;
-use crate::raft::machine_of_only_member;
+use crate::raft::load_single_node_state;
 use crate::storage::{Disk, Storage, StorageOptions};
 
 /// State machine that was read from the data directory of a node.
@@ -34,7 +34,7 @@ pub fn read_machine(disk: impl Disk) -> Result<SavedMachine> {
     let opened = Storage::open(disk, StorageOptions::default());
     let (_storage, recovered) = opened.map_err(|error| storage_error(&error))?;
 
-    // If the node has not yet been a founder of a cluster or joined one, it has no state machine.
+    // A node has no state machine until it has founded or joined a cluster.
     let identity = saved_identity(&recovered)?;
     let Some(identity) = identity.filter(|identity| identity.cluster.is_some()) else {
         return Ok(SavedMachine::Unfounded);
@@ -42,9 +42,10 @@ pub fn read_machine(disk: impl Disk) -> Result<SavedMachine> {
 
     // Replay the log. This yields a state machine only if the node is the cluster's only member.
     // With other members, one node's files don't show which log entries are committed.
-    let state_machine = machine_of_only_member(&identity, recovered)
+    let state_machine = load_single_node_state(&identity, recovered)
         .map_err(|error| Error::internal(format!("the data can't be read: {error}")))?;
     match state_machine {
+        // This node alone has the whole state.
         Some(state_machine) => Ok(SavedMachine::Whole(Box::new(state_machine))),
         // The state is shared with other members, so we can't read it from this node alone.
         None => Ok(SavedMachine::Shared),
@@ -63,12 +64,13 @@ pub fn read_replica(disk: impl Disk, options: crdt::Options) -> Result<Option<Re
 
     let start_options = StartOptions {
         member: metadata.member,
-        // Each real start of a node gets a new number. We only read, so we reuse the saved one.
+        // This number counts the node's restarts. Reading is no restart, so we keep the saved
+        // number.
         number: saved_start_number(&saved_state),
         members: metadata.member_list,
-        // A node reserves timestamps on disk before it uses them, so it never used a later one.
+        // The node reserves timestamps in advance. All of its writes are at or before this time.
         reserved: metadata.reserved_until,
-        // Our replica is an in-memory copy, which must never write to the node's files.
+        // The saved replica is durable, but our copy lives in memory and must not write to disk.
         is_durable: false,
         options,
     };

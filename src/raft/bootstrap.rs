@@ -99,18 +99,11 @@ pub enum BootstrapStatus {
     },
 }
 
-impl BootstrapStatus {
-    /// Returns the status of a node that has agreed to a new cluster, and waits for the others.
-    const fn waiting_for_agreement(agreed_founder_count: usize) -> Self {
-        Self::Pledged { agreed: agreed_founder_count }
-    }
-}
-
 impl Bootstrap {
     /// Starts the bootstrap of a new cluster with `founder_count` nodes, including this node.
     ///
-    /// `new_cluster_and_epoch` must be random. They become the cluster's id and epoch if this node
-    /// proposes the cluster. A peer that is silent for `peer_timeout_ms` counts as unreachable.
+    /// The random cluster id and epoch are used if this node proposes the cluster. A peer that is
+    /// silent for `peer_timeout_ms` counts as unreachable.
     ///
     /// # Panics
     /// If `founder_count` is 0 or more than [`RAFT_FOUNDERS_MAX`], or if the node already belongs
@@ -120,12 +113,15 @@ impl Bootstrap {
         own_member: Member,
         identity: Identity,
         founder_count: usize,
-        new_cluster_and_epoch: (ClusterId, u64),
+        random_cluster_id_and_epoch: (ClusterId, u64),
         peer_timeout_ms: u64,
     ) -> Self {
-        // The founders are the nodes that form the new cluster, and this node is one of them.
+        // We set up the bootstrap of a founder: one of the nodes that together form a new cluster.
         assert!((1..=RAFT_FOUNDERS_MAX).contains(&founder_count), "founder count is out of range");
-        let (cluster, epoch) = new_cluster_and_epoch;
+
+        // Two random numbers set the new cluster apart from all others. The id identifies the
+        // cluster itself, and the epoch goes into the version numbers of the data that it stores.
+        let (cluster, epoch) = random_cluster_id_and_epoch;
         let settings = FounderSettings { founder_count, cluster, epoch };
 
         // A founder still joins an existing cluster if it finds one first. So it starts out like a
@@ -248,8 +244,9 @@ impl Bootstrap {
     /// Returns the progress of the bootstrap.
     #[must_use]
     pub fn status(&self, now: Now) -> BootstrapStatus {
-        // To form a new cluster, its founders (initial members) must all accept the same agreement.
-        // Until we've accepted one, we join any existing cluster, or else wait for more founders.
+        // An agreement is a promise to form one specific cluster, which each founder (initial
+        // member) must make. If we have no agreement yet, we join an existing cluster or wait for
+        // more founders.
         let Some(own_agreement) = self.identity.bootstrap_agreement() else {
             return match self.peers.existing_cluster(now) {
                 Some((cluster, member)) => BootstrapStatus::Join { cluster, via: member },
@@ -257,14 +254,15 @@ impl Bootstrap {
             };
         };
 
-        // A node never changes its agreement. If a peer has accepted a different one than we have,
-        // the nodes are split for good.
+        // A node never changes its agreement. So if a peer has a different one, we are split for
+        // good.
         if self.peers.agreements().any(|agreement| agreement != own_agreement) {
             return BootstrapStatus::Split;
         }
 
-        // Otherwise, report how many founders have accepted our agreement so far.
-        BootstrapStatus::waiting_for_agreement(self.agreed_founder_count(own_agreement))
+        // Otherwise, we've pledged ourselves to the new cluster. This is the last status: the
+        // bootstrap ends once all founders have agreed.
+        BootstrapStatus::Pledged { agreed: self.agreed_founder_count(own_agreement) }
     }
 
     /// Accepts a peer's proposal for the new cluster, or makes a proposal, and starts to save it.
@@ -320,6 +318,8 @@ impl Bootstrap {
     /// Returns None unless exactly the configured number of founding nodes is reachable, and this
     /// node has the lowest id among them.
     fn propose_agreement(&self, now: Now) -> Option<BootstrapAgreement> {
+        // The founders are the nodes that together form a new cluster. One of them proposes the
+        // agreement, which describes that cluster, once exactly the expected number is reachable.
         let FounderSettings { founder_count, cluster, epoch } = self.founder_settings?;
         let mut founders = self.reachable_founders(now);
         founders.sort_unstable();
@@ -329,6 +329,9 @@ impl Bootstrap {
         if founders.len() != founder_count || !has_lowest_id {
             return None;
         }
+
+        // The agreement also fixes the time at which the cluster's clock starts. We take the median
+        // of the founders' clocks, because our own clock may be wrong.
         let start_time = self.median_founder_clock(now);
         Some(BootstrapAgreement { cluster, epoch, at: start_time, founders })
     }

@@ -90,17 +90,17 @@ impl ClientSession {
     }
 
     fn make_room_for_write(&mut self) -> Result<()> {
-        // To answer retries, the cluster stores the replies to our oldest retryable write and to
-        // all later ones. It stores only a limited number of replies per session.
+        // A write is retryable while it's running, and also after it has ended with an unknown
+        // outcome. To answer retries, the cluster stores a limited number of replies. For example,
+        // if we've sent writes 1-9 and write 5 is the oldest retryable one, it stores replies 5-9.
         while self.writes_since_oldest_retryable() >= SESSION_REPLIES_MAX {
-            // A running write still needs its reply, so we have to reject the new write instead.
+            // If the oldest write is still running, we need its reply, so we reject the new write.
             let oldest = self.retryable_writes.first_entry().expect("a full session has a write");
             if *oldest.get() == WriteState::Running {
                 return Err(too_many_writes());
             }
 
-            // Give up retrying the oldest write. The next retryable write becomes the oldest, and
-            // the cluster can drop all replies before it.
+            // Otherwise, give up retrying the oldest write, so that the cluster can drop its reply.
             oldest.remove();
         }
         Ok(())
@@ -219,8 +219,12 @@ mod tests {
 
         // A new write now succeeds, because the session gives up retrying the oldest one.
         let new_write = session.begin().unwrap();
+        let can_retry_oldest = session.stamp_for_retry(oldest).is_some();
+        assert!(!can_retry_oldest);
+
+        // Each write tells the cluster the lowest sequence number that we may still retry. That
+        // number has now moved past the oldest write.
         assert_eq!(lowest_retryable_seq(new_write), oldest.seq + 1);
-        assert_eq!(seq_of_retry(&session, oldest), None);
     }
 
     #[test]

@@ -170,20 +170,23 @@ mod tests {
         VoterClock { voter: RaftId(voter), time: UnixMillis(time_ms) }
     }
 
+    /// Returns the time on which three voters agree. `times_ms` lists the clocks that are known.
+    fn agreed_ms(times_ms: &[u64]) -> Option<u64> {
+        let ids = [1, 2, 3];
+        let clocks: Vec<_> =
+            ids.iter().zip(times_ms).map(|(id, ms)| voter_clock(*id, *ms)).collect();
+        let agreed = median_of_agreeing_majority(&clocks, &stable_voters(&ids), MAX_DIFFERENCE_MS);
+        agreed.map(|UnixMillis(ms)| ms)
+    }
+
     #[test]
     fn time_is_the_median_of_the_largest_agreeing_majority() {
-        // There are three voters, so a majority needs two clocks that agree (are within 10 ms).
-        // `agreed_ms` takes the clocks of voters 1, 2 and 3. A shorter list omits the last voters.
-        let voters = stable_voters(&[1, 2, 3]);
-        let agreed_ms = |times_ms: &[u64]| {
-            let clocks: Vec<_> = (1..).zip(times_ms).map(|(id, ms)| voter_clock(id, *ms)).collect();
-            median_of_agreeing_majority(&clocks, &voters, MAX_DIFFERENCE_MS).map(|time| time.0)
-        };
-
-        // If all three clocks agree, the middle one is the median.
+        // We have three voters, and list their known clocks in milliseconds. Clocks agree if they
+        // are at most 10 ms apart. If all three agree, the agreed time is their median.
         assert_eq!(agreed_ms(&[1_000, 1_005, 1_009]), Some(1_005));
 
-        // Two of three are enough, if the third is unknown or far off. The earlier one then counts.
+        // Two agreeing clocks are a majority, even if the third clock is unknown or far off. As the
+        // median of two clocks, we take the earlier one.
         assert_eq!(agreed_ms(&[1_000, 1_005]), Some(1_000));
         assert_eq!(agreed_ms(&[1_000, 1_010, 9_000]), Some(1_000));
 
@@ -193,6 +196,7 @@ mod tests {
         assert_eq!(agreed_ms(&[1_000]), None);
 
         // The clock of a non-voter does not count towards the majority.
+        let voters = stable_voters(&[1, 2, 3]);
         let (voter, non_voter) = (1, 9);
         let clocks = [voter_clock(voter, 1_000), voter_clock(non_voter, 1_000)];
         assert_eq!(median_of_agreeing_majority(&clocks, &voters, MAX_DIFFERENCE_MS), None);
@@ -214,14 +218,15 @@ mod tests {
 
     #[test]
     fn clock_readings_advance_with_monotonic_time_and_expire() {
-        // We and one peer are the only voters, so there is an agreed time only if both clocks are
-        // within 200 ms. The agreed time is then the earlier of the two.
+        // We and one peer are the only voters, so there is an agreed time only if our two clocks
+        // are within 200 ms of each other. The agreed time is then the earlier of the two.
         const OWN: RaftId = RaftId(1);
         const PEER: RaftId = RaftId(2);
         let voters = stable_voters(&[OWN.0, PEER.0]);
         let limits = ClockLimits { max_difference_ms: 200, max_reading_age_ms: 50 };
 
-        // At monotonic time 0, we get a reading of the peer's clock, which shows 500.
+        // At monotonic time 0, our own clock shows 400, and we learn that the peer's clock shows
+        // 500.
         let mut clocks = Clocks::default();
         clocks.record(PEER, UnixMillis(500), Now { monotonic_ms: 0, wall: UnixMillis(400) });
         let agreed_time = |monotonic_ms, own_clock| {

@@ -29,7 +29,7 @@ pub struct Log {
     /// Term of the last entry that was removed because a snapshot covers it.
     last_compacted_term: u64,
     /// Latest timestamp of the commands that compaction has removed from the log.
-    compacted_timestamp: UnixMillis,
+    last_compacted_timestamp: UnixMillis,
     /// Size of the entries in bytes.
     bytes: usize,
     hard_state: HardState,
@@ -53,13 +53,15 @@ pub(super) struct SendableSnapshot {
 impl Log {
     /// Returns an empty log that continues after the state in a snapshot.
     fn empty_after(snapshot: &SnapshotState) -> Self {
-        // The snapshot replaces all entries up to its index. They count as compacted.
+        // The snapshot replaces all entries up to its index, so they count as compacted. Commands
+        // in the log carry timestamps, and the state machine's log time is the latest of them.
         Self {
             entries: VecDeque::new(),
             last_compacted_index: snapshot.index,
             last_compacted_term: snapshot.term,
-            compacted_timestamp: snapshot.machine.log_time(),
+            last_compacted_timestamp: snapshot.machine.log_time(),
             bytes: 0,
+            // Raft's hard state is the term, the vote and the commit index.
             hard_state: snapshot.initial_hard_state(),
             configuration: snapshot.configuration.clone(),
             sendable_snapshot: None,
@@ -135,7 +137,7 @@ impl Log {
                 return timestamp;
             }
         }
-        self.compacted_timestamp
+        self.last_compacted_timestamp
     }
 
     pub(super) const fn hard_state(&self) -> HardState {
@@ -192,7 +194,7 @@ impl Log {
             // new leader must not be earlier.
             if entry.entry_type == EntryType::EntryNormal {
                 let timestamp = LogEntry::peek_stamp(&entry.data).unwrap_or_default();
-                self.compacted_timestamp = self.compacted_timestamp.max(timestamp);
+                self.last_compacted_timestamp = self.last_compacted_timestamp.max(timestamp);
             }
         }
     }

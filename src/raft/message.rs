@@ -179,9 +179,10 @@ impl SnapshotId {
 
     /// Returns a raft-rs `Snapshot` that contains only this id.
     pub(super) fn to_raft_snapshot(self, configuration: ConfState) -> Snapshot {
-        // raft-rs sends a `Snapshot` in a single message, but the real data can be too large for
-        // that and travels separately, in chunks. In its place, we put `self`, the snapshot's id.
-        let mut snapshot = Snapshot { data: self.encode(), ..Snapshot::default() };
+        // We turn this snapshot id into a `Snapshot` for raft-rs, with the id as its only data.
+        // The real data may be too large for one message, so it travels separately, in chunks.
+        let encoded_id = self.encode();
+        let mut snapshot = Snapshot { data: encoded_id, ..Snapshot::default() };
 
         // raft-rs itself reads only the metadata: the last log entry covered, and the members.
         let metadata = snapshot.mut_metadata();

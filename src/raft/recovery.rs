@@ -39,24 +39,25 @@ pub struct Recovery {
 
 impl Recovery {
     fn from_snapshot(
-        state: &SnapshotState,
+        contents: &SnapshotState,
         hard_state: HardState,
         old_identity: &Identity,
     ) -> Self {
-        // A `Recovery` is what a node must write to disk to come up as a new cluster with `state`.
-        // First comes a snapshot of the state.
-        let snapshot = (state.meta(), state.encode());
+        // To restart as a new cluster, a node must write three things to disk. The first is a
+        // snapshot with the cluster's data.
+        let snapshot = (contents.meta(), contents.encode());
 
-        // Then comes a write to the Raft log. It stores the term, vote and commit index, and resets
-        // the log: all old entries are discarded, and the log continues after the snapshot.
+        // The second is a write to the Raft log. It stores the hard state (term, vote and commit
+        // index), and resets the log to be empty and to continue after the snapshot's last entry.
+        let last_entry_in_snapshot = (contents.index, contents.term);
         let log_write = Batch {
             hard_state: Some(hard_state),
-            reset: Some((state.index, state.term)),
+            reset: Some(last_entry_in_snapshot),
             entries: Vec::new(),
         };
 
-        // Finally, the node's identity records that it now belongs to the new cluster.
-        let identity = old_identity.as_member_of(state.cluster);
+        // The third is the node's identity, which records that it now belongs to the new cluster.
+        let identity = old_identity.as_member_of(contents.cluster);
         Self { snapshot, batch: log_write, identity }
     }
 }
@@ -80,8 +81,9 @@ pub fn force_new_cluster(
     let last_known_term = stored.hard_state.term;
     let old = replay_whole_log(stored)?;
 
-    // The epoch is a random number in every key version that the state machine hands out. With a
-    // new epoch, the new cluster never repeats a version of the old one.
+    // Each write gives its key a version, which consists of the epoch and a counter. The old
+    // cluster may have counted further than we know, so we switch to a new epoch to keep versions
+    // unique.
     let machine = StateMachine::restore(old.machine.snapshot(), epoch).map_err(StartError::new)?;
 
     // Storage identifies a snapshot by its index, and may already have a snapshot of the old
@@ -89,7 +91,8 @@ pub fn force_new_cluster(
     let index = old.index + 1;
     let state = SnapshotState::for_new_cluster(cluster, index, old.term, &[own_member], machine);
 
-    // The member may have known a later term than that of its last log entry. Terms never go back.
+    // A node's term must never decrease. We may have seen an election after our last log entry, so
+    // we keep the last term that we knew if it's later than the snapshot's term.
     let term = last_known_term.max(state.term);
     let hard_state = HardState { term, ..state.initial_hard_state() };
     Ok(Recovery::from_snapshot(&state, hard_state, identity))
@@ -133,8 +136,8 @@ pub fn load_single_node_state(
     recovered: Recovered,
 ) -> Result<Option<StateMachine>, StartError> {
     // We can rebuild a cluster's state machine from one node's disk only if the cluster has no
-    // other member, which could have newer data. Other members can appear in two places: in the
-    // log and in the snapshot. First, check the membership changes in the log.
+    // other member, which could have newer data. So we return None if we find another member,
+    // either in the log or in the snapshot. First, check the membership changes in the log.
     if recovered.entries.iter().any(|entry| may_involve_other_members(entry, identity.id)) {
         return Ok(None);
     }
@@ -143,7 +146,8 @@ pub fn load_single_node_state(
     // all of its entries count as committed.
     let state = replay_whole_log(recovered)?;
 
-    // Second, check the members from the snapshot, which the replay has left unchanged.
+    // Second, check the snapshot's members. The replay skips membership changes, so `state` still
+    // lists exactly these members.
     if !state.is_single_node_cluster_of(identity.id) {
         return Ok(None);
     }
@@ -180,8 +184,9 @@ pub fn restore(
     cluster: ClusterId,
     epoch: u64,
 ) -> Result<Recovery, StartError> {
-    // Load the backup. The epoch is a random number in every key version that the state machine
-    // hands out. With a new epoch, we never repeat a version that was used after the backup.
+    // Load the backup under a new epoch. Each write gives its key a version, which consists of the
+    // epoch and a counter. The backup sets the counter back, so under the old epoch, new writes
+    // would repeat old versions.
     let machine = StateMachine::restore(backup, epoch).map_err(StartError::new)?;
 
     // Make this node the only member of a new cluster. A backup contains no Raft log, so the
@@ -216,8 +221,9 @@ mod tests {
         let add_voter = ConfChangeSingle { change_type, node_id, ..ConfChangeSingle::default() };
         let change = ConfChangeV2 { changes: vec![add_voter].into(), ..ConfChangeV2::default() };
 
-        // A new cluster starts from a snapshot at the first index and term. The entry directly
-        // follows that snapshot, and comes from the leader of the next term.
+        // A new cluster starts from a snapshot at the first index and term, and our entry follows
+        // it. Only a leader appends entries, and electing the first leader has raised the term by
+        // one.
         StoredEntry {
             index: FIRST_INDEX + 1,
             term: FIRST_TERM + 1,

@@ -122,9 +122,9 @@ impl Failure {
     /// Converts the failure to the error that the caller receives.
     #[must_use]
     pub fn to_error(&self) -> Error {
-        // A request can be sent several times. For example, the first attempt takes effect, but its
-        // response is lost, and the retry is then turned away. Reporting "invalid" or "rate
-        // limited" would suggest that nothing has happened, so we report "unavailable" instead.
+        // `Refused` and `Busy` normally tell the client that nothing has happened. But if a retry
+        // fails for these reasons, an earlier attempt may still have taken effect. We then report
+        // the vaguer "unavailable" error instead.
         let may_have_taken_effect = self.outcome == Outcome::Unknown;
         let error = match &self.reason {
             FailureReason::Refused(why) if may_have_taken_effect => Error::unavailable(why.clone()),
@@ -144,6 +144,7 @@ impl Failure {
             .with_detail("limit", i64::try_from(RAFT_REQUESTS_MAX).unwrap_or(i64::MAX)),
             FailureReason::Refused(why) => Error::invalid(why.clone()),
             FailureReason::Stopped => Error::unavailable("the node has stopped"),
+            // The client could not reach any node.
             FailureReason::NoNode(why) => Error::unavailable(why.clone()),
         };
         error.with_outcome(self.outcome)

@@ -100,14 +100,14 @@ impl SnapshotState {
         let mut reader = Reader::new(bytes);
         check_magic_and_version(&mut reader)?;
 
-        // Read the cluster, and the index and term of the last log entry that the snapshot covers.
-        // The strings describe the expected item for the error message.
+        // Read the cluster id (a fixed-width number), and the index and term of the last log entry
+        // that the snapshot covers. The strings name the expected item in error messages.
         let cluster = ClusterId(reader.fixed("a cluster id")?);
         let index = reader.unsigned("an index")?;
         let term = reader.unsigned("a term")?;
 
-        // The configuration lists the ids of the voters and learners. The members add their names
-        // and addresses.
+        // The configuration holds only the ids of the voters and learners. Their names and
+        // addresses follow in the member list.
         let configuration = read_configuration(&mut reader)?;
         let members = read_members(&mut reader)?;
         let members_changed_at = reader.unsigned("the index of the last membership change")?;
@@ -196,15 +196,22 @@ fn check_magic_and_version(reader: &mut Reader) -> Result<(), DecodeError> {
     Ok(())
 }
 
+fn read_flag(reader: &mut Reader) -> Result<bool, DecodeError> {
+    // The string names the expected item in the error message.
+    Ok(reader.byte("a flag")? == 1)
+}
+
 fn read_configuration(reader: &mut Reader) -> Result<ConfState, DecodeError> {
     Ok(ConfState {
         voters: read_ids(reader)?,
         learners: read_ids(reader)?,
-        // These fields are used only during joint consensus: the old voters, those of them that
-        // will become learners, and whether the leader ends joint consensus automatically.
+        // The remaining fields describe a membership change that is still in progress. These are
+        // the voters from before the change.
         voters_outgoing: read_ids(reader)?,
+        // These voters become learners when the change completes.
         learners_next: read_ids(reader)?,
-        auto_leave: reader.byte("a flag")? == 1,
+        // If true, the leader completes the change automatically.
+        auto_leave: read_flag(reader)?,
         ..ConfState::default()
     })
 }

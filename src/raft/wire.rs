@@ -128,6 +128,7 @@ impl Hello {
     /// # Errors
     /// If the bytes are not a valid message of this format version.
     pub fn decode(bytes: Bytes) -> Decoded<Self> {
+        // The string in each read names the expected item, for the error message if the read fails.
         let mut reader = Reader::new(bytes);
         if reader.byte("a format version")? != FORMAT_VERSION {
             return Err(reader.expected("a hello of this format version"));

@@ -131,7 +131,8 @@ impl ClientConnection {
 
     /// Receives requests until the connection ends.
     async fn receive_requests(mut self, mut receiver: FrameReceiver) {
-        // Each request runs in its own task. Returning from this loop closes the connection.
+        // Each request runs in its own task. We wait for one of three events: a task finishes, a
+        // frame arrives, or the client stays silent for too long. Returning closes the connection.
         let mut last_received = Instant::now();
         loop {
             let received = tokio::select! {
@@ -156,8 +157,8 @@ impl ClientConnection {
                 return;
             }
 
-            // Handling the frame may have waited for other requests to finish. That delay is not
-            // the client's fault, so we only restart the silence timeout now.
+            // If too many requests are running, `handle_frame` waits for a free slot. That wait
+            // must not count as the client's silence, so we restart the timeout only now.
             last_received = Instant::now();
         }
     }
@@ -260,12 +261,12 @@ impl RunningRequest {
         match request {
             ClientRequest::Write(command) => self.write(command).await,
             ClientRequest::Read(read) => {
-                let published = self.linearizable_state().await?;
-                Ok(execute_read(&published.machine, read))
+                let state_machine = self.linearizable_state_machine().await?;
+                Ok(execute_read(&state_machine, read))
             }
             ClientRequest::ReadWithPosition(read) => {
-                let published = self.linearizable_state().await?;
-                Ok(read_with_position(&published, read))
+                let state = self.linearizable_state().await?;
+                Ok(read_with_position(&state, read))
             }
             ClientRequest::Watch { keyspace, prefix, after } => {
                 Ok(watch(self, &keyspace, &prefix, after).await)
@@ -278,10 +279,11 @@ impl RunningRequest {
                 self.change_cluster(Request::Transfer(new_leader)).await
             }
             ClientRequest::Backup => self.stream_backup().await,
+            // This request is for one of the node's CRDT replicas, and doesn't go through Raft.
             ClientRequest::Replica(replica_kind, request) => {
-                let replicas = self.node.crdt();
+                let crdt = self.node.crdt();
                 let timeout = time_left(self.deadline);
-                Ok(replica_requests::respond(replicas, replica_kind, request, timeout).await)
+                Ok(replica_requests::respond(crdt, replica_kind, request, timeout).await)
             }
         }
     }
@@ -316,6 +318,10 @@ impl RunningRequest {
         self.node.linearizable_state(time_left(self.deadline)).await
     }
 
+    async fn linearizable_state_machine(&self) -> Result<StateMachine, Failure> {
+        Ok(self.linearizable_state().await?.machine)
+    }
+
     /// Streams a backup to the client, and returns the final response.
     async fn stream_backup(&self) -> Result<ClientResponse, Failure> {
         // Limit how many backups this node sends at the same time, across all of its clients.
@@ -326,13 +332,14 @@ impl RunningRequest {
 
         // A backup is a snapshot of the state machine. We encode and send it part by part, so that
         // encoding never blocks the async runtime for long.
-        let state_machine = self.linearizable_state().await?.machine;
+        let state_machine = self.linearizable_state_machine().await?;
         let mut hasher = Xxh3::new();
         let mut total_bytes = 0;
         for part in state_machine.snapshot_parts() {
             hasher.update(&part);
             total_bytes += part.len() as u64;
             if let Err(CloseConnection) = self.send_in_chunks(&part).await {
+                // The connection is closed, so we stop. The client will never see this failure.
                 return Err(Failure::without_effect(FailureReason::Stopped));
             }
         }

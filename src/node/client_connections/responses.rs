@@ -68,20 +68,22 @@ pub(super) async fn send_responses(
         // Wait for a batch of responses. If none arrives in time, we send a keepalive instead, so
         // that the client knows that the connection still works.
         let receiving = queue.recv_many(&mut batch, FLUSH_FRAMES_MAX);
-        let has_timed_out = timeout(KEEPALIVE_INTERVAL, receiving).await.is_err();
-        if has_timed_out {
-            if sender.push(&NodeFrame::Alive.encode()).is_err() {
-                return;
-            }
-        } else if batch.is_empty() {
-            // Receiving only yields an empty batch once the queue is closed.
-            return;
-        }
-
-        if let Err(CloseConnection) = send_batch(&mut sender, &mut batch, metrics).await {
+        let received = timeout(KEEPALIVE_INTERVAL, receiving).await;
+        let sent = match received {
+            Err(_timed_out) => send_keepalive(&mut sender).await,
+            // We receive zero responses only once the queue is closed.
+            Ok(0) => return,
+            Ok(_) => send_batch(&mut sender, &mut batch, metrics).await,
+        };
+        if let Err(CloseConnection) = sent {
             return;
         }
     }
+}
+
+async fn send_keepalive(sender: &mut FrameSender) -> Result<(), CloseConnection> {
+    sender.push(&NodeFrame::Alive.encode()).map_err(|_| CloseConnection)?;
+    flush(sender).await
 }
 
 /// Empties `batch` into the send buffer, and flushes the buffer.

@@ -91,8 +91,9 @@ struct Watch<'a> {
 impl<'a> Watch<'a> {
     /// Starts a watch.
     async fn start(request: &'a RunningRequest, after: Option<Version>) -> Result<Self, WatchEnd> {
-        // Find the position after which the watch begins: a revision (a count of changes) within an
-        // epoch (an id of the cluster's history, which changes when a backup is restored).
+        // Find the position at which the watch begins. The revision counts the changes to the data.
+        // A restore from backup sets that count back, so the epoch tells which history it refers
+        // to.
         let state = request.linearizable_state().await.map_err(WatchEnd::ReadFailed)?;
         let epoch = state.machine.epoch();
         let revision =
@@ -104,8 +105,8 @@ impl<'a> Watch<'a> {
         let response = ClientResponse::Watching { epoch, revision };
         request.respond(response).await.map_err(|_| WatchEnd::Stopped)?;
 
-        // Subscribe to the node's state. From now on we scan every revision, but send only those
-        // that change a watched key, so we track the two separately.
+        // `published` subscribes us to a channel with the node's latest state. We scan every
+        // revision, but send only those that change a watched key, so we track the two separately.
         let state_updates = request.node.published();
         Ok(Self {
             request,

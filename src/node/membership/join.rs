@@ -62,8 +62,8 @@ impl fmt::Display for JoinRejection {
             Self::ClusterFull => f.write_str(
                 "the cluster is full; remove a member, or raise `cluster.raft.max_standbys`",
             ),
-            // The operator has two ways out. One is to give the joining node another name. If the
-            // member is lost, the other is to restart the joining node, which then replaces it.
+            // A joining node may replace a lost member of the same name. But it gives up that right
+            // after being rejected for long, and only a restart restores it.
             Self::NameTaken(address) => write!(
                 f,
                 "`cluster.name`: the member at {address} has the same name; rename this node, or \
@@ -116,9 +116,10 @@ impl JoinAttempts {
             _ => now_ms,
         };
 
-        // A new node may replace a lost member that has the same name. A short streak of
-        // `NameTaken` is normal then, since the leader needs time to notice the loss. A long streak
-        // means that the member is alive and we got its name by mistake, so we must not replace it.
+        // A new node may replace a lost member that has the same name. The leader reports
+        // `NameTaken` until it notices the loss, which doesn't take long. So if the streak goes on,
+        // the member is alive, and the shared name is a configuration mistake. We then give up on
+        // replacing it.
         let is_name_taken = matches!(reason, JoinRejection::NameTaken(_));
         let streak_duration_ms = now_ms - started_ms;
         if is_name_taken && streak_duration_ms >= NAME_CONFLICT_MS {

@@ -121,9 +121,9 @@ impl Driver {
             return Bootstrap::joining(own_member, identity, PEER_TIMEOUT_MS);
         }
 
-        // Otherwise, the node is ready to create a cluster once enough nodes have shown up. In case
-        // it is the one to propose the cluster, it brings two random numbers: the cluster's id, and
-        // an epoch that makes the cluster's key versions differ from those of any other cluster.
+        // Otherwise, the node is ready to create a cluster once enough nodes have shown up. It
+        // brings two random numbers, an id and an epoch, which set the new cluster apart from all
+        // others.
         let required_nodes = self.options.bootstrap_expect;
         let id_and_epoch = (self.random.cluster, self.random.epoch);
         Bootstrap::new(own_member, identity, required_nodes, id_and_epoch, PEER_TIMEOUT_MS)
@@ -184,7 +184,8 @@ impl Driver {
                 let expected = self.options.bootstrap_expect;
                 info!(target: NODE, node, seen, expected, "waits for other nodes to bootstrap a cluster");
             }
-            // We have pledged to create one specific cluster, and `agreed` nodes have so far.
+            // We have pledged to create one specific cluster. `agreed` is the number of nodes that
+            // have made the same pledge.
             BootstrapStatus::Pledged { agreed } => {
                 info!(target: NODE, node, agreed, "bootstraps a cluster with other nodes");
             }

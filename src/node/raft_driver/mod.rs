@@ -178,6 +178,8 @@ impl RunningMember {
         recovered: Recovered,
         join_address: Option<String>,
     ) -> Result<Self, String> {
+        // The driver is the node's main task. It runs a Raft node, which we create from the state
+        // that was recovered from disk.
         let Driver { options, identity, random, metrics, .. } = &driver;
         let node =
             raft::Node::new(identity, options.raft.clone(), recovered, random.seed, driver.now())
@@ -187,8 +189,12 @@ impl RunningMember {
         // detector measures that time in Raft ticks.
         let connection_timeout_ms = options.connection_timeout().as_millis() as u64;
         let connection_timeout_ticks = connection_timeout_ms.div_ceil(options.raft.tick_ms);
+
+        // Disk writes are slow, so a separate task takes over the storage.
+        let observer = options.observer().cloned();
+        let disk = DiskTask::spawn(storage, Arc::clone(metrics), observer);
         Ok(Self {
-            disk: DiskTask::spawn(storage, Arc::clone(metrics), options.observer().cloned()),
+            disk,
             membership: MembershipController::new(options, driver.own_member(), join_address),
             events: RaftEvents::new(&node, options.name.clone()),
             dead_connection_detector: DeadConnectionDetector::new(connection_timeout_ticks),
@@ -255,7 +261,7 @@ impl RunningMember {
         let now = self.driver.now();
         self.node.handle_tick(now);
         self.reconnect_to_silent_members(now);
-        self.events.on_tick(&self.node, now);
+        self.events.log_member_and_clock_changes(&self.node, now);
         self.publish_members();
         self.manage_membership(now);
     }

@@ -17,7 +17,8 @@ use crate::raft::{Envelope, RaftId, StateChange};
 impl RunningMember {
     /// Carries out all output of the Raft node: disk writes, messages, snapshots and responses.
     pub(super) fn process_output(&mut self) {
-        // Write and send in parallel. Raft withholds any message that needs a durable write first.
+        // Queue the disk writes, and send the messages without waiting for the disk. This is safe:
+        // if a message depends on a write, the node hands it out only after that write is durable.
         while let Some(write) = self.node.poll_disk_write() {
             self.send_to_disk(DiskWork::Write(write));
         }

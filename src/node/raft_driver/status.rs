@@ -15,7 +15,8 @@ impl RunningMember {
             crdt: None,
         };
 
-        // A node is refused as leader if its clock is wrong, meaning far from most voters' clocks.
+        // The cluster refuses to take its time from a wrong clock: one that is far from the clocks
+        // of most voters. A node with such a clock may not lead.
         let is_clock_refused = self.node.is_clock_wrong(now);
         DetailedStatus {
             status,
@@ -29,11 +30,11 @@ impl RunningMember {
         let node = &self.node;
         let state_machine = node.machine();
 
-        // For operators, we report how each member stands (its role, and whether it is reachable),
-        // and what the next membership change waits for, such as a learner that must catch up.
+        // The status shows operators the state of each member, such as its role and reachability.
+        // It also shows what blocks the next membership change, such as a learner that lags.
         let gossip = self.driver.gossip.borrow();
-        let standings = self.membership.member_states(node, gossip.as_ref(), now);
-        let waits_for = self.membership.describe_delays(node, gossip.as_ref(), now);
+        let member_states = self.membership.member_states(node, gossip.as_ref(), now);
+        let blockers = self.membership.describe_what_blocks_changes(node, gossip.as_ref(), now);
 
         MemberStatus {
             cluster: self.driver.identity.cluster.expect("a member has a cluster"),
@@ -45,8 +46,8 @@ impl RunningMember {
             wall_ms: now.wall.0,
             // The state machine's own clock: the greatest timestamp of the applied log entries.
             log_time_ms: state_machine.log_time().0,
-            standings,
-            waits_for,
+            standings: member_states,
+            waits_for: blockers,
         }
     }
 }

@@ -55,10 +55,11 @@ impl Node {
         let outcome = self.machine.apply(index, timestamp, &command);
         let log_time = self.machine.log_time();
 
-        // Some commands only advance the log time, so that keys expire even without writes. The
-        // leader proposes one at a time, and may propose the next now that this one is applied.
-        if command.action == Action::Advance {
-            self.allow_next_time_update(term);
+        // A time update is a command that only advances the log time, so that keys can expire. If
+        // we proposed this update as leader, it is now no longer pending.
+        let is_time_update = command.action == Action::Advance;
+        if is_time_update {
+            self.clear_pending_time_update(term);
         }
 
         // The origin names the node and request that the command came from. If the client waits at
@@ -87,7 +88,8 @@ impl Node {
 
     /// Applies a membership change to the configuration and to the list of members.
     fn apply_membership_change(&mut self, entry: &Entry) {
-        // Let raft-rs compute the new configuration (the voters and learners), and then store it.
+        // The configuration lists which members vote and which only receive the log. Let raft-rs
+        // compute the new configuration, and then store it.
         let Some(change) = decode_change(entry) else {
             return self.stop(&format!("the change at index {} can't be read", entry.index));
         };
@@ -101,13 +103,13 @@ impl Node {
         self.update_members(&change);
 
         // If a client has requested the change at this node, remember that we owe it a response.
-        let origin = decode_origin(entry.context.clone());
-        if let Some(request) = self.own_request(origin) {
+        if let Some(request) = self.own_request_in(entry) {
             self.membership_change_request = Some(request);
         }
 
-        // A change of several members takes two entries: one enters joint consensus, and a later
-        // one leaves it. In between, the change is not complete, so the client keeps waiting.
+        // A change of several members takes two log entries. After the first, we are in joint
+        // consensus, where both the old and the new members vote. The client must wait for the
+        // second.
         if self.is_in_joint_consensus() {
             return;
         }
@@ -118,6 +120,12 @@ impl Node {
             let completed = CompletedMembershipChange { request, index: self.applied_index };
             self.respond_to_change_when_durable(completed);
         }
+    }
+
+    /// Returns the request that led to a log entry, if this node has received that request.
+    fn own_request_in(&self, entry: &Entry) -> Option<RequestId> {
+        let encoded_origin = entry.context.clone();
+        self.own_request(decode_origin(encoded_origin))
     }
 
     /// Returns the id of the client request behind a log entry, if this node received that request.

@@ -111,11 +111,13 @@ impl Node {
         // any length of time. So we record the clock only from responses to our recent requests.
         let is_current_term = message.term == self.term();
         match (self.role(), message.get_msg_type()) {
-            // A response in our current term can't be older than that term.
+            // We sent the request after our current term began, so a response in that term is
+            // recent.
             (Role::Leader, MessageType::MsgHeartbeatResponse | MessageType::MsgAppendResponse)
             | (Role::Candidate, MessageType::MsgRequestVoteResponse) => is_current_term,
 
-            // A pre-vote is about a term that we haven't entered yet, so we can't compare terms.
+            // Before an election, we ask for pre-votes: would the voters elect us in the next term?
+            // The responses need not carry our current term, so we accept them without that check.
             (Role::PreCandidate, MessageType::MsgRequestPreVoteResponse) => true,
 
             // This pre-vote response is late, since we've moved on to the real election. Its clock
@@ -148,8 +150,8 @@ impl Node {
         }
         self.randomize_election_timeout();
 
-        // Votes carry the voters' wall clocks, from which the winner derives the timestamps of its
-        // commands. When we start to campaign, forget the clocks that we've collected earlier.
+        // As leader, we'd need the voters' clocks to determine the time, so we collect them during
+        // a campaign. When a new campaign starts, discard the old clock readings.
         if current.is_candidate() && !previous.is_candidate() {
             self.clocks.clear();
         }
@@ -192,14 +194,15 @@ impl Node {
             return false;
         }
 
-        // To campaign, raft-rs would read log entries that the incoming snapshot has discarded.
+        // A campaign reads the log. While we install a snapshot, the old log entries are already
+        // gone, but the snapshot hasn't taken their place yet.
         if self.is_installing_snapshot() {
             return false;
         }
 
-        // raft-rs panics if a node becomes leader before its log is durable. Normally that can't
-        // happen, because vote requests are sent only after a disk sync. But a sole voter wins
-        // without sending any, so it has to wait for the disk before it campaigns.
+        // raft-rs panics if a node becomes leader before its log is on disk. A sole voter needs
+        // only its own vote and wins instantly, so it must wait for the disk before it campaigns.
+        // Any other node waits for the disk anyway before it sends its vote requests.
         if self.is_sole_voter() {
             return !self.is_waiting_for_disk();
         }

@@ -69,9 +69,11 @@ impl Node {
     /// Initializes the state of a newly elected leader.
     pub(super) fn start_leading(&mut self, now: Now) {
         // As leader, we give each command a timestamp, counting up from a start time. Our own clock
-        // may be wrong, so we start at the time on which the clocks of a majority agree, if they
-        // do. Timestamps must never decrease, so we can't start before the last one in use.
+        // may be wrong, so we prefer the time on which a majority of the voters' clocks agree.
         let agreed_time = self.agreed_time(now);
+
+        // Timestamps must never decrease, so we start no earlier than the last command's timestamp.
+        // We also fall back to that timestamp if the clocks don't agree.
         let last_timestamp = self.last_command_timestamp();
         let start_time = match agreed_time {
             Some(agreed_time) => agreed_time.max(last_timestamp),
@@ -105,7 +107,7 @@ impl Node {
     }
 
     /// Returns true if this node is the leader, and no majority of clocks agreed on the time at its election.
-    pub(super) fn is_leader_with_unresolved_clock(&self) -> bool {
+    pub(super) fn was_elected_while_clocks_disagreed(&self) -> bool {
         self.leadership.is_some_and(|leadership| !leadership.had_agreed_time)
     }
 
@@ -123,8 +125,7 @@ impl Node {
         command: &[u8],
         now: Now,
     ) -> Result<ProposedEntry, ForwardRejection> {
-        // Only the leader can propose. The command may have been forwarded by a follower, so our
-        // errors are rejections that can be sent back to it.
+        // Only the leader can propose. Any other node rejects the command, and names the leader.
         let leadership = match self.leadership {
             Some(leadership) if self.is_leader() => leadership,
             _ => return Err(ForwardRejection::NotLeader(self.leader_id())),
@@ -135,11 +136,13 @@ impl Node {
         let timestamped_command = leadership.add_timestamp(command, now);
         let encoded_origin = origin.map_or_else(Vec::new, encode_origin);
 
-        // raft-rs can refuse the entry for now, for example during a leadership transfer.
+        // Append the entry to the log. raft-rs stores the origin alongside the command. It can
+        // refuse the entry for now, for example during a leadership transfer.
         self.raw_node
             .propose(encoded_origin, timestamped_command)
             .map_err(|_| ForwardRejection::Busy)?;
 
+        // Note the time, so that we can tell later for how long we've been idle.
         self.leadership = Some(Leadership { last_proposal_ms: now.monotonic_ms, ..leadership });
         Ok(ProposedEntry { index: self.last_log_index(), term: leadership.term })
     }
@@ -181,8 +184,9 @@ impl Node {
             return;
         }
 
-        // An update is due when a key has expired. It's also due after a long idle period, because
-        // the next leader may have to continue from the last timestamp in the log.
+        // An update is due when a key has expired. It's also due after a long idle period, to keep
+        // the log's last timestamp fresh. The next leader may resume counting from that timestamp,
+        // and if it were an hour old, keys would expire an hour late.
         let has_expired_key = next_expiry <= leadership.timestamp(now);
         if has_expired_key || leadership.has_been_idle_too_long(now) {
             self.propose_time_update(now);
@@ -202,7 +206,7 @@ impl Node {
     }
 
     /// Records that a time update (a command with only a timestamp) was applied, so the next may follow.
-    pub(super) fn allow_next_time_update(&mut self, term: u64) {
+    pub(super) fn clear_pending_time_update(&mut self, term: u64) {
         if let Some(leadership) = &mut self.leadership
             && leadership.term == term
         {

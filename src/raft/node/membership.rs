@@ -78,14 +78,16 @@ impl Node {
             }
             self.check_single_change(change)?;
         }
-        if self.member_count_during(changes) > RAFT_MEMBERS_MAX {
+        if self.member_count_midway_through(changes) > RAFT_MEMBERS_MAX {
             return Err(format!("a cluster has at most {RAFT_MEMBERS_MAX} members"));
         }
         self.check_quorum(self.voters().current, self.voters_after(changes))
     }
 
     /// Returns the number of members while a membership change is in progress.
-    fn member_count_during(&self, changes: &[MemberChange]) -> usize {
+    fn member_count_midway_through(&self, changes: &[MemberChange]) -> usize {
+        // We count the members that the cluster has once the changes have begun, but before they
+        // are complete.
         let voters = self.voters();
         let mut count = self.members.len();
         for change in changes {

@@ -52,7 +52,7 @@ use leading::Leadership;
 pub use membership::MemberActivity;
 use raft_rs::raft_config;
 use reads::Reads;
-use ready::PendingReady;
+use ready::DeferredWork;
 use snapshot_receiver::SnapshotReceiver;
 use snapshot_sender::SnapshotSender;
 use snapshots::Snapshots;
@@ -102,7 +102,7 @@ pub struct Node {
     snapshot_receiver: SnapshotReceiver,
 
     /// Output of raft-rs, such as messages to send, that waits for a disk sync. Oldest first.
-    pending_readies: VecDeque<PendingReady>,
+    deferred_work: VecDeque<DeferredWork>,
 
     // Queues that the `poll_*` methods drain.
     unsent_messages: VecDeque<Envelope>,
@@ -198,7 +198,7 @@ impl Node {
             snapshots: Snapshots::new(snapshot.index, snapshot_size as u64),
             snapshot_sender: SnapshotSender::default(),
             snapshot_receiver: SnapshotReceiver::default(),
-            pending_readies: VecDeque::new(),
+            deferred_work: VecDeque::new(),
             unsent_messages: VecDeque::new(),
             disk_writes: VecDeque::new(),
             responses: VecDeque::new(),
@@ -237,18 +237,19 @@ impl Node {
         if self.has_stopped() || envelope.to != self.id || envelope.cluster != self.cluster {
             return;
         }
-        let Envelope { from, wall: sender_clock, body, .. } = envelope;
+        let Envelope { from, wall: wall_clock, body, .. } = envelope;
         match body {
-            Body::Raft(message) => self.process_raft_message(from, sender_clock, *message, now),
+            Body::Raft(message) => self.process_raft_message(from, wall_clock, *message, now),
             Body::Forward { origin, command } => {
                 self.propose_forwarded(origin, &Proposal::Command(command), now);
             }
             Body::ForwardChange { origin, changes } => {
                 self.propose_forwarded(origin, &Proposal::MembershipChange(changes), now);
             }
-            // The node to which we forwarded a request has declined to propose it.
-            Body::Decline { start: incarnation, request, why } => {
-                self.process_declined_forward(incarnation, request, why, now);
+            // The sender declines a request that we forwarded to it. `start` counts our restarts,
+            // and lets us ignore a message that was meant for us before a restart.
+            Body::Decline { start, request, why } => {
+                self.process_declined_forward(start, request, why, now);
             }
             Body::Chunk { snapshot, offset, bytes } => {
                 self.process_snapshot_chunk(from, snapshot, offset, &bytes, now);
@@ -256,6 +257,7 @@ impl Node {
             Body::ChunkReceived { snapshot, offset } => {
                 self.process_chunk_ack(from, snapshot, offset, now);
             }
+            // The sender reports that we are no longer a member, as of the given log index.
             Body::NotMember { index } => self.process_removal_notice(index),
         }
         self.process_raft_output(now);
@@ -395,8 +397,8 @@ impl Node {
         loop {
             self.process_election_changes(now);
 
-            // Before we answer reads, the leader must confirm how far we have to apply the log. We
-            // try in every round, since a new leader can confirm only after applying some entries.
+            // To avoid stale results, we answer reads only after the leader has confirmed what is
+            // committed. If we can't ask the leader yet, the next round of the loop tries again.
             self.ask_leader_to_confirm_reads(now);
 
             if !self.can_process_ready() {
@@ -421,7 +423,7 @@ impl Node {
         // Drop all queued work, because it could depend on data that never becomes durable.
         self.unsent_messages.clear();
         self.disk_writes.clear();
-        self.pending_readies.clear();
+        self.deferred_work.clear();
 
         for (request, outcome) in self.writes.drain() {
             self.respond(request, Err(Failure { reason: FailureReason::Stopped, outcome }));

@@ -90,27 +90,31 @@ impl Reads {
 
     /// Removes and returns the reads that have reached their deadline.
     fn take_expired(&mut self, now: Now) -> Vec<RequestId> {
+        // Each waiting read has a deadline, at which it expires.
         let expired: Vec<RequestId> = self
             .waiting
             .extract_if(.., |_, deadline_ms| *deadline_ms <= now.monotonic_ms)
             .map(|(id, _)| id)
             .collect();
-        if expired.is_empty() {
-            return expired;
+        if !expired.is_empty() {
+            self.retain_only_waiting_reads();
         }
+        expired
+    }
 
-        // Also remove the expired reads from the queue and the batches, and drop empty batches.
-        let is_unexpired = |id: &RequestId| self.waiting.contains_key(id);
-        self.queued.retain(is_unexpired);
+    fn retain_only_waiting_reads(&mut self) {
+        // A read passes through three stages. It is queued, then sent to the leader in a batch
+        // (unconfirmed), and then confirmed by the leader. Clean up each, and drop empty batches.
+        let is_waiting = |id: &RequestId| self.waiting.contains_key(id);
+        self.queued.retain(is_waiting);
         self.unconfirmed.retain(|_, batch| {
-            batch.requests.retain(is_unexpired);
+            batch.requests.retain(is_waiting);
             !batch.requests.is_empty()
         });
         self.confirmed.retain_mut(|batch| {
-            batch.requests.retain(is_unexpired);
+            batch.requests.retain(is_waiting);
             !batch.requests.is_empty()
         });
-        expired
     }
 
     /// Removes and returns the reads that can be answered at `applied_index`.
@@ -156,7 +160,8 @@ impl Node {
         }
 
         // If we've just become leader, our state may be outdated. Reads must wait until we've
-        // applied the entries of earlier leaders, and removed the keys that expired in between.
+        // applied the entries of earlier leaders, and removed the keys that expired before our
+        // election.
         self.expire_keys_before_first_read(now);
         if self.must_delay_reads() {
             return;

@@ -25,7 +25,7 @@ use crate::storage::{Batch, HardState};
 
 /// Work from one raft-rs `Ready` (a batch of output) that must wait until disk writes are synced.
 #[derive(Debug)]
-pub(super) struct PendingReady {
+pub(super) struct DeferredWork {
     /// Sequence number of the `Ready`, and of its disk write if it has one.
     number: u64,
     /// True if the `Ready` has its own disk write. If false, it waits only for earlier disk writes.
@@ -65,12 +65,6 @@ pub(super) struct CompletedMembershipChange {
     pub index: u64,
 }
 
-impl PendingReady {
-    fn hold_until_durable(&mut self, messages: Vec<Message>) {
-        self.held_messages = messages;
-    }
-}
-
 impl Node {
     /// Reports that all writes from [`Node::poll_disk_write`] up to and including `number` are
     /// durable.
@@ -78,7 +72,7 @@ impl Node {
         if self.has_stopped() {
             return;
         }
-        self.finish_durable_readies(Some(number), now);
+        self.run_deferred_work(Some(number), now);
         self.process_raft_output(now);
     }
 
@@ -88,12 +82,12 @@ impl Node {
     }
 
     pub(super) fn is_waiting_for_disk(&self) -> bool {
-        !self.pending_readies.is_empty()
+        !self.deferred_work.is_empty()
     }
 
     /// Returns true if the maximum number of disk writes is in progress.
     pub(super) fn is_disk_queue_full(&self) -> bool {
-        let disk_writes = self.pending_readies.iter().filter(|pending| pending.has_disk_write);
+        let disk_writes = self.deferred_work.iter().filter(|work| work.has_disk_write);
         disk_writes.count() >= RAFT_UNSYNCED_WRITES_MAX
     }
 
@@ -106,13 +100,13 @@ impl Node {
         let committed_entries = ready.take_committed_entries();
 
         // Start the disk write. Some messages, such as a vote, must not be sent before the write is
-        // durable, so they wait in a queue with the pending `Ready`.
-        let mut pending = self.start_persisting(&mut ready, &committed_entries);
-        let messages = self.take_outgoing_messages(&mut ready, &pending);
-        pending.hold_until_durable(messages.after_sync);
-        self.enqueue_pending_ready(pending);
+        // durable, so we defer them.
+        let mut deferred = self.start_persisting(&mut ready, &committed_entries);
+        let messages = self.take_outgoing_messages(&mut ready, &deferred);
+        deferred.held_messages = messages.after_sync;
+        self.defer(deferred);
 
-        // Return the `Ready`, so that raft-rs can go on while the disk writes in the background.
+        // Let raft-rs advance to its next `Ready` while the disk writes in the background.
         self.raw_node.advance_append_async(ready);
 
         // Do the work that need not wait for the disk.
@@ -124,23 +118,23 @@ impl Node {
         }
         self.apply_entries(committed_entries);
 
-        // If this `Ready` had nothing to write, and no earlier write is running, no disk sync will
-        // come to finish it. In that case, we finish it now.
-        self.finish_readies_without_disk_write(now);
+        // Deferred work normally runs when a disk write completes. If there is no write to wait
+        // for, we must run it now.
+        self.run_deferred_work_that_needs_no_disk(now);
     }
 
     /// Stores the entries, vote and snapshot of a `Ready` in memory, and queues their disk write.
-    fn start_persisting(&mut self, ready: &mut Ready, committed_entries: &[Entry]) -> PendingReady {
+    fn start_persisting(&mut self, ready: &mut Ready, committed_entries: &[Entry]) -> DeferredWork {
         // A `Ready` is one round of output from raft-rs. We take the part that belongs in the log:
         // new entries, maybe a snapshot, and the hard state (term, vote and commit index).
         let update = self.take_log_update(ready);
 
-        // No message may reveal a vote or membership change that a crash could still undo. Either
-        // change must be written to disk, and blocks all messages until it is durable.
+        // A crash must not make us forget our vote, or that a membership change is committed. So we
+        // write both facts to disk, and send no messages until they are durable.
         let (old, new) = (self.log().hard_state(), update.hard_state);
         let changes_vote = new.term != old.term || new.vote != old.vote;
-        let changes_members = committed_entries.iter().any(is_membership_change);
-        let blocks_messages = changes_vote || changes_members;
+        let commits_member_change = committed_entries.iter().any(is_membership_change);
+        let blocks_messages = changes_vote || commits_member_change;
 
         // Update the log in memory at once, because raft-rs never reads from the disk.
         self.update_log_in_memory(&update);
@@ -149,13 +143,13 @@ impl Node {
         // that index from the leader again.
         let LogUpdate { snapshot, entries, hard_state } = update;
         let has_disk_write =
-            changes_vote || changes_members || snapshot.is_some() || !entries.is_empty();
+            changes_vote || commits_member_change || snapshot.is_some() || !entries.is_empty();
         let number = ready.number();
         if has_disk_write {
             let write = to_disk_write(number, snapshot.as_ref(), hard_state, entries);
             self.disk_writes.push_back(write);
         }
-        PendingReady {
+        DeferredWork {
             number,
             has_disk_write,
             blocks_messages,
@@ -191,17 +185,13 @@ impl Node {
     }
 
     /// Takes the outgoing messages from raft-rs, and decides which must wait for the disk.
-    fn take_outgoing_messages(
-        &self,
-        ready: &mut Ready,
-        pending: &PendingReady,
-    ) -> OutgoingMessages {
+    fn take_outgoing_messages(&self, ready: &mut Ready, work: &DeferredWork) -> OutgoingMessages {
         let mut immediate = ready.take_messages();
         let mut after_sync = Vec::new();
 
         // While a new term, vote or membership is not durable, all messages wait for the disk.
-        let must_hold_all = pending.blocks_messages
-            || self.pending_readies.iter().any(|earlier| earlier.blocks_messages);
+        let must_hold_all = work.blocks_messages
+            || self.deferred_work.iter().any(|earlier| earlier.blocks_messages);
         if must_hold_all {
             after_sync.append(&mut immediate);
         }
@@ -212,51 +202,49 @@ impl Node {
         OutgoingMessages { immediate, after_sync }
     }
 
-    fn enqueue_pending_ready(&mut self, pending: PendingReady) {
-        match self.pending_readies.back_mut() {
+    fn defer(&mut self, work: DeferredWork) {
+        match self.deferred_work.back_mut() {
             // Merge neighbors that only hold messages, to keep the queue short on a slow disk.
-            Some(last) if !last.has_disk_write && !pending.has_disk_write => {
-                last.number = pending.number;
-                last.held_messages.extend(pending.held_messages);
+            Some(last) if !last.has_disk_write && !work.has_disk_write => {
+                last.number = work.number;
+                last.held_messages.extend(work.held_messages);
             }
-            _ => self.pending_readies.push_back(pending),
+            _ => self.deferred_work.push_back(work),
         }
     }
 
-    /// Finishes the queued work from raft-rs that no longer waits for any disk write.
-    fn finish_readies_without_disk_write(&mut self, now: Now) {
-        // Without a newly durable write, only the `Ready`s before the oldest disk write can finish.
+    fn run_deferred_work_that_needs_no_disk(&mut self, now: Now) {
+        // Without a newly durable write, only the work ahead of the oldest disk write can run.
         let newly_durable_write = None;
-        self.finish_durable_readies(newly_durable_write, now);
+        self.run_deferred_work(newly_durable_write, now);
     }
 
     /// Does the work that waited for the disk writes up to `last_durable_write`: responds to
     /// clients, installs snapshots and sends messages.
-    fn finish_durable_readies(&mut self, last_durable_write: Option<u64>, now: Now) {
-        // Each `Ready` (one round of output from raft-rs) is pending until its disk write, if any,
-        // is durable. The write has the same number as its `Ready`, and we finish them in order.
-        let is_durable = |ready: &mut PendingReady| {
-            !ready.has_disk_write || last_durable_write.is_some_and(|last| ready.number <= last)
+    fn run_deferred_work(&mut self, last_durable_write: Option<u64>, now: Now) {
+        // We've deferred work that must wait for a disk write. Each piece of work has the same
+        // sequence number as its write. Run the pieces in order, until one still has to wait.
+        let can_run = |work: &mut DeferredWork| {
+            !work.has_disk_write || last_durable_write.is_some_and(|last| work.number <= last)
         };
         let mut last_finished_number = None;
         let mut messages = Vec::new();
-        while let Some(ready) = self.pending_readies.pop_front_if(is_durable) {
-            last_finished_number = Some(ready.number);
-            messages.extend(ready.held_messages);
-            if let Some(change) = ready.completed_membership_change {
+        while let Some(work) = self.deferred_work.pop_front_if(can_run) {
+            last_finished_number = Some(work.number);
+            messages.extend(work.held_messages);
+            if let Some(change) = work.completed_membership_change {
                 self.respond_to_membership_change(change);
             }
 
-            // raft-rs doesn't let us apply data that it doesn't know to be durable. So before we
-            // install a snapshot, we report its `Ready` early, instead of after the loop.
-            if let Some(snapshot) = ready.snapshot {
-                self.raw_node.on_persist_ready(ready.number);
+            // raft-rs must know that a snapshot is persisted before we may install it.
+            if let Some(snapshot) = work.snapshot {
+                self.raw_node.on_persist_ready(work.number);
                 self.install_snapshot(snapshot);
             }
         }
 
-        // Report all finished `Ready`s to raft-rs at once, since a number covers the lower ones.
-        // Then send the messages that have waited for the disk.
+        // Report to raft-rs that everything up to the last number is persisted. Then send the
+        // messages that have waited for the disk.
         let Some(last_finished_number) = last_finished_number else { return };
         self.raw_node.on_persist_ready(last_finished_number);
         for message in messages {
@@ -266,8 +254,7 @@ impl Node {
 
     /// Delays the response to a membership change until the disk write that records its commit is durable.
     pub(super) fn respond_to_change_when_durable(&mut self, change: CompletedMembershipChange) {
-        let newest =
-            self.pending_readies.back_mut().expect("a committed change is written to disk");
+        let newest = self.deferred_work.back_mut().expect("a committed change is written to disk");
         newest.completed_membership_change = Some(change);
     }
 
@@ -280,12 +267,12 @@ impl Node {
 
     /// Returns true if a snapshot is being written to disk and will then replace the state machine.
     pub(super) fn is_installing_snapshot(&self) -> bool {
-        self.pending_readies.iter().any(|pending| pending.snapshot.is_some())
+        self.deferred_work.iter().any(|work| work.snapshot.is_some())
     }
 
     /// Replaces the state machine and the members with the content of a durable snapshot.
     fn install_snapshot(&mut self, snapshot: ReceivedSnapshot) {
-        let ReceivedSnapshot { id, state, .. } = snapshot;
+        let ReceivedSnapshot { state, bytes, .. } = snapshot;
         if state.index <= self.applied_index {
             return;
         }
@@ -293,14 +280,14 @@ impl Node {
         self.members = state.members;
         self.members_changed_at = state.members_changed_at;
         self.applied_index = state.index;
-        self.snapshots.set_newest(state.index, id.snapshot_size());
+        self.snapshots.set_newest(state.index, bytes.len() as u64);
         self.raw_node.advance_apply_to(state.index);
         self.state_changes.push_back(StateChange::Installed { index: state.index });
 
-        // The snapshot may complete a membership change for which a client is waiting.
-        if !self.is_in_joint_consensus()
-            && let Some(request) = self.membership_change_request.take()
-        {
+        // A client may be waiting for a membership change that the snapshot completes. The change
+        // is complete once the old and new voters no longer decide together (joint consensus).
+        let is_change_complete = !self.is_in_joint_consensus();
+        if is_change_complete && let Some(request) = self.membership_change_request.take() {
             let change = CompletedMembershipChange { request, index: self.applied_index };
             self.respond_to_membership_change(change);
         }

@@ -63,8 +63,12 @@ impl Node {
         chunk: &[u8],
         now: Now,
     ) {
-        // If this node does not need the data, acknowledge all of it to end the transfer.
-        let is_unneeded = self.snapshot_receiver.has_all_chunks(id) || id.index <= self.commit();
+        // Each chunk comes with an id that gives the snapshot's size and last log index. We don't
+        // need the chunk if we already have the whole snapshot, or have committed up to that index.
+        let commit_index = self.commit();
+        let is_unneeded = self.snapshot_receiver.has_all_chunks(id) || id.index <= commit_index;
+
+        // If we don't need the chunk, acknowledge the whole snapshot, which ends the transfer.
         let acked_bytes =
             if is_unneeded { id.snapshot_size() } else { self.store_chunk(id, offset, chunk) };
         self.transmit(leader, Body::ChunkReceived { snapshot: id, offset: acked_bytes }, now);

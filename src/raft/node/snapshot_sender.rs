@@ -98,10 +98,12 @@ impl Node {
         let id = SnapshotId::new(meta.index, meta.term, &bytes);
         self.snapshot_sender.cached = Some(EncodedSnapshot { id, bytes });
 
-        // A member rejects a snapshot that does not list it. So we let raft-rs send the snapshot
-        // only if no member was added since the snapshot was taken.
+        // A follower accepts only a snapshot in which it appears as a member. So the snapshot is
+        // sendable only if it lists all current members.
         let current_members = member_ids(self.configuration());
         let members_in_snapshot = member_ids(&snapshot_configuration);
+
+        // raft-rs fetches the snapshot to send from its store, which is our log.
         let log = self.raw_node.mut_store();
         if current_members.is_subset(&members_in_snapshot) {
             log.set_sendable_snapshot(SendableSnapshot {

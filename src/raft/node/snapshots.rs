@@ -78,7 +78,7 @@ pub(super) struct Snapshots {
     /// Size of the newest snapshot in bytes, or 0 without a snapshot.
     newest_size: u64,
     /// Snapshot that [`Node::poll_snapshot`] returns next.
-    job_for_caller: Option<SnapshotJob>,
+    job_to_poll: Option<SnapshotJob>,
     /// Snapshot that is being saved to disk, or None.
     save_in_progress: Option<SaveInProgress>,
 }
@@ -91,7 +91,7 @@ struct SaveInProgress {
 
 impl Snapshots {
     pub fn new(newest_index: u64, newest_size: u64) -> Self {
-        Self { newest_index, newest_size, job_for_caller: None, save_in_progress: None }
+        Self { newest_index, newest_size, job_to_poll: None, save_in_progress: None }
     }
 
     pub fn set_newest(&mut self, index: u64, size: u64) {
@@ -103,7 +103,7 @@ impl Snapshots {
 impl Node {
     /// Returns the state to save as a snapshot, or None if no snapshot is due.
     pub fn poll_snapshot(&mut self) -> Option<SnapshotJob> {
-        self.snapshots.job_for_caller.take()
+        self.snapshots.job_to_poll.take()
     }
 
     /// Reports that a snapshot from [`Node::poll_snapshot`] is durable.
@@ -113,10 +113,10 @@ impl Node {
     pub fn handle_snapshot_saved(&mut self, saved: SavedSnapshot, now: Now) -> Option<u64> {
         // The caller has saved our snapshot to disk. We return the index up to which it may now
         // compact the log on disk, or None if we ignore the snapshot.
-        let SavedSnapshot { meta, length, bytes } = saved;
+        let SavedSnapshot { meta, length: snapshot_size, bytes: data_to_cache } = saved;
 
-        // End the save that is in progress. Without one, we never asked for this snapshot.
-        let SaveInProgress { configuration } = self.snapshots.save_in_progress.take()?;
+        // If no save is in progress, we never asked for this snapshot, and return early.
+        let finished_save = self.snapshots.save_in_progress.take()?;
 
         // We may have installed a newer snapshot from the leader in the meantime.
         let is_outdated = meta.index < self.snapshots.newest_index;
@@ -125,13 +125,15 @@ impl Node {
         }
 
         // The snapshot replaces the older entries, so compact the log in memory.
-        self.snapshots.set_newest(meta.index, length);
+        self.snapshots.set_newest(meta.index, snapshot_size);
         self.compact_log(meta.index);
 
-        // The caller passes the snapshot's bytes only if they're worth keeping in memory for
-        // followers that lag. Either way, the previously cached snapshot is now obsolete.
-        match bytes {
-            Some(bytes) => self.cache_snapshot_for_followers(meta, configuration, bytes),
+        // The caller passes the snapshot's data only if it's worth caching for followers that lag.
+        // Either way, the previously cached snapshot is now obsolete.
+        match data_to_cache {
+            Some(data) => {
+                self.cache_snapshot_for_followers(meta, finished_save.configuration, data)
+            }
             None => self.drop_cached_snapshot(),
         }
         self.process_raft_output(now);
@@ -166,9 +168,9 @@ impl Node {
         let configuration = state.configuration.clone();
         self.snapshots.save_in_progress = Some(SaveInProgress { configuration });
 
-        // Encoding and writing the state is slow, so we leave that job to our caller. We keep the
-        // encoded snapshot in memory if a follower needs it, or if it fits `snapshot_kept_bytes`.
-        self.snapshots.job_for_caller = Some(SnapshotJob {
+        // Encoding and saving the state is slow, so we don't do it here. Our caller picks up this
+        // job with `poll_snapshot`, and runs it in the background.
+        self.snapshots.job_to_poll = Some(SnapshotJob {
             state,
             is_needed_by_follower,
             snapshot_kept_bytes: self.options.snapshot_kept_bytes,
@@ -195,22 +197,22 @@ impl Node {
         let log_bytes = self.log().bytes() as u64;
 
         // Normally, we take a snapshot after a certain number of entries. But a snapshot of a large
-        // state is expensive, so the log must also be about half as large as the last snapshot.
-        // Each node reduces the size limits a little, so that not all nodes snapshot at once.
-        let half_of_last_snapshot = self.snapshots.newest_size / 2;
-        let is_worth_its_cost = new_entry_count >= self.options.snapshot_threshold
-            && log_bytes >= self.reduce_limit_by_node_id(half_of_last_snapshot);
+        // state is expensive, so the log must also have reached half the size of the last snapshot.
+        // The jitter differs from node to node, so that not all nodes take a snapshot at once.
+        let min_log_bytes = self.with_jitter(self.snapshots.newest_size / 2);
+        let is_worth_its_cost =
+            new_entry_count >= self.options.snapshot_threshold && log_bytes >= min_log_bytes;
 
         // If the log takes too much memory, a single new entry is enough.
-        let is_log_too_large = new_entry_count > 0
-            && log_bytes > self.reduce_limit_by_node_id(self.options.log_bytes_max as u64);
+        let max_log_bytes = self.with_jitter(self.options.log_bytes_max as u64);
+        let is_log_too_large = new_entry_count > 0 && log_bytes > max_log_bytes;
         is_worth_its_cost || is_log_too_large
     }
 
     /// Reduces a log size that triggers snapshots by up to a quarter, depending on the node's id.
     ///
     /// This keeps the members from all taking their snapshots at the same time.
-    fn reduce_limit_by_node_id(&self, limit: u64) -> u64 {
+    fn with_jitter(&self, limit: u64) -> u64 {
         // Each group of nodes gets a slightly different limit, so they snapshot at different times.
         let group = self.id.0 % STAGGER_GROUPS;
         let max_reduction = limit / 4;

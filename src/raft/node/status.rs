@@ -60,6 +60,18 @@ pub struct Status {
     pub is_removed: bool,
 }
 
+impl Status {
+    /// Returns true if a member votes. During a membership change, the old voters still do.
+    pub(crate) fn is_voter(&self, id: RaftId) -> bool {
+        self.voters.contains(&id) || self.outgoing.contains(&id)
+    }
+
+    /// Returns true during joint consensus, in which both the old and the new voters decide.
+    pub(crate) fn is_membership_change_in_progress(&self) -> bool {
+        !self.outgoing.is_empty()
+    }
+}
+
 impl Node {
     /// Returns the status of the node.
     #[must_use]
@@ -70,10 +82,6 @@ impl Node {
         // Count voters that are being demoted (`learners_next`) as learners.
         let mut learners = to_raft_ids(&configuration.learners);
         learners.extend(to_raft_ids(&configuration.learners_next));
-
-        // A new leader takes the time for its commands from the wall clocks of the voters. If no
-        // majority of them agreed, its clock is "unresolved", and keys may expire late.
-        let clock_unresolved = self.is_leader_with_unresolved_clock();
 
         Status {
             id: self.id,
@@ -88,8 +96,8 @@ impl Node {
             voters: to_raft_ids(&configuration.voters),
             outgoing: to_raft_ids(&configuration.voters_outgoing),
             learners,
-            clock_unresolved,
-            unsynced: self.pending_readies.len(),
+            clock_unresolved: self.was_elected_while_clocks_disagreed(),
+            unsynced: self.deferred_work.len(),
             waiting: self.waiting_request_count(),
             is_removed: self.is_removed,
         }

@@ -82,7 +82,7 @@ impl Writes {
     /// changed.
     pub fn schedule_retries(&mut self) {
         for write in self.waiting.values_mut() {
-            write.schedule_retry_if_safe();
+            write.schedule_retry_if_repeatable();
         }
     }
 
@@ -100,10 +100,11 @@ impl Writes {
                 continue;
             }
 
-            // Otherwise, we'll never apply the proposal. If the term differs, a later leader has
-            // overwritten it. If the index is lower, we've skipped it by installing a snapshot.
+            // Otherwise, our proposal is lost: a later leader has overwritten it (the term
+            // differs), or a snapshot has taken us past it (the index is lower). Retry the write if
+            // it still waits.
             if let Some(write) = self.waiting.get_mut(&request) {
-                write.schedule_retry_if_safe();
+                write.schedule_retry_if_repeatable();
             }
         }
     }
@@ -124,7 +125,7 @@ impl WaitingWrite {
     /// Schedules a retry of this write for the next tick.
     ///
     /// A membership change that was already sent is not retried, because it could be applied twice.
-    fn schedule_retry_if_safe(&mut self) {
+    fn schedule_retry_if_repeatable(&mut self) {
         if self.next_attempt_ms.is_some() {
             self.next_attempt_ms = Some(ALREADY_DUE_MS);
         }

@@ -7,7 +7,7 @@ use crate::raft::RaftId;
 impl ClusterView<'_> {
     /// Returns a message about all problems that delay membership changes, or None without
     /// problems.
-    pub fn describe_delays(&self) -> Option<String> {
+    pub fn describe_what_blocks_changes(&self) -> Option<String> {
         let messages = [
             self.name_conflict_message(),
             self.unreachable_voter_message(),

@@ -186,7 +186,7 @@ impl Cluster {
 
     /// Returns the status message of the leader, or an empty text without a message.
     pub fn status_message(&self) -> String {
-        self.with_view(|view| view.describe_delays()).unwrap_or_default()
+        self.with_view(|view| view.describe_what_blocks_changes()).unwrap_or_default()
     }
 
     fn with_view<T>(&self, read: impl FnOnce(&ClusterView<'_>) -> T) -> T {
