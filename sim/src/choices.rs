@@ -74,30 +74,29 @@ impl Subject {
     /// Returns a unique number for this event, which seeds the event's random choices.
     #[must_use]
     pub const fn id(self) -> u64 {
-        // Each variant is the n-th event of some kind. A tag for each kind keeps their ids apart.
-        let (tag, node_or_client, receiver, n) = match self {
+        // Each variant has its own tag, so that two variants with equal fields get different ids.
+        // We use 0 in place of a field that the variant doesn't have.
+        let (variant_tag, node_or_client, receiver, sequence_number) = match self {
             Self::Message { from, to, n } => (1, from, to, n),
             Self::Operation { client, n } => (2, client, 0, n),
             Self::File { node, n } => (3, node, 0, n),
             Self::Start { node, n } => (4, node, 0, n),
-            // The n-th time slot of the run. It belongs to no node.
             Self::Slot { n } => (5, 0, 0, n),
-            // The n-th membership change of the run, named after Raft's joint consensus.
             Self::Joint { n } => (6, 0, 0, n),
         };
 
         // Pack the four numbers into separate bits of the id.
-        ((tag as u64) << 56)
+        ((variant_tag as u64) << 56)
             | ((node_or_client as u64) << 48)
             | ((receiver as u64) << 40)
-            | n as u64
+            | sequence_number as u64
     }
 }
 
 impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Name the event that a fault hits. For example, `message n0>n2 17` is message number 17
-        // from node 0 to node 2. In each variant, `n` is the event's sequence number.
+        // Write the variant's name and fields, ending with the sequence number `n`. For example,
+        // `message n0>n2 17` is message number 17 from node 0 to node 2.
         match self {
             Self::Message { from, to, n } => {
                 write!(f, "message {}>{} {n}", NodeName(*from), NodeName(*to))
@@ -105,9 +104,7 @@ impl fmt::Display for Subject {
             Self::Operation { client, n } => write!(f, "operation {client} {n}"),
             Self::File { node, n } => write!(f, "file {} {n}", NodeName(*node)),
             Self::Start { node, n } => write!(f, "start {} {n}", NodeName(*node)),
-            // The run is divided into short time slots, each of which may get one fault.
             Self::Slot { n } => write!(f, "slot {n}"),
-            // A membership change, named after Raft's joint consensus.
             Self::Joint { n } => write!(f, "joint {n}"),
         }
     }
@@ -116,12 +113,12 @@ impl fmt::Display for Subject {
 impl FromStr for Subject {
     type Err = String;
 
-    /// Parses a subject such as `message n0>n2 17` (message 17 from node 0 to node 2).
     fn from_str(text: &str) -> Result<Self, String> {
         let invalid = || format!("{text:?} is not a fault target, such as `message n0>n2 17`");
         let node_index = |word: &str| parse_node(word).map_err(|_| invalid());
 
-        // The text names the event that a fault hits. Its last word is the event's sequence number.
+        // The text consists of a variant's name and fields, and ends with the sequence number `n`.
+        // For example, `message n0>n2 17` is message number 17 from node 0 to node 2.
         let mut words: Vec<_> = text.split_whitespace().collect();
         let n = words.pop().and_then(|word| word.parse().ok()).ok_or_else(invalid)?;
         match words[..] {
@@ -134,9 +131,7 @@ impl FromStr for Subject {
             }
             ["file", node] => Ok(Self::File { node: node_index(node)?, n }),
             ["start", node] => Ok(Self::Start { node: node_index(node)?, n }),
-            // The run is divided into short time slots, each of which may get one fault.
             ["slot"] => Ok(Self::Slot { n }),
-            // A membership change, named after Raft's joint consensus.
             ["joint"] => Ok(Self::Joint { n }),
             _ => Err(invalid()),
         }
@@ -256,20 +251,21 @@ impl Choices {
     /// Decides whether a fault hits a message, operation or time slot, and records the fault.
     pub fn choose_fault(
         &mut self,
-        target: Subject,
+        subject: Subject,
         draw_random_fault: impl FnOnce(&mut Rng) -> Option<Fault>,
     ) -> Option<Fault> {
-        // Decide whether a fault hits the target, such as a message or a disk operation. A random
-        // run draws the fault, while a replay looks it up. Most targets get no fault, and we return
-        // None.
+        // Decide whether a fault hits the subject, such as a message or a disk operation. A random
+        // run draws the fault, while a replay looks it up among the recorded faults.
         let fault = match &mut self.fault_mode {
-            FaultMode::Random { seed } => draw_random_fault(&mut fault_rng(*seed, target))?,
-            FaultMode::Replay { remaining } => remaining.remove(&target)?,
+            FaultMode::Random { seed } => draw_random_fault(&mut fault_rng(*seed, subject)),
+            FaultMode::Replay { remaining } => remaining.remove(&subject),
         };
 
-        // Record the fault, so that this run can be replayed.
-        self.faults.insert(target, fault);
-        Some(fault)
+        // If there is a fault, record it, so that this run can be replayed.
+        if let Some(fault) = fault {
+            self.faults.insert(subject, fault);
+        }
+        fault
     }
 
     /// Withdraws a chosen fault that cannot be injected, for example because its node is down.
@@ -296,12 +292,12 @@ impl Choices {
     }
 }
 
-/// Returns the generator that decides whether a fault hits `target`.
+/// Returns the generator that decides whether a fault hits `subject`.
 ///
-/// Each target has its own generator, so earlier draws do not affect its fault.
-const fn fault_rng(fault_seed: u64, target: Subject) -> Rng {
+/// Each subject has its own generator, so earlier draws do not affect its fault.
+const fn fault_rng(fault_seed: u64, subject: Subject) -> Rng {
     let hashed_seed = mix(fault_seed);
-    Rng::for_purpose(hashed_seed, target.id())
+    Rng::for_purpose(hashed_seed, subject.id())
 }
 
 #[cfg(test)]
@@ -318,22 +314,20 @@ mod tests {
     fn sample_schedule() -> Schedule {
         let plan = Scenario::named("elections").unwrap().plan_for_seed(7);
 
-        // The parameters are arbitrary. The negative amount tests that a sign is parsed.
+        // The faults and their parameters are arbitrary.
+        let lost = Fault::new(FaultKind::Drop);
         let sync_error = Fault { node: 1, ..Fault::new(FaultKind::SyncError) };
         let pause = Fault { for_ms: 5, ..Fault::new(FaultKind::Pause) };
         let crash = Fault { node: 2, for_ms: 300, amount: -3, ..Fault::new(FaultKind::Crash) };
 
-        // Each fault hits one event of the run. `n` is the sequence number of that event.
-        let message_17 = Subject::Message { from: 0, to: 2, n: 17 };
-        let client_operation_4 = Subject::Operation { client: 3, n: 4 };
-        let file_operation_9 = Subject::File { node: 1, n: 9 };
-        let node_start_2 = Subject::Start { node: 1, n: 2 };
+        // Pair each fault with the subject that it hits. For example, message number 17 from node 0
+        // to node 2 is lost, and the crash occurs in time slot number 30.
         let faults = [
-            (message_17, Fault::new(FaultKind::Drop)),
-            (client_operation_4, Fault::new(FaultKind::Drop)),
-            (file_operation_9, sync_error),
-            (node_start_2, pause),
-            (time_slot(30), crash),
+            (Subject::Message { from: 0, to: 2, n: 17 }, lost),
+            (Subject::Operation { client: 3, n: 4 }, lost),
+            (Subject::File { node: 1, n: 9 }, sync_error),
+            (Subject::Start { node: 1, n: 2 }, pause),
+            (Subject::Slot { n: 30 }, crash),
         ];
         Schedule::new(plan, faults.into())
     }
@@ -365,29 +359,30 @@ mod tests {
     fn recorded_fault_is_replayed_and_unused_ones_are_counted() {
         // Replay a run that had five faults, including a crash in time slot 30 and none in slot 31.
         let schedule = sample_schedule();
-        assert_eq!(schedule.faults().len(), 5);
-        let recorded_crash = schedule.faults()[&time_slot(30)];
+        let recorded_faults = schedule.faults();
+        assert_eq!(recorded_faults.len(), 5);
+        let recorded_crash = recorded_faults[&time_slot(30)];
         let mut choices = Choices::replay(&schedule);
         let never_draw = |_: &mut Rng| panic!("a replay draws no random faults");
+        let replayed_count = |choices: &Choices| choices.faults().len();
 
-        // Only the crash is replayed. The other four faults are never reached, and count as
-        // skipped.
+        // We ask only for these two slots, so the other four faults count as skipped.
         assert_eq!(choices.choose_fault(time_slot(30), never_draw), Some(recorded_crash));
         assert_eq!(choices.choose_fault(time_slot(31), never_draw), None);
-        assert_eq!(choices.faults().len(), 1);
+        assert_eq!(replayed_count(&choices), 1);
         assert_eq!(choices.skipped(), 4);
 
-        // Skip the crash too, as the simulator does if the node turns out to be down already.
+        // A chosen fault can turn out to be impossible, such as the crash of a node that is already
+        // down. `skip` takes the fault back, so that it counts as skipped instead of replayed.
         choices.skip(time_slot(30));
-        assert_eq!(choices.faults().len(), 0);
+        assert_eq!(replayed_count(&choices), 0);
         assert_eq!(choices.skipped(), 5);
     }
 
     #[test]
     fn random_choices_do_not_depend_on_their_order() {
-        // Faults have their own seed. All other choices, such as message delays, share a second
-        // one.
-        let (fault_seed, non_fault_seed) = (6, 5);
+        // Create two sources of random choices with the same seeds.
+        let (non_fault_seed, fault_seed) = (5, 6);
         let mut forwards = Choices::random(non_fault_seed, fault_seed);
         let mut backwards = Choices::random(non_fault_seed, fault_seed);
         let draw_pause = |rng: &mut Rng| {
@@ -404,7 +399,8 @@ mod tests {
         assert_eq!(backwards.choose_fault(time_slot(2), draw_pause), second_fault);
         assert_eq!(backwards.choose_fault(time_slot(1), draw_pause), first_fault);
 
-        // The order doesn't affect the random generator for a slot's non-fault choices either.
+        // Although the two sources have drawn their faults in opposite orders, they still return
+        // equal generators for all other random choices.
         assert_eq!(forwards.rng_for(time_slot(1)), backwards.rng_for(time_slot(1)));
     }
 }

@@ -25,13 +25,18 @@ use crate::names::parse_node;
 use crate::runner::{self, Job, RunOptions};
 use crate::scenario::Scenario;
 use crate::trace::Filter;
-use mutants::search_for_deliberate_bugs;
+use mutants::{rebuild_with_bugs_and_rerun, search_for_deliberate_bugs};
 use totals::Totals;
 
 /// Number of seeds to run if the command line sets no limit.
 const DEFAULT_SEED_COUNT: u64 = 20;
 /// Exit code if the simulations could not start, for example because of an invalid argument.
 const EXIT_CANNOT_START: u8 = 2;
+/// True if this build of the engine contains the deliberate bugs.
+const IS_BUILT_WITH_BUGS: bool = cfg!(feature = "mutants");
+/// Directory for the build that contains the deliberate bugs.
+const TARGET_DIR_WITH_BUGS: &str = "target/mutants";
+const NO_EXTRA_CARGO_ARGS: &[&str] = &[];
 
 /// Arguments of `cargo sim`.
 #[derive(Clone, Debug, Parser)]
@@ -118,6 +123,11 @@ impl Args {
         }
     }
 
+    /// Returns the scenario that `--scenario` names, or None if the name is absent or unknown.
+    fn single_scenario(&self) -> Option<Scenario> {
+        Scenario::named(self.scenario.as_deref()?)
+    }
+
     /// Returns the n-th simulation to run, counted from 0, or None after the last one.
     fn nth_job(&self, scenarios: &[Scenario], n: u64) -> Option<Job> {
         let seed = if let Some(only_seed) = self.only_seed {
@@ -167,13 +177,14 @@ pub fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
 
-    // Deliberate bugs exist only in a build with the feature `mutants`.
+    // To test the simulator itself, the user can enable deliberate bugs in the engine. A normal
+    // build doesn't contain these bugs, so we may have to rebuild this program first.
     let needs_deliberate_bugs = args.deliberate_bug.is_some() || args.search_for_deliberate_bugs;
-    if needs_deliberate_bugs && !cfg!(feature = "mutants") {
-        let extra_cargo_args = [];
-        return mutants::rebuild_with_bugs_and_rerun("target/mutants", &extra_cargo_args);
+    if needs_deliberate_bugs && !IS_BUILT_WITH_BUGS {
+        return rebuild_with_bugs_and_rerun(TARGET_DIR_WITH_BUGS, NO_EXTRA_CARGO_ARGS);
     }
 
+    // We report a panic as a failed run, so we don't also print it when it happens.
     runner::quiet_panics();
     run(&args).unwrap_or_else(|error| {
         eprintln!("error: {error}");
@@ -189,12 +200,14 @@ fn run(args: &Args) -> Result<ExitCode, String> {
         return Ok(replay(args, recorded_run));
     }
 
-    // Otherwise, we simulate random runs. They usually test the engine, but they can also test the
-    // simulator itself, which must then find each bug that we planted in the engine on purpose.
     let scenarios = args.selected_scenarios()?;
+
+    // The user can test the simulator itself, by letting it search for bugs that we've planted.
     if args.search_for_deliberate_bugs {
         return Ok(search_for_deliberate_bugs(args, &scenarios));
     }
+
+    // By default, we test the engine with one random run for each seed.
     Ok(run_seeds(args, &scenarios))
 }
 

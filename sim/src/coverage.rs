@@ -249,7 +249,8 @@ impl Coverage {
         &self,
         is_expected: impl Fn(Situation) -> bool,
     ) -> Vec<String> {
-        // The output calls a situation, such as a change of leader, a "mark".
+        // List each expected situation that never occurred, such as a change of leader. In the text
+        // that users see, a situation has the label "mark".
         Situation::ALL
             .iter()
             .filter(|&&situation| is_expected(situation) && self.situation_count(situation) == 0)

@@ -178,24 +178,24 @@ impl Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Write the kind of fault and its parameters, as in `pause node=n2 for_ms=900`. A parameter
-        // that this kind doesn't use is 0, and we omit it.
-        let Self { kind, node, set: bitmask_or_seed, for_ms, amount } = *self;
+        // Write the kind of fault and its parameters, as in `pause node=n2 for_ms=900`. Unused
+        // parameters are 0. The meaning of `set` and `amount` depends on the kind of fault.
+        let Self { kind, node, set, for_ms, amount } = *self;
         write!(f, "{}", kind.as_str())?;
 
-        // 0 is also a valid node, so we always write the node if this kind of fault has one.
-        if kind.has_node_parameter() || node != 0 {
+        // We write each parameter that isn't 0. But 0 is also a valid node, so we write node 0 too
+        // if this kind of fault takes a node.
+        if node != 0 || kind.has_node_parameter() {
             write!(f, " node={}", NodeName(node))?;
         }
-        // Some faults have a bitmask of the affected links or nodes. A crash uses the same
-        // parameter for the random seed that decides which unsynced data survives.
-        if bitmask_or_seed != 0 {
-            write!(f, " set={bitmask_or_seed:x}")?;
+        // `set` is usually a bitmask, such as the links that a partition cuts, so we use hex.
+        if set != 0 {
+            write!(f, " set={set:x}")?;
         }
         if for_ms != 0 {
             write!(f, " for_ms={for_ms}")?;
         }
-        // The amount is the size of the fault, such as the milliseconds by which a clock jumps.
+        // `amount` is the size of the fault, such as the milliseconds by which a clock jumps.
         if amount != 0 {
             write!(f, " amount={amount}")?;
         }

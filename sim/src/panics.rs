@@ -37,10 +37,10 @@ pub fn quiet_panics() {
     // backtrace for the failure report, because `catch_unwind` returns only the message.
     panic::set_hook(Box::new(|info| {
         let location = info.location().map(ToString::to_string).unwrap_or_default();
-        let frames = engine_stack_frames(&Backtrace::force_capture().to_string());
+        let backtrace = Backtrace::force_capture().to_string();
+        let frames = extract_engine_frames(&backtrace);
         LAST_PANIC.set(PanicSite {
-            // The simulated async runtime, madsim, runs many simulated processes on this thread, so
-            // we also save which one panicked. If the location is in madsim itself, none did.
+            // The madsim runtime simulates many processes on one thread. Save which one panicked.
             #[cfg(madsim)]
             process: panicking_process(&location),
             location,
@@ -92,7 +92,7 @@ fn panic_message(panic: &(dyn Any + Send)) -> &str {
 }
 
 /// Returns the innermost function names in a backtrace that belong to the crate `plimsoll`.
-fn engine_stack_frames(backtrace: &str) -> Vec<String> {
+fn extract_engine_frames(backtrace: &str) -> Vec<String> {
     // A frame looks like `12: plimsoll::raft::start`.
     backtrace
         .lines()
@@ -119,6 +119,9 @@ mod tests {
     #[test]
     fn frames_of_other_crates_are_omitted() {
         let backtrace = "   0: std::panicking::panic\n   1: plimsoll::kv::machine::StateMachine::apply\n             at ./src/kv/machine.rs:12:5\n   2: plimsoll_sim::world::World::step\n";
-        assert_eq!(engine_stack_frames(backtrace), ["plimsoll::kv::machine::StateMachine::apply"]);
+        assert_eq!(
+            extract_engine_frames(backtrace),
+            ["plimsoll::kv::machine::StateMachine::apply"]
+        );
     }
 }

@@ -146,9 +146,13 @@ impl Report {
         real_time: Duration,
     ) -> Self {
         let run = world.state();
+        let skipped_fault_count = run.choices.skipped();
         Self {
+            // If the run failed, `result` names the violated invariant, and `failure` lists the
+            // events that led to the violation.
             result,
             failure,
+
             steps: run.steps,
             coverage: run.coverage.clone(),
 
@@ -156,12 +160,12 @@ impl Report {
             simulated: Duration::from_micros(run.now_us),
             wall: real_time,
 
-            // A hash of all effects, such as sent messages. A repetition must have the same hash.
+            // A hash of all effects, such as sent messages, with which we can compare two runs.
             hash: run.hash,
 
-            // The settings and faults for a replay, and the number of faults that could not occur.
+            // The settings and faults that are needed to replay the run.
             schedule: run.schedule(),
-            skipped: run.choices.skipped(),
+            skipped: skipped_fault_count,
 
             // The newest events and the final state of each node, as text.
             newest: run.trace.newest(),
@@ -203,19 +207,13 @@ pub fn run_with(
     new_workload: impl Fn(&Plan) -> Box<dyn Workload> + Sync,
     prepare: impl Fn(&mut World) + Sync,
 ) -> Report {
-    // Each run gets a new thread, so that it inherits no thread-local state. If the options name a
-    // deliberate bug (one that we planted to test the simulator), it is enabled on that thread.
-    let run_once = |options: &RunOptions| {
-        let simulate = || run_on_this_thread(job, options, &new_workload, &prepare);
-        in_new_thread(options.deliberate_bug(), simulate)
-    };
-    let first = run_once(options);
+    let first = run_once(job, options, &new_workload, &prepare);
     if !options.checks_determinism() || first.result.is_err() {
         return first;
     }
 
     // Check that the simulation is deterministic, by running it again without printing its events.
-    let second = run_once(&options.without_trace());
+    let second = run_once(job, &options.without_trace(), &new_workload, &prepare);
     fail_if_runs_differ(first, &second)
 }
 
@@ -231,8 +229,23 @@ fn fail_if_runs_differ(first: Report, second: &Report) -> Report {
         "hash {:016x} after {} steps, and {:016x} after {} steps",
         first.hash, first.steps, second.hash, second.steps
     ));
-    let failure = Failure { time: first.end_time(), ..Failure::default() };
-    Report { result: Err(violation), failure: Some(failure), ..first }
+
+    // Besides the violation, a failed report has details such as the time and the relevant events.
+    // We don't know where the runs diverged, so we give the end time and list no events.
+    let details = Failure { time: first.end_time(), ..Failure::default() };
+    Report { result: Err(violation), failure: Some(details), ..first }
+}
+
+/// Runs a simulation once, without checking that it is deterministic.
+fn run_once(
+    job: &Job,
+    options: &RunOptions,
+    new_workload: &(impl Fn(&Plan) -> Box<dyn Workload> + Sync),
+    prepare: &(impl Fn(&mut World) + Sync),
+) -> Report {
+    // Each run gets a new thread, so that it inherits no thread-local state from an earlier run.
+    let simulate = || run_on_this_thread(job, options, new_workload, prepare);
+    in_new_thread(options.deliberate_bug(), simulate)
 }
 
 /// Calls `simulate` in a new thread, with a deliberate bug enabled if one is given.

@@ -110,20 +110,12 @@ impl Scenario {
     /// `requested_nodes` overrides the drawn number of nodes, unless the scenario needs more.
     #[must_use]
     pub fn plan(&self, seed: u64, requested_nodes: Option<u64>) -> Plan {
-        // A plan holds the settings of one run. We start from random defaults with the requested
-        // number of nodes, and then let the scenario override what it needs.
+        // A plan holds the settings of one run. We draw random defaults, and then let the scenario
+        // override some of them.
         let mut rng = Rng::for_purpose(seed, PLAN_SALT);
         let mut plan = self.draw_default_plan(requested_nodes, &mut rng);
         (self.override_defaults)(&mut plan, &mut rng);
-
-        // The scenario may have changed the number of nodes, so we restore the requested number.
-        // But if that is too small to tolerate a failure, we keep the scenario's number: it may
-        // need more.
-        if let Some(nodes) = requested_nodes
-            && nodes >= FAULT_TOLERANT_NODES_MIN
-        {
-            plan.nodes = nodes;
-        }
+        plan.nodes = choose_node_count(requested_nodes, plan.nodes);
 
         // Spare nodes may join during the run, and each needs a free host.
         let free_hosts = HOSTS_MAX - plan.nodes;
@@ -197,6 +189,16 @@ fn row(
         rates = rates.with(kind, per_million);
     }
     Scenario { name, about, rates, override_defaults }
+}
+
+/// Chooses between the number of nodes that the user has requested and the scenario's number.
+const fn choose_node_count(requested_nodes: Option<u64>, scenario_nodes: u64) -> u64 {
+    // The user's request wins if it is large enough for every scenario. Some scenarios need a
+    // cluster that survives the failure of a node, so the scenario may overrule a smaller request.
+    match requested_nodes {
+        Some(nodes) if nodes >= FAULT_TOLERANT_NODES_MIN => nodes,
+        _ => scenario_nodes,
+    }
 }
 
 /// Picks the size of a cluster: usually 3 nodes, and in one of six runs each, 5 nodes or 1.

@@ -82,7 +82,9 @@ pub(super) fn search_for_deliberate_bugs(args: &Args, selected_scenarios: &[Scen
     // seeds it takes to find each bug.
     println!("{TABLE_HEADER}");
     for bug in known_bugs::all_bugs() {
-        if !affects_selected_scenario(bug, &args) {
+        if let Some(scenario) = &args.scenario
+            && !runs_code_with_bug(scenario, bug)
+        {
             continue;
         }
 
@@ -122,10 +124,9 @@ const fn scenario_label(scenarios: &[Scenario]) -> &'static str {
     }
 }
 
-/// Returns false if `--scenario` selects Raft nodes for a CRDT bug, or CRDT nodes for a Raft bug.
-fn affects_selected_scenario(bug: &str, args: &Args) -> bool {
-    let Some(scenario) = &args.scenario else { return true };
-    let is_crdt_scenario = scenario == CRDT_SCENARIO;
+/// Returns false if the scenario runs Raft nodes and the bug is in CRDT code, or the reverse.
+fn runs_code_with_bug(scenario_name: &str, bug: &str) -> bool {
+    let is_crdt_scenario = scenario_name == CRDT_SCENARIO;
     is_crdt_scenario == known_bugs::is_crdt_bug(bug)
 }
 
@@ -136,16 +137,14 @@ fn scenarios_to_search(bug: &str, args: &Args, selected: &[Scenario]) -> Vec<Sce
         return selected.to_vec();
     }
 
-    // For many bugs, we know which scenario finds them fastest.
+    // We planted the bug ourselves, so we may already know which scenario finds it fastest.
     let fastest = known_bugs::scenario_that_finds_bug_fastest(bug).and_then(Scenario::named);
     if let Some(scenario) = fastest {
         return vec![scenario];
     }
 
-    // We know the fastest scenario of every CRDT bug, so only Raft bugs get here. The CRDT scenario
-    // runs no Raft nodes and can't find them, but any other scenario might.
-    let runs_raft_nodes = |scenario: &&Scenario| scenario.name != CRDT_SCENARIO;
-    selected.iter().filter(runs_raft_nodes).cloned().collect()
+    // Otherwise, we try every scenario that runs the code in which we planted the bug.
+    selected.iter().filter(|scenario| runs_code_with_bug(scenario.name, bug)).cloned().collect()
 }
 
 /// Simulates one seed after another with a deliberate bug enabled, until an invariant is violated.

@@ -140,10 +140,9 @@ pub(super) fn print_summary(args: &Args, totals: &Totals, elapsed: Duration) -> 
 
 /// Returns everything that the runs should have tested but did not, such as a kind of fault.
 fn coverage_gaps(args: &Args, coverage: &Coverage) -> Vec<String> {
-    // A gap is something that the runs should have tested, but that never occurred. If the user has
-    // selected a CRDT scenario, no Raft nodes ran, so we expect only what that scenario can cause:
-    // its faults, and the noteworthy situations of CRDT nodes, such as dropping a tombstone.
-    if let Some(scenario) = args.scenario.as_deref().and_then(Scenario::named)
+    // A gap is a fault or a situation that the runs should have tested, but that never occurred.
+    // If only a CRDT scenario ran, we expect only its faults and the situations of CRDT nodes.
+    if let Some(scenario) = args.single_scenario()
         && scenario.is_crdt()
     {
         let mut gaps = coverage.missing_faults(|fault| scenario.can_inject(fault));
@@ -157,9 +156,10 @@ fn coverage_gaps(args: &Args, coverage: &Coverage) -> Vec<String> {
 
 /// Returns each possible pair of a fault and a [`Situation`] that never occurred in the same run.
 fn untested_combinations(args: &Args, coverage: &Coverage) -> Vec<String> {
-    // `--scenario` can only be invalid here in a replay, which ignores that argument. We then
-    // ignore it too, and consider all scenarios.
-    let scenarios = args.selected_scenarios().unwrap_or_else(|_| Scenario::all());
+    let scenarios = match args.single_scenario() {
+        Some(scenario) => vec![scenario],
+        None => Scenario::all(),
+    };
 
     // Some bugs need a fault (such as a full disk) and a situation (such as taking a snapshot) in
     // the same run. We report an untested pair only if one scenario could have produced both.

@@ -69,12 +69,11 @@ impl Totals {
 
     /// Returns the totals as a line of text. `elapsed` is the real time since the program started.
     pub fn to_line(&self, elapsed: Duration) -> String {
-        // A weak run had no faults, or mostly unknown outcomes.
         format!(
             "seeds={} failed={} weak={} steps={} ops={} faults={} simulated={}s wall={:.1}s ratio={:.0}x",
             self.runs,
             self.failed_runs,
-            self.weak_runs,
+            self.weak_runs, // Runs that passed but tested little, for example without any faults.
             self.steps,
             self.operations,
             self.faults,

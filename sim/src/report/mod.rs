@@ -36,29 +36,27 @@ impl Failure {
         violation: &Violation,
         replacements: &Replacements,
     ) -> Self {
-        // The report has room for only a few of the run's events. To select them, we need a summary
-        // of each event, and the numbers that the violation mentions, as in "request 17".
+        // A failure report lists only the events that are relevant to the violation. We find them
+        // through the numbers in the error message: "request 17" leads to that request's events.
         let run = world.state();
-        let events = run.trace.notes(); // One note for each event.
-        let event_summaries: Vec<_> = events.iter().map(Event::from).collect();
+        let notes = run.trace.notes();
+        let all_events: Vec<_> = notes.iter().map(Event::from).collect();
         let mentioned_numbers = NumbersInViolation::in_text(&violation.details);
 
-        // Each selected event becomes one line. The replacements make the line easier to read, for
-        // example by turning a Unix timestamp into the time since the start of the run.
+        // The trace has one note for each event, and we show that note as the event's line. The
+        // replacements make the line easier to read, for example by shortening Unix timestamps.
         let format_event = |position: usize| {
-            let line = events[position].format_line(|payload| world.describe(payload));
+            let line = notes[position].format_line(|payload| world.describe(payload));
             replacements.apply(&line)
         };
 
         let node_states = world.overview().lines().map(str::to_owned).collect();
-
-        // The checks that follow the end of the run examine the whole run, not just one step.
-        let is_whole_run_check = run.is_over;
+        let is_found_at_end_of_run = run.is_over;
         Self::with_relevant_events(
             run.time(),
-            &event_summaries,
+            &all_events,
             &mentioned_numbers,
-            is_whole_run_check,
+            is_found_at_end_of_run,
             format_event,
             node_states,
         )
@@ -69,17 +67,16 @@ impl Failure {
         time: SimTime,
         all_events: &[Event],
         mentioned_numbers: &NumbersInViolation,
-        is_whole_run_check: bool,
-        format_event: impl Fn(usize) -> String,
+        is_found_at_end_of_run: bool,
+        format_event_at_position: impl Fn(usize) -> String,
         node_states: Vec<String>,
     ) -> Self {
-        // An invariant check has failed, either after one step or when it examined the whole run at
-        // the end. The failure report shows only the events that explain this. We find them mainly
-        // through the numbers that the check's error message mentions, as in "request 17".
-        let relevant_positions =
-            timeline::select_relevant_events(all_events, mentioned_numbers, is_whole_run_check);
-        let events = relevant_positions.into_iter().map(format_event).collect();
-        Self { time, is_whole_run: is_whole_run_check, events, nodes: node_states }
+        // We build the report of a failed run. The run has too many events to list, so we select
+        // the relevant ones, and format each as a line of text.
+        let positions =
+            timeline::select_relevant_events(all_events, mentioned_numbers, is_found_at_end_of_run);
+        let events = positions.into_iter().map(format_event_at_position).collect();
+        Self { time, is_whole_run: is_found_at_end_of_run, events, nodes: node_states }
     }
 
     #[cfg(madsim)]
@@ -88,7 +85,7 @@ impl Failure {
         time: SimTime,
         all_events: &[Event],
         mentioned_numbers: &NumbersInViolation,
-        is_whole_run_check: bool,
+        is_found_at_end_of_run: bool,
         format_event: impl Fn(usize) -> String,
         node_states: Vec<String>,
     ) -> Self {
@@ -96,7 +93,7 @@ impl Failure {
             time,
             all_events,
             mentioned_numbers,
-            is_whole_run_check,
+            is_found_at_end_of_run,
             format_event,
             node_states,
         )

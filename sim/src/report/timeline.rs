@@ -33,6 +33,32 @@ pub(crate) struct Event {
     pub applied_index: Option<u64>,
 }
 
+impl Event {
+    /// Returns true if an error message mentions the log index, request or step of this event.
+    fn is_mentioned(&self, mentioned: &NumbersInViolation) -> bool {
+        // An error message can mention an event by its log index, its request or its simulation
+        // step. If the event applies a command, we only compare the log index. Comparing the step
+        // would match too many events, because one step can apply hundreds of commands.
+        if let Some(index) = self.applied_index {
+            return mentioned.log_indexes.contains(&index);
+        }
+
+        // If both the event and the error message name a request, we only compare the requests.
+        if let Some(request) = self.request
+            && !mentioned.requests.is_empty()
+        {
+            return mentioned.requests.contains(&request);
+        }
+
+        // Otherwise, we compare the step, but ignore unimportant events such as timer ticks.
+        mentioned.steps.contains(&self.time.step) && self.importance >= Importance::Normal
+    }
+
+    const fn is_request_or_applied_command(&self) -> bool {
+        self.request.is_some() || self.applied_index.is_some()
+    }
+}
+
 impl From<&Note> for Event {
     fn from(note: &Note) -> Self {
         let Note { step, at_us, node, what: kind } = *note;
@@ -67,37 +93,16 @@ impl NumbersInViolation {
             log_indexes: numbers_after_any(["index", "indexes"]),
         }
     }
-
-    /// Returns true if the violation mentions the request, log index or step of an event.
-    fn mentions(&self, event: &Event) -> bool {
-        // We hold the log indexes, requests and simulation steps that an error message mentions. An
-        // event that applies a command matches only by its log index. Its step would be too coarse,
-        // because one step can apply hundreds of commands.
-        if let Some(index) = event.applied_index {
-            return self.log_indexes.contains(&index);
-        }
-
-        // Likewise, a request matches only by its number, provided that the message mentions
-        // requests.
-        if let Some(request) = event.request
-            && !self.requests.is_empty()
-        {
-            return self.requests.contains(&request);
-        }
-
-        // Any other event matches by its step, unless it is as unimportant as a timer tick.
-        self.steps.contains(&event.time.step) && event.importance >= Importance::Normal
-    }
 }
 
 /// Selects the events that explain a violation, and returns their positions in ascending order.
 pub(crate) fn select_relevant_events(
     events: &[Event],
     mentioned_numbers: &NumbersInViolation,
-    is_whole_run_check: bool,
+    is_found_at_end_of_run: bool,
 ) -> Vec<usize> {
-    // A check has failed, and its report has room for only a few events. We start with the latest
-    // events that the error message mentions, as in "request 17", and their direct effects.
+    // An invariant is violated, and we select a few events that explain why. We start with the
+    // latest events that the error message mentions, as in "request 17", and their direct effects.
     let mentioned = positions_of_mentioned_events(events, mentioned_numbers);
     let mut selected = BTreeSet::new();
     for &position in mentioned.iter().rev().take(MENTIONED_EVENTS_MAX) {
@@ -105,43 +110,47 @@ pub(crate) fn select_relevant_events(
         selected.extend(positions_of_request_effects(events, position));
     }
 
-    // Add the most recent events, which show what happened just before the check failed.
+    // Add the most recent events, except for routine ones such as timer ticks.
     let has_mentioned_events = !mentioned.is_empty();
-    let recent_count = recent_event_count(has_mentioned_events, is_whole_run_check);
-    selected.extend(latest_positions(events, Importance::Minor).take(recent_count));
+    let recent_count = recent_event_count(has_mentioned_events, is_found_at_end_of_run);
+    let is_not_routine = |&position: &usize| events[position].importance != Importance::Routine;
+    selected.extend((0..events.len()).rev().filter(is_not_routine).take(recent_count));
 
-    // Add earlier major events (faults, restarts and leader changes), which can cause a failure
-    // much later. The last mentioned event may be long before the last selected one, so we look
-    // back from both.
-    let last_selected = selected.last().copied();
-    let last_mentioned = mentioned.last().copied();
-    for position in [last_selected, last_mentioned].into_iter().flatten() {
-        let earlier_events = &events[..position];
-        selected.extend(latest_positions(earlier_events, Importance::Major).take(MAJOR_EVENTS_MAX));
+    // A major event, such as a fault or a leader change, can cause a violation much later. So we
+    // add the major events that led up to the last selected event.
+    if let Some(&last_selected) = selected.last() {
+        selected.extend(major_events_before(events, last_selected));
+    }
+
+    // The mentioned events may be much older, so we also add the major events that led up to them.
+    if let Some(&last_mentioned) = mentioned.last() {
+        selected.extend(major_events_before(events, last_mentioned));
     }
     selected.into_iter().collect()
 }
 
 /// Returns how many of the most recent events a failure report shows.
-const fn recent_event_count(has_mentioned_events: bool, is_whole_run_check: bool) -> usize {
-    // If the error message mentions no events, the recent ones are all that we can show.
+const fn recent_event_count(has_mentioned_events: bool, is_found_at_end_of_run: bool) -> usize {
+    // To explain a violated invariant, we print the events that its error message mentions, and
+    // some recent events. If the message mentions no events, the recent ones get all the space.
     if !has_mentioned_events {
         return RECENT_EVENTS_MAX;
     }
 
-    // A check of the whole run happens at its end, long after the cause of the failure, so the
+    // A violation that we only find at the end of the run may have happened long before, so the
     // recent events would explain nothing.
-    if is_whole_run_check {
+    if is_found_at_end_of_run {
         return 0;
     }
 
-    // Otherwise, the recent events share the report with the mentioned ones.
+    // Otherwise, we print both kinds of events, so the recent ones get half as much space.
     RECENT_EVENTS_MAX / 2
 }
 
-/// Returns the positions of the events with at least the given importance, latest first.
-fn latest_positions(events: &[Event], importance_min: Importance) -> impl Iterator<Item = usize> {
-    (0..events.len()).rev().filter(move |&position| events[position].importance >= importance_min)
+/// Returns the positions of the last few major events before `end`, latest first.
+fn major_events_before(events: &[Event], end: usize) -> impl Iterator<Item = usize> {
+    let is_major = |&position: &usize| events[position].importance == Importance::Major;
+    (0..end).rev().filter(is_major).take(MAJOR_EVENTS_MAX)
 }
 
 /// Returns the positions of the events whose request, step or log index the violation mentions.
@@ -159,7 +168,7 @@ fn positions_of_mentioned_events(events: &[Event], violation: &NumbersInViolatio
                 continue;
             }
         }
-        if violation.mentions(event) {
+        if event.is_mentioned(violation) {
             positions.push(position);
         }
     }
@@ -175,14 +184,13 @@ fn positions_of_request_effects(events: &[Event], request_position: usize) -> Ve
         return Vec::new();
     }
 
-    // The simulator handles a request in one step, and records its effects right after it. They end
-    // with the step, or when the node turns to other work: another request, or applying a command.
+    // The effects directly follow the request, within the same simulation step. If we reach another
+    // request or an applied command, the node has moved on to other work, so we stop there too.
     let following_events = events.iter().enumerate().skip(request_position + 1);
     let mut positions = Vec::new();
     for (position, event) in following_events.take(EFFECTS_MAX) {
         let is_in_later_step = event.time.step != request_event.time.step;
-        let is_other_work = event.request.is_some() || event.applied_index.is_some();
-        if is_in_later_step || is_other_work {
+        if is_in_later_step || event.is_request_or_applied_command() {
             break;
         }
         positions.push(position);
@@ -217,16 +225,16 @@ mod tests {
     #[test]
     fn events_of_mentioned_requests_are_selected_with_earlier_faults() {
         let numbers = NumbersInViolation::in_text("request 7 of client 2 found nothing");
-        let is_whole_run_check = true;
-        let selected = select_relevant_events(&sample_events(), &numbers, is_whole_run_check);
+        let is_found_at_end_of_run = true;
+        let selected = select_relevant_events(&sample_events(), &numbers, is_found_at_end_of_run);
         assert_eq!(selected, [FAULT_STEP, REQUEST_STEP, RESPONSE_STEP]);
     }
 
     #[test]
     fn recent_events_are_added_if_a_check_fails_during_the_run() {
         let numbers = NumbersInViolation::in_text("request 7 of client 2 found nothing");
-        let is_whole_run_check = false;
-        let selected = select_relevant_events(&sample_events(), &numbers, is_whole_run_check);
+        let is_found_at_end_of_run = false;
+        let selected = select_relevant_events(&sample_events(), &numbers, is_found_at_end_of_run);
 
         let (earlier, recent) = selected.split_at(3);
         assert_eq!(earlier, [FAULT_STEP, REQUEST_STEP, RESPONSE_STEP]);
@@ -235,19 +243,19 @@ mod tests {
     }
 
     #[test]
-    fn recent_events_and_earlier_fault_are_selected_if_the_violation_mentions_nothing() {
+    fn recent_events_are_selected_if_the_violation_mentions_no_event() {
         // The sample run has one event in each step, and a single fault long before its end.
         let events = sample_events();
-        let nothing_mentioned = NumbersInViolation::in_text("the replicas differ");
+        let fault_position = FAULT_STEP;
 
-        // A check of the whole run usually gets no recent events in its report, because they are
-        // far from the cause. But here, the violation mentions no event that we could show instead.
-        let is_whole_run_check = true;
-        let selected = select_relevant_events(&events, &nothing_mentioned, is_whole_run_check);
+        // This error message contains no number that would lead to an event, such as "request 7".
+        let numbers = NumbersInViolation::in_text("the replicas differ");
+        let is_found_at_end_of_run = true;
+        let positions = select_relevant_events(&events, &numbers, is_found_at_end_of_run);
 
-        // The selection is in the order of time: first the fault, and then the recent events.
-        let (first_event, recent_events) = selected.split_first().unwrap();
-        assert_eq!(*first_event, FAULT_STEP);
-        assert_eq!(recent_events.len(), RECENT_EVENTS_MAX);
+        // So the selection consists of the fault, followed by the most recent events.
+        let (first_position, recent_positions) = positions.split_first().unwrap();
+        assert_eq!(*first_position, fault_position);
+        assert_eq!(recent_positions.len(), RECENT_EVENTS_MAX);
     }
 }

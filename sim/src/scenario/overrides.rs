@@ -63,12 +63,13 @@ pub(super) fn mix_all_features(plan: &mut Plan, rng: &mut Rng) {
     plan.ttl_percent = 30;
     plan.segment_bytes = rng.pick(&[4 * KIB, 16 * KIB]);
 
-    // Half of the runs bootstrap the cluster before the run, and half during the run, where faults
-    // can disturb it. We list `BeforeRun` twice to get these odds.
     plan.set_bootstrap_mode(rng.pick(&[
+        // Half of the runs start with a cluster that already exists.
         BootstrapMode::BeforeRun,
         BootstrapMode::BeforeRun,
+        // A quarter bootstrap the cluster during the run, where faults can disturb it.
         BootstrapMode::DuringRun,
+        // The last quarter also bootstrap during the run, but with one more node than expected.
         BootstrapMode::DuringRunWithExtraNode,
     ]));
 }
@@ -83,8 +84,8 @@ pub(super) fn bootstrap(plan: &mut Plan, rng: &mut Rng) {
 pub(super) fn switch_to_crdt(plan: &mut Plan, rng: &mut Rng) {
     plan.use_crdt_nodes();
 
-    // With only one or two nodes, there is little to replicate, so we test a larger cluster
-    // instead. Some runs also get spare nodes, which may join later.
+    // With only one or two nodes, there is little to replicate, so we pick a medium or a large
+    // cluster instead. Some runs also get spare nodes, which may join later.
     if plan.nodes < FAULT_TOLERANT_NODES_MIN {
         plan.nodes = rng.pick(&[4, 7]);
     }
@@ -95,36 +96,37 @@ pub(super) fn switch_to_crdt(plan: &mut Plan, rng: &mut Rng) {
     plan.ttl_ms_max = rng.pick(&[300, 2_000, 8_000]);
     plan.delete_percent = 30;
 
-    draw_crdt_replica_limits(plan, rng);
+    // Pick the replicas' limits, such as the maximum number of tombstones, and the run's duration.
+    pick_replica_limits(plan, rng);
     plan.duration_ms = if rng.chance(LONG_RUN_PER_MILLION) { 4 * MINUTE_MS } else { MINUTE_MS };
 
-    // Some runs keep repartitioning the network, to try to make deleted values reappear.
+    // Some runs focus on a classic CRDT bug: a deleted value that reappears.
     if rng.chance(SHIFTING_PARTITIONS_PER_MILLION) {
-        provoke_resurrections(plan, rng);
+        try_to_resurrect_deleted_values(plan, rng);
     }
 }
 
 /// Picks the limits of the CRDT replicas, including tiny ones that a short run can reach.
-fn draw_crdt_replica_limits(plan: &mut Plan, rng: &mut Rng) {
+fn pick_replica_limits(plan: &mut Plan, rng: &mut Rng) {
     // The largest difference between two clocks that replicas tolerate.
     plan.clock_bound_ms = rng.pick(&[3_000, 5_000]);
 
-    // One run in four allows only a single tombstone, to test that replicas then reject writes.
+    // A replica rejects writes when it reaches its limit for tombstones. To test this, one run in
+    // four sets the limit to 1.
     let ample = AMPLE_TOMBSTONES_MAX;
     plan.tombstones_max = rng.pick(&[1, ample, ample, ample]);
 
     // Replicas send their entries in chunks. With a limit of 1 byte, each entry gets its own chunk.
     plan.chunk_bytes = rng.pick(&[1, 256, 64 * KIB]);
 
-    // A replica saves a snapshot when the records in its log reach this size.
-    plan.record_bytes_max = rng.pick(&[KIB, 16 * KIB, 256 * KIB]);
+    plan.snapshot_when_log_reaches(rng.pick(&[KIB, 16 * KIB, 256 * KIB]));
 }
 
 /// Tunes a CRDT run to expose resurrections: deleted values that reappear.
-fn provoke_resurrections(plan: &mut Plan, rng: &mut Rng) {
-    // A deleted value is resurrected if one replica drops its tombstone too early, while another
-    // replica has missed the delete. We use few nodes, so that they soon acknowledge a delete and
-    // drop its tombstone. Up to two spare nodes may join during the run.
+fn try_to_resurrect_deleted_values(plan: &mut Plan, rng: &mut Rng) {
+    // A deleted value is resurrected if one replica drops its tombstone while another replica still
+    // has the value. So we want replicas to drop tombstones often, which is easier in a small
+    // cluster: fewer nodes have to acknowledge each delete. Up to two spare nodes may join later.
     plan.nodes = rng.pick(&[3, 3, 3, 4]);
     plan.spares = rng.pick(&[0, 1, 1, 2]);
 

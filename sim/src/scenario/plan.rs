@@ -181,6 +181,11 @@ impl Plan {
         self.founding = mode as u64;
     }
 
+    /// Makes a CRDT replica save a snapshot when its log reaches this size.
+    pub(super) const fn snapshot_when_log_reaches(&mut self, log_bytes: u64) {
+        self.record_bytes_max = log_bytes;
+    }
+
     /// Makes CRDT clients move on to new keys at this interval.
     pub(super) const fn switch_keys_every_ms(&mut self, interval_ms: u64) {
         self.key_life_ms = interval_ms;

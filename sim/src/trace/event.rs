@@ -160,20 +160,23 @@ impl EventKind {
 
         match self {
             Self::Tick => Importance::Routine,
-            // A network fault that hits no link has no effect, so it explains nothing.
-            _ if self.is_network_fault_on_no_link() => Importance::Routine,
-            // Snapshot installs, new leaders, node starts, crashes and faults often cause a
-            // failure.
+            // A fault without effect, such as a partition that cuts no links, explains nothing.
+            _ if self.is_fault_without_effect() => Importance::Routine,
+            // These events often cause a failure.
             Self::Install { .. }
             | Self::Lead { .. }
             | Self::Start { .. }
             | Self::Crash(_)
             | Self::Fault(_)
             | Self::FaultEnds { .. } => Importance::Major,
-            // A major event without a variant of its own is recorded as free text.
-            Self::Word(_text) => Importance::Major,
+            _ if self.is_important_text() => Importance::Major,
             _ => Importance::Normal,
         }
+    }
+
+    /// Returns true for an important event that is recorded only as a short text.
+    const fn is_important_text(&self) -> bool {
+        matches!(self, Self::Word(_))
     }
 
     const fn sent_or_received_raft_message(&self) -> Option<&RaftMessage> {
@@ -192,7 +195,7 @@ impl EventKind {
     }
 
     /// Returns true if the event begins or ends a network fault whose set of links is empty.
-    fn is_network_fault_on_no_link(&self) -> bool {
+    fn is_fault_without_effect(&self) -> bool {
         let (kind, link_bits) = match *self {
             Self::Fault(fault) => (fault.kind, fault.links()),
             Self::FaultEnds { kind, links } => (kind, links),
@@ -289,8 +292,8 @@ impl fmt::Display for Crash {
             write!(f, " and lost {unsynced}, written but not synced")?;
         }
 
-        // The disk can keep a longer log than was last written, if the crash has undone a write
-        // that truncated the log. The unwritten entries start after the longer of the two.
+        // Usually, `kept` is at most `written`. But suppose that the node truncates its log from
+        // index 9 to 7, and the crash undoes the truncation. Then `written` is 7, but `kept` is 9.
         let last_on_disk = written.max(kept);
         if in_memory > last_on_disk {
             let unwritten = IndexRange { first: last_on_disk + 1, last: in_memory };

@@ -77,6 +77,15 @@ impl fmt::Display for FaultText {
 pub(super) struct Links(pub u64);
 
 impl Links {
+    /// Returns all links from the senders to the receivers. Both arguments are bit sets of nodes.
+    const fn from_to(senders: u64, receivers: u64) -> Self {
+        Self(links_between(senders, receivers))
+    }
+
+    const fn union(&self, other: &Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
     fn contains(&self, from: u8, to: u8) -> bool {
         from != to && self.0 & link(from, to) != 0
     }
@@ -133,22 +142,19 @@ impl Links {
 /// Displays the links as `between n0 and n1, n2` or `from n0 to n1` if possible, and otherwise one by one.
 impl fmt::Display for Links {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Most faults, such as a partition, hit all links between two groups of nodes. Naming the
-        // two groups is shorter than listing the links, so we guess the groups and then check our
-        // guess.
+        // We complete a phrase such as "messages wait for 2s between n0 and n1". Most faults hit
+        // all links between two groups of nodes, so we guess the groups and then check our guess.
         let Some((group_a, group_b)) = self.guess_two_groups() else {
-            // There are no groups only if there are no links.
+            // The set of links is empty, so the fault has hit no link at all.
             return f.write_str("on no link");
         };
-        let a_to_b = links_between(group_a, group_b);
-        let b_to_a = links_between(group_b, group_a);
+        let a_to_b = Self::from_to(group_a, group_b);
+        let b_to_a = Self::from_to(group_b, group_a);
 
-        let both_directions = Self(a_to_b | b_to_a);
-        if self.has_same_links(&both_directions) {
+        if self.has_same_links(&a_to_b.union(&b_to_a)) {
             return write!(f, "between {} and {}", node_names(group_a), node_names(group_b));
         }
-        let one_direction = Self(a_to_b);
-        if self.has_same_links(&one_direction) {
+        if self.has_same_links(&a_to_b) {
             return write!(f, "from {} to {}", node_names(group_a), node_names(group_b));
         }
 

@@ -209,13 +209,12 @@ impl CrdtMessage {
     /// Returns a cheap hash of the message, which serves to check that two runs are equal.
     #[must_use]
     pub const fn fingerprint(&self) -> u64 {
-        // This hash only serves to check that two runs are equal, so it can be cheap. We put the
-        // sender and the receiver in the top bits, and the message's size in the bottom bits.
+        // This hash only serves to check that two runs are equal, so it can be cheap. We shift each
+        // field by a different, arbitrary amount, so that equal values rarely cancel out.
         let (from, to) = self.link;
         let link_and_size = ((from as u64) << 60) | ((to as u64) << 56) | (self.bytes as u64);
 
-        // The kind of message is a name. Its length stands in for a hash, and goes below the
-        // receiver.
+        // The kind of message is a string. Hashing only its length is good enough.
         let kind_hash = (self.kind.len() as u64) << 50;
         link_and_size ^ kind_hash ^ self.header().fingerprint()
     }

@@ -147,19 +147,18 @@ impl Trace {
     pub(crate) fn record(
         &mut self,
         note: Note,
-        describe_payload: impl FnOnce(Payload) -> Option<String>,
+        look_up_contents: impl FnOnce(Payload) -> Option<String>,
     ) {
-        // A note is the record of one simulated event. If the trace is full, we drop the oldest
-        // note.
+        // A note records one simulated event. If the trace is full, we drop the oldest note.
         if self.notes.len() == NOTES_MAX {
             self.notes.pop_front();
         }
         self.notes.push_back(note);
 
-        // Print the note if the user has asked for it. To stay small, a note doesn't contain the
-        // event's payload, such as the key and value of a request, so the caller must describe it.
+        // Print the note if the user has asked for it. A note stores only the id of a request or
+        // command. `look_up_contents` turns that id into text, such as the request's key and value.
         if self.print_filter.is_some_and(|filter| filter.selects(note.step, note.node)) {
-            println!("{}", note.format_line(describe_payload));
+            println!("{}", note.format_line(look_up_contents));
         }
     }
 
