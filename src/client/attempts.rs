@@ -13,6 +13,8 @@ pub struct ConnectAttempts {
     address_count: usize,
     /// Addresses that failed in the latest round, each with its error.
     failures: Vec<(String, TransportError)>,
+    /// True if all addresses have failed in the latest round.
+    is_round_over: bool,
     next_pause: Duration,
 }
 
@@ -28,20 +30,21 @@ pub enum NextAttempt {
 
 impl ConnectAttempts {
     pub const fn new(address_count: usize) -> Self {
-        Self { address_count, failures: Vec::new(), next_pause: BACKOFF_MIN }
+        Self { address_count, failures: Vec::new(), is_round_over: false, next_pause: BACKOFF_MIN }
     }
 
     /// Records a failed attempt, and returns when the client may try the next address.
     pub fn record_failure(&mut self, address: &str, error: TransportError) -> NextAttempt {
-        // The client connects in rounds, and tries each address once per round. If all addresses
-        // had already failed, this attempt began a new round, so we forget the old failures.
-        if self.have_all_addresses_failed() {
+        // The client tries each address once per round. Each round has its own list of failures.
+        if self.is_round_over {
             self.failures.clear();
         }
         self.failures.push((address.to_owned(), error));
 
-        // As long as this round has untried addresses, there is no reason to wait.
-        if !self.have_all_addresses_failed() {
+        // As long as the round has untried addresses, there is no reason to wait.
+        let has_untried_addresses = self.failures.len() < self.address_count;
+        self.is_round_over = !has_untried_addresses;
+        if has_untried_addresses {
             return NextAttempt::Immediate;
         }
 
@@ -60,10 +63,6 @@ impl ConnectAttempts {
     pub fn describe_failures(&self) -> String {
         let failures = self.failures.iter().map(|(address, error)| format!("{address}: {error}"));
         failures.collect::<Vec<_>>().join("; ")
-    }
-
-    const fn have_all_addresses_failed(&self) -> bool {
-        self.failures.len() >= self.address_count
     }
 }
 

@@ -78,9 +78,9 @@ enum ConnectionVerdict {
     /// Keep sending requests to the node.
     Keep,
     /// Drain the connection and then switch to the next node, because this node fails requests.
-    SwitchNode,
+    SwitchNodeAfterDraining,
     /// Close the connection immediately, because the node has stopped or sends invalid data.
-    Close,
+    SwitchNodeNow,
 }
 
 /// Error that ends a [`ConnectionTask`]: the client and all its clones were dropped.
@@ -117,10 +117,13 @@ impl ConnectionTask {
             // The client connects only when it has a request to send.
             if self.pending.is_empty() {
                 let message = self.messages.recv().await.ok_or(ClientDropped)?;
-                self.handle_message_batch(message);
+                self.handle_messages_starting_with(message);
                 continue;
             }
-            let Some(connection) = self.connect_if_needed().await? else { continue };
+            let Some(connection) = self.connect_if_needed().await? else {
+                // All requests failed or were canceled before we could connect.
+                continue;
+            };
 
             let connected_at = Instant::now();
             self.is_connected = true;
@@ -146,13 +149,13 @@ impl ConnectionTask {
         let address_count = options.addresses.len();
         if address_count == 0 {
             self.fail_all_pending("the client has no address of a node");
+            return Ok(None);
         }
 
         // Try the addresses in turn, for as long as any pending request needs a connection.
         let mut attempts = ConnectAttempts::new(address_count);
         while !self.pending.is_empty() {
-            // Connecting can take a while, so we keep accepting new requests in the meantime. The
-            // `?` only returns if the client was dropped, not if the attempt fails.
+            // Connecting can take a while, so we keep accepting new requests in the meantime.
             let address = &options.addresses[self.address_index % address_count];
             let attempt = connect(address, &options.secret, &greeting, CONNECT_TIMEOUT);
             let connect_result = self.accept_requests_during(attempt).await?;
@@ -188,7 +191,7 @@ impl ConnectionTask {
                 biased;
                 output = &mut future => return Ok(output),
                 message = self.messages.recv() => {
-                    self.handle_message_batch(message.ok_or(ClientDropped)?);
+                    self.handle_messages_starting_with(message.ok_or(ClientDropped)?);
                 }
                 () = sleep_until(next_timeout) => {
                     self.expire_requests();
@@ -233,7 +236,7 @@ impl ConnectionTask {
                     ConnectionVerdict::Keep
                 }
                 message = self.messages.recv() => {
-                    self.handle_message_batch(message.ok_or(ClientDropped)?);
+                    self.handle_messages_starting_with(message.ok_or(ClientDropped)?);
                     ConnectionVerdict::Keep
                 }
                 () = sleep_until(next_timeout) => self.expire_requests(),
@@ -242,22 +245,22 @@ impl ConnectionTask {
                     let Ok(()) = sender.push(&ClientFrame::Alive.encode()) else { return Ok(()) };
                     ConnectionVerdict::Keep
                 }
-                () = sleep_until(last_received + SILENCE_MAX) => ConnectionVerdict::Close,
+                () = sleep_until(last_received + SILENCE_MAX) => ConnectionVerdict::SwitchNodeNow,
             };
 
             match verdict {
                 ConnectionVerdict::Keep => {}
-                ConnectionVerdict::SwitchNode => {
+                ConnectionVerdict::SwitchNodeAfterDraining => {
                     // Give a new connection some time, for example to outlast an election.
                     is_draining |= connected_at.elapsed() >= CONNECTION_TIME_MIN;
                 }
-                ConnectionVerdict::Close => return Ok(()),
+                ConnectionVerdict::SwitchNodeNow => return Ok(()),
             }
         }
     }
 
-    /// Handles the message `first` and all other queued messages, so that their requests are sent together.
-    fn handle_message_batch(&mut self, first: Message) {
+    /// Handles `first` and all other queued messages, so that their requests are sent together.
+    fn handle_messages_starting_with(&mut self, first: Message) {
         self.handle_message(first);
         while let Ok(message) = self.messages.try_recv() {
             self.handle_message(message);
@@ -301,17 +304,12 @@ impl ConnectionTask {
             && let Some(id) = self.unsent_requests.pop_front()
         {
             // The request may have been canceled, or may have timed out.
-            let Some(pending) = self.pending.get_mut(id) else { continue };
+            let Some(pending) = self.pending.get(id) else { continue };
             let timeout_ms = time_left(pending.deadline).as_millis() as u64;
             let request = pending.request.clone();
             let frame = ClientFrame::Request { id, timeout_ms, request };
             match sender.push(&frame.encode()) {
-                Ok(()) => {
-                    pending.copies_sent += 1;
-                    // The node responds by the deadline, but the response takes time to arrive.
-                    let timeout_at = pending.deadline + RESPONSE_GRACE_PERIOD;
-                    self.pending.set_timeout(id, Some(timeout_at));
-                }
+                Ok(()) => self.mark_as_sent(id),
                 Err(error @ TransportError::FrameTooLong { .. }) => {
                     self.fail(id, FailureReason::Refused(error.to_string()));
                 }
@@ -321,11 +319,21 @@ impl ConnectionTask {
         Ok(())
     }
 
+    fn mark_as_sent(&mut self, id: u64) {
+        let Some(pending) = self.pending.get_mut(id) else { return };
+        pending.times_sent += 1;
+
+        // A response that the node sends just before the deadline reaches us after the deadline.
+        // We wait a little longer, so that we don't miss such a response.
+        let timeout_at = pending.deadline + RESPONSE_GRACE_PERIOD;
+        self.pending.set_timeout(id, Some(timeout_at));
+    }
+
     fn handle_frame(&mut self, frame: Bytes) -> ConnectionVerdict {
         match NodeFrame::decode(frame) {
             Ok(NodeFrame::Alive) => ConnectionVerdict::Keep,
             Ok(NodeFrame::Response { id, response }) => self.handle_response(id, response),
-            Err(_invalid_frame) => ConnectionVerdict::Close,
+            Err(_invalid_frame) => ConnectionVerdict::SwitchNodeNow,
         }
     }
 
@@ -334,15 +342,15 @@ impl ConnectionTask {
         let Some(pending) = self.pending.get(id) else { return ConnectionVerdict::Keep };
 
         // If the node has stopped and the request is safe to repeat, the caller needn't see the
-        // failure. We keep the request pending and close the connection, which makes us connect
-        // to the next node and resend all pending requests.
+        // failure. We keep the request pending, and resend it to the next node.
         if is_node_stopped(&response) && pending.request.is_repeatable() {
-            return ConnectionVerdict::Close;
+            return ConnectionVerdict::SwitchNodeNow;
         }
 
-        // If the node has trouble serving requests, later requests should go to another node.
+        // If the node has trouble serving requests, later requests should go to another node. We
+        // drain the connection first, since the node may still answer requests that we've sent.
         let verdict = if self.might_another_node_do_better(&response) {
-            ConnectionVerdict::SwitchNode
+            ConnectionVerdict::SwitchNodeAfterDraining
         } else {
             ConnectionVerdict::Keep
         };
@@ -360,45 +368,48 @@ impl ConnectionTask {
 
     /// Returns true if a response reports a problem that may affect only the connected node.
     fn might_another_node_do_better(&self, response: &ClientResponse) -> bool {
-        // A node that times out or knows no leader may be cut off from the rest of the cluster.
+        // A node that times out or knows no leader may be cut off from the rest of the cluster. We
+        // try a new connection even if we only know this one address.
         if let ClientResponse::Failed(failure) = response {
             return matches!(failure.reason, FailureReason::Timeout | FailureReason::NoLeader);
         }
 
-        // Each node has its own CRDT replica. If this node's replica is unavailable, switching
-        // can help, provided that we know the address of another node.
+        // Other requests go to the node's own replica of the eventually consistent data. If that
+        // replica is unavailable, only a node at another address can help.
         let has_other_address = self.options.addresses.len() > 1;
         has_other_address && is_replica_unavailable(response)
     }
 
     /// Passes a node's response on to the reader of a watch.
     ///
-    /// Cancels the watch request if the reader has gone away or is too slow.
+    /// Cancels the watch request if the reader has gone away or is too slow. A slow reader reads
+    /// the queued responses and then resumes the watch with a new request.
     fn forward_to_watch(&mut self, id: u64, response: ClientResponse) {
         let Some(pending) = self.pending.get(id) else { return };
         let ResponseSender::Watch { responses, unread_bytes } = &pending.response_sender else {
             // The node sent the wrong kind of response. Let the request time out.
             return;
         };
+
+        // Queue the response for the watch's reader, and count the bytes that it has yet to read.
         let response_bytes = response.approximate_bytes();
         let unread_before = unread_bytes.fetch_add(response_bytes, Ordering::Relaxed);
-        let is_watch_too_slow = unread_before + response_bytes > CLIENT_WATCH_BYTES_MAX;
-        let is_watch_dropped = responses.send(response).is_err();
+        let is_reader_too_slow = unread_before + response_bytes > CLIENT_WATCH_BYTES_MAX;
+        let is_reader_gone = responses.send(response).is_err();
 
-        // Only the first response of a watch has a time limit.
-        self.pending.set_timeout(id, None);
-
-        // Stop further responses, to limit memory. A slow reader loses nothing: it reads the queued
-        // responses and then starts a new watch.
-        if is_watch_dropped || is_watch_too_slow {
+        if is_reader_gone || is_reader_too_slow {
+            // Cancel the request, so that unread responses can't pile up in memory.
             self.pending.remove(id);
             self.cancellations_to_send.push(id);
+        } else {
+            // The watch is running. It may wait for its next response without a time limit.
+            self.pending.set_timeout(id, None);
         }
     }
 
     /// Fails all requests that have timed out.
     ///
-    /// Returns `SwitchNode` if a request that was already sent has timed out.
+    /// Returns `SwitchNodeAfterDraining` if a request that was already sent has timed out.
     fn expire_requests(&mut self) -> ConnectionVerdict {
         let now = Instant::now();
         let mut verdict = ConnectionVerdict::Keep;
@@ -421,7 +432,7 @@ impl ConnectionTask {
             let is_node_too_slow = was_sent && self.is_connected;
             if is_node_too_slow {
                 self.cancellations_to_send.push(id);
-                verdict = ConnectionVerdict::SwitchNode;
+                verdict = ConnectionVerdict::SwitchNodeAfterDraining;
             }
         }
         verdict
@@ -466,9 +477,9 @@ impl ConnectionTask {
                 // and sends a new request that resumes after the last change it has received.
                 self.pending.remove(id);
             } else {
-                // Keep the request for the next connection. A sent request gets a grace period
-                // after its deadline, in case the response is on its way. None can arrive now.
-                self.pending.remove_grace_period(id);
+                // Keep the request for the next connection. The closed connection can't deliver a
+                // late response, so there is no reason to wait beyond the deadline.
+                self.pending.reset_timeout_to_deadline(id);
             }
         }
     }

@@ -118,19 +118,19 @@ pub struct WriteResponse {
 
 impl WriteResponse {
     fn from_completed(completed: CompletedRequest) -> Self {
-        // A write can be repeated on either leg of its way: the client may resend it to a node,
-        // and that node may resend it to the leader. We report both as a repetition.
-        let was_repeated_by_client = completed.was_repeated;
-        let failure = match completed.result {
-            Ok(ClientResponse::Applied { applied, was_repeated: was_repeated_by_node }) => {
-                let was_repeated = was_repeated_by_client || was_repeated_by_node;
-                return Self { answer: Ok(applied), was_repeated };
+        // The write was repeated if the client sent it to a node more than once.
+        let mut was_repeated = completed.was_repeated;
+        let answer = match completed.result {
+            Ok(ClientResponse::Applied { applied, was_repeated: was_resent_to_leader }) => {
+                // The write was also repeated if the node sent it to the leader more than once.
+                was_repeated |= was_resent_to_leader;
+                Ok(applied)
             }
             // Any other response leaves open whether the write has happened.
-            Ok(unexpected) => unknown_outcome_failure(response_to_error(unexpected).to_string()),
-            Err(failure) => failure,
+            Ok(other) => Err(unknown_outcome_failure(response_to_error(other).to_string())),
+            Err(failure) => Err(failure),
         };
-        Self { answer: Err(failure), was_repeated: was_repeated_by_client }
+        Self { answer, was_repeated }
     }
 }
 
@@ -244,8 +244,8 @@ impl Client {
         after: Option<Version>,
         timeout: Duration,
     ) -> Result<ClientWatch> {
-        // The watch reports the changes after the version `after`. The cluster numbers its changes,
-        // so a version that isn't numbered must come from another kind of store.
+        // The watch starts after the version `after`. All versions of this cluster are numbered, so
+        // we can't start after any other kind of version, such as a timestamp.
         if after.is_some_and(|version| !version.is_numbered()) {
             return Err(Error::invalid("after must be a version of this store"));
         }
@@ -363,21 +363,20 @@ impl Client {
     }
 
     /// Passes a request to the background task that sends it, and starts that task if necessary.
-    ///
-    /// Dropping the returned guard cancels the request.
     fn send(
         &self,
         request: ClientRequest,
         deadline: Instant,
         response_sender: ResponseSender,
-    ) -> CancelGuard {
+    ) -> CancelOnDrop {
         // A background task owns the connection, so we pass the request to it over a channel. If
         // the task has ended, `response_sender` is dropped, which is how the caller finds out.
         let task_channel = self.task_channel_for(&request);
         let id = self.shared.next_request_id.fetch_add(1, Ordering::Relaxed);
         _ = task_channel.send(Message::Request { id, request, deadline, response_sender });
 
-        CancelGuard::new(id, task_channel)
+        // A caller that stops waiting drops this guard, which cancels the request.
+        CancelOnDrop::new(id, task_channel)
     }
 
     /// Returns the channel to the task that sends a request, and starts the task at first use.
@@ -400,13 +399,13 @@ impl std::fmt::Debug for Client {
 }
 
 /// Guard that cancels an unfinished request when the guard is dropped.
-struct CancelGuard {
+struct CancelOnDrop {
     id: u64,
     task_channel: mpsc::WeakUnboundedSender<Message>,
     is_armed: bool,
 }
 
-impl CancelGuard {
+impl CancelOnDrop {
     fn new(id: u64, task_channel: &mpsc::UnboundedSender<Message>) -> Self {
         Self { id, task_channel: task_channel.downgrade(), is_armed: true }
     }
@@ -417,7 +416,7 @@ impl CancelGuard {
     }
 }
 
-impl Drop for CancelGuard {
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         if self.is_armed
             && let Some(task_channel) = self.task_channel.upgrade()

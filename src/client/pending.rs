@@ -61,7 +61,7 @@ pub struct PendingRequest {
     pub deadline: Instant,
     pub response_sender: ResponseSender,
     /// Number of times that the client has sent the request.
-    pub copies_sent: u32,
+    pub times_sent: u32,
     /// Time at which the request times out, or None for a running watch, which has no time limit.
     timeout_at: Option<Instant>,
 }
@@ -122,7 +122,7 @@ impl PendingRequests {
     }
 
     /// Makes a request time out exactly at its deadline, without waiting for a late response.
-    pub fn remove_grace_period(&mut self, id: u64) {
+    pub fn reset_timeout_to_deadline(&mut self, id: u64) {
         if let Some(pending) = self.requests.get(&id) {
             self.set_timeout(id, Some(pending.deadline));
         }
@@ -141,12 +141,12 @@ impl PendingRequest {
         deadline: Instant,
         response_sender: ResponseSender,
     ) -> Self {
-        Self { request, deadline, response_sender, copies_sent: 0, timeout_at: Some(deadline) }
+        Self { request, deadline, response_sender, times_sent: 0, timeout_at: Some(deadline) }
     }
 
     /// Returns true if a node may have received the request.
     pub const fn was_sent(&self) -> bool {
-        self.copies_sent > 0
+        self.times_sent > 0
     }
 
     /// Returns true if this is a watch request that has received its first response.
@@ -159,7 +159,7 @@ impl PendingRequest {
         // Sending only fails if the caller has gone away, so we can ignore the error.
         match self.response_sender {
             ResponseSender::Single(sender) => {
-                let was_repeated = self.copies_sent > 1;
+                let was_repeated = self.times_sent > 1;
                 _ = sender.send(CompletedRequest::from_response(response, was_repeated));
             }
             ResponseSender::Watch { responses, .. } => _ = responses.send(response),

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::pending::ResponseSender;
 use super::{
-    CancelGuard, Client, TASK_ENDED, deadline_after, failed_read_error, response_to_error,
+    CancelOnDrop, Client, TASK_ENDED, deadline_after, failed_read_error, response_to_error,
 };
 use crate::entry::Version;
 use crate::error::{Error, Result};
@@ -96,21 +96,20 @@ impl ClientWatch {
 
         loop {
             match self.next_response().await {
-                // Remember the revision, so that we can resume after it if the connection breaks.
-                // The node also sends changes without events, only to move us past revisions that
-                // touched none of our keys. The caller doesn't need to see those.
+                // The node reports a revision. Remember it, to resume there after an interruption.
                 ClientResponse::Revision { epoch, change } => {
                     self.revision = change.revision;
-                    if !change.events.is_empty() {
+                    let has_changed_watched_key = !change.events.is_empty();
+                    if has_changed_watched_key {
                         return Ok((epoch, change));
                     }
                 }
                 // The node confirms that the watch has started. The changes follow.
                 ClientResponse::Watching { .. } => {}
-                // The node can't serve the watch right now. Drop the response stream, which makes
-                // `next_response` restart the watch, possibly on another node.
+                // `Failed` reports a temporary problem, such as a timeout. Drop the stream, which
+                // makes `next_response` restart the watch, possibly on another node.
                 ClientResponse::Failed(_) => self.stream = None,
-                // Any other response is an error that a restart wouldn't fix.
+                // Any other response is a permanent error, such as an invalid request.
                 response => return Err(self.end_with_error(response_to_error(response))),
             }
         }
@@ -174,7 +173,7 @@ struct ResponseStream {
     responses: mpsc::UnboundedReceiver<ClientResponse>,
     /// Total size of the unread responses in the channel in bytes, to detect a slow reader.
     unread_bytes: Arc<AtomicUsize>,
-    _cancel_guard: CancelGuard,
+    _cancel_guard: CancelOnDrop,
 }
 
 impl ResponseStream {

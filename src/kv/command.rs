@@ -144,6 +144,12 @@ pub struct SessionId {
     pub index: u64,
 }
 
+impl SessionId {
+    pub(super) const fn opened_at_index(self) -> u64 {
+        self.index
+    }
+}
+
 impl fmt::Debug for SessionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}@{}", self.epoch, self.index)
@@ -281,13 +287,12 @@ impl Rejection {
                 Error::unavailable("the client session is no longer known")
                     .with_detail("reason", "session_expired")
             }
-            // A client numbers its operations, and reports the oldest one that it may still retry.
-            // This operation is even older, so the client broke its promise not to retry it.
+            // A client numbers its operations, and announces the oldest one that it still asks
+            // about. If it has announced number 10, it has given up on 9, so we reject 9.
             RejectionReason::SequenceTooLow => {
                 Error::invalid("the client has given up asking about this operation")
             }
-            // This operation is too far ahead of the oldest one that the client may still retry.
-            // We report a rate limit, because the client must wait for its older operations first.
+            // The client has too many unresolved operations, and must wait for the older ones.
             RejectionReason::SequenceTooHigh => Error::new(
                 ErrorKind::RateLimited,
                 format!("more than {SESSION_REPLIES_MAX} operations of the client are unresolved"),

@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use super::command::{CommandResult, Rejection, RejectionReason, SessionId, WriteResult};
-use super::history::KeyEvent;
+use super::history::{KeyEvent, RevisionChange};
 use super::key::QualifiedKey;
 use super::machine::StateMachine;
 use super::record::Record;
@@ -26,13 +26,14 @@ use crate::limits::{REMOVALS_MAX, TTL_MS_MAX};
 pub(super) type Validation = Result<(), InvalidSnapshot>;
 
 /// Error for a snapshot that violates an invariant.
+#[derive(Clone, Copy)]
 pub(super) struct InvalidSnapshot {
     /// Description of what a valid snapshot would contain.
     pub expected: &'static str,
 }
 
 impl InvalidSnapshot {
-    const fn expected(expected: &'static str) -> Self {
+    const fn should_have(expected: &'static str) -> Self {
         Self { expected }
     }
 }
@@ -61,22 +62,21 @@ impl StateMachine {
             Version::Numbered { revision, .. } => (1..=self.revision).contains(&revision),
             Version::Unversioned | Version::Stamped { .. } => false,
         };
-        require(is_in_range, InvalidSnapshot::expected("a version up to the current revision"))
+        require(is_in_range, InvalidSnapshot::should_have("a version up to the current revision"))
     }
 
     fn check_deadline(&self, deadline: Option<UnixMillis>) -> Validation {
         let Some(deadline) = deadline else { return Ok(()) };
         let latest = self.log_time.after(TTL_MS_MAX);
         let is_possible = UnixMillis(0) < deadline && deadline <= latest;
-        require(is_possible, InvalidSnapshot::expected("a deadline within the maximum TTL"))
+        require(is_possible, InvalidSnapshot::should_have("a deadline within the maximum TTL"))
     }
 
     fn check_session(&self, id: SessionId, session: &ClientSession) -> Validation {
-        // Restoring a backup starts a new epoch and discards all sessions, so no session can be
-        // from an earlier epoch.
+        // Restoring a backup starts a new epoch and discards all sessions.
         require(
-            id.epoch == self.epoch,
-            InvalidSnapshot::expected("a session of the current epoch"),
+            self.was_opened_since_last_restore(id),
+            InvalidSnapshot::should_have("a session of the current epoch"),
         )?;
         check_last_use(id, session)?;
 
@@ -85,7 +85,7 @@ impl StateMachine {
             // The window is the range of sequence numbers that the client may still retry.
             require(
                 session.is_in_window(*seq),
-                InvalidSnapshot::expected("a sequence number within the window"),
+                InvalidSnapshot::should_have("a sequence number within the window"),
             )?;
 
             // The command must have run while the session was in use, and not in the future.
@@ -93,57 +93,61 @@ impl StateMachine {
             let is_in_past = execution.log_time <= self.log_time;
             require(
                 is_during_session && is_in_past,
-                InvalidSnapshot::expected("a command executed during its session"),
+                InvalidSnapshot::should_have("a command executed during its session"),
             )?;
 
-            self.check_cached_result(result, id, session)?;
+            self.check_command_result(result, id, session)?;
         }
         Ok(())
     }
 
-    /// Checks that a command of the given client session could have returned `result`.
-    fn check_cached_result(
+    fn check_command_result(
         &self,
         result: &CommandResult,
         id: SessionId,
         session: &ClientSession,
     ) -> Validation {
+        // A snapshot holds the results of each session's recent commands. We check that `result`
+        // is one that a command could really have returned.
         match result {
             CommandResult::Written(write) => self.check_write_results(std::slice::from_ref(write)),
             CommandResult::Transacted(writes) => self.check_write_results(writes),
-            // This command advanced the state machine's clock and removed expired entries. One
-            // command can only remove a limited number of them.
+            // This result counts the expired entries that the command removed, which are limited.
             CommandResult::Advanced(removed_count) => require(
                 *removed_count <= REMOVALS_MAX,
-                InvalidSnapshot::expected("a removal count within the limit"),
+                InvalidSnapshot::should_have("a removal count within the limit"),
             ),
-            // A client can use its session to open another one, which we call a child session.
-            CommandResult::SessionOpened(child_id) => {
-                self.check_child_session(*child_id, id, session)
-            }
-            CommandResult::Refused(rejection) => self.check_cached_rejection(*rejection),
+            CommandResult::SessionOpened(new_id) => self.check_opened_session(*new_id, id, session),
+            CommandResult::Refused(rejection) => self.check_rejection_could_be_cached(*rejection),
         }
     }
 
-    /// Checks that a command of the session `parent` could have opened the session `child_id`.
-    fn check_child_session(
+    /// Checks that a command of the session `parent` could have opened the session `new_id`.
+    fn check_opened_session(
         &self,
-        child_id: SessionId,
+        new_id: SessionId,
         parent_id: SessionId,
         parent: &ClientSession,
     ) -> Validation {
-        // A session id holds the log index at which the session was opened, and the epoch (the id
-        // of the state machine) that opened it. An index from another epoch refers to another log.
-        let is_from_our_log = child_id.epoch == self.epoch;
-        let is_during_parent = is_index_during_session(child_id.index, parent_id, parent);
+        // A client has opened a new session by sending a command in an existing session, the
+        // parent. The parent must have been in use at the log index of that command.
+        let is_during_parent = is_index_during_session(new_id.opened_at_index(), parent_id, parent);
+
+        // Restoring a backup discards all sessions, so the new session can't predate a restore.
         require(
-            is_from_our_log && is_during_parent,
-            InvalidSnapshot::expected("a session opened during its parent session"),
+            is_during_parent && self.was_opened_since_last_restore(new_id),
+            InvalidSnapshot::should_have("a session opened during its parent session"),
         )
+    }
+
+    const fn was_opened_since_last_restore(&self, id: SessionId) -> bool {
+        id.epoch == self.epoch
     }
 
     /// Checks the cached results of the writes of one command.
     fn check_write_results(&self, results: &[WriteResult]) -> Validation {
+        // A snapshot holds these results of one command, in case the client retries the command.
+        let error = InvalidSnapshot::should_have("one version of the current epoch per command");
         let mut previous_version = None;
         for result in results {
             // Only the result of a put has a version and a deadline that we can check.
@@ -151,45 +155,35 @@ impl StateMachine {
             self.check_version(version)?;
             self.check_deadline(deadline)?;
 
-            // The results belong to one command, which gives all of its puts the same version.
-            let matches_previous_put = previous_version.is_none_or(|previous| previous == version);
+            // A command gives all of its puts the same version.
+            require(previous_version.is_none_or(|previous| previous == version), error)?;
             previous_version = Some(version);
 
-            // Restoring a backup starts a new epoch and discards all cached results, so the version
-            // can't be from an earlier epoch.
-            require(
-                matches_previous_put && self.has_current_epoch(version),
-                InvalidSnapshot::expected("one version of the current epoch per command"),
-            )?;
+            // Restoring a backup starts a new epoch, and keeps no results from earlier epochs.
+            require(self.has_current_epoch(version), error)?;
         }
         Ok(())
     }
 
-    /// Checks a rejection that a client session has cached.
-    fn check_cached_rejection(&self, rejection: Rejection) -> Validation {
-        // We are validating a snapshot, in which a client session has cached this rejection. The
-        // snapshot is invalid if the state machine could never have cached it.
-        //
-        // A rejected transaction reports which of its writes failed. The first write is number 1.
-        if let Some(failed_write_number) = rejection.index
-            && failed_write_number < 1
-        {
-            return Err(InvalidSnapshot::expected("a write position counted from 1"));
+    fn check_rejection_could_be_cached(&self, rejection: Rejection) -> Validation {
+        // A rejected transaction reports the position of its failed write. Positions start at 1.
+        let failed_write_position = rejection.index;
+        if failed_write_position == Some(0) {
+            return Err(InvalidSnapshot::should_have("a write position counted from 1"));
         }
 
+        // A session only caches the results of commands that were executed.
         match rejection.reason {
-            // The condition of a write failed. Such rejections are cached, and some of them report
-            // the version that the key had.
+            // The command was executed, and the condition of a write failed.
             RejectionReason::Absent => Ok(()),
             RejectionReason::Exists(version) | RejectionReason::OtherVersion(version) => {
                 self.check_version(version)
             }
-            // The session itself rejected the command, before executing it. Such rejections are
-            // never cached, so finding one makes the snapshot invalid.
+            // The command was rejected before execution, so a valid snapshot can't have cached it.
             RejectionReason::SessionExpired
             | RejectionReason::SequenceTooLow
             | RejectionReason::SequenceTooHigh => {
-                Err(InvalidSnapshot::expected("a rejection for a failed condition"))
+                Err(InvalidSnapshot::should_have("a rejection for a failed condition"))
             }
         }
     }
@@ -204,12 +198,14 @@ impl StateMachine {
         // themselves first, and find the last event of each key.
         let last_events = self.check_events_and_collect_last()?;
 
-        // The last event decides a key's current state. After a put, the key must have the record
-        // that the put wrote. After a removal, both records must be None.
+        // The last event decides a key's current state.
         for (key, last_event) in &last_events {
-            let current_record = self.entries.get(*key);
-            let matches_event = current_record == last_event.record.as_ref();
-            require(matches_event, InvalidSnapshot::expected("entries that match the history"))?;
+            let matches_event = match &last_event.record {
+                Some(put_record) => self.entries.get(*key) == Some(put_record),
+                // The event removed the key.
+                None => self.entries.get(*key).is_none(),
+            };
+            require(matches_event, InvalidSnapshot::should_have("entries that match the history"))?;
         }
 
         // Conversely, each entry must have an event, unless it was written so long ago that its
@@ -219,7 +215,7 @@ impl StateMachine {
             let has_event = last_events.contains_key(key);
             require(
                 is_compacted || has_event,
-                InvalidSnapshot::expected("an event for each recently written entry"),
+                InvalidSnapshot::should_have("an event for each recently written entry"),
             )?;
         }
         Ok(())
@@ -227,17 +223,17 @@ impl StateMachine {
 
     /// Checks the events of the history in order, and returns the last event of each key.
     fn check_events_and_collect_last(&self) -> Result<LastEventByKey<'_>, InvalidSnapshot> {
-        // Walk the snapshot's history from the oldest change on, tracking each key's last event.
+        // The history is a list of revisions, oldest first. Each revision must have at least one
+        // event, which puts or removes a key.
         let mut last_event_by_key = LastEventByKey::new();
-        for change in self.history.iter() {
-            // A command only gets a revision if it changes a key, so no change can be empty.
-            if change.events.is_empty() {
-                return Err(InvalidSnapshot::expected("a revision with an event"));
+        for RevisionChange { revision, events } in self.history.iter() {
+            if events.is_empty() {
+                return Err(InvalidSnapshot::should_have("a revision with an event"));
             }
 
-            for event in change.events.iter() {
+            for event in events.iter() {
                 if let Some(written_record) = &event.record {
-                    self.check_put(change.revision, written_record)?;
+                    self.check_put(*revision, written_record)?;
                 } else {
                     // An event without a record removes its key. Whether that is possible depends
                     // on what happened to the key before.
@@ -255,53 +251,44 @@ impl StateMachine {
         let version = Version::Numbered { epoch: self.epoch, revision };
         require(
             record.version == version,
-            InvalidSnapshot::expected("a write with the version of its revision"),
+            InvalidSnapshot::should_have("a write with the version of its revision"),
         )?;
         self.check_deadline(record.deadline)
     }
 
     /// Checks that a delete or expire event can follow the previous event of the same key.
     fn check_removal(&self, kind: EventKind, previous_event: Option<&KeyEvent>) -> Validation {
-        // The snapshot's history has a delete or an expiry of a key. That is only possible
-        // if the key existed, so we look at the key's previous event.
-        let error = InvalidSnapshot::expected("a removal of an existing entry");
-
-        // Without a previous event, the key's put must have been compacted out of the history.
-        let Some(previous_event) = previous_event else {
-            let was_history_compacted = self.history.compacted_revision() > 0;
-            return require(was_history_compacted, error);
+        // A key can only be removed if it exists. The key's previous event shows whether it did.
+        let is_possible = match previous_event {
+            // The key was put. It can be deleted at any time, but only expires after its deadline.
+            Some(KeyEvent { record: Some(put_record), .. }) => {
+                kind != EventKind::Expire || !put_record.is_live(self.log_time)
+            }
+            // The key was already removed.
+            Some(KeyEvent { record: None, .. }) => false,
+            // The history has no put of the key, so compaction must have dropped that put.
+            None => self.history.compacted_revision() > 0,
         };
-
-        // If the previous event wrote no record, it was a removal too, so the key didn't exist.
-        let Some(removed_record) = &previous_event.record else { return Err(error) };
-
-        // A key can be deleted at any time, but it can only expire once its deadline has passed.
-        if kind == EventKind::Expire {
-            let has_deadline_passed = !removed_record.is_live(self.log_time);
-            return require(has_deadline_passed, error);
-        }
-        Ok(())
+        require(is_possible, InvalidSnapshot::should_have("a removal of an existing entry"))
     }
 }
 
 /// Checks the log index at which a client session was last used.
 fn check_last_use(id: SessionId, session: &ClientSession) -> Validation {
-    // Opening a session counts as its first use. Until the client sends a command, the session
-    // must still be exactly as it was opened.
-    let opened_at_index = id.index;
-    let is_newly_opened = *session == ClientSession::opened_at(opened_at_index);
+    // A session in a snapshot is valid if it is still exactly as it was opened.
+    let is_newly_opened = *session == ClientSession::opened_at(id.opened_at_index());
     if is_newly_opened {
         return Ok(());
     }
 
-    // Otherwise, the client has sent a command, which must come later in the log.
-    let was_used_later = session.last_used_index > opened_at_index;
-    require(was_used_later, InvalidSnapshot::expected("a session used after it was opened"))
+    // Otherwise, the client has sent a command, which must follow the opening in the log.
+    let was_used_later = session.last_used_index > id.opened_at_index();
+    require(was_used_later, InvalidSnapshot::should_have("a session used after it was opened"))
 }
 
 /// Returns true if a client session was in use at this log index: after its opening, up to its last command.
 const fn is_index_during_session(index: u64, id: SessionId, session: &ClientSession) -> bool {
-    id.index < index && index <= session.last_used_index
+    id.opened_at_index() < index && index <= session.last_used_index
 }
 
 fn require(is_valid: bool, error: InvalidSnapshot) -> Validation {

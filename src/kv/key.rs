@@ -114,16 +114,18 @@ impl Equivalent<QualifiedKey> for KeyRef<'_> {
 
 impl Comparable<QualifiedKey> for KeyRef<'_> {
     fn compare(&self, other: &QualifiedKey) -> Ordering {
-        // `other` is a single string of the form "keyspace\0key". To avoid allocating such a string
-        // for `self`, we compare our parts with `other` one by one. The first mismatch decides.
+        // `other` is a single string of the form "keyspace\0key". We compare it with our keyspace,
+        // the separator and our key in turn, to avoid allocating such a string for `self`.
         let keyspace = self.keyspace.as_bytes();
         let Some(after_keyspace) = other.as_bytes().strip_prefix(keyspace) else {
+            // The first difference lies within our keyspace, so our key can't affect the order.
             return keyspace.cmp(other.as_bytes());
         };
 
-        // The separator is a mismatch if, for example, our keyspace is "app" and the other "apple".
         let separator = b"\0".as_slice();
         let Some(other_key) = after_keyspace.strip_prefix(separator) else {
+            // The other keyspace extends ours, as "apple" extends "app". We then compare our "\0"
+            // with the remaining "le", so our shorter keyspace sorts first.
             return separator.cmp(after_keyspace);
         };
 

@@ -45,7 +45,7 @@ impl StateMachine {
         self.list_where(keyspace, query, now, |_| true)
     }
 
-    /// Returns one page of the entries whose key passes the filter `is_visible`.
+    /// Returns one page of the entries whose key passes the filter `may_read_key`.
     ///
     /// Other entries don't count towards the length of the page, so the result does not reveal them.
     #[must_use]
@@ -54,22 +54,20 @@ impl StateMachine {
         keyspace: &str,
         query: &ListQuery,
         now: UnixMillis,
-        is_visible: impl Fn(&str) -> bool,
+        may_read_key: impl Fn(&str) -> bool,
     ) -> MachinePage {
-        // If the reader's clock is behind the state machine's clock (`log_time`), use the latter.
-        // Otherwise, an entry that has already expired could reappear.
-        let now = now.max(self.log_time);
+        let now = self.time_for_expiry(now);
 
-        // Scan the entries in key order, starting where the requested page begins. We replace an
-        // expired entry with None, which keeps it off the page.
+        // Scan the entries in key order, starting where the requested page begins. For an expired
+        // entry we pass on only the key, which may still show that the scan has gone far enough.
         let page_query = PageQuery { keyspace, query };
         let candidates = self.entries.range(page_query.start()).map(|(key, record)| {
             let entry_unless_expired = record.is_live(now).then_some(EntryRef { key, record });
             (key.as_str(), entry_unless_expired)
         });
 
-        // Take candidates until the page is full, or their keys no longer match the query.
-        page_query.fill(candidates, is_visible, EntryRef::to_page_item)
+        // Take candidates until the page is full, or a key no longer matches the query.
+        page_query.fill(candidates, may_read_key, EntryRef::to_page_item)
     }
 
     /// Returns the changes after a revision, oldest first.
@@ -90,8 +88,7 @@ impl StateMachine {
         entries_max: usize,
         now: UnixMillis,
     ) -> FreeSpace {
-        // Never use a time before the state machine's own clock, or expired entries would reappear.
-        let now = now.max(self.log_time);
+        let now = self.time_for_expiry(now);
 
         // The writes fit if they add no key, or if the store stays within its limit.
         let KeyCounts { added, deleted } = self.count_added_and_deleted_keys(writes, now);
@@ -107,6 +104,13 @@ impl StateMachine {
         } else {
             FreeSpace::None
         }
+    }
+
+    /// Returns the time that decides which entries have expired for a reader.
+    fn time_for_expiry(&self, reader_now: UnixMillis) -> UnixMillis {
+        // Commands expire entries by `log_time`, the latest timestamp in the log. A reader with a
+        // slow clock must not see those entries again, so we never use an earlier time.
+        reader_now.max(self.log_time)
     }
 
     fn count_added_and_deleted_keys(&self, writes: &[Write], now: UnixMillis) -> KeyCounts {
@@ -125,20 +129,24 @@ impl StateMachine {
         counts
     }
 
-    /// Returns whether removing expired entries frees space for `needed` new entries.
+    /// Returns whether removing expired entries frees space for `needed_entries` new entries.
     fn can_free_by_removing_expired(
         &self,
-        needed: usize,
+        needed_entries: usize,
         writes: &[Write],
         now: UnixMillis,
     ) -> bool {
-        // Removing an expired entry frees no space if one of the writes puts its key again.
+        // If a write puts an expired key again, the new entry takes the place of the expired one.
+        // Removing that expired entry therefore frees no space.
         let is_put_again = |key: &QualifiedKey| {
             writes.iter().any(|write| matches!(write, Write::Put { .. }) && write.key() == key)
         };
+
+        // One command removes at most `REMOVALS_MAX` entries. We stop counting once we have enough.
         let removable_keys = self.entries.expired(now).take(REMOVALS_MAX);
         let freed_keys = removable_keys.filter(|key| !is_put_again(key));
-        freed_keys.take(needed).count() == needed
+        let freed_entries = freed_keys.take(needed_entries).count();
+        freed_entries >= needed_entries
     }
 }
 

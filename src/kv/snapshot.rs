@@ -51,7 +51,7 @@ const PART_BYTES: usize = 64 << 10;
 // a number of items, the decoder rejects that number.
 const ENTRY_BYTES_MIN: usize = 2;
 const SESSION_BYTES_MIN: usize = 12;
-const RESULT_BYTES_MIN: usize = 4;
+const REPLY_BYTES_MIN: usize = 4;
 const CHANGE_BYTES_MIN: usize = 1;
 
 type Decoded<T> = Result<T, DecodeError>;
@@ -268,7 +268,7 @@ fn decode_sessions(reader: &mut Reader) -> Decoded<Sessions> {
         let session = ClientSession {
             min_retry_seq: reader.unsigned("a session's lowest sequence number")?,
             last_used_index: reader.unsigned("a session's last use")?,
-            results: decode_cached_results(reader)?,
+            results: decode_cached_replies(reader)?,
         };
         sessions.insert(id, session);
         previous_id = Some(id);
@@ -276,21 +276,20 @@ fn decode_sessions(reader: &mut Reader) -> Decoded<Sessions> {
     Ok(sessions)
 }
 
-fn decode_cached_results(reader: &mut Reader) -> Decoded<OrdMap<u64, CachedResult>> {
-    // A session caches the result of each recent command, as the reply to a possible retry. Given
-    // the minimum size of a result, the reader rejects a count too large for the remaining bytes.
-    let count = reader.count(RESULT_BYTES_MIN, "the number of replies")?;
+fn decode_cached_replies(reader: &mut Reader) -> Decoded<OrdMap<u64, CachedResult>> {
+    // A session caches the replies to its recent commands, by sequence number.
+    let reply_count = reader.count(REPLY_BYTES_MIN, "the number of replies")?;
 
-    let mut results = OrdMap::new();
-    for _ in 0..count {
+    let mut replies = OrdMap::new();
+    for _ in 0..reply_count {
         // The encoder writes each sequence number once, in ascending order.
         let seq = reader.unsigned("a sequence number")?;
-        if results.get_max().is_some_and(|(previous_seq, _)| *previous_seq >= seq) {
+        if replies.get_max().is_some_and(|(previous_seq, _)| *previous_seq >= seq) {
             return Err(reader.expected("sequence numbers in order"));
         }
-        results.insert(seq, CachedResult::decode(reader)?);
+        replies.insert(seq, CachedResult::decode(reader)?);
     }
-    Ok(results)
+    Ok(replies)
 }
 
 fn encode_history(writer: &mut Writer, history: &History) {

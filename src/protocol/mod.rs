@@ -159,6 +159,19 @@ fn read_optional<T>(
     reader.optional_with("a flag", read_item)
 }
 
+/// Writes the number of items, followed by the items.
+fn write_list<T>(
+    writer: &mut Writer,
+    items: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
+    write_item: impl Fn(&mut Writer, T),
+) {
+    let items = items.into_iter();
+    writer.count(items.len());
+    for item in items {
+        write_item(writer, item);
+    }
+}
+
 /// Reads a list that is prefixed with its length. `error_label` names the length in errors.
 fn read_list<T>(
     reader: &mut Reader,

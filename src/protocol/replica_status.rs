@@ -17,7 +17,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Decoded, read_count, read_flag, read_keyspace, read_list, read_map, read_set};
+use super::{
+    Decoded, read_count, read_flag, read_keyspace, read_list, read_map, read_set, write_list,
+};
 use crate::clock::UnixMillis;
 use crate::codec::{Reader, Writer};
 use crate::crdt::{Author, Incarnation, MemberId, Replica, Status};
@@ -100,45 +102,36 @@ impl ReplicaStatus {
     /// Returns the current status of a replica, with the given replication lag for each member.
     pub(crate) fn from_replica(
         replica: &Replica,
-        lags: impl Iterator<Item = (MemberId, Lag)>,
+        replication_lags: impl Iterator<Item = (MemberId, Lag)>,
     ) -> Self {
-        // Each member numbers its writes. The writes that we've received cover those numbers in
-        // runs: if we have a member's writes 1-5 and 8-9, that's two runs. We report the total
-        // number of runs, since extra runs show that writes are missing.
-        let coverage_runs = replica.received_writes().ranges().count();
+        // Each member numbers its writes, and a run is a range of numbers without a gap. If we've
+        // received a member's writes 1-5 and 8-9, we have two runs. Extra runs mean missing writes.
+        let run_count = replica.received_writes().ranges().count();
 
         // The root of the Merkle trie is a digest of all keys and values.
         let digest = replica.map().trie().root();
 
-        Self { status: replica.status(), digest, coverage_runs, lags: lags.collect() }
-    }
-
-    /// Returns the number of ranges of consecutive sequence numbers among the received writes.
-    pub(crate) const fn received_range_count(&self) -> usize {
-        self.coverage_runs
+        let lags = replication_lags.collect();
+        Self { status: replica.status(), digest, coverage_runs: run_count, lags }
     }
 
     fn encode_into(&self, kind: ReplicaKind, writer: &mut Writer) {
         let is_durable = kind == ReplicaKind::Durable;
         writer.byte(u8::from(is_durable));
-        write_replica_state(writer, &self.status);
-
-        // What the replica holds: a digest of its data, and how many ranges of writes it has
-        // received. For example, the writes 1-5 and 8-9 of one member are two ranges.
+        write_status(writer, &self.status);
         writer.raw(&self.digest.to_be_bytes());
-        writer.count(self.received_range_count());
 
-        // The replication lag between the replica and each other member.
-        writer.count(self.lags.len());
-        for (member, lag) in &self.lags {
-            write_lag(writer, *member, lag);
-        }
+        // Write the number of runs of received writes. The writes 1-5 and 8-9 are two runs.
+        writer.count(self.coverage_runs);
+
+        // Write the replication lag between the replica and each other member.
+        write_list(writer, &self.lags, |writer, (member, lag)| write_lag(writer, *member, lag));
     }
 
     fn decode_from(reader: &mut Reader) -> Decoded<(ReplicaKind, Self)> {
         let is_durable = read_flag(reader)?;
         let kind = if is_durable { ReplicaKind::Durable } else { ReplicaKind::Volatile };
-        let status = read_replica_state(reader)?;
+        let status = read_status(reader)?;
         let digest = reader.raw(size_of::<u128>(), "a digest")?;
         let digest = u128::from_be_bytes(digest[..].try_into().expect("16 bytes were read"));
         let coverage_runs = read_count(reader)?;
@@ -176,23 +169,6 @@ impl PeerStatus {
 }
 
 impl CrdtStatus {
-    /// Creates a status in which all error counters are 0.
-    fn new(
-        replicas: BTreeMap<ReplicaKind, ReplicaStatus>,
-        peers: Vec<PeerStatus>,
-        durability_conflicts: Vec<DurabilityConflict>,
-        timestamp_limit: UnixMillis,
-    ) -> Self {
-        // The public fields keep their older names for compatibility.
-        Self {
-            spaces: replicas,
-            sights: peers,
-            disputes: durability_conflicts,
-            reserved: timestamp_limit,
-            ..Self::default()
-        }
-    }
-
     pub(crate) const fn replicas(&self) -> &BTreeMap<ReplicaKind, ReplicaStatus> {
         &self.spaces
     }
@@ -210,21 +186,15 @@ impl CrdtStatus {
     }
 
     pub(super) fn encode_into(&self, writer: &mut Writer) {
-        // Write three lists, each prefixed with its length.
-        writer.count(self.replicas().len());
-        for (kind, replica) in self.replicas() {
+        write_list(writer, self.replicas(), |writer, (kind, replica)| {
             replica.encode_into(*kind, writer);
-        }
-        writer.count(self.peers().len());
-        for peer in self.peers() {
-            peer.encode_into(writer);
-        }
-        writer.count(self.durability_conflicts().len());
-        for conflict in self.durability_conflicts() {
-            write_conflict(writer, conflict);
-        }
+        });
+        write_list(writer, self.peers(), |writer, peer| peer.encode_into(writer));
 
-        // The upper limit for the timestamps of this node's writes.
+        // The namespaces that some nodes have configured as durable, and others as volatile.
+        write_list(writer, self.durability_conflicts(), write_conflict);
+
+        // The time at which the node's clock resumes after a restart, to never reuse a timestamp.
         let UnixMillis(timestamp_limit_ms) = self.timestamp_limit();
         writer.unsigned(timestamp_limit_ms);
 
@@ -236,18 +206,20 @@ impl CrdtStatus {
     }
 
     pub(super) fn decode_from(reader: &mut Reader) -> Decoded<Self> {
-        let replicas = read_replicas(reader)?;
-        let peers = read_peers(reader)?;
-        let durability_conflicts = read_conflicts(reader)?;
-        let timestamp_limit = UnixMillis(read_milliseconds(reader)?);
-        let mut status = Self::new(replicas, peers, durability_conflicts, timestamp_limit);
+        Ok(Self {
+            spaces: read_replicas(reader)?,
+            sights: read_peers(reader)?,
+            disputes: read_conflicts(reader)?,
 
-        // The error counters follow: writes refused because of clock skew, and gossip messages
-        // that were malformed, or lost because a queue was full.
-        status.clock_refusals = read_counter(reader)?;
-        status.malformed = read_counter(reader)?;
-        status.lost = read_counter(reader)?;
-        Ok(status)
+            // The time at which the node's clock resumes after a restart.
+            reserved: UnixMillis(read_milliseconds(reader)?),
+
+            // The error counters: writes refused because of clock skew, and gossip messages that
+            // were malformed, or lost because a queue was full.
+            clock_refusals: read_u64(reader)?,
+            malformed: read_u64(reader)?,
+            lost: read_u64(reader)?,
+        })
     }
 }
 
@@ -263,68 +235,72 @@ fn read_conflicts(reader: &mut Reader) -> Decoded<Vec<DurabilityConflict>> {
     read_list(reader, CONFLICT_BYTES_MIN, "the number of namespaces", read_conflict)
 }
 
-fn write_replica_state(writer: &mut Writer, status: &Status) {
-    // The replica's identity. Its incarnation grows each time the member loses its data.
-    let Author { member, incarnation } = status.author;
+fn write_status(writer: &mut Writer, status: &Status) {
+    write_replica_identity(writer, status.author);
+
+    let member_list_version = status.epoch;
+    writer.unsigned(member_list_version);
+
+    let has_synced_with_all_members = status.is_whole;
+    write_flags(writer, status.has_joined, has_synced_with_all_members);
+
+    write_garbage_collection_status(writer, status);
+    write_error_counters(writer, status);
+}
+
+fn write_replica_identity(writer: &mut Writer, Author { member, incarnation }: Author) {
+    // A replica is identified by its member, and a number that grows whenever it loses its data.
     writer.fixed(member.0);
     writer.unsigned(incarnation.0);
+}
 
-    // The epoch is the version of the replica's member list.
-    writer.unsigned(status.epoch);
-
-    // Whether the replica has joined the cluster, and whether it has the whole data set, which it
-    // does once it has synced with every other member.
-    write_flags(writer, status.has_joined, status.is_whole);
-
+fn write_garbage_collection_status(writer: &mut Writer, status: &Status) {
     // The members that are blocking the garbage collection of tombstones.
-    write_members(writer, status.blocking.iter());
+    write_members(writer, &status.blocking);
 
-    // The replica stores one last-writer-wins register per key. We count the registers, the
-    // tombstones among them, and the tombstones that garbage collection has dropped.
+    // The number of stored keys (registers), of tombstones among them, and of dropped tombstones.
     writer.count(status.registers);
     writer.count(status.tombstones);
     writer.unsigned(status.dropped);
-
-    // The error counters: faults (two values with the same timestamp), timestamps from the future,
-    // and divergences (another replica had the same writes, but different values).
-    writer.unsigned(status.faults);
-    writer.unsigned(status.from_future);
-    writer.unsigned(status.divergences);
 }
 
-fn read_replica_state(reader: &mut Reader) -> Decoded<Status> {
-    // The replica's identity. Its incarnation grows each time the member loses its data.
-    let member = read_member(reader)?;
-    let incarnation = Incarnation(reader.unsigned("an incarnation")?);
+fn write_error_counters(writer: &mut Writer, status: &Status) {
+    writer.unsigned(status.faults); // Two different values had the same timestamp.
+    writer.unsigned(status.from_future); // A timestamp was too far in the future.
+    writer.unsigned(status.divergences); // Another replica had the same writes, but other values.
+}
 
-    // The epoch is the version of the replica's member list.
-    let epoch = reader.unsigned("an epoch")?;
-
-    // Whether the replica has joined the cluster, and whether it has the whole data set, which it
-    // does once it has synced with every other member.
-    let (has_joined, is_whole) = read_flags(reader, "flags of a replica")?;
+fn read_status(reader: &mut Reader) -> Decoded<Status> {
+    let replica_identity = read_replica_identity(reader)?;
+    let member_list_version = reader.unsigned("an epoch")?;
+    let (has_joined, has_synced_with_all_members) = read_flags(reader, "flags of a replica")?;
 
     Ok(Status {
-        author: Author { member, incarnation },
-        epoch,
+        author: replica_identity,
+        epoch: member_list_version,
         has_joined,
-        is_whole,
+        is_whole: has_synced_with_all_members,
 
         // The members that are blocking the garbage collection of tombstones.
         blocking: read_member_list(reader)?,
 
-        // The replica stores one last-writer-wins register per key. It counts the registers, the
-        // tombstones among them, and the tombstones that garbage collection has dropped.
+        // The number of stored keys, of tombstones among them, and of dropped tombstones.
         registers: read_count(reader)?,
         tombstones: read_count(reader)?,
-        dropped: read_counter(reader)?,
+        dropped: read_u64(reader)?,
 
-        // The error counters: faults (two values with the same timestamp), timestamps from the
-        // future, and divergences (another replica had the same writes, but different values).
-        faults: read_counter(reader)?,
-        from_future: read_counter(reader)?,
-        divergences: read_counter(reader)?,
+        // How often each kind of error has occurred.
+        faults: read_u64(reader)?, // Two different values had the same timestamp.
+        from_future: read_u64(reader)?, // A timestamp was too far in the future.
+        divergences: read_u64(reader)?, // Another replica had the same writes, but other values.
     })
+}
+
+fn read_replica_identity(reader: &mut Reader) -> Decoded<Author> {
+    // A replica is identified by its member, and a number that grows whenever it loses its data.
+    let member = read_member(reader)?;
+    let incarnation = Incarnation(reader.unsigned("an incarnation")?);
+    Ok(Author { member, incarnation })
 }
 
 fn write_conflict(writer: &mut Writer, conflict: &DurabilityConflict) {
@@ -332,7 +308,7 @@ fn write_conflict(writer: &mut Writer, conflict: &DurabilityConflict) {
         conflict;
     writer.bytes(keyspace.as_str().as_bytes());
     write_flags(writer, *durable, *is_refused);
-    write_members(writer, disagreeing_members.iter());
+    write_members(writer, disagreeing_members);
 }
 
 fn read_conflict(reader: &mut Reader) -> Decoded<DurabilityConflict> {
@@ -358,8 +334,8 @@ fn read_lag(reader: &mut Reader) -> Decoded<(MemberId, Lag)> {
 
     // The lag in writes: the member's writes that our replica is missing, and our writes that the
     // member hasn't confirmed.
-    let missing_writes = read_counter(reader)?;
-    let unconfirmed_writes = read_counter(reader)?;
+    let missing_writes = read_u64(reader)?;
+    let unconfirmed_writes = read_u64(reader)?;
 
     // The lag in time: how long we've been out of sync, and the age of the member's last report.
     let out_of_sync_ms = read_milliseconds(reader)?;
@@ -368,15 +344,14 @@ fn read_lag(reader: &mut Reader) -> Decoded<(MemberId, Lag)> {
     Ok((member, Lag::new(missing_writes, unconfirmed_writes, out_of_sync_ms, report_age_ms)))
 }
 
-fn write_members<'a>(writer: &mut Writer, members: impl ExactSizeIterator<Item = &'a MemberId>) {
-    writer.count(members.len());
-    for member in members {
-        writer.fixed(member.0);
-    }
+fn write_members<'a>(
+    writer: &mut Writer,
+    members: impl IntoIterator<Item = &'a MemberId, IntoIter: ExactSizeIterator>,
+) {
+    write_list(writer, members, |writer, member| writer.fixed(member.0));
 }
 
-/// Reads the total of a counter, such as the number of dropped messages.
-fn read_counter(reader: &mut Reader) -> Decoded<u64> {
+fn read_u64(reader: &mut Reader) -> Decoded<u64> {
     reader.unsigned("a number")
 }
 

@@ -25,7 +25,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{CrdtStatus, Decoded, read_count, read_flag, read_map, read_optional, read_set};
+use super::{
+    CrdtStatus, Decoded, read_count, read_flag, read_map, read_optional, read_set, write_list,
+};
 use crate::codec::{Reader, Writer};
 use crate::raft::{
     BootstrapStatus, ClusterId, MEMBER_BYTES_MIN, Member, RaftId, Role, Status, read_member,
@@ -190,11 +192,13 @@ pub(super) fn decode_from(reader: &mut Reader) -> Decoded<NodeStatus> {
 
     // The phase shows whether the node is still founding or joining a cluster, or is a member.
     let phase = match reader.byte("a phase")? {
+        // The node waits for the other founding nodes, and has seen `seen` nodes so far.
         PHASE_WAITING => Phase::Founding(BootstrapStatus::Waiting { seen: read_count(reader)? }),
-        // The node has pledged to create a certain cluster, and `agreed` nodes have done the same.
+        // The node has promised to found a cluster, and `agreed` nodes have made the same promise.
         PHASE_PLEDGED => Phase::Founding(BootstrapStatus::Pledged { agreed: read_count(reader)? }),
-        // The nodes have pledged to create different clusters.
+        // Two nodes have promised to found different clusters.
         PHASE_SPLIT => Phase::Founding(BootstrapStatus::Split),
+        // The node has heard of an existing cluster from the member `via`, and must join it.
         PHASE_JOIN => Phase::Founding(BootstrapStatus::Join {
             cluster: ClusterId(reader.fixed("a cluster id")?),
             via: read_member(reader)?,
@@ -208,32 +212,28 @@ pub(super) fn decode_from(reader: &mut Reader) -> Decoded<NodeStatus> {
 }
 
 fn write_member_status(writer: &mut Writer, status: &MemberStatus) {
-    writer.fixed(status.cluster.0);
+    let ClusterId(cluster_id) = status.cluster;
+    writer.fixed(cluster_id);
     write_raft_status(writer, &status.raft);
-    writer.count(status.members.len());
-    for member in status.members.values() {
-        write_member(writer, member);
-    }
+    write_list(writer, status.members.values(), write_member);
 
-    // The content and the clocks of the state machine.
+    // The state machine's hash, its current revision, and its number of entries.
     writer.bytes(status.digest.as_bytes());
     writer.unsigned(status.revision);
     writer.count(status.entries);
+
+    // The node's own wall clock, and the latest timestamp that it has applied from the Raft log.
     writer.unsigned(status.wall_ms);
     writer.unsigned(status.log_time_ms);
 
-    // Each member's standing in the cluster: its role, and whether it is reachable.
-    write_standings(writer, &status.standings);
+    write_roles_and_reachability(writer, &status.standings);
 
     // If a membership change is blocked, this text explains what it is waiting for.
     write_optional_text(writer, status.waits_for.as_deref());
 }
 
-fn write_standings(writer: &mut Writer, states: &BTreeMap<RaftId, MemberState>) {
-    writer.count(states.len());
-    for (id, state) in states {
-        write_member_state(writer, *id, state);
-    }
+fn write_roles_and_reachability(writer: &mut Writer, states: &BTreeMap<RaftId, MemberState>) {
+    write_list(writer, states, |writer, (id, state)| write_member_state(writer, *id, state));
 }
 
 fn write_member_state(writer: &mut Writer, id: RaftId, state: &MemberState) {
@@ -297,22 +297,24 @@ fn read_member_status(reader: &mut Reader) -> Decoded<MemberStatus> {
         raft,
         members,
 
-        // The content and the clocks of the state machine.
+        // The state machine's hash, its current revision, and its number of entries.
         digest: reader.text("a digest")?,
         revision: reader.unsigned("a revision")?,
         entries: read_count(reader)?,
+
+        // The node's own wall clock, and the latest timestamp that it has applied from the log.
         wall_ms: reader.unsigned("a wall clock")?,
         log_time_ms: reader.unsigned("a log time")?,
 
-        // Each member's standing in the cluster: its role, and whether it is reachable.
-        standings: read_standings(reader)?,
+        // While `members` lists who is in the cluster, `standings` shows how each member is doing.
+        standings: read_roles_and_reachability(reader)?,
 
-        // If a membership change is blocked, this text explains what it is waiting for.
+        // The problem that blocks a membership change, if there is one.
         waits_for: read_optional_text(reader, "a problem")?,
     })
 }
 
-fn read_standings(reader: &mut Reader) -> Decoded<BTreeMap<RaftId, MemberState>> {
+fn read_roles_and_reachability(reader: &mut Reader) -> Decoded<BTreeMap<RaftId, MemberState>> {
     read_map(reader, MEMBER_STATE_BYTES_MIN, "member states sorted by id", read_member_state)
 }
 
@@ -339,15 +341,11 @@ fn read_raft_status(reader: &mut Reader) -> Decoded<Status> {
         outgoing: read_set(reader, "sorted ids", RaftId::read)?,
         learners: read_set(reader, "sorted ids", RaftId::read)?,
 
-        // Keys expire by the leader's clock, so a new leader compares its clock with those of the
-        // other voters. The clock is unresolved if no majority agreed on the current time.
+        // True if the node is the leader, and no majority of clocks agreed when it was elected.
         clock_unresolved: read_flag(reader)?,
 
-        // The node's backlog: batches of Raft work that aren't synced to disk yet, and client
-        // requests that are waiting for a response.
-        unsynced: read_count(reader)?,
-        waiting: read_count(reader)?,
-
+        unsynced: read_count(reader)?, // Batches that wait for a disk sync.
+        waiting: read_count(reader)?,  // Client requests that wait for a response.
         is_removed: read_flag(reader)?,
     })
 }

@@ -353,12 +353,14 @@ impl Disk for MemDisk {
     }
 
     fn sync_names(&mut self) -> Result<(), DiskError> {
-        // Simulate an fsync of the folder, which makes created, renamed and removed files durable.
-        let operation = self.begin_operation("syncing", "the names")?;
+        // A folder stores the names of its files. Creating, renaming or removing a file changes
+        // those names, and only becomes durable with an fsync of the folder, which we simulate.
+        let (action_label, target_label) = ("syncing", "the names");
+        let operation = self.begin_operation(action_label, target_label)?;
         let must_fail = self.faults.take_sync_failure(operation);
         if must_fail {
             self.has_folder_sync_failed = true;
-            return Err(injected_failure("syncing", "the names"));
+            return Err(injected_failure(action_label, target_label));
         }
 
         // As on Linux, syncs of the folder after a failed one succeed but make nothing durable.

@@ -117,16 +117,20 @@ impl<D: Disk> Storage<D> {
     pub fn open(mut disk: D, options: StorageOptions) -> Result<(Self, Recovered), StorageError> {
         // Read and check all files before the first change, so a rejected folder stays unchanged.
         let files = Files::list(&disk)?;
-        let identity = files.load_identity(&disk)?;
+        let identity = files.load_identity(&disk)?; // The member's id and cluster.
         let snapshot = files.load_snapshot(&disk)?;
+
+        // The log is checked against the snapshot. Only a new folder may have no log.
         let snapshot_position =
             snapshot.as_ref().map(|(meta, _)| Position { index: meta.index, term: meta.term });
         let is_new_folder = identity.is_none() && snapshot.is_none();
         let log =
             recovery::read_log_if_any(&disk, &files.segments, snapshot_position, is_new_folder)?;
 
+        // The folder is valid, so we can clean up after any crash.
         let wal = repair_and_open_wal(&mut disk, &files, log.as_ref(), options.segment_bytes)?;
 
+        // Return what we've found, including Raft's hard state (term, vote and commit index).
         let mut recovered = Recovered { identity, snapshot, ..Recovered::default() };
         if let Some(log) = log {
             recovered.hard_state = log.content.hard_state;

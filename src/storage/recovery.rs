@@ -93,7 +93,6 @@ pub(super) fn read_log_if_any<D: Disk>(
     let Some(&last_number) = segment_numbers.last() else {
         return if is_new_folder { Ok(None) } else { Err(missing_segment(FIRST_SEGMENT)) };
     };
-    let may_be_half_created = is_new_folder && segment_numbers == [FIRST_SEGMENT];
 
     // Replay the segment files, oldest first.
     let mut log = RecoveredLog::default();
@@ -101,7 +100,7 @@ pub(super) fn read_log_if_any<D: Disk>(
         let file = SegmentFile::new(number, disk.read(&segment_name(number))?);
 
         // A crash while creating the log leaves only an empty first segment. That is no log either.
-        if may_be_half_created && file.has_no_batches() {
+        if is_new_folder && segment_numbers == [FIRST_SEGMENT] && file.has_no_batches() {
             return Ok(None);
         }
         log.add_segment(&file)?;
@@ -112,7 +111,7 @@ pub(super) fn read_log_if_any<D: Disk>(
         return Err(missing_segment(last_number + 1));
     }
 
-    // Find out which of the replayed entries remain valid after the snapshot.
+    // Keep only the entries that continue from the snapshot's last entry.
     log.reconcile_with_snapshot(snapshot)?;
     Ok(Some(log))
 }
@@ -129,6 +128,10 @@ fn check_no_gaps(segment_numbers: &[u64]) -> Result<(), StorageError> {
 
 fn missing_segment(number: u64) -> StorageError {
     StorageError::Missing { file: segment_name(number) }
+}
+
+fn snapshot_damage(snapshot_index: u64, what: &str) -> Damage {
+    Damage { file: snapshot_name(snapshot_index), sector: None, what: what.to_owned() }
 }
 
 impl RecoveredLog {
@@ -168,12 +171,13 @@ impl RecoveredLog {
 
     /// Replays the batches of entries in the next log file, and adds them to the recovered log.
     fn replay_segment(&mut self, file: &SegmentFile) -> Result<(), StorageError> {
-        // The header describes the state of the log just before this segment.
+        // The header describes the log just before this segment: its last entry, its last batch
+        // number, and Raft's hard state (term, vote and commit index).
         let header = file.header()?;
         if self.segments.is_empty() {
             // This is the oldest segment on disk, so its header is our starting point.
             self.content = LogContent::starting_after(header.previous_entry, header.hard_state);
-            self.max_batch_number = header.max_earlier_batch_number();
+            self.max_batch_number = header.last_used_batch_number();
         } else if !self.content.matches_header(&header) {
             return Err(file.damaged(HEADER_SECTOR, "the header contradicts the previous segment"));
         }
@@ -188,8 +192,8 @@ impl RecoveredLog {
         self.last_segment_end = summary.end;
         self.max_batch_number = summary.max_batch_number;
 
-        // The last batch may never have been synced. Keep its bytes, so that the caller can write
-        // it again and make it durable.
+        // Keep the last batch, so that the caller can write it again. If its sync failed, it may
+        // only be in the page cache, and Linux won't retry the failed write at the next sync.
         if let Some(sectors) = summary.last_batch_sectors {
             let first_sector = sectors.start;
             let bytes = file.slice(sectors);
@@ -277,47 +281,50 @@ impl LogContent {
     ///
     /// Returns an error if the two contradict each other, or if entries between them are missing.
     fn entries_after(&self, snapshot: Option<Position>) -> Result<LogAfterSnapshot, Damage> {
-        let snapshot_index = snapshot.map_or(0, |snapshot| snapshot.index);
-        let commit_index = self.hard_state.commit;
-        let damage = |what: &str| Damage {
-            file: snapshot_name(snapshot_index),
-            sector: None,
-            what: what.to_owned(),
-        };
-
-        // The log starts right after `entry_before_log`, so the snapshot must reach that entry. For
-        // example, a log that starts at index 11 needs a snapshot up to index 10 or later.
-        if self.entry_before_log.index > snapshot_index {
-            return Err(damage("entries are missing between the snapshot and the log"));
-        }
-
-        // Every committed entry must be in the log or in the snapshot.
-        if commit_index > self.last_entry().index.max(snapshot_index) {
-            return Err(damage("the log ends before its commit index"));
-        }
+        self.check_no_entries_missing(snapshot.map_or(0, |snapshot| snapshot.index))?;
 
         // Without a snapshot, all entries remain valid.
         let Some(snapshot) = snapshot else {
             return Ok(LogAfterSnapshot::Entries(self.entries.clone()));
         };
 
-        // To compare the snapshot with the log, we need the log's term at the snapshot's index. The
-        // term of the entry before the log can be unknown, if compaction has removed its file.
-        if snapshot.index == self.entry_before_log.index && !self.is_term_before_log_known {
-            return Err(damage("the log lacks the term of the snapshot's last entry"));
-        }
-
         // If the log contains the snapshot's last entry, the later entries remain valid.
-        if self.term_at(snapshot.index) == Some(snapshot.term) {
+        if self.contains_last_entry_of(snapshot)? {
             let later = self.entries.iter().filter(|entry| entry.index > snapshot.index);
             return Ok(LogAfterSnapshot::Entries(later.cloned().collect()));
         }
 
-        // Otherwise the snapshot replaces the log, which must not discard committed entries.
-        if commit_index > snapshot.index {
-            return Err(damage("the snapshot contradicts committed log entries"));
+        // The log doesn't match the snapshot, so we must discard the log. If entries after the
+        // snapshot were committed, we would lose them, so we report damage instead.
+        if self.hard_state.commit > snapshot.index {
+            let what = "the snapshot contradicts committed log entries";
+            return Err(snapshot_damage(snapshot.index, what));
         }
         Ok(LogAfterSnapshot::ReplacedBySnapshot)
+    }
+
+    fn check_no_entries_missing(&self, snapshot_index: u64) -> Result<(), Damage> {
+        // A log that starts at index 11, for example, needs a snapshot up to index 10 or later.
+        if self.entry_before_log.index > snapshot_index {
+            let what = "entries are missing between the snapshot and the log";
+            return Err(snapshot_damage(snapshot_index, what));
+        }
+
+        // Every committed entry must be in the log or in the snapshot.
+        if self.hard_state.commit > self.last_entry().index.max(snapshot_index) {
+            return Err(snapshot_damage(snapshot_index, "the log ends before its commit index"));
+        }
+        Ok(())
+    }
+
+    fn contains_last_entry_of(&self, snapshot: Position) -> Result<bool, Damage> {
+        // We compare the terms at the snapshot's index. If that is the entry just before the log,
+        // compaction may have removed the file with its term, and then we can't compare.
+        if snapshot.index == self.entry_before_log.index && !self.is_term_before_log_known {
+            let what = "the log lacks the term of the snapshot's last entry";
+            return Err(snapshot_damage(snapshot.index, what));
+        }
+        Ok(self.term_at(snapshot.index) == Some(snapshot.term))
     }
 
     /// Returns the term of the entry at `index`, or None if the index is outside the log.

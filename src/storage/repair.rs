@@ -57,12 +57,12 @@ fn create_log<D: Disk>(
     segment_bytes: usize,
 ) -> Result<Wal, StorageError> {
     // An earlier start may have left an empty or half-created first segment. Start afresh.
-    if !files.segments.is_empty() {
+    if files.segments.contains(&FIRST_SEGMENT) {
         remove_segment_durably(disk, FIRST_SEGMENT)?;
     }
     let wal = Wal::create(disk, segment_bytes)?;
 
-    // A leftover zeroing marker asks us to erase a half-written batch, but a new log has none.
+    // An interrupted repair leaves a marker file behind. The new log needs no repair.
     if files.has_zeroing_marker() {
         disk.remove(ZEROING_MARKER)?;
     }
@@ -80,17 +80,17 @@ fn repair_log<D: Disk>(
         remove_segment_durably(disk, number)?;
     }
 
-    // A crash while writing a batch leaves it torn (half-written), and we must erase it. We must
-    // also do so if a marker file shows that an earlier start didn't finish erasing one.
-    let must_erase_torn_batch = log.has_torn_batch() || files.has_zeroing_marker();
-    if must_erase_torn_batch {
-        erase_torn_batch_and_make_tail_durable(disk, files, log)
+    // A crash while writing a batch leaves it torn (half-written), and we must overwrite it with
+    // zeros. If an earlier start didn't finish this zeroing, it has left a marker file behind.
+    let is_zeroing_unfinished = files.has_zeroing_marker();
+    if log.has_torn_batch() || is_zeroing_unfinished {
+        zero_torn_batch_and_sync_log(disk, files, log)
     } else {
-        make_tail_durable(disk, log)
+        sync_recovered_log(disk, log)
     }
 }
 
-fn erase_torn_batch_and_make_tail_durable<D: Disk>(
+fn zero_torn_batch_and_sync_log<D: Disk>(
     disk: &mut D,
     files: &Files,
     log: &RecoveredLog,
@@ -98,17 +98,16 @@ fn erase_torn_batch_and_make_tail_durable<D: Disk>(
     // A torn batch is one that a crash left half-written. We overwrite it with zeros, because new
     // batches may only be written over zeros.
     //
-    // If syncing the zeros fails, the next start may read them from the page cache although the
-    // disk still holds the torn batch. So we first create a marker file. As long as that file
-    // exists, every start writes the zeros again.
+    // First we create a marker file. If we fail before the zeros are durable, the next start finds
+    // the marker and writes the zeros again.
     if !files.has_zeroing_marker() {
         create_zeroing_marker(disk)?;
     }
 
-    // Zero everything after the last complete batch, and sync the tail of the log.
+    // Zero everything after the last complete batch, and make the zeros durable.
     let rest_of_segment = log.next_sector()..log.last_segment_sectors;
     write_zeros(disk, &log.last_segment_name(), rest_of_segment)?;
-    make_tail_durable(disk, log)?;
+    sync_recovered_log(disk, log)?;
 
     // The zeros are durable now, so we no longer need the marker.
     disk.remove(ZEROING_MARKER)?;
@@ -125,7 +124,7 @@ fn create_zeroing_marker<D: Disk>(disk: &mut D) -> Result<(), StorageError> {
 }
 
 /// Makes the end of a recovered log durable, by writing its last batch again and syncing it.
-fn make_tail_durable<D: Disk>(disk: &mut D, log: &RecoveredLog) -> Result<(), StorageError> {
+fn sync_recovered_log<D: Disk>(disk: &mut D, log: &RecoveredLog) -> Result<(), StorageError> {
     // After a failed sync, Linux treats the unwritten pages as clean, and no later sync writes
     // them. Only the last batch can be affected, so write that batch again.
     if let Some(LastBatch { segment, first_sector, bytes }) = &log.last_batch {

@@ -35,7 +35,7 @@ pub(super) enum Sector {
     /// The sector contains only zeros: it was never written, or was cleared.
     Empty,
     /// The sector is valid, and holds a part of a batch of log entries.
-    Batch(BatchSectors),
+    PartOfBatch(BatchSectors),
     /// The sector has an unknown format version.
     UnknownVersion(u8),
     /// The sector is damaged, for the given reason.
@@ -130,7 +130,7 @@ pub(super) fn classify(sector: &[u8], segment_number: u64, index: u32) -> Sector
     if !is_within_batch || !is_length_valid || sector[UNUSED_OFFSET] != 0 {
         return Sector::Damaged("its header is inconsistent");
     }
-    Sector::Batch(batch)
+    Sector::PartOfBatch(batch)
 }
 
 /// Returns the data of a sector, without header and padding. The sector must be valid.

@@ -108,16 +108,17 @@ pub(super) fn parse_segment_name(name: &str) -> Option<u64> {
 }
 
 impl Header {
-    /// Encodes the header of segment `number`. The result replaces the content of `buffer`.
-    pub fn encode(&self, buffer: &mut Vec<u8>, number: u64) {
+    /// Encodes the header of a segment. The result replaces the content of `buffer`.
+    pub fn encode(&self, buffer: &mut Vec<u8>, segment_number: u64) {
         let mut writer = Writer::with_capacity(64);
         writer.raw(MAGIC);
-        writer.fixed(u64::from(self.sectors));
+        writer.fixed(u64::from(self.sectors)); // A fixed-width integer of 8 bytes.
         batch::encode_position(&mut writer, self.previous_entry);
         batch::encode_hard_state(&mut writer, self.hard_state);
 
+        // All sectors have the same format, so we store the header as if it were a batch.
         let address = BatchAddress {
-            segment_number: number,
+            segment_number,
             first_sector: HEADER_SECTOR,
             batch_number: self.next_batch_number,
         };
@@ -125,7 +126,7 @@ impl Header {
     }
 
     /// Returns the highest batch number that was used before this segment was created.
-    pub const fn max_earlier_batch_number(&self) -> u64 {
+    pub const fn last_used_batch_number(&self) -> u64 {
         self.next_batch_number.saturating_sub(1)
     }
 
@@ -153,14 +154,13 @@ impl SegmentFile {
     pub fn header(&self) -> Result<Header, StorageError> {
         let damaged = |what: &str| self.damaged(HEADER_SECTOR, what);
 
-        // The segment's header is stored in the same format as a batch of one sector.
-        let Sector::Batch(header_batch) = self.check_sector(HEADER_SECTOR)? else {
+        // Every written sector has a batch number and a payload. In the header's sector, the batch
+        // number is that of the next batch, and the payload holds the other fields of the header.
+        let Sector::PartOfBatch(BatchSectors { number: next_batch_number, .. }) =
+            self.check_sector(HEADER_SECTOR)?
+        else {
             return Err(damaged("the header is missing"));
         };
-
-        // The header needs no batch number of its own, so it keeps `next_batch_number` in that
-        // field. All its other fields are in the sector's payload.
-        let next_batch_number = header_batch.number;
         let payload = sector::payload(self.sector(HEADER_SECTOR));
         let header = Header::decode(payload, next_batch_number)
             .map_err(|error| damaged(&error.to_string()))?;
@@ -180,7 +180,7 @@ impl SegmentFile {
         for index in 0..self.sector_count() {
             match self.check_sector(index)? {
                 Sector::Empty => {}
-                Sector::Batch(_) if index == HEADER_SECTOR => {}
+                Sector::PartOfBatch(_) if index == HEADER_SECTOR => {}
                 _ => return Err(self.damaged(index, "the previous segment has no end marker")),
             }
         }
@@ -225,21 +225,22 @@ impl SegmentFile {
     /// Returns the batch that starts at a sector.
     ///
     /// Returns None if no batch starts there, or if some of its sectors were not written.
-    fn complete_batch(&self, first: u32) -> Result<Option<CompleteBatch>, StorageError> {
-        // A batch is complete if all its sectors name the same batch number and range of sectors.
-        let Sector::Batch(batch) = self.check_sector(first)? else { return Ok(None) };
-        if batch.first_sector != first || batch.last_sector >= self.sector_count() {
+    fn complete_batch(&self, first_sector: u32) -> Result<Option<CompleteBatch>, StorageError> {
+        // Each sector names the batch that it is part of: its number, first sector and last sector.
+        let Sector::PartOfBatch(batch) = self.check_sector(first_sector)? else { return Ok(None) };
+        if batch.first_sector != first_sector || batch.last_sector >= self.sector_count() {
             return Ok(None);
         }
 
+        // The batch is complete if all sectors in its range are part of it.
         let mut bytes = Vec::with_capacity(sector::PAYLOAD_BYTES);
-        for index in first..=batch.last_sector {
-            if self.check_sector(index)? != Sector::Batch(batch) {
+        for index in first_sector..=batch.last_sector {
+            if self.check_sector(index)? != Sector::PartOfBatch(batch) {
                 return Ok(None);
             }
             bytes.extend_from_slice(sector::payload(self.sector(index)));
         }
-        let sectors = first..batch.last_sector + 1;
+        let sectors = first_sector..batch.last_sector + 1;
         Ok(Some(CompleteBatch { number: batch.number, sectors, bytes: bytes.into() }))
     }
 
@@ -257,17 +258,17 @@ impl SegmentFile {
 /// Reads a segment file, and calls `apply` with each completely written batch.
 pub(super) fn read_batches(
     file: &SegmentFile,
-    max_earlier_batch_number: u64,
+    last_used_batch_number: u64,
     mut apply: impl FnMut(StoredBatch) -> Result<(), DamageReason>,
 ) -> Result<SegmentSummary, StorageError> {
     let mut progress = ReadProgress {
         next_sector: FIRST_BATCH_SECTOR,
-        max_batch_number: max_earlier_batch_number,
+        max_batch_number: last_used_batch_number,
         last_batch_sectors: None,
         has_end_marker: false,
     };
 
-    // The batches of log entries lie one after another in the file. Read all complete ones.
+    // A segment is one file of the log, and holds a series of batches. Read all complete ones.
     while let Some(complete_batch) = file.complete_batch(progress.next_sector)? {
         let CompleteBatch { number, sectors, bytes } = complete_batch;
         let damaged = |reason: &str| file.damaged(sectors.start, reason);
@@ -284,7 +285,7 @@ pub(super) fn read_batches(
         progress.max_batch_number = number;
         progress.last_batch_sectors = Some(sectors);
 
-        // An end marker is a special last batch, after which the log continues in the next file.
+        // An end marker is a special last batch, after which the log continues in a new segment.
         if is_end_marker {
             progress.has_end_marker = true;
             break;
@@ -301,7 +302,7 @@ fn inspect_segment_end(
     progress: ReadProgress,
 ) -> Result<SegmentSummary, StorageError> {
     // After the last complete batch, a crash may have left a torn (half-written) one.
-    let ReadProgress { next_sector, mut max_batch_number, last_batch_sectors, has_end_marker } =
+    let ReadProgress { next_sector, max_batch_number, last_batch_sectors, has_end_marker } =
         progress;
     let torn_batch = find_torn_batch(file, next_sector, max_batch_number)?;
 
@@ -311,15 +312,15 @@ fn inspect_segment_end(
             return Err(file.damaged(next_sector, "data follows the segment's end marker"));
         }
         SegmentEnd::Sealed
-    } else if let Some(torn_batch) = torn_batch {
-        // Count the torn batch's number as used. A new batch with the same number could be confused
-        // with leftover sectors of the torn one.
-        max_batch_number = torn_batch.number;
+    } else if torn_batch.is_some() {
         SegmentEnd::Torn(next_sector)
     } else {
         // The rest of the segment is empty, and ready for the next batch.
         SegmentEnd::Open(next_sector)
     };
+
+    // The number tells the sectors of different batches apart, so a torn batch uses up its number.
+    let max_batch_number = torn_batch.map_or(max_batch_number, |torn_batch| torn_batch.number);
     Ok(SegmentSummary { end, max_batch_number, last_batch_sectors })
 }
 
@@ -336,13 +337,14 @@ fn find_torn_batch(
     // batch. A sector of any other batch means that the disk has lost synced data.
     let mut torn_batch: Option<BatchSectors> = None;
     for index in start_sector..file.sector_count() {
-        // Skip empty sectors. The crash may have lost any sectors of the torn batch.
-        let Sector::Batch(batch) = file.check_sector(index)? else { continue };
+        // A written sector names its whole batch: the number, first sector and last sector. We skip
+        // empty sectors, because a torn batch can have holes.
+        let Sector::PartOfBatch(batch) = file.check_sector(index)? else { continue };
 
         let belongs_to_torn_batch = match torn_batch {
             // The torn batch must start right after the last complete one, with a higher number.
             None => batch.first_sector == start_sector && batch.number > last_complete_batch_number,
-            // Once we've found the torn batch, all further sectors must be part of it.
+            // Once we've found the torn batch, all further sectors must name the same batch.
             Some(torn_batch) => batch == torn_batch,
         };
         if !belongs_to_torn_batch {

@@ -30,7 +30,7 @@ use crate::limits::BATCH_BYTES_MAX;
 #[derive(Debug, Default)]
 pub(super) struct Wal {
     /// Number of sectors in a new segment, unless a larger batch needs more.
-    segment_sectors: u32,
+    sectors_per_new_segment: u32,
     /// Segments of the log, oldest first. Batches are written to the last one.
     segments: VecDeque<Segment>,
     /// File name of the last segment.
@@ -67,23 +67,24 @@ struct EndMarker {
 impl Wal {
     /// Creates the log and its first segment in an empty folder.
     pub fn create<D: Disk>(disk: &mut D, segment_bytes: usize) -> Result<Self, StorageError> {
-        let segment_sectors = sectors_per_segment(segment_bytes);
-        let mut wal = Self { segment_sectors, next_batch_number: 1, ..Self::default() };
-        wal.create_segment(disk, FIRST_SEGMENT, segment_sectors)?;
+        let sectors_per_new_segment = sectors_per_segment(segment_bytes);
+        let mut wal = Self { sectors_per_new_segment, next_batch_number: 1, ..Self::default() };
+        wal.create_segment(disk, FIRST_SEGMENT, sectors_per_new_segment)?;
         Ok(wal)
     }
 
     /// Opens an existing log for writing. The log must have been repaired and synced.
     pub fn resume(segment_bytes: usize, log: &RecoveredLog) -> Self {
         // Continue exactly where the recovered log ends, with a batch number that was never used.
+        // The last segment keeps its size, since `segment_bytes` only applies to new segments.
         Self {
-            segment_sectors: sectors_per_segment(segment_bytes),
+            sectors_per_new_segment: sectors_per_segment(segment_bytes),
             segments: log.segments.iter().copied().collect(),
             last_segment_name: log.last_segment_name(),
             last_segment_sectors: log.last_segment_sectors,
             next_sector: log.next_sector(),
             next_batch_number: log.max_batch_number + 1,
-            hard_state: log.content.hard_state,
+            hard_state: log.content.hard_state, // Raft's term, vote and commit index.
             last_entry: log.content.last_entry(),
             pending_snapshot: log.pending_snapshot,
             ..Self::default()
@@ -92,13 +93,12 @@ impl Wal {
 
     /// Appends a batch of log entries, without syncing it.
     ///
-    /// `snapshot_index` is the newest snapshot's last index. The commit index must not exceed both
-    /// this index and the end of the log.
+    /// The commit index must not exceed both `newest_snapshot_index` and the end of the log.
     pub fn write<D: Disk>(
         &mut self,
         disk: &mut D,
         batch: &Batch,
-        snapshot_index: u64,
+        newest_snapshot_index: u64,
     ) -> Result<(), StorageError> {
         assert!(
             !self.has_unsynced_batch,
@@ -107,21 +107,21 @@ impl Wal {
 
         // The new entries normally follow our last entry. But a batch can also install a snapshot,
         // which replaces all existing entries, and then they follow the snapshot.
-        let installed_snapshot = self.snapshot_installed_by(batch);
-        let append_after = installed_snapshot.unwrap_or(self.last_entry);
+        let snapshot_to_install = self.take_snapshot_to_install(batch);
+        let append_after = snapshot_to_install.unwrap_or(self.last_entry);
         let new_last_entry = last_entry_after_appending(append_after, &batch.entries);
 
         // Every committed entry must be in the log or in a snapshot.
         let hard_state = batch.hard_state.unwrap_or(self.hard_state);
         let commit_index = hard_state.commit;
-        let max_stored_index = new_last_entry.index.max(snapshot_index);
+        let max_stored_index = new_last_entry.index.max(newest_snapshot_index);
         assert!(
             commit_index <= max_stored_index,
             "commit {commit_index} is beyond {max_stored_index}"
         );
 
         // Write the batch to the current segment file, or to a new one if it doesn't fit.
-        let bytes = batch::encode(self.last_entry, hard_state, installed_snapshot, &batch.entries);
+        let bytes = batch::encode(self.last_entry, hard_state, snapshot_to_install, &batch.entries);
         assert!(bytes.len() <= BATCH_BYTES_MAX, "the caller keeps batches within their limit");
         let batch_sectors = sector::sectors_needed(bytes.len()) as u32;
         if !self.has_room_for(batch_sectors) {
@@ -132,9 +132,6 @@ impl Wal {
         self.hard_state = hard_state;
         self.last_entry = new_last_entry;
         self.has_unsynced_batch = true;
-
-        // If a snapshot was waiting to be installed since a crash, this batch has taken care of it.
-        self.pending_snapshot = None;
         Ok(())
     }
 
@@ -145,11 +142,12 @@ impl Wal {
 
     /// Returns the last index and term of the snapshot that replaces the log when `batch` is
     /// written, or None.
-    fn snapshot_installed_by(&self, batch: &Batch) -> Option<Position> {
+    fn take_snapshot_to_install(&mut self, batch: &Batch) -> Option<Position> {
+        let pending_snapshot = self.pending_snapshot.take();
         match batch.reset {
             Some((index, term)) => Some(Position { index, term }),
             // If a crash has interrupted the installation of a snapshot, this batch completes it.
-            None => self.pending_snapshot,
+            None => pending_snapshot,
         }
     }
 
@@ -169,7 +167,7 @@ impl Wal {
         if self.has_spare || self.next_sector <= self.last_segment_sectors / 2 {
             return None;
         }
-        Some(self.segment_sectors)
+        Some(self.sectors_per_new_segment)
     }
 
     /// Records that the next log file has been preallocated and synced, so that the log can use it.
@@ -177,13 +175,14 @@ impl Wal {
         self.has_spare = true;
     }
 
-    /// Removes the oldest segments as long as all their entries are at or before `index`.
-    pub fn compact<D: Disk>(&mut self, disk: &mut D, index: u64) -> Result<(), StorageError> {
+    /// Removes the oldest segments as long as all their entries are at or before `up_to_index`.
+    pub fn compact<D: Disk>(&mut self, disk: &mut D, up_to_index: u64) -> Result<(), StorageError> {
         // The last segment is still being written, so it always stays.
         while self.segments.len() > 1 {
-            // The oldest segment ends where the second one begins.
+            // The oldest segment ends where the second one begins. We must keep the oldest segment
+            // if it has entries beyond `up_to_index`.
             let oldest_last_index = self.segments[1].previous_entry.index;
-            if oldest_last_index > index {
+            if oldest_last_index > up_to_index {
                 break;
             }
             remove_segment_durably(disk, self.segments[0].number)?;
@@ -215,7 +214,7 @@ impl Wal {
         // Create the new segment. It has the usual size, unless the batch needs more.
         let needed_sectors = HEADER_SECTORS + batch_sectors + END_MARKER_SECTORS;
         let new_number = self.last_segment_number() + 1;
-        self.create_segment(disk, new_number, needed_sectors.max(self.segment_sectors))?;
+        self.create_segment(disk, new_number, needed_sectors.max(self.sectors_per_new_segment))?;
 
         // Write the end marker only now that the new segment is durable. Recovery treats an end
         // marker without a following segment as a lost file.
@@ -226,12 +225,13 @@ impl Wal {
     /// Encodes the end marker of the current segment, without writing it.
     fn prepare_end_marker(&mut self) -> EndMarker {
         // An end marker closes a segment file, and shows that the log continues in the next file.
-        // It is stored as a batch without entries, so it uses up a batch number like any other.
+        // It is a batch without entries: it only repeats the last entry's position and Raft's hard
+        // state (term, vote and commit index), and it uses up a batch number.
         let marker = batch::encode_end_marker(self.last_entry, self.hard_state);
         let address = self.next_batch_address();
         self.next_batch_number += 1;
 
-        // Wrap the marker in a sector. We reuse our scratch buffer, which `sector::encode` clears.
+        // Wrap the marker in a sector. The marker is written later, so it takes over our buffer.
         let mut bytes = std::mem::take(&mut self.buffer);
         sector::encode(&mut bytes, address, marker.as_slice());
 
@@ -258,7 +258,7 @@ impl Wal {
 
         // A new segment file consists of the header, followed by zeros up to its full size.
         let name = segment_name(number);
-        if self.has_spare && sectors == self.segment_sectors {
+        if self.has_spare && sectors == self.sectors_per_new_segment {
             // We have a spare: a preallocated file of zeros of this size. It only needs the header.
             self.has_spare = false;
             disk.write(SPARE, 0, &self.buffer)?;

@@ -207,8 +207,8 @@ impl StoreHandle {
             store.put(key, value, options).await
         };
 
-        // Every error must report an outcome: whether the failed write may still have taken effect.
-        attempt.await.map_err(ensure_error_has_outcome)
+        // An error tells the caller whether the write may have taken effect. By default, it hasn't.
+        attempt.await.map_err(default_outcome_to_not_written)
     }
 
     /// Deletes a key and returns true if it was present.
@@ -233,8 +233,8 @@ impl StoreHandle {
             store.delete(&key, if_version).await
         };
 
-        // Every error must report an outcome: whether the failed write may still have taken effect.
-        attempt.await.map_err(ensure_error_has_outcome)
+        // An error tells the caller whether the write may have taken effect. By default, it hasn't.
+        attempt.await.map_err(default_outcome_to_not_written)
     }
 
     /// Returns one page of entries, sorted by key. Skips entries that the caller may not read.
@@ -291,8 +291,8 @@ impl StoreHandle {
             store.transact(operations).await
         };
 
-        // Every error must report an outcome: whether the failed write may still have taken effect.
-        attempt.await.map_err(ensure_error_has_outcome)
+        // An error tells the caller whether the write may have taken effect. By default, it hasn't.
+        attempt.await.map_err(default_outcome_to_not_written)
     }
 
     /// Returns a stream of changes. Skips keys that the caller may not read.
@@ -323,12 +323,10 @@ impl StoreHandle {
         self.check_resolvable(error)?;
         let write = FailedWrite::from_error(error)?;
         let retry_result = store.resolve(write.id, &self.shared.rights).await;
+        let resolved = retry_result.map_err(default_outcome_to_not_written)?;
 
-        // The retry can fail too. Its error must then report an outcome, like that of any write.
-        let resolved = retry_result.map_err(ensure_error_has_outcome)?;
-
-        // The store executes a `set` as a `put` and returns the new entry, which `set` omits.
-        if write.was_set { Ok(ResolvedWrite::Set) } else { Ok(resolved) }
+        // Return what the original call would have returned. `set` returns no entry.
+        if write.came_from_set_call { Ok(ResolvedWrite::Set) } else { Ok(resolved) }
     }
 
     /// Checks that a failed write needs a retry to learn its outcome, and that a retry is safe.
@@ -432,7 +430,7 @@ struct FailedWrite<'a> {
     /// Id by which the store knows the write.
     id: &'a str,
     /// True if the write was a call of [`StoreHandle::set`].
-    was_set: bool,
+    came_from_set_call: bool,
 }
 
 impl<'a> FailedWrite<'a> {
@@ -444,16 +442,17 @@ impl<'a> FailedWrite<'a> {
             ));
         };
 
-        // `StoreHandle::set` appends a suffix to the id, which the store doesn't know about.
+        // `StoreHandle::set` marks its errors with a suffix on the id, so that we can tell a `set`
+        // from a `put`. The store only knows the id without the suffix.
         Ok(match id.strip_suffix(SET_SUFFIX) {
-            Some(id) => Self { id, was_set: true },
-            None => Self { id, was_set: false },
+            Some(id) => Self { id, came_from_set_call: true },
+            None => Self { id, came_from_set_call: false },
         })
     }
 }
 
 /// Makes sure that the error of a write reports whether the write may have taken effect.
-fn ensure_error_has_outcome(error: Error) -> Error {
+fn default_outcome_to_not_written(error: Error) -> Error {
     // If the write may have taken effect, the store has already set the outcome to unknown. An
     // error without an outcome therefore means that nothing was written.
     error.or_outcome(Outcome::None)

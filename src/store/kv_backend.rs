@@ -164,8 +164,8 @@ fn to_store_key(namespace: &[u8], key: &[u8]) -> Result<String> {
 
 /// Returns a key of the Lua `KV` API as text, or an error if a store can't hold the key.
 fn key_as_text(key: &[u8]) -> Result<&str> {
-    // The Lua `KV` API allows any bytes in a key. We keep its namespaces in a store, though, and
-    // the keys of a store must be UTF-8 without NUL bytes.
+    // Lua scripts may pass any bytes as a key. The underlying store only accepts keys that are
+    // UTF-8 without NUL bytes, so we reject all others.
     let text = std::str::from_utf8(key).map_err(|error| {
         let at = error.valid_up_to();
         Error::invalid(format!(

@@ -321,20 +321,16 @@ impl MemoryChangeSource {
         let machine = store.read_lock()?;
         self.cursor.next(&machine)
     }
-
-    /// Marks all updates of the store so far as seen, and returns the latest one.
-    fn mark_updates_as_seen(&mut self) -> StoreUpdate {
-        *self.updates.borrow_and_update()
-    }
 }
 
 impl ChangeSource for MemoryChangeSource {
     fn next(&mut self) -> NextChange<'_> {
         Box::pin(async move {
             loop {
-                // The store sends us an update whenever it changes or closes. We mark the updates
-                // as seen before we look for a change, so that a later write still wakes us below.
-                let latest_update = self.mark_updates_as_seen();
+                // The store sends an update on a channel whenever it changes or closes. We read the
+                // channel before we look for a change. If a write comes just after we've looked,
+                // its update is still unread, and `changed()` returns at once.
+                let latest_update = *self.updates.borrow_and_update();
                 if let Some(change) = self.next_available()? {
                     return Ok(change);
                 }

@@ -134,10 +134,10 @@ impl RaftStore {
         let state_machine = read_current_state_machine(node).await?;
         let cursor = WatchCursor::new(&state_machine, &self.keyspace, query, rights)?;
 
-        // From now on, the watch follows the new states that the node publishes on a channel.
+        // Subscribe to the channel on which the node publishes each new state of its state machine.
         let state_updates = node.published();
 
-        // The node's metrics count the watch as open until it drops this guard.
+        // The node's metrics count the watch as open for as long as this guard lives.
         let metrics_guard = node.metrics().track_open_watch();
         Ok(Watch::new(LocalChangeSource { state_updates, cursor, _metrics_guard: metrics_guard }))
     }
@@ -213,8 +213,9 @@ impl Store for RaftStore {
     }
 
     async fn resolve(&self, write_id: &str, rights: &Rights) -> Result<ResolvedWrite> {
-        // The caller names the write only by its id. Stores share the client session, so that id
-        // could belong to another store, or to a caller with more rights.
+        // Several stores and callers share one client session. The write could belong to any of
+        // them, so we check that this caller may access it. If the session doesn't know the id,
+        // there is no write to check, and the retry below fails.
         if let Some(action) = self.session.unresolved_action(write_id) {
             self.check_access_to_writes(&action, rights)?;
         }
@@ -244,14 +245,18 @@ fn check_permissions(write: &Write, rights: &Rights) -> Result<()> {
 }
 
 /// Converts the state machine's reply to a retried write into the return value of `Store::resolve`.
-fn to_resolved_write(action: &Action, reply: CommandResult) -> Result<ResolvedWrite> {
-    // We've retried an action whose outcome was unknown. Now we turn the state machine's reply
-    // into what the original call would have returned.
-    match (action, reply) {
-        (_, CommandResult::Refused(rejection)) => Err(rejection_error(&rejection, action)),
+fn to_resolved_write(retried_action: &Action, reply: CommandResult) -> Result<ResolvedWrite> {
+    // We return what the original call would have returned, had it received this reply.
+    if let CommandResult::Refused(rejection) = &reply {
+        return Err(rejection_error(rejection, retried_action));
+    }
+
+    match (retried_action, reply) {
+        // A transaction returns one result for each of its writes.
         (Action::Transact { writes, .. }, reply) => {
             transaction_results(writes, reply).map(ResolvedWrite::Transacted)
         }
+        // A single put or delete returns its own result.
         (Action::Write { write, .. }, CommandResult::Written(result)) => {
             to_resolved_put_or_delete(write, result)
         }

@@ -46,8 +46,8 @@ impl SavedStore {
         rights: &Rights,
         now: UnixMillis,
     ) -> Result<Page> {
-        // The saved data is either a Raft state machine or a CRDT replica. Both can hold several
-        // stores, and the keyspace selects ours.
+        // We list the keys of one keyspace, from data that was loaded from a node's files. That
+        // data is either a Raft state machine or a CRDT replica.
         match self {
             Self::Raft(state_machine, keyspace) => {
                 list_readable(*state_machine, &keyspace, query, now, rights).await
@@ -73,11 +73,11 @@ async fn list_readable_in_replica(
     let rights = rights.clone();
     let scan = move || {
         let page_query = PageQuery { keyspace: keyspace.as_str(), query: &query };
-        replica.page(page_query, now, |key| rights.may_read(key))
+        replica.page(page_query, now, |key| rights.may_read(key)).map_err(rejection_error)
     };
-    let scan_result = list_on_blocking_thread(scan).await?;
+    let scan_result = list_on_blocking_thread(scan).await?; // Fails if the thread fails.
+    let stored_page = scan_result?; // Fails if the replica rejects the read.
 
-    // The thread has finished, but the replica may have rejected the read.
-    let page = scan_result.map_err(rejection_error)?;
-    Ok(crdt::to_page(page))
+    // Decode the stored values into entries for the caller.
+    Ok(crdt::to_page(stored_page))
 }

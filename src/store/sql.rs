@@ -273,28 +273,30 @@ impl Store for SqlStore {
 struct OpenAttempts {
     /// Number of completed attempts.
     completed: AtomicU64,
-    /// Error of the last attempt. A caller holds the lock for the whole of its turn.
-    last_error: Mutex<Option<Error>>,
+    /// Lock that a caller holds for the whole of its turn. It guards the last attempt's error.
+    turn_lock: Mutex<Option<Error>>,
 }
 
 /// One caller's turn to open the table. Dropping it ends the turn.
 struct Turn<'a> {
     completed_attempts: &'a AtomicU64,
-    last_error: MutexGuard<'a, Option<Error>>,
+    /// Guard of the turn lock, through which the caller reaches the last attempt's error.
+    lock_guard: MutexGuard<'a, Option<Error>>,
     /// True if another caller completed an attempt while this caller waited for its turn.
     was_attempted_while_waiting: bool,
 }
 
 impl OpenAttempts {
     async fn wait_for_turn(&self) -> Turn<'_> {
-        // The caller that holds the lock has the turn. We count the completed attempts before and
-        // after locking, to learn whether the last error arose while we waited, or is an old one.
+        // Callers take turns at attempting to open the table. Our turn begins when we get the lock.
         let completed_before = self.completed.load(Ordering::Acquire);
-        let last_error = self.last_error.lock().await;
+        let lock_guard = self.turn_lock.lock().await;
+
+        // If the count has changed, another caller has completed an attempt while we waited.
         let completed_after = self.completed.load(Ordering::Acquire);
         Turn {
             completed_attempts: &self.completed,
-            last_error,
+            lock_guard,
             was_attempted_while_waiting: completed_after != completed_before,
         }
     }
@@ -303,12 +305,14 @@ impl OpenAttempts {
 impl Turn<'_> {
     /// Returns the error of the last attempt, if it failed while this caller waited for its turn.
     fn error_while_waiting(&self) -> Option<&Error> {
-        if self.was_attempted_while_waiting { self.last_error.as_ref() } else { None }
+        let last_error = self.lock_guard.as_ref();
+        if self.was_attempted_while_waiting { last_error } else { None }
     }
 
     fn record_result<T>(&mut self, result: &Result<T>) {
         self.completed_attempts.fetch_add(1, Ordering::AcqRel);
-        *self.last_error = result.as_ref().err().cloned();
+        let last_error = result.as_ref().err().cloned();
+        *self.lock_guard = last_error;
     }
 }
 

@@ -81,17 +81,18 @@ pub(super) fn transaction_results(
 
 /// Converts the state machine's [`WriteResult`] to the caller's [`OperationResult`].
 pub(super) fn to_operation_result(write: &Write, result: WriteResult) -> OperationResult {
-    match result {
-        WriteResult::Put { version, deadline } => {
-            // A put returns the new entry. The result lacks the key and value, so we take them from
-            // the write, which is always a put. If it weren't, we'd have no entry to return.
-            let Write::Put { key, value, .. } = write else { return OperationResult::Checked };
+    match (write, result) {
+        // A put returns the new entry. Its key and value come from the write.
+        (Write::Put { key, value, .. }, WriteResult::Put { version, deadline }) => {
             let key = key.to_key();
             let value = value.decode();
             OperationResult::Put(Entry { key, value, version, expires_at: deadline })
         }
-        WriteResult::Deleted(was_present) => OperationResult::Deleted(was_present),
-        WriteResult::Checked => OperationResult::Checked,
+        (_, WriteResult::Deleted(was_present)) => OperationResult::Deleted(was_present),
+        // A check only tests a condition, so its result carries no data.
+        (_, WriteResult::Checked) => OperationResult::Checked,
+        // Only a put has a put's result. Rather than panic, we return the result without data.
+        (_, WriteResult::Put { .. }) => OperationResult::Checked,
     }
 }
 

@@ -35,8 +35,8 @@ impl WatchCursor {
         query: &WatchQuery,
         rights: &Rights,
     ) -> Result<Self> {
-        // The state machine numbers its changes with revisions, and a version names one of them. We
-        // start after the version that the caller asks for, or else after the current revision.
+        // A caller that resumes a watch passes the last version it has seen, and we start after the
+        // revision number in that version. Otherwise, we start after the current revision.
         let start_after_revision = match query.after {
             Some(version) => revision_to_resume_after(machine, version)?,
             None => machine.revision(),
@@ -46,9 +46,8 @@ impl WatchCursor {
             filter: WatchFilter::new(keyspace, query, rights),
             // Restoring a backup changes the epoch, so we keep it to detect a restore later.
             epoch: machine.epoch(),
-            // The cursor scans every change, but delivers only those that pass the filter, so it
-            // tracks two positions. Both begin at the starting point.
             last_scanned_revision: start_after_revision,
+            // We've delivered nothing yet, so the caller only has the version it passed, if any.
             last_delivered_version: query.after,
         })
     }
@@ -56,9 +55,11 @@ impl WatchCursor {
     /// Returns a query with which a new watch continues from this cursor's position.
     #[cfg(feature = "node")]
     pub fn query(&self) -> WatchQuery {
-        let position =
-            Version::Numbered { epoch: self.epoch, revision: self.last_scanned_revision };
-        WatchQuery { prefix: self.filter.prefix.clone(), after: Some(position) }
+        WatchQuery { prefix: self.filter.prefix.clone(), after: Some(self.last_scanned_version()) }
+    }
+
+    const fn last_scanned_version(&self) -> Version {
+        Version::Numbered { epoch: self.epoch, revision: self.last_scanned_revision }
     }
 
     /// Returns the next change to a watched key, or None if the cursor has caught up.
@@ -78,7 +79,7 @@ impl WatchCursor {
         for change in changes {
             self.last_scanned_revision = change.revision;
             if let Some(visible_change) = self.filter.apply(change, self.epoch) {
-                self.last_delivered_version = Some(visible_change.revision);
+                self.last_delivered_version = Some(self.last_scanned_version());
                 return Ok(Some(visible_change));
             }
         }

@@ -3,7 +3,6 @@
 //! Invariant: until a sync fails, the durable content and the unsynced writes together give the
 //! current content.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use super::UnsyncedChange;
@@ -24,13 +23,13 @@ pub(super) struct File {
 
 impl File {
     pub fn write(&mut self, offset: usize, bytes: &[u8]) {
-        write_at(Arc::make_mut(&mut self.bytes), offset, bytes);
+        write_at(&mut self.bytes, offset, bytes);
         self.unsynced_writes.push((offset, bytes.to_vec()));
     }
 
     pub fn sync(&mut self) {
         for (offset, bytes) in self.unsynced_writes.drain(..) {
-            write_at(Arc::make_mut(&mut self.durable_bytes), offset, &bytes);
+            write_at(&mut self.durable_bytes, offset, &bytes);
         }
     }
 
@@ -65,74 +64,74 @@ impl File {
 
     /// Simulates a power failure. `survives` decides for each unsynced sector whether it remains.
     pub fn crash(&mut self, name: &str, survives: &mut impl FnMut(UnsyncedChange<'_>) -> bool) {
-        // A power failure resets the file to its durable content.
-        let bytes_before_crash = Arc::clone(&self.bytes);
-        self.bytes = Arc::clone(&self.durable_bytes);
-
-        // Some unsynced data may have reached the disk anyway, and `survives` decides which.
-        if self.has_sync_failed {
-            // A failed sync discards our list of unsynced writes, so we can't replay them. Instead,
-            // we look for the sectors that differ from the durable content.
-            self.restore_surviving_changed_sectors(name, &bytes_before_crash, survives);
+        // A power failure keeps the durable content. Some unsynced data may have reached the disk
+        // too, and `survives` decides which.
+        let mut bytes_after_crash = if self.has_sync_failed {
+            // A failed sync clears `unsynced_writes`, so we must find the changes by comparison.
+            self.durable_bytes_with_surviving_sectors(name, survives)
         } else {
-            self.replay_surviving_writes(name, survives);
-        }
+            self.durable_bytes_with_surviving_writes(name, survives)
+        };
 
         // If the file had grown, its new length can survive without the data, which reads as zeros.
-        let len_before_crash = bytes_before_crash.len();
-        if self.bytes.len() < len_before_crash && survives(UnsyncedChange::Length { name }) {
-            Arc::make_mut(&mut self.bytes).resize(len_before_crash, 0);
+        let len_before_crash = self.bytes.len();
+        if bytes_after_crash.len() < len_before_crash && survives(UnsyncedChange::Length { name }) {
+            Arc::make_mut(&mut bytes_after_crash).resize(len_before_crash, 0);
         }
 
         // Everything that has survived is on the disk, so the file starts out fully synced.
-        self.durable_bytes = Arc::clone(&self.bytes);
+        self.bytes = Arc::clone(&bytes_after_crash);
+        self.durable_bytes = bytes_after_crash;
         self.unsynced_writes.clear();
         self.has_sync_failed = false;
     }
 
-    fn replay_surviving_writes(
-        &mut self,
-        name: &str,
-        survives: &mut impl FnMut(UnsyncedChange<'_>) -> bool,
-    ) {
+    fn durable_bytes_with_surviving_writes(
+        &self,
+        file_name: &str,
+        survives_crash: &mut impl FnMut(UnsyncedChange<'_>) -> bool,
+    ) -> Arc<Vec<u8>> {
         // A disk only writes single sectors atomically, so a simulated crash can keep some sectors
         // of an unsynced write and lose others.
+        let mut bytes_after_crash = Arc::clone(&self.durable_bytes);
         for (write_index, (write_offset, write_bytes)) in self.unsynced_writes.iter().enumerate() {
-            for file_range in split_into_sectors(*write_offset, write_bytes.len()) {
-                let sector = file_range.start / SECTOR_BYTES;
-                if survives(UnsyncedChange::Sector { name, write: write_index, sector }) {
-                    let start_in_write = file_range.start - write_offset;
-                    let sector_bytes = &write_bytes[start_in_write..][..file_range.len()];
-                    write_at(Arc::make_mut(&mut self.bytes), file_range.start, sector_bytes);
+            for (offset, sector_bytes) in split_into_sectors(*write_offset, write_bytes) {
+                let sector = offset / SECTOR_BYTES;
+                let change = UnsyncedChange::Sector { name: file_name, write: write_index, sector };
+                if survives_crash(change) {
+                    write_at(&mut bytes_after_crash, offset, sector_bytes);
                 }
             }
         }
+        bytes_after_crash
     }
 
-    fn restore_surviving_changed_sectors(
-        &mut self,
-        name: &str,
-        bytes_before_crash: &[u8],
-        survives: &mut impl FnMut(UnsyncedChange<'_>) -> bool,
-    ) {
-        for (sector, sector_bytes) in bytes_before_crash.chunks(SECTOR_BYTES).enumerate() {
-            // A sector that equals its durable content has nothing to lose in the crash.
+    fn durable_bytes_with_surviving_sectors(
+        &self,
+        file_name: &str,
+        survives_crash: &mut impl FnMut(UnsyncedChange<'_>) -> bool,
+    ) -> Arc<Vec<u8>> {
+        // We simulate a crash: we start from the durable content, and let `survives_crash` decide
+        // for each changed sector of the current content whether it has reached the disk.
+        let mut bytes_after_crash = Arc::clone(&self.durable_bytes);
+        for (sector, current_bytes) in self.bytes.chunks(SECTOR_BYTES).enumerate() {
             let offset = sector * SECTOR_BYTES;
-            let durable_sector_bytes = self.durable_bytes.get(offset..offset + sector_bytes.len());
-            if durable_sector_bytes == Some(sector_bytes) {
-                continue;
-            }
+            let durable_bytes = self.durable_bytes.get(offset..offset + current_bytes.len());
+            let has_changed = durable_bytes != Some(current_bytes);
 
-            // We don't know which write changed the sector, so we attribute it to write number 0.
-            if survives(UnsyncedChange::Sector { name, write: 0, sector }) {
-                write_at(Arc::make_mut(&mut self.bytes), offset, sector_bytes);
+            // We treat all changed sectors as parts of a single write, which has index 0.
+            let change = UnsyncedChange::Sector { name: file_name, write: 0, sector };
+            if has_changed && survives_crash(change) {
+                write_at(&mut bytes_after_crash, offset, current_bytes);
             }
         }
+        bytes_after_crash
     }
 }
 
 /// Writes bytes at an offset of a file. A gap between the file and the new bytes becomes zeros.
-fn write_at(bytes: &mut Vec<u8>, offset: usize, new: &[u8]) {
+fn write_at(shared_bytes: &mut Arc<Vec<u8>>, offset: usize, new: &[u8]) {
+    let bytes = Arc::make_mut(shared_bytes);
     let end = offset + new.len();
     if offset == bytes.len() {
         bytes.extend_from_slice(new);
@@ -144,15 +143,15 @@ fn write_at(bytes: &mut Vec<u8>, offset: usize, new: &[u8]) {
     bytes[offset..end].copy_from_slice(new);
 }
 
-/// Splits a range of a file at the boundaries of its sectors.
-fn split_into_sectors(offset: usize, length: usize) -> Vec<Range<usize>> {
+/// Splits a write at the boundaries of sectors. Returns the file offset and bytes of each part.
+fn split_into_sectors(mut offset: usize, mut bytes: &[u8]) -> Vec<(usize, &[u8])> {
     let mut parts = Vec::new();
-    let mut start = offset;
-    while start < offset + length {
-        let sector_end = (start / SECTOR_BYTES + 1) * SECTOR_BYTES;
-        let end = sector_end.min(offset + length);
-        parts.push(start..end);
-        start = end;
+    while !bytes.is_empty() {
+        let room_in_sector = SECTOR_BYTES - offset % SECTOR_BYTES;
+        let (part, rest) = bytes.split_at(room_in_sector.min(bytes.len()));
+        parts.push((offset, part));
+        offset += part.len();
+        bytes = rest;
     }
     parts
 }
