@@ -12,7 +12,7 @@ use super::recording::Purpose;
 use super::table::CoverageCategory;
 use super::{Clients, OpenOperation, PendingRequest, RequestOrigin, wake_client_at};
 use crate::choices::Subject;
-use crate::coverage::Situation;
+use crate::coverage::{Coverage, Situation};
 use crate::rng::Rng;
 use crate::scenario::Plan;
 use crate::world::Context;
@@ -46,7 +46,9 @@ impl Clients {
     /// Starts several operations of a client at once (a *burst*), and schedules the next burst.
     pub(super) fn start_operation_burst(&mut self, client: u8, context: &mut Context<'_>) {
         self.time_out_overdue_requests(context);
-        self.maintain_watch(client, context);
+
+        // The client may also be watching keys for changes, over a connection that can break.
+        self.reconnect_watch_if_needed(client, context);
 
         // After all faults are healed, the run is ending. Only wait for the pending requests.
         if self.is_run_ending {
@@ -57,8 +59,7 @@ impl Clients {
         }
 
         // Schedule the next burst after 50 % to 150 % of the average period.
-        let operation_count = self.clients[usize::from(client)].operation_count;
-        let mut rng = client_rng(client, operation_count, context);
+        let mut rng = self.rng_for_burst(client, context);
         let period_us = context.plan.burst_period_ms * 1_000;
         let wait_us = rng.between(period_us / 2, period_us * 3 / 2);
         wake_client_at(client, context.now_us + wait_us, context);
@@ -67,6 +68,19 @@ impl Clients {
         for _ in 0..burst_size {
             self.start_operation(client, context);
         }
+    }
+
+    fn rng_for_burst(&self, client: u8, context: &Context<'_>) -> Rng {
+        // The operation count grows with each burst, so each burst gets different random numbers.
+        let operation_count = self.clients[usize::from(client)].operation_count;
+        client_rng(client, operation_count, context)
+    }
+
+    pub(super) fn rng_for_watch(&self, client: u8, context: &Context<'_>) -> Rng {
+        // The operation count grows as the client runs, so we get different random numbers over
+        // time. The offset keeps them apart from the numbers for the operations themselves.
+        let operation_count = self.clients[usize::from(client)].operation_count;
+        client_rng(client, WATCH_RNG_OFFSET + operation_count, context)
     }
 
     /// Starts a random operation of a client.
@@ -132,17 +146,17 @@ impl Clients {
     ) -> OpenOperation {
         // Add the operation to the history, which we check for linearizability after the run.
         let keyspace = &self.keys.keyspaces[generated.keyspace_index];
-        let history_index =
-            self.history.begin_call(client, node, keyspace, generated.checker_request);
+        let history_index = self.history.begin_call(client, node, keyspace, generated.request);
 
         OpenOperation {
             client,
             history_index,
+            // The test coverage report will count the operation's result under this category.
             coverage_category: generated.coverage_category,
-            write_action: generated.write_action,
 
-            // The remaining fields track the attempts to send a write, and we have made none yet.
-            // The first attempt assigns the session stamp, by which the cluster recognizes retries.
+            // The remaining fields matter only if the operation is a write. They hold the action
+            // to execute, and track our attempts to send it. We have made no attempt yet.
+            write_action: generated.write_action,
             session_stamp: None,
             send_count: 0,
             has_unknown_outcome: false,
@@ -180,7 +194,8 @@ impl Clients {
             return self.queue_until_session_opens(write, node, context);
         }
 
-        // The cluster deduplicates writes by their stamp (session id and sequence number).
+        // Begin a write in the open session. This allocates the write's stamp (session id and
+        // sequence number), by which the cluster deduplicates retries.
         let Ok(stamp) = session.begin() else {
             // The session has too many unfinished writes.
             return self.finish_failed(&write, ErrorKind::RateLimited, context);
@@ -220,8 +235,8 @@ impl Clients {
         write.session_stamp = Some(stamp);
         write.send_count += 1;
 
-        // If this is a retry, a node may have applied an earlier attempt whose response was lost.
-        // A real client couldn't know that. We look it up only for the test coverage report.
+        // As the simulator, we can see whether a node has already applied an earlier attempt of
+        // this write. We note that only for the test coverage report.
         write.was_applied_by_earlier_attempt = self.history.is_write_applied(write.history_index);
 
         let action = write.write_action.clone().expect("a write has an action");
@@ -349,15 +364,15 @@ impl Clients {
     pub(super) fn retry(
         &mut self,
         operation: OpenOperation,
-        timer_token: u32,
+        retry_id: u32,
         context: &mut Context<'_>,
     ) {
-        // Each retry has its own timer token. Seeding the random generator with the token lets
-        // successive retries of an operation pick different nodes.
-        let mut rng = retry_rng(operation.client, timer_token, context);
+        // Seed the random generator with the retry's unique id, so that successive retries of an
+        // operation can pick different nodes.
+        let mut rng = retry_rng(operation.client, retry_id, context);
 
-        // Normally any node will do, even one that is down. But when the run is ending, the retry
-        // should succeed, so we pick a node that stays in the cluster.
+        // A simulated client doesn't know which nodes are up, so it normally tries any node. When
+        // the simulation run is ending, the retry should succeed, so we pick a remaining member.
         let node = if self.is_run_ending {
             random_remaining_member(&mut rng, context)
         } else {
@@ -379,15 +394,11 @@ impl Clients {
         result: CallResult,
         context: &mut Context<'_>,
     ) {
-        // Count the result for the test coverage report. If an earlier attempt left the outcome
-        // unknown, for example after a timeout, also count that retrying has resolved the outcome.
-        if operation.has_unknown_outcome {
-            context.coverage.count_success(CoverageCategory::RESOLVE_UNKNOWN_OUTCOME);
-        }
-        context.coverage.count_result(operation.coverage_category, &result);
+        // Count the result, both for the test coverage report and for the summary of the run.
+        count_final_result(operation, &result, context.coverage);
         self.known_outcome_count += 1;
 
-        // The client builds later operations on the key versions and the list cursor in the result.
+        // Remember what the result reveals, such as a key's version, for use in later operations.
         self.remember_versions_and_cursor(operation.history_index, &result);
 
         // Add the result to the history, which we check for linearizability after the run.
@@ -414,7 +425,11 @@ impl Clients {
         context: &mut Context<'_>,
     ) {
         self.history.end_call(write.history_index, CallResult::Unknown);
-        if !write.has_unknown_outcome {
+
+        // The test coverage report counts each write's unknown outcome only once. If an earlier
+        // attempt has left the outcome unknown, we counted it then.
+        let is_already_counted = write.has_unknown_outcome;
+        if !is_already_counted {
             context.coverage.count_unknown_outcome(write.coverage_category);
         }
         self.mark_finished_in_session(write);
@@ -474,6 +489,15 @@ impl Clients {
     }
 }
 
+fn count_final_result(operation: &OpenOperation, result: &CallResult, coverage: &mut Coverage) {
+    // An earlier attempt may have left the outcome unknown, for example after a timeout. A retry
+    // has now resolved the outcome, and we count that as a success of its own.
+    if operation.has_unknown_outcome {
+        coverage.count_success(CoverageCategory::RESOLVE_UNKNOWN_OUTCOME);
+    }
+    coverage.count_result(operation.coverage_category, result);
+}
+
 /// Picks a random node for a client to contact. The node may be down.
 pub(super) fn random_node(rng: &mut Rng, context: &Context<'_>) -> u8 {
     rng.pick(&context.nodes.known())
@@ -502,12 +526,6 @@ fn client_rng(client: u8, stream: u32, context: &Context<'_>) -> Rng {
 fn retry_rng(client: u8, retry_id: u32, context: &Context<'_>) -> Rng {
     // The offset keeps these random numbers apart from those of operations and watches.
     client_rng(client, RETRY_RNG_OFFSET + retry_id, context)
-}
-
-/// Returns the random generator for a client's watch. `operation_count` varies the numbers.
-pub(super) fn watch_rng(client: u8, operation_count: u32, context: &Context<'_>) -> Rng {
-    // The offset keeps these random numbers apart from those of operations and retries.
-    client_rng(client, WATCH_RNG_OFFSET + operation_count, context)
 }
 
 /// Returns true if the simulator is replaying a recorded run, and the replay leaves out this operation.

@@ -36,15 +36,13 @@ use plimsoll::entry::EventKind;
 use plimsoll::error::ErrorKind;
 use plimsoll::history::recorder::Execution;
 use plimsoll::kv::{Action, SessionStamp, StateMachine};
-use plimsoll::raft::{
-    self, AppliedCommand, ClientSession, Failure, RequestId, Response, StateChange,
-};
+use plimsoll::raft::{AppliedCommand, ClientSession, RequestId, Response, StateChange};
 
 use crate::coverage::Situation;
 use crate::invariants::{LINEARIZABLE, Violation};
 use crate::scenario::Plan;
 use crate::world::{Context, Summary, Workload};
-use attempts::{TIMEOUT_CHECK_INTERVAL_US, random_node, watch_rng};
+use attempts::{TIMEOUT_CHECK_INTERVAL_US, random_node};
 use operation::{Keys, KnownVersions};
 use recording::{ClientHistory, HistoryVerdict, Purpose};
 use table::CoverageCategory;
@@ -76,7 +74,6 @@ pub struct Clients {
     /// Token of the most recently started retry timer.
     last_retry_token: u32,
     watches: Vec<Watch>,
-    next_watch_id: u64,
     /// Indexes of the clients that run in their own simulated process and use the network.
     remote_clients: BTreeSet<u8>,
     /// Number of unfinished operations of remote clients.
@@ -169,21 +166,16 @@ impl Clients {
     pub fn new(plan: &Plan) -> Self {
         let keys = Keys::new(plan.keys);
         let clients = (0..plan.clients).map(|_| Client::new(keys.len())).collect();
-
-        // Some clients also watch keys. The watches are numbered from 0, so the first unused id
-        // equals the number of watches.
         let watches = create_watches(plan.watches, &keys);
-        let next_watch_id = watches.len() as u64;
 
         Self {
             keys,
             clients,
-            history: ClientHistory::default(),
+            history: ClientHistory::new(plan.watches),
             pending_requests: BTreeMap::new(),
             retries: BTreeMap::new(),
             last_retry_token: RETRY_TOKEN_OFFSET,
             watches,
-            next_watch_id,
             remote_clients: BTreeSet::new(),
             remote_pending_count: 0,
             known_outcome_count: 0,
@@ -191,15 +183,12 @@ impl Clients {
         }
     }
 
-    /// Reconnects a client's key watch to a random node, if the watch is disconnected.
-    fn maintain_watch(&mut self, client: u8, context: &mut Context<'_>) {
-        // Not every client has a watch.
-        let Some(watch) = self.watches.get_mut(usize::from(client)) else { return };
+    /// Reconnects a client's watch if it is disconnected, and sometimes disconnects it first.
+    fn reconnect_watch_if_needed(&mut self, client: u8, context: &mut Context<'_>) {
+        let mut rng = self.rng_for_watch(client, context);
 
-        // Seed the random generator with the client's growing operation count. With a fixed seed,
-        // we would make the same choices every time.
-        let seed = self.clients[usize::from(client)].operation_count;
-        let mut rng = watch_rng(client, seed, context);
+        // A watch is a subscription to key changes. Not every client has one.
+        let Some(watch) = self.watches.get_mut(usize::from(client)) else { return };
 
         // Sometimes disconnect on purpose, to test that the watch resumes correctly.
         if rng.chance(WATCH_DISCONNECT_CHANCE_PER_MILLION) {
@@ -211,6 +200,16 @@ impl Clients {
             let node = random_node(&mut rng, context);
             let request = watch.connect(node, WATCH_TIMEOUT_MS, context);
             self.history.record_request(request, Purpose::Watch { client });
+        }
+    }
+
+    fn wake_all_clients_at(&self, at_us: u64, context: &mut Context<'_>) {
+        let client_count = u8::try_from(self.clients.len()).expect("a client index fits in u8");
+        for client in 0..client_count {
+            // A remote client runs in its own simulated process, and sets its own timers.
+            if !self.remote_clients.contains(&client) {
+                wake_client_at(client, at_us, context);
+            }
         }
     }
 
@@ -244,9 +243,9 @@ impl Clients {
         is_first_node_to_apply: bool,
         context: &mut Context<'_>,
     ) {
-        // A cluster that is rebuilt after a disaster may reuse log indexes and revisions. Its epoch
-        // changes with each rebuild, so we record the epoch to tell old and new numbers apart.
-        let epoch = context.machine(node).map(StateMachine::epoch).unwrap_or_default();
+        // We record the command and its changes together with the epoch, which identifies the
+        // cluster that they belong to.
+        let epoch = cluster_epoch_on(node, context);
 
         // Every node applies the command, but the history records it only once.
         if is_first_node_to_apply {
@@ -306,69 +305,15 @@ impl Workload for Clients {
     }
 
     fn respond(&mut self, node: u8, response: Response, context: &mut Context<'_>) {
-        // The simulator calls this when `node` has responded to a client. We handle the response on
-        // the client's behalf.
-
-        // The history records what the clients observe and when, so bring its clock up to date.
+        // The simulator calls this when `node` has responded to a client.
         self.history.set_current_time(context.time());
-
-        // Pass the response to a watch, if a watch sent the request.
-        let mut watches = self.watches.iter_mut();
-        if let Some(watch) = watches.find(|watch| watch.is_waiting_for(response.request)) {
-            let next_watch_id = &mut self.next_watch_id;
-            watch.handle_connect_response(&response, &mut self.history, next_watch_id, context);
-            return;
-        }
-
-        // Ignore a late response to a request that has already timed out.
-        let Some(request) = self.pending_requests.remove(&response.request) else { return };
-        match (request.origin, &response.result) {
-            (RequestOrigin::Operation(operation), Ok(success)) => {
-                self.handle_success(operation, node, success, context);
-            }
-            (RequestOrigin::Operation(operation), Err(failure)) => {
-                self.handle_failure(operation, failure, context);
-            }
-            (RequestOrigin::OpenSession(client), Ok(success)) => {
-                self.handle_opened_session(client, node, success, context);
-            }
-            (RequestOrigin::OpenSession(client), Err(failure)) => {
-                self.handle_session_failure(client, failure.to_error().kind(), context);
-            }
-        }
+        self.handle_response(node, &response, context);
     }
 
     fn refuse(&mut self, _node: u8, request_id: RequestId, context: &mut Context<'_>) {
-        // The simulator calls this when a node has refused a client's request, because the node is
-        // down. We handle the refusal on the client's behalf.
-
-        // The history records what the clients observe and when, so bring its clock up to date.
+        // The simulator calls this when a node has refused a request, because the node is down.
         self.history.set_current_time(context.time());
-
-        // Pass the refusal to a watch, if a watch sent the request.
-        let mut watches = self.watches.iter_mut();
-        if let Some(watch) = watches.find(|watch| watch.is_waiting_for(request_id)) {
-            watch.handle_refusal(context.coverage);
-            return;
-        }
-
-        // Otherwise, reconnect the client to a random node, and fail the request if it is still
-        // pending.
-        let Some(request) = self.pending_requests.remove(&request_id) else { return };
-        match request.origin {
-            RequestOrigin::OpenSession(client) => {
-                self.reconnect(client, context);
-                self.handle_session_failure(client, ErrorKind::Unavailable, context);
-            }
-            RequestOrigin::Operation(operation) => {
-                self.reconnect(operation.client, context);
-
-                // A node that is down can't respond, so we create the failure ourselves: the node
-                // has stopped, and the request had no effect.
-                let failure = Failure::without_effect(raft::FailureReason::Stopped);
-                self.handle_failure(operation, &failure, context);
-            }
-        }
+        self.handle_refusal(request_id, context);
     }
 
     fn progress(
@@ -404,20 +349,13 @@ impl Workload for Clients {
     }
 
     fn heal(&mut self, context: &mut Context<'_>) {
-        // The simulator calls this to report that it has healed all faults. The run is now ending:
-        // the clients start no new operations, and only finish those in progress.
+        // The simulator calls this after it has healed all faults. From now on, the clients only
+        // finish the operations that are in progress.
         self.is_run_ending = true;
 
-        // Some requests will never get a response, and a client checks for timeouts only when it
-        // wakes up. So we wake each client soon. Remote clients run in their own simulated
-        // processes, and handle their timeouts themselves.
-        let wake_at_us = context.now_us + TIMEOUT_CHECK_INTERVAL_US;
-        let client_count = u8::try_from(self.clients.len()).expect("a client index fits in u8");
-        for client in 0..client_count {
-            if !self.remote_clients.contains(&client) {
-                wake_client_at(client, wake_at_us, context);
-            }
-        }
+        // Some requests will never get a response. A client notices a timeout only when it wakes
+        // up, so we wake the clients soon.
+        self.wake_all_clients_at(context.now_us + TIMEOUT_CHECK_INTERVAL_US, context);
     }
 
     fn pending(&self) -> usize {
@@ -435,12 +373,11 @@ impl Workload for Clients {
         new_cluster_start: LogPosition,
         context: &mut Context<'_>,
     ) {
-        // The simulator calls this to report that it has recovered a lost cluster, by building a
-        // new cluster from one surviving node. Our only job is to record that in the history.
-
-        // The survivor's log may have contained commands that no node had applied yet, and the
-        // recovery has applied them. They come from the old cluster, so we record them under the
-        // old cluster's epoch (the number that tells the old and the new cluster apart).
+        // The simulator calls this after a disaster recovery, in which it has built a new cluster
+        // from the log of the old cluster's last surviving node.
+        //
+        // The recovery has applied the remaining commands in that log. We record them in the
+        // history as commands of the old cluster, which is identified by its epoch.
         let old_cluster_epoch = self.history.epoch();
         for command in commands_applied_by_recovery {
             self.record_command(command, old_cluster_epoch, context);
@@ -479,6 +416,11 @@ impl Workload for Clients {
 /// Returns the state machine of a node that has just responded to a client.
 fn state_machine_of<'a>(node: u8, context: &'a Context<'_>) -> &'a StateMachine {
     context.machine(node).expect("a node that responds is running")
+}
+
+/// Returns the epoch of a node's cluster, or 0 if the node is down.
+fn cluster_epoch_on(node: u8, context: &Context<'_>) -> u64 {
+    context.machine(node).map_or(0, StateMachine::epoch)
 }
 
 /// Sets a timer for a client's next operations.

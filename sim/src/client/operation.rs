@@ -21,7 +21,7 @@ const DELETE_PERCENT: u64 = 25;
 /// Probability, per million, that an operation uses the second of the two keyspaces.
 const SECOND_KEYSPACE_PER_MILLION: u32 = 300_000;
 /// Probability, per million, that the second or third step of a transaction may get a condition.
-const FURTHER_CONDITIONS_PER_MILLION: u32 = 300_000;
+const LATER_STEP_CONDITION_CHANCE_PER_MILLION: u32 = 300_000;
 /// Probability, per million, that a written value is only a number, without padding.
 const SHORT_VALUES_PER_MILLION: u32 = 900_000;
 /// Upper limit for the number of padding characters in a written value.
@@ -117,11 +117,11 @@ enum ConditionKind {
     Unconditional,
     IfAbsent,
     /// The key must still have the version that the client saw last.
-    IfLatestVersion,
+    IfLastVersion,
     /// The write expects an older version of the key, so it must fail.
-    IfOutdatedVersion,
+    IfOldVersion,
     /// The write expects a version that seems to come from another cluster, so it must fail.
-    IfVersionOfOtherCluster,
+    IfForeignVersion,
 }
 
 /// Random client operation, ready to be recorded and sent.
@@ -130,7 +130,7 @@ pub(crate) struct GeneratedOperation {
     pub coverage_category: CoverageCategory,
     pub keyspace_index: usize,
     /// Operation in the form that the linearizability checker reads.
-    pub checker_request: Request,
+    pub request: Request,
     /// Command of a write; None for a read.
     pub write_action: Option<Action>,
 }
@@ -181,6 +181,8 @@ impl OperationGenerator<'_> {
     }
 
     fn generate_read(&self, key_id: KeyId, rng: &mut Rng) -> GeneratedOperation {
+        // Pick one of the three ways to read a key. The test coverage report counts reads by their
+        // method. It calls them "plain", because they have no optional arguments.
         let key = self.keys.key(key_id).clone();
         let (method, request) = match rng.below(3) {
             0 => (Method::Get, Request::Get(key)),
@@ -190,22 +192,29 @@ impl OperationGenerator<'_> {
         GeneratedOperation {
             coverage_category: CoverageCategory::plain(method),
             keyspace_index: key_id.keyspace,
-            checker_request: request,
+            request,
             write_action: None,
         }
     }
 
     /// Generates a request that lists one page of keys.
     fn generate_list(&self, keyspace_index: usize, rng: &mut Rng) -> GeneratedOperation {
-        // Most pages are small, so that a listing needs several requests.
+        // Pick a key prefix. The empty prefix matches all keys, and we pick it twice as often.
         let prefix = rng.pick(&["", "", "a", "ab", "b"]);
-        let limit = rng.pick(&[1, 2, 3, 100]);
-        let query = ListQuery::new().prefix(prefix).limit(limit).after(self.list_cursor);
-        let variant = if self.list_cursor.is_empty() { Variant::Plain } else { Variant::After };
+
+        // Most pages are small, so that listing all keys takes several requests.
+        let page_size = rng.pick(&[1, 2, 3, 100]);
+
+        // The cursor marks where the client's previous page ended. It is empty for a first page.
+        let query = ListQuery::new().prefix(prefix).limit(page_size).after(self.list_cursor);
+
+        // The test coverage report counts first pages separately from pages after a cursor.
+        let is_first_page = self.list_cursor.is_empty();
+        let variant = if is_first_page { Variant::Plain } else { Variant::After };
         GeneratedOperation {
             coverage_category: CoverageCategory { method: Method::List, variant },
             keyspace_index,
-            checker_request: Request::list(query),
+            request: Request::list(query),
             write_action: None,
         }
     }
@@ -230,12 +239,12 @@ impl OperationGenerator<'_> {
 
         // The second is the request that the linearizability checker reads after the run.
         let key = self.keys.key(key_id).clone();
-        let checker_request = Request::put(key, value, PutOptions { ttl, condition });
+        let request = Request::put(key, value, PutOptions { ttl, condition });
 
         GeneratedOperation {
             coverage_category: categorize_put(condition_kind, ttl),
             keyspace_index: key_id.keyspace,
-            checker_request,
+            request,
             write_action: Some(single_write_action(cluster_write)),
         }
     }
@@ -250,12 +259,12 @@ impl OperationGenerator<'_> {
         // that the linearizability checker reads after the run.
         let cluster_write =
             Write::Delete { key: self.keys.key_with_keyspace(key_id).clone(), if_version };
-        let checker_request = Request::delete(self.keys.key(key_id).clone(), if_version);
+        let request = Request::delete(self.keys.key(key_id).clone(), if_version);
 
         GeneratedOperation {
             coverage_category: categorize_write(Method::Delete, condition_kind),
             keyspace_index: key_id.keyspace,
-            checker_request,
+            request,
             write_action: Some(single_write_action(cluster_write)),
         }
     }
@@ -276,7 +285,7 @@ impl OperationGenerator<'_> {
             let key_id = self.key_for_step(step_index, first_key);
             let condition_kind =
                 self.condition_kind_for_step(step_index, first_condition_kind, rng);
-            let write_id = self.unique_write_id() + step_index.cast_signed();
+            let write_id = self.unique_write_id_for_step(step_index);
             let step = self.random_transaction_step(key_id, condition_kind, write_id, rng);
 
             let key = self.keys.key_with_keyspace(key_id).clone();
@@ -287,7 +296,7 @@ impl OperationGenerator<'_> {
         GeneratedOperation {
             coverage_category,
             keyspace_index: first_key.keyspace,
-            checker_request: Request::transact(checker_steps),
+            request: Request::transact(checker_steps),
             write_action: Some(transaction_action(cluster_writes)),
         }
     }
@@ -311,10 +320,16 @@ impl OperationGenerator<'_> {
         first_condition_kind: ConditionKind,
         rng: &mut Rng,
     ) -> ConditionKind {
-        // The first step of a transaction uses `first_condition_kind`, and each later step gets a
-        // random kind. We consume the random numbers even for the first step. Skipping them would
-        // shift all later numbers, and known seeds would no longer reproduce their runs.
-        let random_kind = self.random_mostly_unconditional_kind(rng);
+        // Each step of a transaction may have a condition, such as "the key must be absent". The
+        // caller has chosen the kind of condition for the first step. Later steps get a random one.
+        //
+        // We draw a random kind even for the first step. Skipping the draw would shift all later
+        // random numbers, and known seeds would no longer reproduce their runs.
+        let random_kind = if rng.chance(LATER_STEP_CONDITION_CHANCE_PER_MILLION) {
+            self.random_condition_kind(rng)
+        } else {
+            ConditionKind::Unconditional
+        };
         if step_index == 0 { first_condition_kind } else { random_kind }
     }
 
@@ -349,22 +364,14 @@ impl OperationGenerator<'_> {
         if !percent_chance(rng, self.plan.condition_percent) {
             return ConditionKind::Unconditional;
         }
-        // `IfLatestVersion` is listed twice to double its probability.
+        // `IfLastVersion` is listed twice to double its probability.
         rng.pick(&[
             ConditionKind::IfAbsent,
-            ConditionKind::IfLatestVersion,
-            ConditionKind::IfLatestVersion,
-            ConditionKind::IfOutdatedVersion,
-            ConditionKind::IfVersionOfOtherCluster,
+            ConditionKind::IfLastVersion,
+            ConditionKind::IfLastVersion,
+            ConditionKind::IfOldVersion,
+            ConditionKind::IfForeignVersion,
         ])
-    }
-
-    /// Picks the kind of condition for a later step of a transaction. Most have no condition.
-    fn random_mostly_unconditional_kind(&self, rng: &mut Rng) -> ConditionKind {
-        if !rng.chance(FURTHER_CONDITIONS_PER_MILLION) {
-            return ConditionKind::Unconditional;
-        }
-        self.random_condition_kind(rng)
     }
 
     /// Builds the condition for a write, such as "the key still has the version that the client saw last".
@@ -376,13 +383,13 @@ impl OperationGenerator<'_> {
         match condition_kind {
             ConditionKind::Unconditional => Condition::None,
             ConditionKind::IfAbsent => Condition::Absent,
-            ConditionKind::IfLatestVersion => {
+            ConditionKind::IfLastVersion => {
                 Condition::Version(known.latest.unwrap_or(DUMMY_VERSION))
             }
-            ConditionKind::IfOutdatedVersion => {
+            ConditionKind::IfOldVersion => {
                 Condition::Version(known.previous.unwrap_or(DUMMY_VERSION))
             }
-            ConditionKind::IfVersionOfOtherCluster => match known.latest {
+            ConditionKind::IfForeignVersion => match known.latest {
                 // Flip a bit of the epoch, so that the version seems to come from another cluster.
                 Some(Version::Numbered { epoch, revision }) => {
                     Condition::Version(Version::Numbered { epoch: epoch ^ 1, revision })
@@ -401,33 +408,38 @@ impl OperationGenerator<'_> {
     }
 
     /// Returns a number that makes the value of this write differ from all other written values.
-    ///
-    /// A transaction also uses the next numbers, at most [`WRITES_MAX`] in total.
     const fn unique_write_id(&self) -> i64 {
         self.operation_number * WRITES_MAX
+    }
+
+    const fn unique_write_id_for_step(&self, step_index: u64) -> i64 {
+        // Each operation owns `WRITES_MAX` consecutive ids, enough for the steps of a transaction.
+        // The ids are signed because we store them as integer values, which are `i64`.
+        self.unique_write_id() + step_index.cast_signed()
     }
 }
 
 const fn categorize_put(condition_kind: ConditionKind, ttl: Option<Ttl>) -> CoverageCategory {
-    // The test coverage report counts a put without a condition as a call of the client's `set`
-    // method, either with or without a time to live.
-    match condition_kind {
-        ConditionKind::Unconditional if ttl.is_some() => {
-            CoverageCategory { method: Method::Set, variant: Variant::Ttl }
-        }
-        ConditionKind::Unconditional => CoverageCategory::plain(Method::Set),
-        _ => categorize_write(Method::Put, condition_kind),
+    // The test coverage report counts a write under the client method that would send it. The
+    // client has two methods for storing a value: `put` takes a condition, and `set` doesn't.
+    if !matches!(condition_kind, ConditionKind::Unconditional) {
+        return categorize_write(Method::Put, condition_kind);
     }
+
+    // A `set` either has a time to live, or is plain (has no optional argument).
+    let variant = if ttl.is_some() { Variant::Ttl } else { Variant::Plain };
+    CoverageCategory { method: Method::Set, variant }
 }
 
 const fn categorize_write(method: Method, condition_kind: ConditionKind) -> CoverageCategory {
-    // The test coverage report counts each kind of condition as a separate variant of the method.
+    // The test coverage report counts writes separately for each method and kind of condition.
+    // For example, a plain delete and a delete that expects an old version are two categories.
     let variant = match condition_kind {
         ConditionKind::Unconditional => Variant::Plain,
         ConditionKind::IfAbsent => Variant::IfAbsent,
-        ConditionKind::IfLatestVersion => Variant::LastVersion,
-        ConditionKind::IfOutdatedVersion => Variant::OldVersion,
-        ConditionKind::IfVersionOfOtherCluster => Variant::ForeignVersion,
+        ConditionKind::IfLastVersion => Variant::LastVersion,
+        ConditionKind::IfOldVersion => Variant::OldVersion,
+        ConditionKind::IfForeignVersion => Variant::ForeignVersion,
     };
     CoverageCategory { method, variant }
 }

@@ -107,12 +107,13 @@ impl Clients {
         choices: &mut Choices,
         request_id: RequestId,
     ) -> RemoteOperation {
-        // A remote client sends its operations over the simulated network itself. We only generate
-        // a random operation for it, and record the start.
-        let mut rng = choices.rng_for(self.next_operation_id(client_index));
+        // A remote client sends its operations over the simulated network itself, so we only
+        // generate a random operation for it. The operation's id seeds the random generator.
+        let operation_id = self.next_operation_id(client_index);
+        let mut rng = choices.rng_for(operation_id);
         let generated = self.generate_operation(client_index, plan, &mut rng);
         let keyspace = self.keys.keyspaces[generated.keyspace_index].clone();
-        let request = generated.checker_request;
+        let request = generated.request;
 
         // Add the operation to the history, which we check for linearizability after the run. The
         // node is unknown, because the client picks one later.
@@ -129,6 +130,7 @@ impl Clients {
             request,
             write_action: generated.write_action,
             history_index,
+            // A write gets its stamp (session id and sequence number) later, when it is sent.
             is_stamp_recorded: false,
         }
     }
@@ -166,7 +168,8 @@ impl Clients {
             self.known_outcome_count += 1;
         }
 
-        // The client builds later operations on the key versions and the list cursor in the result.
+        // The result may contain key versions, or the cursor for the next page of a key listing.
+        // The client remembers both, to use them in later operations.
         self.remember_versions_and_cursor(operation.history_index, &result);
 
         // Add the result to the history, which we check for linearizability after the run.
@@ -201,7 +204,10 @@ impl Clients {
         epoch: u64,
         change: &RevisionChange,
     ) {
+        // Clients see a revision as a version, which also includes the cluster's epoch.
         let version = Version::Numbered { epoch, revision: change.revision };
+        let previous_version = watch.last.replace(version);
+
         let events = change.events.iter().map(KeyEvent::to_event).collect();
         self.history.record_delivery(Delivery {
             watch: watch.id,
@@ -210,22 +216,20 @@ impl Clients {
             node: u32::from(UNKNOWN_NODE),
             keyspace: watch.keyspace.clone(),
             prefix: watch.prefix.clone(),
-            // Link to the previous delivery, so that the checker can detect gaps and duplicates.
-            after: watch.last,
+            // Link to the previous delivery, so that gaps and duplicates show in the history.
+            after: previous_version,
             // This is a placeholder, which `record_delivery` replaces with the current time.
             delivered_at: 0,
             change: Change { revision: version, events },
         });
-        watch.last = Some(version);
     }
 
     /// Restarts a watch under a new id, after the cluster has discarded changes that the watch still needed.
     ///
     /// With the old id, the checker would report the missed changes as a violation.
     pub(crate) fn restart_remote_watch(&mut self, watch: &mut RemoteWatch) {
-        watch.id = self.next_watch_id;
+        watch.id = self.history.allocate_watch_id();
         watch.last = None;
-        self.next_watch_id += 1;
     }
 }
 

@@ -36,9 +36,11 @@ pub(super) struct ClientHistory {
     /// Simulated time of each recorded event. Event number 1 has index 0.
     event_times: Vec<SimTime>,
     /// Reason why each request was sent, for traces and failure reports.
-    purposes: BTreeMap<RequestId, Purpose>,
+    purpose_by_request: BTreeMap<RequestId, Purpose>,
     /// Ids of the requests sent for each client operation: the first attempt, then the retries.
-    requests_by_call: BTreeMap<u32, Vec<RequestId>>,
+    attempts_by_operation: BTreeMap<u32, Vec<RequestId>>,
+    /// First watch id that is not in use yet.
+    next_watch_id: u64,
 }
 
 /// Result of a linearizability check that found no violation.
@@ -61,6 +63,17 @@ pub(super) enum Purpose {
 }
 
 impl ClientHistory {
+    /// Creates an empty history for clients whose watches have the ids `0..watch_count`.
+    pub fn new(watch_count: u64) -> Self {
+        Self { next_watch_id: watch_count, ..Self::default() }
+    }
+
+    pub const fn allocate_watch_id(&mut self) -> u64 {
+        let id = self.next_watch_id;
+        self.next_watch_id += 1;
+        id
+    }
+
     /// Sets the simulated time with which the following events are recorded.
     pub const fn set_current_time(&mut self, now: SimTime) {
         self.now = now;
@@ -80,9 +93,9 @@ impl ClientHistory {
 
     /// Records a request that a client sends.
     pub fn record_request(&mut self, request: RequestId, purpose: Purpose) {
-        self.purposes.insert(request, purpose);
+        self.purpose_by_request.insert(request, purpose);
         if let Purpose::Operation { history_index } = purpose {
-            self.requests_by_call.entry(history_index).or_default().push(request);
+            self.attempts_by_operation.entry(history_index).or_default().push(request);
         }
     }
 
@@ -164,18 +177,20 @@ impl ClientHistory {
 
     /// Returns the id of the first request sent for a client operation, or None if none was sent.
     pub fn first_request(&self, history_index: u32) -> Option<RequestId> {
-        self.requests_by_call.get(&history_index).map(|requests| requests[0])
+        self.attempts_by_operation.get(&history_index).map(|requests| requests[0])
     }
 
     /// Describes a request for traces and reports, for example `open a session (client 2)`.
     pub fn describe(&self, request: RequestId) -> Option<String> {
-        Some(match *self.purposes.get(&request)? {
+        Some(match *self.purpose_by_request.get(&request)? {
             Purpose::OpenSession { client } => format!("open a session (client {client})"),
             Purpose::Watch { client } => format!("start a watch (client {client})"),
             Purpose::Operation { history_index } => {
                 let call = self.call(history_index);
-                let operation = shorten(&self.abbreviate_versions(&call.request.to_string()));
-                let first_request = self.requests_by_call[&history_index][0];
+                let operation = self.shorten_for_report(&call.request.to_string());
+
+                // A retry is a new request, so we name the operation's first request too.
+                let first_request = self.first_request(history_index)?;
                 let retry_note = if request == first_request {
                     String::new()
                 } else {
@@ -266,7 +281,7 @@ impl ClientHistory {
     fn reword_explanation(&self, explanation: &str) -> String {
         // Before: `call 7 at node 2 started at 49781477000`.
         // After: `request 7 at n2 started at 49.781477 s`.
-        let format_time = |word: &str| self.format_timestamp(word.parse().ok()?);
+        let format_time = |word: &str| self.format_event_time(word.parse().ok()?);
         let text = replace_words(&self.abbreviate_versions(explanation), format_time);
         let text = rename_calls_to_requests(&text);
         let text = text.replace(&format!(" at node {UNKNOWN_NODE}"), "");
@@ -275,18 +290,16 @@ impl ClientHistory {
 
     /// Converts a timestamp such as `49781477000` to `49.781477 s`, or returns None if no recorded
     /// event has this timestamp.
-    fn format_timestamp(&self, timestamp_ns: u64) -> Option<String> {
-        // The timestamp identifies a recorded event. Failure reports show the event's simulated
-        // time in seconds, for example `49.781477 s`.
+    fn format_event_time(&self, timestamp_ns: u64) -> Option<String> {
+        // Find the event with this timestamp, and format its time in seconds: `49.781477 s`.
         let event_index = self.find_event_index(timestamp_ns)?;
-        let simulated_time = self.event_times[event_index];
-        let seconds = Seconds(simulated_time.at_us);
+        let event_time = self.event_times[event_index];
+        let seconds = Seconds(event_time.at_us);
 
-        // If our text mentions "request 7" or "step 120", the report adds the matching lines of the
-        // trace. A call is already mentioned by its request id. A watch delivery has no request
-        // id, so we mention its simulation step instead.
+        // Most events can be found in the simulation's trace by their request id. A watch delivery
+        // has no request id, so we add the number of its simulation step to help find it.
         if self.is_watch_delivery(event_index) {
-            return Some(format!("{seconds} (step {})", simulated_time.step));
+            return Some(format!("{seconds} (step {})", event_time.step));
         }
         Some(seconds.to_string())
     }
@@ -303,24 +316,21 @@ impl ClientHistory {
     ///
     /// The call must come from [`Self::history_for_report`].
     fn describe_call(&self, call: &Call) -> String {
+        // The first line shows who sent which operation, and with what result.
         let Call { id, client, request, keyspace, outcome, .. } = call;
         let node = u8::try_from(call.node).expect("a node index fits in u8");
         let at_node =
             if node == UNKNOWN_NODE { String::new() } else { format!(" at {}", NodeName(node)) };
         let result = self.describe_result(request, outcome);
-        let operation = format!("{request} in {keyspace} -> {result}");
-        let operation = shorten(&self.abbreviate_versions(&operation));
-        let log_index = match log_position_of_call(call) {
-            None => String::new(),
-            Some(position) if request.is_write() => format!(", log index {}", position.index),
-            Some(position) => format!(", saw the log up to {}", position.index),
-        };
+        let summary = self.shorten_for_report(&format!("{request} in {keyspace} -> {result}"));
+        let position_note = describe_log_position(call);
+        let first_line =
+            format!("request {id} of client {client}{at_node}: {summary}{position_note}");
 
+        // The second line shows when the call started and ended, and lists its retries.
         let times = self.describe_times(call);
         let retries = self.describe_retries(RequestId(*id));
-        format!(
-            "request {id} of client {client}{at_node}: {operation}{log_index}\n    {times}{retries}"
-        )
+        format!("{first_line}\n    {times}{retries}")
     }
 
     /// Describes when a call was sent and when it ended.
@@ -354,20 +364,31 @@ impl ClientHistory {
             }
             _ => outcome.to_string(),
         };
-        shorten(&self.abbreviate_versions(&text))
+        self.shorten_for_report(&text)
     }
 
     /// Lists the retries of a request, or returns an empty string if the request was not retried.
     fn describe_retries(&self, first_request: RequestId) -> String {
-        let Some(Purpose::Operation { history_index }) = self.purposes.get(&first_request) else {
-            return String::new();
-        };
-        let retries = self.requests_by_call[history_index].iter().skip(1);
-        let retry_ids: Vec<_> = retries.map(|request| request.0.to_string()).collect();
-        if retry_ids.is_empty() {
+        let retries = self.retries_of(first_request);
+        if retries.is_empty() {
             return String::new();
         }
+        let retry_ids: Vec<_> = retries.iter().map(|request| request.0.to_string()).collect();
         format!(", repeated as requests {}", retry_ids.join(", "))
+    }
+
+    fn retries_of(&self, first_request: RequestId) -> &[RequestId] {
+        // Only client operations (reads and writes) are retried, so find the request's operation.
+        let purpose = self.purpose_by_request.get(&first_request);
+        let Some(Purpose::Operation { history_index }) = purpose else { return &[] };
+
+        // Each attempt of the operation is a request. All attempts after the first are retries.
+        let attempts = &self.attempts_by_operation[history_index];
+        &attempts[1..]
+    }
+
+    fn shorten_for_report(&self, text: &str) -> String {
+        shorten(&self.abbreviate_versions(text))
     }
 
     /// Abbreviates the versions in a text: `5ab3…-12` becomes `v12`.
@@ -406,6 +427,15 @@ impl ClientHistory {
 const fn log_position_of_call(call: &Call) -> Option<LogPosition> {
     // The history labels each executed call with its log position.
     call.label
+}
+
+fn describe_log_position(call: &Call) -> String {
+    // A write has its own entry in the Raft log. A read only sees the log up to some entry.
+    match log_position_of_call(call) {
+        None => String::new(),
+        Some(position) if call.request.is_write() => format!(", log index {}", position.index),
+        Some(position) => format!(", saw the log up to {}", position.index),
+    }
 }
 
 const fn log_position_of_maintenance(maintenance: &Maintenance) -> LogPosition {

@@ -3,16 +3,71 @@
 use plimsoll::error::{ErrorKind, Outcome};
 use plimsoll::history::recorder::answers;
 use plimsoll::kv::CommandResult;
-use plimsoll::raft::{self, Failure};
+use plimsoll::raft::{self, Failure, RequestId, Response};
 
 use super::table::CoverageCategory;
-use super::{Clients, OpenOperation, state_machine_of};
-use crate::coverage::{Coverage, Situation};
+use super::{Clients, OpenOperation, RequestOrigin, state_machine_of};
+use crate::coverage::Situation;
 use crate::world::Context;
 
 impl Clients {
+    pub(super) fn handle_response(
+        &mut self,
+        node: u8,
+        response: &Response,
+        context: &mut Context<'_>,
+    ) {
+        // If a watch (a subscription to key changes) sent the request, it handles the response.
+        let mut watches = self.watches.iter_mut();
+        if let Some(watch) = watches.find(|watch| watch.is_waiting_for(response.request)) {
+            return watch.handle_connect_response(response, &mut self.history, context);
+        }
+
+        // Ignore a late response to a request that has already timed out.
+        let Some(request) = self.pending_requests.remove(&response.request) else { return };
+        match (request.origin, &response.result) {
+            (RequestOrigin::Operation(operation), Ok(success)) => {
+                self.handle_success(operation, node, success, context);
+            }
+            (RequestOrigin::Operation(operation), Err(failure)) => {
+                self.handle_failure(operation, failure, context);
+            }
+            (RequestOrigin::OpenSession(client), Ok(success)) => {
+                self.handle_opened_session(client, node, success, context);
+            }
+            (RequestOrigin::OpenSession(client), Err(failure)) => {
+                self.handle_session_failure(client, failure.to_error().kind(), context);
+            }
+        }
+    }
+
+    /// Handles a request that was refused because its node is down.
+    pub(super) fn handle_refusal(&mut self, request_id: RequestId, context: &mut Context<'_>) {
+        // If a watch (a subscription to key changes) sent the request, it handles the refusal.
+        let mut watches = self.watches.iter_mut();
+        if let Some(watch) = watches.find(|watch| watch.is_waiting_for(request_id)) {
+            return watch.handle_refusal(context.coverage);
+        }
+
+        // Ignore a late refusal of a request that has already timed out.
+        let Some(request) = self.pending_requests.remove(&request_id) else { return };
+
+        // The node is down, so reconnect the client to a random node, and fail the request.
+        match request.origin {
+            RequestOrigin::OpenSession(client) => {
+                self.reconnect(client, context);
+                self.handle_session_failure(client, ErrorKind::Unavailable, context);
+            }
+            RequestOrigin::Operation(operation) => {
+                self.reconnect(operation.client, context);
+                let failure = Failure::without_effect(raft::FailureReason::Stopped);
+                self.handle_failure(operation, &failure, context);
+            }
+        }
+    }
+
     /// Handles a node's successful response to an operation.
-    pub(super) fn handle_success(
+    fn handle_success(
         &mut self,
         operation: OpenOperation,
         node: u8,
@@ -22,7 +77,7 @@ impl Clients {
         match success {
             raft::Success::Read { index } => self.finish_read(&operation, node, *index, context),
             raft::Success::Applied { reply, .. } => {
-                self.handle_write_result(operation, reply, context)
+                self.handle_write_reply(operation, reply, context)
             }
             raft::Success::Changed { .. } | raft::Success::TransferStarted => {
                 unreachable!("clients request no membership changes or leadership transfers")
@@ -30,23 +85,23 @@ impl Clients {
         }
     }
 
-    /// Completes a linearizable read from a node's state machine, after the node has confirmed `read_index`.
+    /// Completes a linearizable read from a node's state machine, which is up to date.
     fn finish_read(
         &mut self,
         read: &OpenOperation,
         node: u8,
-        read_index: u64,
+        applied_index: u64,
         context: &mut Context<'_>,
     ) {
-        // The node has confirmed that it is up to date, but its response carries no data. We get
-        // the answer by executing the read directly on the node's state machine.
+        // The node has confirmed that its state machine is up to date, having applied the Raft log
+        // up to `applied_index`. We can now execute the read directly on that state machine.
         let state_machine = state_machine_of(node, context);
         let call = self.history.call(read.history_index);
-        let answer = answers::read(state_machine, &call.keyspace, &call.request);
+        let result = answers::read(state_machine, &call.keyspace, &call.request);
 
-        // Record how much of the Raft log the read has seen. The linearizability check uses this
+        // Record that index as the read's position in the log. The linearizability check uses the
         // position to order the read among the writes.
-        let log_position = answers::read_position(state_machine, read_index);
+        let log_position = answers::read_position(state_machine, applied_index);
         self.history.set_log_position(read.history_index, log_position);
 
         // Count the reads that followers serve, for the test coverage report.
@@ -54,28 +109,32 @@ impl Clients {
         if is_follower {
             context.coverage.count_situation(Situation::FollowerRead);
         }
-        self.finish_operation(read, answer, context);
+        self.finish_operation(read, result, context);
     }
 
-    fn handle_write_result(
+    fn handle_write_reply(
         &mut self,
         write: OpenOperation,
         reply: &CommandResult,
         context: &mut Context<'_>,
     ) {
-        // Convert the state machine's reply to the answer that a real client would return to its
-        // caller. There is no answer if the reply reports that the client's session has expired.
+        // Convert the state machine's reply to the result of the client's call. The conversion
+        // fails if the reply reports that the client's session has expired.
         let request = &self.history.call(write.history_index).request;
-        let Some(answer) = answers::from_reply(request, reply) else {
+        let Some(result) = answers::from_reply(request, reply) else {
             return self.handle_expired_session(write, context);
         };
 
         // If an earlier attempt left the outcome unknown, the cluster has applied either that
         // attempt or this retry. The test coverage report counts the two cases separately.
         if write.has_unknown_outcome {
-            count_which_attempt_was_applied(&write, context.coverage);
+            context.coverage.count_situation(if write.was_applied_by_earlier_attempt {
+                Situation::ResolvedApplied
+            } else {
+                Situation::ResolvedNow
+            });
         }
-        self.finish_operation(&write, answer, context);
+        self.finish_operation(&write, result, context);
     }
 
     /// Handles a write whose session has expired.
@@ -85,26 +144,29 @@ impl Clients {
     fn handle_expired_session(&mut self, mut write: OpenOperation, context: &mut Context<'_>) {
         context.coverage.count_situation(Situation::SessionExpired);
 
-        // Drop the expired session, unless the client has already replaced it.
+        // The write's stamp names the session in which we sent it. Drop that session, unless the
+        // client has already replaced it.
         let session = &mut self.clients[usize::from(write.client)].session;
         let expired_session_id = write.session_stamp.map(|stamp| stamp.session);
         if session.id() == expired_session_id {
             session.mark_expired();
         }
 
-        // An earlier attempt may have executed the write before the session expired.
-        if write.send_count > 1 || write.has_unknown_outcome {
+        // If we sent the write more than once, an earlier attempt may have executed it before the
+        // session expired. A new session can't detect that, so resending could execute it twice.
+        let may_have_been_executed = write.send_count > 1 || write.has_unknown_outcome;
+        if may_have_been_executed {
             return self.give_up_with_unknown_outcome(&write, context);
         }
 
-        // Resend the write as a new write, in the next session.
+        // The write was never executed, so resend it as a new write in the next session.
         write.session_stamp = None;
         write.send_count = 0;
         self.schedule_retry(write, context);
     }
 
     /// Handles a node's error response to an operation.
-    pub(super) fn handle_failure(
+    fn handle_failure(
         &mut self,
         operation: OpenOperation,
         failure: &Failure,
@@ -133,7 +195,7 @@ impl Clients {
     }
 
     /// Stores a client's new session, and sends the writes that have waited for it.
-    pub(super) fn handle_opened_session(
+    fn handle_opened_session(
         &mut self,
         client_index: u8,
         node: u8,
@@ -175,16 +237,5 @@ impl Clients {
         for write in std::mem::take(&mut client.waiting_writes) {
             self.finish_failed(&write, error_kind, context);
         }
-    }
-}
-
-/// Counts, for the coverage report, a write whose outcome the client has learned only through a retry.
-fn count_which_attempt_was_applied(write: &OpenOperation, coverage: &mut Coverage) {
-    if write.was_applied_by_earlier_attempt {
-        // The retry found that an earlier attempt had already been applied.
-        coverage.count_situation(Situation::ResolvedApplied);
-    } else {
-        // The write was applied only now, after the client sent the retry.
-        coverage.count_situation(Situation::ResolvedNow);
     }
 }

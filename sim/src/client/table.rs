@@ -215,13 +215,11 @@ impl Cell {
     }
 
     const fn can_have_unknown_outcome(self) -> Possibility {
-        // An outcome is unknown if the client can't know whether its call had an effect, for
-        // example after a timeout.
+        // Decide whether a call can end without the client knowing if the call had an effect.
         match self.method {
-            // `Resolve` resends a write whose outcome is unknown, until the client learns it.
+            // `Resolve` keeps resending a write, and ends only when the client learns the outcome.
             Method::Resolve => Impossible("the client retries until the outcome is known"),
-            // If opening a session times out, the client treats that as a plain failure, and opens
-            // another session for its next write.
+            // An unused session is harmless, so the client treats any error as a plain failure.
             Method::OpenSession => Impossible("the client opens another session instead"),
             method if method.is_read() => Impossible("a read has no effect"),
             _ => Possible,
@@ -231,31 +229,21 @@ impl Cell {
     fn can_fail_with(self, kind: ErrorKind) -> Possibility {
         use ErrorKind as Kind;
 
-        // `Resolve` repeats a write whose outcome is unknown, until the client learns the outcome.
-        let is_resolving = self.method == Method::Resolve;
+        // Decide whether a simulation run is expected to end this call with the given error.
         match kind {
-            // These errors describe the state of a key. Only some calls depend on it.
-            Kind::NotFound if self.needs_existing_key() => Possible,
-            Kind::AlreadyExists if self.variant == Variant::IfAbsent => Possible,
-            Kind::Conflict if self.requires_version() => Possible,
-            // If a repeated put returns `Conflict`, for example, it is the put that has failed.
-            // `Resolve` has succeeded, because the client has learned the outcome.
-            Kind::NotFound | Kind::AlreadyExists | Kind::Conflict if is_resolving => {
-                Impossible("counted as the result of the repeated write")
-            }
             Kind::NotFound | Kind::AlreadyExists | Kind::Conflict => {
-                Impossible("the call does not depend on the state of the key")
+                self.can_fail_on_key_state(kind)
             }
 
-            // Any call fails if its node is down or too slow, except that `Resolve` keeps retrying.
-            Kind::Unavailable | Kind::Timeout if is_resolving => {
+            // Any call fails if its node is down or too slow. The exception is `Resolve`, which
+            // keeps resending a write until the client learns the write's outcome.
+            Kind::Unavailable | Kind::Timeout if self.method == Method::Resolve => {
                 Impossible("the client retries until the outcome is known")
             }
             Kind::Unavailable | Kind::Timeout => Possible,
 
-            // We don't expect an ordinary run to get this error from a resuming watch. The node
-            // would have to discard the changes that the watch missed, which takes 8,192 newer
-            // revisions, or a rebuild of the cluster (a new epoch).
+            // A watch can't resume if the node has discarded changes that the watch missed. An
+            // ordinary run never gets that far, so we treat the error as impossible.
             Kind::Invalid if self.resumes_watch() => {
                 Impossible("needs 8,192 newer revisions or another epoch")
             }
@@ -267,6 +255,20 @@ impl Cell {
             Kind::Canceled => Impossible("the clients cancel no requests"),
             Kind::Internal => Impossible("this error would be a bug"),
             Kind::Unknown => Impossible("the engine gives every error a kind"),
+        }
+    }
+
+    fn can_fail_on_key_state(self, kind: ErrorKind) -> Possibility {
+        // A call can fail on the state of its key only if the call requires a certain state.
+        match kind {
+            ErrorKind::NotFound if self.needs_existing_key() => Possible,
+            ErrorKind::AlreadyExists if self.variant == Variant::IfAbsent => Possible,
+            ErrorKind::Conflict if self.requires_version() => Possible,
+            // `Resolve` repeats a write to learn its outcome. It succeeds even if the write fails.
+            _ if self.method == Method::Resolve => {
+                Impossible("counted as the result of the repeated write")
+            }
+            _ => Impossible("the call does not depend on the state of the key"),
         }
     }
 
@@ -305,13 +307,14 @@ impl Method {
     }
 
     /// Returns true if clients can call this method with the given optional argument.
-    const fn supports(self, optional_argument: Variant) -> bool {
-        // The coverage report tells calls apart by their optional argument. A plain call has none.
-        let is_plain = matches!(optional_argument, Variant::Plain);
-        let has_ttl = matches!(optional_argument, Variant::Ttl);
-        let has_start_position = optional_argument.is_start_position();
-        let requires_absent_key = matches!(optional_argument, Variant::IfAbsent);
-        let requires_version = optional_argument.is_version_condition();
+    const fn supports(self, variant: Variant) -> bool {
+        // Decide whether a client can call this method in the given variant. A variant names the
+        // call's optional argument, and a plain call has none.
+        let is_plain = matches!(variant, Variant::Plain);
+        let has_ttl = matches!(variant, Variant::Ttl);
+        let has_start_position = variant.is_start_position();
+        let requires_absent_key = matches!(variant, Variant::IfAbsent);
+        let requires_version = variant.is_version_condition();
 
         match self {
             Self::Get | Self::Entry | Self::Has | Self::OpenSession | Self::Resolve => is_plain,

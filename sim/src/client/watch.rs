@@ -9,7 +9,7 @@ use plimsoll::check::history::Delivery;
 use plimsoll::entry::{Change, Version};
 use plimsoll::error::ErrorKind;
 use plimsoll::keyspace::Keyspace;
-use plimsoll::kv::{KeyEvent, RevisionChange, StateMachine};
+use plimsoll::kv::{KeyEvent, QualifiedKey, RevisionChange, StateMachine};
 use plimsoll::raft::{Request, RequestId, Response};
 
 use super::recording::{ClientHistory, UNKNOWN_NODE};
@@ -87,11 +87,10 @@ impl Watch {
         &mut self,
         response: &Response,
         history: &mut ClientHistory,
-        next_watch_id: &mut u64,
         context: &mut Context<'_>,
     ) {
-        // The node has responded to our attempt to connect. The test coverage report counts both
-        // failed and successful attempts.
+        // This watch (a subscription to key changes) has tried to connect to a node, and the node
+        // has responded. The test coverage report counts both failed and successful attempts.
         if let Err(failure) = &response.result {
             context.coverage.count_failure(self.coverage_category(), failure.to_error().kind());
             self.disconnect();
@@ -105,13 +104,7 @@ impl Watch {
 
         // If the watch was connected before, deliver the changes that it has missed since then.
         if let Some(last_delivered) = self.last_delivered {
-            self.resume_after(
-                last_delivered,
-                &state_machine,
-                history,
-                next_watch_id,
-                context.coverage,
-            );
+            self.resume_after(last_delivered, &state_machine, history, context.coverage);
         }
     }
 
@@ -121,34 +114,29 @@ impl Watch {
         last_delivered: Version,
         state_machine: &StateMachine,
         history: &mut ClientHistory,
-        next_watch_id: &mut u64,
         coverage: &mut Coverage,
     ) {
         // A node keeps only its recent changes. If it has already discarded (compacted) changes
-        // that we missed, we can't resume. A real client would get an `Invalid` error, so we count
-        // that error for the test coverage report, and then start over.
+        // that the watch missed, resuming fails with an `Invalid` error. We count the failure for
+        // the test coverage report, and start over.
         let Some(missed_changes) = changes_after(state_machine, last_delivered) else {
             coverage.count_situation(Situation::WatchCompacted);
             coverage.count_failure(self.coverage_category(), ErrorKind::Invalid);
-            self.restart_as_new_watch(next_watch_id);
+            self.restart_as_new_watch(history);
             return;
         };
 
-        // Deliver the missed changes. A change's version consists of its revision and the
-        // cluster's epoch, a number that changes when the cluster is rebuilt after a disaster.
         coverage.count_situation(Situation::WatchResumed);
-        let epoch = state_machine.epoch();
         for change in missed_changes {
-            self.deliver(&change, epoch, history);
+            self.record_delivery(&change, state_machine.epoch(), history);
         }
     }
 
-    const fn restart_as_new_watch(&mut self, next_watch_id: &mut u64) {
+    const fn restart_as_new_watch(&mut self, history: &mut ClientHistory) {
         // The watch has missed changes for good. It needs a new id, because the linearizability
         // checker would report a gap in the changes of the old id as a violation.
         self.last_delivered = None;
-        self.id = *next_watch_id;
-        *next_watch_id += 1;
+        self.id = history.allocate_watch_id();
     }
 
     /// Handles a connection attempt that failed because the node is down.
@@ -166,26 +154,34 @@ impl Watch {
     ) {
         let Connection::Connected { revision: seen_revision } = self.connection else { return };
 
-        // Skip changes that the node had already applied when the watch connected.
+        // The watch only needs changes after the last revision that it has seen.
         if change.revision <= seen_revision {
             return;
         }
         self.connection = Connection::Connected { revision: change.revision };
-        self.deliver(change, epoch, history);
+        self.record_delivery(change, epoch, history);
     }
 
-    /// Delivers a change to the client, restricted to the watched keys, and records the delivery.
-    fn deliver(&mut self, change: &RevisionChange, epoch: u64, history: &mut ClientHistory) {
-        let is_watched = |event: &&KeyEvent| {
-            event.key.keyspace() == self.keyspace.as_str()
-                && event.key.key().as_bytes().starts_with(&self.prefix)
-        };
-        let watched = change.events.iter().filter(is_watched);
-        let events: Vec<_> = watched.map(KeyEvent::to_event).collect();
+    fn is_watching(&self, qualified_key: &QualifiedKey) -> bool {
+        qualified_key.keyspace() == self.keyspace.as_str()
+            && qualified_key.key().as_bytes().starts_with(&self.prefix)
+    }
+
+    /// Records that the client receives a change, restricted to the watched keys.
+    fn record_delivery(
+        &mut self,
+        change: &RevisionChange,
+        epoch: u64,
+        history: &mut ClientHistory,
+    ) {
+        // The client only receives the events of the keys that it is watching.
+        let watched_events = change.events.iter().filter(|event| self.is_watching(&event.key));
+        let events: Vec<_> = watched_events.map(KeyEvent::to_event).collect();
         if events.is_empty() {
             return;
         }
 
+        // Clients see a revision as a version, which also includes the cluster's epoch.
         let version = Version::Numbered { epoch, revision: change.revision };
         history.record_delivery(Delivery {
             watch: self.id,
@@ -193,7 +189,7 @@ impl Watch {
             node: u32::from(self.node),
             keyspace: self.keyspace.clone(),
             prefix: self.prefix.clone(),
-            // Link to the previous delivery, so that the checker can detect gaps and duplicates.
+            // Link to the previous delivery, so that gaps and duplicates show in the history.
             after: self.last_delivered,
             // This is a placeholder, which `record_delivery` replaces with the current time.
             delivered_at: 0,

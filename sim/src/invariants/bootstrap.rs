@@ -200,15 +200,18 @@ mod tests {
         cluster: ClusterId,
         founder_ids: &[RaftId],
     ) {
-        // A pledge is a node's promise to start a cluster with the given founders (its initial
-        // members). Their names and addresses don't matter in these tests.
+        // Show the checker a pledge, as if the node had just saved it in its identity on disk.
+        let pledge = agreement_to_start(cluster, founder_ids);
+        let identity = Identity { pledge: Some(pledge), ..Identity::new(node) };
+        checker.check_and_record_pledge(&identity).unwrap();
+    }
+
+    fn agreement_to_start(cluster: ClusterId, founder_ids: &[RaftId]) -> BootstrapAgreement {
+        // These tests only need the ids of the cluster and of its founders (its initial members).
+        // All other fields get arbitrary values.
         let founder = |id: &RaftId| Member { id: *id, name: String::new(), address: String::new() };
         let founders = founder_ids.iter().map(founder).collect();
-        let pledge = BootstrapAgreement { cluster, epoch: 1, at: UnixMillis(0), founders };
-
-        // Show the pledge to the checker, as if the node had just saved it to disk.
-        let saved_on_disk = Identity { pledge: Some(pledge), ..Identity::new(node) };
-        checker.check_and_record_pledge(&saved_on_disk).unwrap();
+        BootstrapAgreement { cluster, epoch: 1, at: UnixMillis(0), founders }
     }
 
     #[test]
@@ -243,13 +246,13 @@ mod tests {
         assert_eq!(checker.record_cluster_start(NODE_1, CLUSTER_A), Ok(()));
         assert_eq!(checker.record_cluster_start(NODE_2, CLUSTER_B), Ok(()));
 
-        // Pretend that node 2 has also started cluster C. We have to insert C directly, because
-        // the checker would reject its start: node 2 has only pledged to start B.
-        let founders_of_c = BTreeSet::from([NODE_2]);
-        checker.started_clusters.insert(CLUSTER_C, founders_of_c);
+        // A node may pledge only once, so make the checker forget node 2's pledge. Node 2 then
+        // pledges to start cluster C.
+        checker.saved_pledges.remove(&NODE_2);
+        save_pledge(&mut checker, NODE_2, CLUSTER_C, &[NODE_2]);
 
-        // Repeat the start of B, which passed above. It now fails, since B and C share a founder.
-        assert!(checker.record_cluster_start(NODE_2, CLUSTER_B).is_err());
+        // Node 2 is already a founder of B, so starting C is a violation.
+        assert!(checker.record_cluster_start(NODE_2, CLUSTER_C).is_err());
     }
 
     #[test]

@@ -46,7 +46,7 @@ pub(crate) use promises::*;
 struct Write {
     id: WriteId,
     key: QualifiedKey,
-    stamp: Stamp,
+    timestamp: Stamp,
     deadline: Option<UnixMillis>,
     /// Written value, or None for a delete.
     value: Option<Encoded>,
@@ -65,13 +65,20 @@ impl Write {
         result: &WriteResult,
         time: SimTime,
     ) -> Self {
-        // "Dot" is the name that the CRDT literature gives to the unique id of a write.
-        let WriteResult { dot: id, stamp, deadline, record: disk_record, .. } = *result;
-
-        // If the write has a disk record, it is pending until the replica has synced that record.
-        // An in-memory replica has no disk, so its writes count as stored at once.
-        let state = if disk_record.is_some() { WriteState::Pending } else { WriteState::Stored };
-        Self { id, key: key.clone(), stamp, deadline, value, node, time, state }
+        // A durable replica returns the number of the write's disk record, and the write is pending
+        // until that record is synced. An in-memory replica stores the write at once.
+        let awaits_disk_sync = result.record.is_some();
+        let state = if awaits_disk_sync { WriteState::Pending } else { WriteState::Stored };
+        Self {
+            id: result.dot, // CRDT papers call a write's unique id a "dot".
+            key: key.clone(),
+            timestamp: result.stamp,
+            deadline: result.deadline, // The value expires at this time.
+            value,
+            node,
+            time,
+            state,
+        }
     }
 
     const fn is_delete(&self) -> bool {
@@ -85,7 +92,7 @@ impl Write {
 
     /// Returns the wall-clock part of the write's timestamp.
     const fn wall_clock_time(&self) -> UnixMillis {
-        self.stamp.time.wall
+        self.timestamp.time.wall
     }
 }
 
@@ -107,18 +114,18 @@ pub(crate) struct WriteLog {
     /// Writes of each key in the order of their timestamps.
     writes_by_key: BTreeMap<QualifiedKey, BTreeMap<Stamp, WriteId>>,
     /// Last observed state of the replica on each node.
-    observed: Vec<ObservedReplica>,
+    observed_replicas: Vec<ObservedReplica>,
     /// Timestamp of each member's latest write.
-    last_stamps: BTreeMap<MemberId, Stamp>,
+    last_timestamp_by_member: BTreeMap<MemberId, Stamp>,
     /// Newest fully replicated write of each key. No replica may return an older value.
     ///
     /// A write counts as fully replicated once all members have received it, or once a member has
     /// dropped its tombstone.
     fully_replicated_writes: BTreeMap<QualifiedKey, (Stamp, WriteId)>,
     /// For each key, the timestamp that a new replica must catch up to before it serves clients.
-    stamps_required_to_join: BTreeMap<QualifiedKey, Stamp>,
+    min_timestamps_for_new_replicas: BTreeMap<QualifiedKey, Stamp>,
     /// Largest tolerated difference between the clocks of two nodes, in milliseconds.
-    clock_bound_ms: u64,
+    max_clock_skew_ms: u64,
 }
 
 /// Current cluster members and clock readings, against which a replica is checked.
@@ -190,22 +197,22 @@ impl MemberList<'_> {
 }
 
 impl WriteLog {
-    /// Creates an empty write log for a cluster whose clocks may differ by up to `clock_bound_ms`.
-    pub fn new(nodes: usize, clock_bound_ms: u64) -> Self {
+    /// Creates an empty write log for nodes whose clocks differ by up to `max_clock_skew_ms`.
+    pub fn new(node_count: usize, max_clock_skew_ms: u64) -> Self {
         Self {
             writes: BTreeMap::new(),
             writes_by_key: BTreeMap::new(),
-            observed: vec![ObservedReplica::default(); nodes],
-            last_stamps: BTreeMap::new(),
+            observed_replicas: vec![ObservedReplica::default(); node_count],
+            last_timestamp_by_member: BTreeMap::new(),
             fully_replicated_writes: BTreeMap::new(),
-            stamps_required_to_join: BTreeMap::new(),
-            clock_bound_ms,
+            min_timestamps_for_new_replicas: BTreeMap::new(),
+            max_clock_skew_ms,
         }
     }
 
     /// Returns the last observed state of the replica on a node.
-    fn replica_on(&self, node: u8) -> &ObservedReplica {
-        &self.observed[usize::from(node)]
+    fn observed_replica(&self, node: u8) -> &ObservedReplica {
+        &self.observed_replicas[usize::from(node)]
     }
 
     /// Records a write that the replica on a node has accepted, and checks its timestamp and id.
@@ -221,7 +228,7 @@ impl WriteLog {
 
         // The write's timestamp must be greater than every timestamp that the node has seen.
         self.check_stamp_grows(&write)?;
-        self.record_last_stamp(write.stamp);
+        self.record_last_stamp(write.timestamp);
 
         // The write's id must be unique, with one exception: if a crash has undone an earlier
         // write, the node may reuse its id. We then forget the undone write.
@@ -235,16 +242,18 @@ impl WriteLog {
 
     /// Adds a write to the log, and checks that no other write of its key has the same timestamp.
     fn insert_write(&mut self, write: Write) -> Result<(), Violation> {
-        let id = write.id;
-        let writes_of_key = self.writes_by_key.entry(write.key.clone()).or_default();
-        let id_with_same_stamp = writes_of_key.insert(write.stamp, id);
+        let (id, timestamp) = (write.id, write.timestamp);
+        let conflicting_id = self.find_write_id(&write.key, timestamp);
+
+        // Insert the write even if it conflicts, so that the error below can describe both writes.
+        self.writes_by_key.entry(write.key.clone()).or_default().insert(timestamp, id);
         self.writes.insert(id, write);
 
-        // Timestamps decide which write of a key wins, so no two of them may be equal.
-        if let Some(other_id) = id_with_same_stamp {
+        // The greatest timestamp wins, so two writes of a key must never have the same timestamp.
+        if let Some(conflicting_id) = conflicting_id {
             return Err(WRITES_ARE_UNIQUE_AND_ORDERED.broken(format!(
                 "two writes have the same timestamp: {}; {}",
-                self.describe_write_id(other_id),
+                self.describe_write_id(conflicting_id),
                 self.describe_write_id(id)
             )));
         }
@@ -253,7 +262,7 @@ impl WriteLog {
 
     /// Records the timestamp of a new write as the latest one of the member that made the write.
     fn record_last_stamp(&mut self, stamp: Stamp) {
-        self.last_stamps.insert(stamp.author.member, stamp);
+        self.last_timestamp_by_member.insert(stamp.author.member, stamp);
     }
 
     /// Checks that a new write has a greater timestamp than all writes that its node knows.
@@ -261,12 +270,12 @@ impl WriteLog {
         // The write with the greatest timestamp wins. A new write must win against all writes that
         // its node has made or received before, so it needs a greater timestamp than any of them.
         let Some(greatest_stamp) = self.greatest_stamp_before(new_write) else { return Ok(()) };
-        if new_write.stamp > greatest_stamp {
+        if new_write.timestamp > greatest_stamp {
             return Ok(());
         }
 
         // The timestamp is too small. Look up the earlier write, so that the error can name it.
-        let earlier_write = self.writes.values().find(|write| write.stamp == greatest_stamp);
+        let earlier_write = self.writes.values().find(|write| write.timestamp == greatest_stamp);
         let (earlier_time, earlier_description) = match earlier_write {
             Some(write) => (write.wall_clock_time(), self.describe_write_id(write.id)),
             None => (UnixMillis::default(), "unknown".to_owned()),
@@ -283,18 +292,19 @@ impl WriteLog {
     /// Returns the greatest timestamp that the node of a new write had made or received before.
     fn greatest_stamp_before(&self, new_write: &Write) -> Option<Stamp> {
         // Consider both the writes that the writer has made itself and those that it has received.
-        let writer = new_write.stamp.author.member;
-        let greatest_made = self.last_stamps.get(&writer).copied();
-        let greatest_received = self.replica_on(new_write.node).greatest_stamp;
+        let writer = new_write.timestamp.author.member;
+        let greatest_made = self.last_timestamp_by_member.get(&writer).copied();
+        let greatest_received = self.observed_replica(new_write.node).greatest_stamp;
         [greatest_made, greatest_received].into_iter().flatten().max()
     }
 
     /// Checks that a crash has undone the recorded write whose id a new write reuses.
     fn check_earlier_write_was_undone(&self, reused_id: WriteId) -> Result<(), Violation> {
-        // A node may reuse the id of an earlier write only if a crash has left no trace of that
-        // write: the node never stored it, and no replica has received it.
+        // A node may reuse the id of an earlier write only if a crash has undone that write. A
+        // write is undone if the node never stored it, and no replica has received it.
         let was_stored = self.writes[&reused_id].state == WriteState::Stored;
-        let is_on_any_replica = self.observed.iter().any(|replica| replica.has_received(reused_id));
+        let is_on_any_replica =
+            self.observed_replicas.iter().any(|replica| replica.has_received(reused_id));
         if !was_stored && !is_on_any_replica {
             return Ok(());
         }
@@ -310,22 +320,31 @@ impl WriteLog {
     fn forget_write(&mut self, id: WriteId) {
         let Some(write) = self.writes.remove(&id) else { return };
         if let Some(writes_of_key) = self.writes_by_key.get_mut(&write.key) {
-            writes_of_key.remove(&write.stamp);
+            writes_of_key.remove(&write.timestamp);
         }
     }
 
     /// Records that a replica has acknowledged a write to a client, and checks that the
     /// replica has the write.
-    pub fn acknowledge(&mut self, node: u8, id: WriteId) -> Result<(), Violation> {
-        self.observed[usize::from(node)].acknowledged.push(id);
+    pub fn mark_acknowledged_and_check_kept(
+        &mut self,
+        node: u8,
+        id: WriteId,
+    ) -> Result<(), Violation> {
+        self.observed_replicas[usize::from(node)].acknowledged.push(id);
         let write = self.writes.get_mut(&id).expect("the write is recorded");
         write.state = WriteState::Stored;
         self.check_acknowledged(node, &[id])
     }
 
+    #[deprecated(note = "renamed to `mark_acknowledged_and_check_kept`")] // TEMPORARY
+    pub fn acknowledge(&mut self, node: u8, id: WriteId) -> Result<(), Violation> {
+        self.mark_acknowledged_and_check_kept(node, id)
+    }
+
     /// Records that the replica on a node has lost all or part of its state.
     pub fn record_lost_state(&mut self, node: u8, member_nodes: &BTreeSet<u8>) {
-        self.observed[usize::from(node)] = ObservedReplica::default();
+        self.observed_replicas[usize::from(node)] = ObservedReplica::default();
         for write in self.writes.values_mut().filter(|write| write.node == node) {
             write.state = WriteState::Lost;
         }
@@ -336,7 +355,7 @@ impl WriteLog {
     ///
     /// Without its disk, the member cannot know its old timestamps and may issue smaller ones.
     pub fn forget_last_stamp(&mut self, member: MemberId) {
-        self.last_stamps.remove(&member);
+        self.last_timestamp_by_member.remove(&member);
     }
 
     /// Allows older values of a key to reappear if all members have lost the key's newer write.
@@ -344,7 +363,7 @@ impl WriteLog {
     /// Call this after each change of the members.
     pub fn forget_lost_writes(&mut self, member_nodes: &BTreeSet<u8>) {
         // A write counts as fully replicated only while some member still has the write.
-        let observed = &self.observed;
+        let observed = &self.observed_replicas;
         self.fully_replicated_writes.retain(|_, (_, write_id)| {
             member_nodes.iter().any(|node| observed[usize::from(*node)].has_received(*write_id))
         });
@@ -355,9 +374,9 @@ impl WriteLog {
     fn drop_unreachable_join_requirements(&mut self, member_nodes: &BTreeSet<u8>) {
         // New replicas fetch their data from members that have joined.
         let has_source =
-            member_nodes.iter().any(|node| self.observed[usize::from(*node)].has_joined);
+            member_nodes.iter().any(|node| self.observed_replicas[usize::from(*node)].has_joined);
         if !has_source {
-            self.stamps_required_to_join.clear();
+            self.min_timestamps_for_new_replicas.clear();
         }
     }
 
@@ -370,7 +389,7 @@ impl WriteLog {
         replica: &Replica,
         conditions: &MembersAndClocks<'_>,
     ) -> Result<ReplicaChanges, Violation> {
-        let observed = &mut self.observed[usize::from(node)];
+        let observed = &mut self.observed_replicas[usize::from(node)];
         observed.epoch = replica.epoch();
         if !observed.differs_from(replica) {
             return Ok(ReplicaChanges::default());
@@ -385,7 +404,7 @@ impl WriteLog {
             self.drop_unreachable_join_requirements(members.nodes);
         }
         let has_joined = serves_clients(replica);
-        let observed = &mut self.observed[usize::from(node)];
+        let observed = &mut self.observed_replicas[usize::from(node)];
         let has_just_joined = has_joined && !observed.has_joined;
         observed.has_joined = has_joined;
 
@@ -394,7 +413,7 @@ impl WriteLog {
         if is_new_author {
             // A new author starts with writes that may have arrived at any earlier time.
             self.check_no_future_write(node, &newly_received, conditions.highest_on_node)?;
-            self.check_acknowledged(node, &self.observed[usize::from(node)].acknowledged)?;
+            self.check_acknowledged(node, &self.observed_replicas[usize::from(node)].acknowledged)?;
         } else {
             self.check_no_future_write(
                 node,
@@ -403,7 +422,7 @@ impl WriteLog {
             )?;
         }
 
-        let observed = &mut self.observed[usize::from(node)];
+        let observed = &mut self.observed_replicas[usize::from(node)];
         let previous_entries = std::mem::take(&mut observed.entries);
         observed.record_entries(replica);
         let dropped = observed.dropped_since(previous_entries);
@@ -432,7 +451,7 @@ impl WriteLog {
         received_now: &WriteIdSet,
     ) -> Result<Vec<WriteId>, Violation> {
         // A replica must never forget a write that it has received.
-        let received_before = &self.replica_on(node).received_writes;
+        let received_before = &self.observed_replica(node).received_writes;
         let forgotten = received_before.difference(received_now);
         if !forgotten.is_empty() {
             return Err(REPLICA_MATCHES_RECEIVED_WRITES.broken(format!(
@@ -444,7 +463,7 @@ impl WriteLog {
 
         // Record each newly received write. It must be a write that some node has really made.
         let new_ids = received_now.difference(received_before);
-        let observed_replica = &mut self.observed[usize::from(node)];
+        let observed_replica = &mut self.observed_replicas[usize::from(node)];
         for id in write_ids(&new_ids) {
             let Some(write) = self.writes.get(&id) else {
                 return Err(REPLICA_MATCHES_RECEIVED_WRITES.broken(format!(
@@ -468,7 +487,7 @@ impl WriteLog {
     /// Returns the clock time from which a node may remove an expired value from all replicas.
     fn earliest_removal_time(&self, deadline: UnixMillis) -> UnixMillis {
         // The node's clock must have passed the deadline by the tolerated clock difference.
-        deadline.after(self.clock_bound_ms)
+        deadline.after(self.max_clock_skew_ms)
     }
 
     /// Records which writes have now reached all members.
@@ -486,14 +505,12 @@ impl WriteLog {
             }
         }
 
-        // If the node was removed from the cluster, its dropped tombstones tell us nothing, since
-        // it may go by an outdated member list.
+        // A member drops a delete's tombstone only once all members have received the delete. So a
+        // dropped tombstone also shows that a write is fully replicated. We can't trust a removed
+        // node on this, because its list of the members may be outdated.
         if !members.contains(node) {
             return;
         }
-
-        // A member may only drop a tombstone once all members have received the delete, so we
-        // treat the delete as fully replicated. A separate check catches tombstones dropped early.
         for (key, stamp) in dropped_tombstones {
             if let Some(delete_id) = self.find_write_id(key, *stamp) {
                 self.forbid_values_older_than(delete_id);
@@ -504,7 +521,7 @@ impl WriteLog {
     /// Returns true if the replicas of all members have received a write.
     fn have_all_members_received(&self, id: WriteId, members: MemberList<'_>) -> bool {
         members.nodes.iter().all(|node| {
-            let replica = &self.observed[usize::from(*node)];
+            let replica = &self.observed_replicas[usize::from(*node)];
             let has_current_member_list = replica.epoch == members.epoch;
             replica.has_joined && has_current_member_list && replica.has_received(id)
         })
@@ -513,13 +530,17 @@ impl WriteLog {
     /// Records that from now on, no replica may return a value of this write's key that is
     /// older than the write.
     fn forbid_values_older_than(&mut self, id: WriteId) {
-        let Write { key, stamp, .. } = &self.writes[&id];
+        let Write { key, timestamp: stamp, .. } = &self.writes[&id];
         let oldest = self.fully_replicated_writes.entry(key.clone()).or_insert((*stamp, id));
         *oldest = (*oldest).max((*stamp, id));
 
         // A new replica must receive this write, or a newer one, before it serves clients.
-        let required = self.stamps_required_to_join.entry(key.clone()).or_insert(*stamp);
+        let required = self.min_timestamps_for_new_replicas.entry(key.clone()).or_insert(*stamp);
         *required = (*required).max(*stamp);
+    }
+
+    fn find_write(&self, key: &QualifiedKey, timestamp: Stamp) -> Option<&Write> {
+        self.find_write_id(key, timestamp).map(|id| &self.writes[&id])
     }
 
     /// Returns the id of the write with this key and timestamp, or None if no replica has accepted one.

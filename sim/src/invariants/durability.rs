@@ -39,7 +39,7 @@ pub(crate) struct DurableState {
     /// Index of the last log entry.
     pub last_index: u64,
     /// Index of the latest snapshot, or 0.
-    pub snapshot: u64,
+    pub snapshot_index: u64,
 }
 
 /// Highest log index that a node has received from the leader of each term, since the node started.
@@ -70,13 +70,17 @@ impl ReceivedEntries {
 
 impl fmt::Display for DurableState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { term, vote, last_index, snapshot } = self;
+        let Self { term, vote, last_index, snapshot_index } = self;
         write!(f, "term {term}")?;
         if *vote != NO_VOTE {
             write!(f, " with a vote for {}", MemberName(*vote))?;
         }
         write!(f, ", the log up to index {last_index}")?;
-        if *snapshot > 0 { write!(f, " and a snapshot up to {snapshot}") } else { Ok(()) }
+        if *snapshot_index > 0 {
+            write!(f, " and a snapshot up to {snapshot_index}")
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -88,7 +92,7 @@ impl DurableState {
             term: recovered.hard_state.term,
             vote: recovered.hard_state.vote,
             last_index: recovered.entries.last().map_or(snapshot_index, |entry| entry.index),
-            snapshot: snapshot_index,
+            snapshot_index,
         }
     }
 
@@ -113,7 +117,7 @@ impl DurableState {
 
     /// Records a snapshot that the node has saved.
     pub fn record_snapshot(&mut self, meta: SnapshotMeta) {
-        self.snapshot = self.snapshot.max(meta.index);
+        self.snapshot_index = self.snapshot_index.max(meta.index);
     }
 
     /// Returns this state with its log truncated after `last_index`, if one is given.
@@ -134,7 +138,7 @@ impl DurableState {
         let after_crash = Self::from_recovered(recovered);
 
         let term_survived = after_crash.term >= synced.term;
-        let snapshot_survived = after_crash.snapshot >= synced.snapshot;
+        let snapshot_survived = after_crash.snapshot_index >= synced.snapshot_index;
 
         // A vote counts only in its term, so the node may forget the vote in a later term.
         let vote_survived = synced.vote == NO_VOTE
@@ -144,11 +148,14 @@ impl DurableState {
         // All synced entries must survive, unless the node crashed while overwriting them. For
         // example, if it had synced entries 1-8 and was overwriting everything after index 5, we
         // only require entries 1-5.
-        let required_index = synced.without_entries_after(overwritten_after_index).last_index;
+        let required_index = match overwritten_after_index {
+            Some(last_intact_index) => synced.last_index.min(last_intact_index),
+            None => synced.last_index,
+        };
         let entries_survived = after_crash.last_index >= required_index;
 
         // The log continues from the snapshot, so it can never end before the snapshot's index.
-        let log_reaches_snapshot = after_crash.last_index >= synced.snapshot;
+        let log_reaches_snapshot = after_crash.last_index >= synced.snapshot_index;
 
         let log_survived = entries_survived && log_reaches_snapshot;
         if term_survived && vote_survived && snapshot_survived && log_survived {
@@ -169,11 +176,15 @@ impl DurableState {
     ) -> Result<(), Violation> {
         // A node may confirm a term, a vote or log entries only after it has synced them to disk.
         // Otherwise, a crash could make it forget something that the receiver relies on.
-        let Some(unsynced_state) = self.describe_unsynced_state_in(outgoing) else { return Ok(()) };
+        let synced = self;
+        let Some(unsynced_state) = synced.describe_unsynced_state_in(outgoing) else {
+            return Ok(());
+        };
 
         // There is one exception. A delayed response to an old leader may confirm entries that a
-        // newer leader has since replaced. That's harmless: the old leader can't commit them now.
-        if self.is_delayed_append_response(outgoing, received) {
+        // newer leader has since replaced. That's harmless: a majority has moved on to the newer
+        // term and rejects the old leader, so the old leader can't commit those entries.
+        if synced.is_delayed_append_response(outgoing, received) {
             return Ok(());
         }
 
@@ -182,13 +193,14 @@ impl DurableState {
         let kind = outgoing.body.kind();
         Err(DURABLE_BEFORE_SENT.broken(format!(
             "{from} confirms {unsynced_state} to {to} in a message {kind}, but has synced only \
-             {self}"
+             {synced}"
         )))
     }
 
     /// Describes the state that a message confirms although it is not durable, or returns None.
     fn describe_unsynced_state_in(&self, outgoing: &Envelope) -> Option<String> {
-        // `self` is the state that the sender has synced. Look for anything beyond it.
+        // Look for anything that the message confirms, but that its sender has not synced to disk.
+        let synced = self;
         let Body::Raft(message) = &outgoing.body else { return None };
         match outgoing.body.kind() {
             // A pre-vote changes no state, so there is nothing to sync.
@@ -197,8 +209,9 @@ impl DurableState {
             // A granted vote must be synced, unless the node has already synced a later term, in
             // which case it can never vote in the message's term again.
             "vote-response" if !message.reject => {
-                let has_synced_vote = self.term == message.term && RaftId(self.vote) == outgoing.to;
-                let has_synced_later_term = self.term > message.term;
+                let candidate = outgoing.to;
+                let has_synced_vote = synced.has_vote_for(candidate, message.term);
+                let has_synced_later_term = synced.term > message.term;
                 if has_synced_vote || has_synced_later_term {
                     return None;
                 }
@@ -206,14 +219,18 @@ impl DurableState {
             }
 
             // A successful append response confirms all entries up to its index.
-            "append-response" if !message.reject && message.index > self.last_index => {
+            "append-response" if !message.reject && message.index > synced.last_index => {
                 Some(format!("the log up to index {}", message.index))
             }
 
             // Every message confirms the term of its sender.
-            _ if message.term > self.term => Some(format!("term {}", message.term)),
+            _ if message.term > synced.term => Some(format!("term {}", message.term)),
             _ => None,
         }
+    }
+
+    fn has_vote_for(&self, candidate: RaftId, term: u64) -> bool {
+        self.term == term && RaftId(self.vote) == candidate
     }
 
     /// Returns true if a message only confirms entries that the leader of a past term has sent.

@@ -108,30 +108,28 @@ impl ExpiryChecker {
     pub fn check_applied(
         &mut self,
         applied: &AppliedCommand,
-        timing: ExpiryConditions,
+        conditions: ExpiryConditions,
     ) -> Result<bool, Violation> {
-        self.record_command_time(timing.now_us);
+        self.record_command_time(conditions.now_us);
 
-        // Go through the keys that the command has written, deleted or expired.
+        // Check each key that the command has written, deleted or expired. For test coverage, we
+        // also return whether an entry was written under one leader and expired under a later one.
         let mut previous_deadline = None;
         let mut has_expired_under_later_leader = false;
         for event in key_events(applied) {
             // An entry must expire on time, and in the right order after the previous one.
             if event.kind == EventKind::Expire {
                 let entry = self.find_expiring_entry(&event.key, applied)?;
-                self.check_expired_on_time(&event.key, entry, applied, timing)?;
+                self.check_expired_on_time(&event.key, entry, applied, conditions)?;
                 check_expiry_order(&event.key, entry.deadline, previous_deadline, applied)?;
                 previous_deadline = Some(entry.deadline);
-                has_expired_under_later_leader |= timing.term > entry.write_term;
+                has_expired_under_later_leader |= conditions.term > entry.write_term;
             }
 
             // A written value must get the right deadline. We track it until the value expires.
             check_written_deadline(event, applied)?;
-            self.track_deadline(event, applied, timing);
+            self.track_deadline(event, applied, conditions);
         }
-
-        // Tell the caller if one leader wrote an entry and a later leader expired it. That case is
-        // rare, and the caller counts it for test coverage.
         Ok(has_expired_under_later_leader)
     }
 
@@ -161,12 +159,12 @@ impl ExpiryChecker {
         key: &QualifiedKey,
         applied: &AppliedCommand,
     ) -> Result<&ExpiringEntry, Violation> {
-        // The applied command has expired this key. We track every entry that has a deadline, so if
-        // we don't find the key, it had no deadline and should never have expired.
+        // The applied command has removed this key as expired. We track every entry that has a
+        // deadline. An untracked key has no deadline, so its expiry violates the invariant.
         self.expiring_entries.get(key).ok_or_else(|| {
             let index = applied.index;
-            EXPIRY_ORDER
-                .broken(format!("at index {index}, {key:?} expires, but it has no deadline"))
+            let details = format!("at index {index}, {key:?} expires, but it has no deadline");
+            EXPIRY_ORDER.broken(details)
         })
     }
 
@@ -176,10 +174,10 @@ impl ExpiryChecker {
         key: &QualifiedKey,
         entry: &ExpiringEntry,
         applied: &AppliedCommand,
-        timing: ExpiryConditions,
+        conditions: ExpiryConditions,
     ) -> Result<(), Violation> {
         // The state machine's clock is the log time: the timestamp that the leader gave the applied
-        // command. The entry may expire only once the log time has reached its deadline.
+        // command. Expiring an entry before the log time reaches its deadline breaks an invariant.
         if applied.log_time < entry.deadline {
             return Err(EXPIRY_ORDER.broken(format!(
                 "at index {} and log time {:?}, {key:?} expires before its deadline {:?}",
@@ -188,8 +186,8 @@ impl ExpiryChecker {
         }
 
         // The log time itself could be wrong, so we also check how long the entry has really lived,
-        // by the simulator's exact timing.
-        self.check_lifetime(key, entry, applied.index, timing)
+        // by the simulator's exact clock.
+        self.check_lifetime(key, entry, applied.index, conditions)
     }
 
     /// Checks that an expired entry has lived for its time to live, within the tolerated clock
@@ -201,16 +199,16 @@ impl ExpiryChecker {
         key: &QualifiedKey,
         entry: &ExpiringEntry,
         index: u64,
-        timing: ExpiryConditions,
+        conditions: ExpiryConditions,
     ) -> Result<(), Violation> {
         // If too many clocks are wrong, the error is unbounded and nothing can be checked.
-        let Some(leader_clock_error_us) = timing.leader_clock_error_max_us else {
+        let Some(leader_clock_error_us) = conditions.leader_clock_error_max_us else {
             return Ok(());
         };
 
         // Two leaders affect an entry: one writes it, and one removes it.
         let two_leaders_error_us = 2 * leader_clock_error_us;
-        let lifetime_us = timing.now_us - entry.written_at_us;
+        let lifetime_us = conditions.now_us - entry.written_at_us;
         let drift_us = entry.ttl_us.max(lifetime_us) * DRIFT_PERCENT_MAX / 100;
         let violation_text = |allowed_us: u64| {
             format!(
@@ -226,11 +224,11 @@ impl ExpiryChecker {
 
         // Check for early expiry. A single leader's clock error cancels out. A later leader has its
         // own error, and also catches up on the lag of the write's timestamp.
-        let has_same_leader = timing.term == entry.write_term;
+        let has_same_leader = conditions.term == entry.write_term;
         let leader_change_error_us =
             if has_same_leader { 0 } else { two_leaders_error_us + entry.max_timestamp_lag_us };
         let allowed_early_us = drift_us + EARLY_TOLERANCE_US + leader_change_error_us;
-        let longest_lifetime_us = timing.now_us - entry.proposed_at_us;
+        let longest_lifetime_us = conditions.now_us - entry.proposed_at_us;
         if longest_lifetime_us + allowed_early_us < entry.ttl_us {
             return Err(NOT_EARLY.broken(violation_text(allowed_early_us)));
         }
@@ -239,7 +237,7 @@ impl ExpiryChecker {
         let allowed_late_us = two_leaders_error_us
             + drift_us
             + (self.total_leaderless_us - entry.total_leaderless_at_write_us)
-            + timing.elections_without_agreed_time * CLOCK_DISAGREEMENT_DELAY_US
+            + conditions.elections_without_agreed_time * CLOCK_DISAGREEMENT_DELAY_US
             + LATE_TOLERANCE_US;
         if lifetime_us > entry.ttl_us + allowed_late_us {
             return Err(NOT_LATE.broken(violation_text(allowed_late_us)));
@@ -252,7 +250,7 @@ impl ExpiryChecker {
         &mut self,
         event: &KeyEvent,
         applied: &AppliedCommand,
-        timing: ExpiryConditions,
+        conditions: ExpiryConditions,
     ) {
         // If the key was removed, or its new value has no deadline, it can no longer expire.
         let deadline = event.record.as_ref().and_then(|record| record.deadline);
@@ -261,22 +259,20 @@ impl ExpiryChecker {
             return;
         };
 
-        // Otherwise, remember when the entry was written and how long it should live, so that we
-        // can later check that it expires on time.
+        // Otherwise, remember when the entry was written and how long it should live. When the
+        // entry expires, we will check that its lifetime was about right.
         let ttl_ms = deadline.0 - applied.log_time.0;
         let entry = ExpiringEntry {
             deadline,
             ttl_us: ttl_ms * 1_000,
             index: applied.index,
-            write_term: timing.term,
-            proposed_at_us: timing.proposed_us,
-            written_at_us: timing.now_us,
-            // Nothing expires while the cluster has no leader. We note the total time without a
-            // leader so far, and allow the entry to expire late by however much that total grows.
+            write_term: conditions.term,
+            proposed_at_us: conditions.proposed_us,
+            written_at_us: conditions.now_us,
+            // Time without a leader excuses a late expiry, because only a leader expires entries.
             total_leaderless_at_write_us: self.total_leaderless_us,
-            // The leader's timestamps may lag behind the true time. The deadline is then too early
-            // by the same amount, so the entry may expire early under the next leader.
-            max_timestamp_lag_us: timing.timestamp_lag_us,
+            // A lagging timestamp excuses an early expiry, because the deadline is based on it.
+            max_timestamp_lag_us: conditions.timestamp_lag_us,
         };
         self.expiring_entries.insert(event.key.clone(), entry);
     }

@@ -88,15 +88,14 @@ impl StateMachineChecker {
         // The leader gives each command a timestamp (its log time), which must never go backwards.
         self.check_log_time_grows(applied)?;
 
-        // The revision counts the changes to the store, so each change must increase it by one. We
-        // only compare revisions within an epoch. A new epoch begins whenever the cluster is
-        // rebuilt from one surviving node.
+        // The revision counts the changes to the store, so each change must increase it by one.
+        // The epoch identifies the cluster, and we only compare revisions of the same cluster.
         check_revision_grows(applied, self.last_revision_in(epoch))?;
 
-        // A command from a client session of an earlier epoch must be rejected.
+        // The cluster must reject the command if its client session belongs to another epoch.
         check_session_epoch(applied, epoch)?;
 
-        // Each written entry must have the epoch and the command's revision as its version.
+        // The version of each written entry must be the pair (epoch, revision).
         check_versions(applied, epoch)?;
 
         self.record_last_command(applied, epoch);

@@ -54,8 +54,8 @@ impl fmt::Display for Voters {
 /// Checks that all nodes agree on the voters, and that each change of the voters is safe.
 #[derive(Debug, Default)]
 pub(crate) struct MembershipChecker {
-    /// Newest configuration, and the log index at which it was first observed.
-    newest_configuration: Option<(u64, Voters)>,
+    /// Newest voters, and the log index at which they were first observed.
+    newest_voters: Option<(u64, Voters)>,
     /// Voters after the membership change at each log index.
     voters_after_change: BTreeMap<u64, VotersAfterChange>,
 }
@@ -85,27 +85,26 @@ impl MembershipChecker {
         self.record_voters_after_changes(applied_change_indexes, &voters);
         self.check_same_voters(node.status().id, applied_index, &voters)?;
 
-        // If this is the first node to reach a new configuration, check that the change is safe:
-        // every quorum of the new voters must overlap every quorum of the previous voters.
-        let is_new_configuration = self.is_new_configuration(applied_index, &voters);
-        if is_new_configuration {
-            self.check_quorum_overlap(applied_index, &voters)?;
-            self.newest_configuration = Some((applied_index, voters));
+        // The rest is only needed once for each change, when the first node reaches new voters.
+        if !self.are_voters_new(applied_index, &voters) {
+            return Ok(false);
         }
 
-        // Tell the caller if the cluster has just entered joint consensus, where it needs
-        // majorities of both the old and the new voters. That is a good moment to inject a crash.
-        let has_entered_joint_consensus = is_new_configuration && self.is_joint();
-        Ok(has_entered_joint_consensus)
+        // Every quorum of the new voters must overlap every quorum of the previous voters.
+        self.check_quorum_overlap(applied_index, &voters)?;
+        self.newest_voters = Some((applied_index, voters));
+
+        // Return whether the change has begun joint consensus, which has both old and new voters.
+        Ok(self.is_joint())
     }
 
     /// Returns true if `voters` at log index `index` are newer than, and differ from, the last known voters.
-    fn is_new_configuration(&self, index: u64, voters: &Voters) -> bool {
+    fn are_voters_new(&self, index: u64, voters: &Voters) -> bool {
         // A node that has just joined does not know the voters yet.
         if voters.current.is_empty() {
             return false;
         }
-        match &self.newest_configuration {
+        match &self.newest_voters {
             Some((newest_index, newest_voters)) => index > *newest_index && voters != newest_voters,
             None => true,
         }
@@ -113,7 +112,7 @@ impl MembershipChecker {
 
     /// Checks that the quorums of a new configuration overlap those of the previous configuration.
     fn check_quorum_overlap(&self, index: u64, voters: &Voters) -> Result<(), Violation> {
-        let Some((previous_index, previous_voters)) = &self.newest_configuration else {
+        let Some((previous_index, previous_voters)) = &self.newest_voters else {
             return Ok(());
         };
 
@@ -133,7 +132,7 @@ impl MembershipChecker {
         // after change 6, but the voters after change 5 remain unknown.
         let Some((last_index, earlier_indexes)) = change_log_indexes.split_last() else { return };
 
-        // Only the first node to apply a change records it. Later nodes are compared against it.
+        // If another node has applied a change before, we keep what we recorded then.
         for index in earlier_indexes {
             self.voters_after_change.entry(*index).or_insert(VotersAfterChange::Unknown);
         }
@@ -175,7 +174,7 @@ impl MembershipChecker {
 
     /// Forgets all configurations, after the cluster was rebuilt from one surviving node.
     pub fn reset_after_recovery(&mut self) {
-        self.newest_configuration = None;
+        self.newest_voters = None;
         self.voters_after_change.clear();
     }
 
@@ -183,26 +182,24 @@ impl MembershipChecker {
     ///
     /// `is_included` returns true for the members of the group.
     pub fn is_quorum(&self, is_included: impl Fn(RaftId) -> bool) -> bool {
-        self.newest_configuration
-            .as_ref()
-            .is_some_and(|(_, voters)| has_quorum(voters, is_included))
+        self.newest_voters.as_ref().is_some_and(|(_, voters)| has_quorum(voters, is_included))
     }
 
     /// Returns true if the newest configuration is joint: it still needs a majority of the old
     /// voters too.
     pub fn is_joint(&self) -> bool {
-        self.newest_configuration.as_ref().is_some_and(|(_, voters)| !voters.old.is_empty())
+        self.newest_voters.as_ref().is_some_and(|(_, voters)| !voters.old.is_empty())
     }
 
     /// Returns the log index at which the newest configuration was first observed, or 0 before the
     /// first one.
     pub fn newest_index(&self) -> u64 {
-        self.newest_configuration.as_ref().map_or(0, |(index, _)| *index)
+        self.newest_voters.as_ref().map_or(0, |(index, _)| *index)
     }
 
     /// Returns the voters of the newest configuration; old and new voters if it is joint.
     pub fn voters(&self) -> impl Iterator<Item = RaftId> {
-        let newest = self.newest_configuration.iter();
+        let newest = self.newest_voters.iter();
         newest.flat_map(|(_, voters)| voters.current.union(&voters.old)).copied()
     }
 }

@@ -48,9 +48,9 @@ pub(crate) struct RaftChecker {
     /// Lower bound for the time at which each log entry was proposed, in microseconds.
     proposal_times_us: BTreeMap<EntryId, u64>,
     /// For each log index, the first entry that became durable on any node.
-    durable_entries: FirstSeenByIndex<EntryFingerprint>,
-    /// Durable entries that conflict with the first durable entry at their index: they have another term.
-    conflicting_entries: BTreeMap<EntryId, EntryFingerprint>,
+    first_entry_by_index: FirstSeenByIndex<EntryFingerprint>,
+    /// Durable entries whose term differs from that of the first durable entry at their index.
+    overflow_entries: BTreeMap<EntryId, EntryFingerprint>,
     /// Term of the committed entry at each index.
     committed_terms: FirstSeenByIndex<u64>,
     /// For each term, the last log entry that any node committed while it was in that term.
@@ -101,14 +101,14 @@ impl RaftChecker {
     /// nodes, and so are all entries before them.
     pub fn check_entries(&mut self, synced_entries: &[EntryFingerprint]) -> Result<(), Violation> {
         for entry in synced_entries {
-            // Entries with the same index and term must be equal on all nodes, so we compare each
-            // entry with the first such entry that any node has synced.
-            let first = self.first_with_same_index_and_term(*entry);
-            let has_same_content = entry.content_hash == first.content_hash;
+            // Entries with the same index and term must be equal on all nodes. The first one that
+            // any node syncs becomes the reference, and we compare all later ones with it.
+            let reference = self.get_or_insert_reference_entry(*entry);
+            let has_same_content = entry.content_hash == reference.content_hash;
 
-            // The logs must also be equal before the entry. It is enough to compare the term of the
-            // previous entry in the log, since that entry goes through this same check.
-            let has_same_previous_entry = entry.previous_term == first.previous_term;
+            // The logs must also be equal before the entry. If the previous entries have the same
+            // term, this check has already compared them, and so on back to the start of the log.
+            let has_same_previous_entry = entry.previous_term == reference.previous_term;
             if has_same_content && has_same_previous_entry {
                 continue;
             }
@@ -126,19 +126,19 @@ impl RaftChecker {
         Ok(())
     }
 
-    /// Returns the recorded entry with the same index and term, or else records and returns
-    /// `entry`.
-    fn first_with_same_index_and_term(&mut self, entry: EntryFingerprint) -> EntryFingerprint {
+    /// Returns the first synced entry with the same index and term, which may be `entry` itself.
+    fn get_or_insert_reference_entry(&mut self, entry: EntryFingerprint) -> EntryFingerprint {
+        // The first entry that we see with a given index and term is the reference for all later
+        // ones. Most indexes only ever see one term, so we first look the entry up by index alone.
         let EntryFingerprint { index, term, .. } = entry;
-
-        // Usually, all nodes have the same entry at an index. We record the first that we see.
-        let first_at_index = self.durable_entries.get_or_insert(index, entry);
+        let first_at_index = self.first_entry_by_index.get_or_insert(index, entry);
         if first_at_index.term == term {
             return first_at_index;
         }
 
-        // Leaders of different terms may write different entries at one index. We keep those apart.
-        *self.conflicting_entries.entry(EntryId { index, term }).or_insert(entry)
+        // The index is already taken by an entry of another term, so we use the overflow map,
+        // which is keyed by both index and term.
+        *self.overflow_entries.entry(EntryId { index, term }).or_insert(entry)
     }
 
     /// Returns a lower bound for the time at which a log entry was proposed, in microseconds.
@@ -154,13 +154,13 @@ impl RaftChecker {
         // The cluster has lost its majority, and was rebuilt from the log of one surviving node.
         // That log ends at `last_index`. All later entries are gone, even committed ones, and the
         // new cluster will write different entries at their indexes.
-        self.durable_entries.forget_after(last_index);
+        self.first_entry_by_index.forget_after(last_index);
         self.committed_terms.forget_after(last_index);
 
         // Forget everything else about the old cluster, except for the number of its leaders.
         self.leader_count_before_recovery += self.leaders.len();
         self.leaders.clear();
-        self.conflicting_entries.clear();
+        self.overflow_entries.clear();
         self.proposal_times_us.clear();
         self.last_commit_by_term.clear();
     }
@@ -228,6 +228,7 @@ impl RaftChecker {
         let Some(committed) = self.last_committed_before_term(leader.term()) else { return Ok(()) };
 
         // The entry may still be in the leader's log, or already be compacted into its snapshot.
+        // A snapshot doesn't keep the term of each entry, so there we can only check the index.
         let is_in_log = leader.term_at(committed.index) == Some(committed.term);
         let is_in_snapshot = committed.index < leader.log().first_index();
         if is_in_log || is_in_snapshot {
@@ -287,14 +288,8 @@ pub(super) fn check_term_and_commit_index_never_decrease(
 fn fingerprint_entries(node: &Node, batch: &Batch) -> Vec<EntryFingerprint> {
     let Some(first_entry) = batch.entries.first() else { return Vec::new() };
 
-    // A fingerprint summarizes an entry, and includes the term of the entry before it. For the
-    // batch's first entry, we look that term up in the node's log. But if the batch resets the log
-    // to a snapshot, the first entry comes right after the snapshot, so we use the snapshot's term.
-    let mut previous_term = match batch.reset {
-        Some((_snapshot_index, snapshot_term)) => snapshot_term,
-        None => node.log().term_at(first_entry.index - 1).unwrap_or(0),
-    };
-
+    // A fingerprint summarizes an entry, and includes the term of the entry before it.
+    let mut previous_term = term_before_batch(node, batch, first_entry.index);
     let mut fingerprints = Vec::with_capacity(batch.entries.len());
     for entry in &batch.entries {
         let StoredEntry { index, term, .. } = *entry;
@@ -303,6 +298,17 @@ fn fingerprint_entries(node: &Node, batch: &Batch) -> Vec<EntryFingerprint> {
         previous_term = term;
     }
     fingerprints
+}
+
+fn term_before_batch(node: &Node, batch: &Batch, first_index: u64) -> u64 {
+    // A batch may reset the log, replacing all old entries with a snapshot. The batch's entries
+    // then come right after that snapshot.
+    if let Some((_snapshot_index, snapshot_term)) = batch.reset {
+        return snapshot_term;
+    }
+
+    // Otherwise, they follow an entry in the node's log. Term 0 stands for a missing entry.
+    node.log().term_at(first_index - 1).unwrap_or(0)
 }
 
 /// Hashes everything in a log entry except for its index and term.

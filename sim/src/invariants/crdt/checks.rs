@@ -22,13 +22,14 @@ impl WriteLog {
         &self,
         node: u8,
         newly_received: &[WriteId],
-        highest_clock_since_arrival: UnixMillis,
+        local_clock_max: UnixMillis,
     ) -> Result<(), Violation> {
         // A write with a timestamp far in the future would win against all later writes of its key,
-        // so a replica must not accept it. Clocks may differ by up to the clock bound, so we allow
-        // a timestamp to be that far ahead of the replica's own clock.
-        let clock_bound_ms = self.clock_bound_ms;
-        let latest_allowed_time = highest_clock_since_arrival.after(clock_bound_ms);
+        // so a replica must not accept it. A timestamp may be ahead of the replica's clock only by
+        // the maximum clock skew. That clock can jump back, so we use its highest reading since
+        // the writes arrived.
+        let max_clock_skew_ms = self.max_clock_skew_ms;
+        let latest_allowed_time = local_clock_max.after(max_clock_skew_ms);
         for id in newly_received {
             let write_time = self.writes[id].wall_clock_time();
             if write_time > latest_allowed_time {
@@ -36,8 +37,8 @@ impl WriteLog {
                 let write = self.describe_write_id(*id);
                 return Err(NOTHING_FROM_THE_FUTURE.broken(format!(
                     "{node} has accepted this write, whose timestamp is {write_time:?}: {write}. \
-                     Its own clock has shown at most {highest_clock_since_arrival:?} since the \
-                     write arrived, and the clock bound is {clock_bound_ms} ms"
+                     Its own clock has shown at most {local_clock_max:?} since the \
+                     write arrived, and the clock bound is {max_clock_skew_ms} ms"
                 )));
             }
         }
@@ -50,7 +51,7 @@ impl WriteLog {
         node: u8,
         fastest_clock_time: UnixMillis,
     ) -> Result<(), Violation> {
-        let replica = self.replica_on(node);
+        let replica = self.observed_replica(node);
         for (key, (newest_stamp, newest_id)) in &replica.newest_received {
             // The last writer wins, so the key's entry must have the newest received timestamp.
             let entry_stamp = replica.entries.get(key).copied();
@@ -58,9 +59,8 @@ impl WriteLog {
                 continue;
             }
 
-            // The entry may be missing if it was a tombstone, since replicas drop those eventually.
-            // A delete leaves a tombstone. So does a value that expired long ago by any node's
-            // clock, which is why we go by the fastest clock in the cluster.
+            // Deleted and long-expired values become tombstones, which replicas eventually drop. So
+            // their entries may be missing. The node with the fastest clock expires values first.
             let newest_write = &self.writes[newest_id];
             let may_be_tombstone = self.is_delete_or_long_expired(newest_write, fastest_clock_time);
             if entry_stamp.is_none() && may_be_tombstone {
@@ -89,12 +89,12 @@ impl WriteLog {
             let key = entry.key();
             let matches_write = self.writes.get(&entry.write_id()).is_some_and(|write| {
                 write.key == key
-                    && write.stamp == entry.stamp()
+                    && write.timestamp == entry.stamp()
                     && write.deadline == entry.deadline()
             });
 
-            // The replica also can't have an entry for a key without having received a write to it.
-            let has_received_key = self.replica_on(node).newest_received.contains_key(&key);
+            // We must also have observed the replica receiving some write of this key.
+            let has_received_key = self.observed_replica(node).newest_received.contains_key(&key);
 
             if !matches_write || !has_received_key {
                 let node = NodeName(node);
@@ -148,7 +148,7 @@ impl WriteLog {
         nodes: &BTreeSet<u8>,
     ) -> impl Iterator<Item = (u8, &ObservedReplica)> {
         // A replica serves clients once it has joined, that is, fetched the other members' data.
-        let replicas = nodes.iter().map(|node| (*node, self.replica_on(*node)));
+        let replicas = nodes.iter().map(|node| (*node, self.observed_replica(*node)));
         replicas.filter(|(_, replica)| replica.has_joined)
     }
 
@@ -164,11 +164,10 @@ impl WriteLog {
             return Ok(());
         }
 
-        // Every write that had already reached all members is required to join: the new replica
-        // must have received it, or a newer write of its key. This matters most for deletes, whose
-        // tombstones the members may drop at any time.
-        let replica = self.replica_on(node);
-        for (key, required_stamp) in &self.stamps_required_to_join {
+        // If a write had reached all existing members, the new replica must have received that
+        // write too, or a newer write of the same key.
+        let replica = self.observed_replica(node);
+        for (key, required_stamp) in &self.min_timestamps_for_new_replicas {
             if replica.has_received_write_or_newer(key, *required_stamp) {
                 continue;
             }
@@ -197,10 +196,9 @@ impl WriteLog {
             return Ok(());
         }
 
-        // The replica tracks which writes it assumes to be known to all members, and drops the
-        // tombstones of those writes. If it assumes too much, deleted values can come back. So we
-        // compare its assumption with the writes that each other member has really received. We
-        // skip members that don't serve clients yet, since they are still fetching their data.
+        // The replica tracks the writes that it assumes all members have received. Compare that
+        // assumption with the writes that each other member has really received. We skip members
+        // that don't serve clients yet, because they are still fetching their data.
         let assumed_writes = replica.known_to_all();
         for (member, member_replica) in self.replicas_serving_clients(member_nodes) {
             let received_writes = &member_replica.received_writes;
@@ -266,14 +264,15 @@ impl WriteLog {
     ) -> Result<(), Violation> {
         // Two replicas that have received the same writes must have the same values, so we compare
         // this replica with every other one that serves clients and has the same writes.
-        let replica = self.replica_on(node);
+        let replica = self.observed_replica(node);
         for (other_node, other_replica) in self.replicas_serving_clients(member_nodes) {
             if other_node == node || other_replica.received_writes != replica.received_writes {
                 continue;
             }
 
-            // Leave out values that can expire, since each replica expires them by its own clock.
-            if other_replica.non_expiring_values == replica.non_expiring_values {
+            // Each replica expires values by its own clock, so we compare only non-expiring values.
+            let has_same_values = other_replica.non_expiring_values == replica.non_expiring_values;
+            if has_same_values {
                 continue;
             }
 
@@ -294,7 +293,7 @@ impl WriteLog {
     /// Checks that the replica on a node still has these writes, which it has acknowledged to
     /// clients.
     pub(super) fn check_acknowledged(&self, node: u8, ids: &[WriteId]) -> Result<(), Violation> {
-        let replica = &self.observed[usize::from(node)];
+        let replica = &self.observed_replicas[usize::from(node)];
         let Some(id) = ids.iter().find(|id| !replica.has_received(**id)) else { return Ok(()) };
         Err(ACKNOWLEDGED_WRITE_IS_KEPT.broken(format!(
             "{} has acknowledged a write and does not contain it: {}",

@@ -1,7 +1,7 @@
 //! Checks at the end of a run: the replicas have converged and lost no surviving write.
 
 use plimsoll::clock::UnixMillis;
-use plimsoll::crdt::{Replica, WriteId};
+use plimsoll::crdt::{Replica, Stamp, WriteId};
 use plimsoll::kv::QualifiedKey;
 
 use super::promises::{
@@ -66,34 +66,26 @@ impl WriteLog {
         converged_replica: &Replica,
         members: &[(u8, &Replica)],
     ) -> Result<(), Violation> {
-        // The newest write that the replicas have received must win. If it is a delete or has a
-        // time to live, the key must be gone now that the run is over.
-        let received_writes = converged_replica.received_writes();
-        let newest_received = self.find_newest_write(key, |id| received_writes.contains(*id));
-        let expected_stamp = match newest_received {
-            Some(write) if write.is_permanent_value() => Some(write.stamp),
-            _ => None,
-        };
+        // The replicas have converged. Their entry must come from the newest write that they know.
+        let known_writes = converged_replica.received_writes();
+        let newest_known = self.find_newest_write(key, |id| known_writes.contains(*id));
         let actual_stamp = converged_replica.map().entry(key).map(|entry| entry.stamp());
-        let has_wrong_entry = actual_stamp != expected_stamp;
+        let has_wrong_entry = actual_stamp != newest_known.and_then(Write::stamp_at_end_of_run);
 
-        // The replicas also must not have missed a newer write. A write may get lost if the node
-        // that accepted it loses its data or is removed. All other stored writes have survived, and
-        // the replicas must have received the newest of them, or an even newer write.
+        // They also must not have missed a newer write that has survived. A write survives if the
+        // node that accepted it still stores it, and is still a member.
         let newest_survivor = self.find_newest_write(key, |id| self.has_survived(id, members));
-        let has_missed_survivor = match (newest_survivor, newest_received) {
-            (Some(survivor), Some(received)) => survivor.stamp > received.stamp,
-            (Some(_), None) => true,
-            (None, _) => false,
-        };
+        let has_missed_survivor = newest_survivor.is_some_and(|survivor| {
+            newest_known.is_none_or(|known| known.timestamp < survivor.timestamp)
+        });
 
         if has_wrong_entry || has_missed_survivor {
             let entry = self.describe_stamp(key, actual_stamp);
-            let received = self.describe_stamp(key, newest_received.map(|write| write.stamp));
-            let survivor = self.describe_stamp(key, newest_survivor.map(|write| write.stamp));
+            let known = self.describe_stamp(key, newest_known.map(|write| write.timestamp));
+            let survivor = self.describe_stamp(key, newest_survivor.map(|write| write.timestamp));
             let history = self.describe_key_history(key);
             return Err(REPLICAS_CONVERGE.broken(format!(
-                "all replicas contain {entry}. The newest write that they know: {received}. \
+                "all replicas contain {entry}. The newest write that they know: {known}. \
                  The newest write that survived: {survivor}{history}"
             )));
         }
@@ -151,9 +143,12 @@ impl WriteLog {
 }
 
 impl Write {
-    /// Returns true if the write stores a value that never expires.
-    const fn is_permanent_value(&self) -> bool {
-        self.value.is_some() && self.deadline.is_none()
+    /// Returns the timestamp of the entry that this write leaves for good, if any.
+    fn stamp_at_end_of_run(&self) -> Option<Stamp> {
+        // A run ends only after all values with a time to live have expired, and all tombstones
+        // have been dropped. So only a value that never expires still has an entry.
+        let is_permanent_value = self.value.is_some() && self.deadline.is_none();
+        is_permanent_value.then_some(self.timestamp)
     }
 }
 
@@ -163,9 +158,9 @@ fn check_tombstones_dropped(node: u8, replica: &Replica) -> Result<(), Violation
     let status = replica.status();
     let tombstone_count = status.tombstones;
 
-    // It must also be able to drop future tombstones. Two things would prevent that:
-    // - Another member blocks it, because the replica can't tell if that member has all deletes.
-    // - It has not yet fetched its missing data from every other member.
+    // The replica must also be able to drop future tombstones. That has two requirements:
+    // - No member is blocking. A member blocks as long as it may be missing a delete.
+    // - The replica has fetched its missing data from every other member.
     let blocking_members = &status.blocking;
     let has_fetched_missing_data = status.is_whole;
     let can_drop_future_tombstones = blocking_members.is_empty() && has_fetched_missing_data;

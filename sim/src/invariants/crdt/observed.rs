@@ -59,15 +59,15 @@ impl ObservedReplica {
     pub fn record_received_write(&mut self, write: &Write) {
         // Writes can arrive in any order, so we keep the write with the greatest timestamp as the
         // newest write of its key.
-        let received = (write.stamp, write.id);
+        let received = (write.timestamp, write.id);
         let newest_of_key = self.newest_received.entry(write.key.clone()).or_insert(received);
         if received > *newest_of_key {
             *newest_of_key = received;
         }
 
         // Also keep the greatest timestamp across all keys.
-        if self.greatest_stamp.is_none_or(|greatest| write.stamp > greatest) {
-            self.greatest_stamp = Some(write.stamp);
+        if self.greatest_stamp.is_none_or(|greatest| write.timestamp > greatest) {
+            self.greatest_stamp = Some(write.timestamp);
         }
     }
 
@@ -95,11 +95,13 @@ impl ObservedReplica {
         &'a self,
         other: &'a Self,
     ) -> Option<&'a QualifiedKey> {
+        // Replicas expire values at different times, so we compare only values that never expire.
+        // Each value is represented by its key and the timestamp of its write.
         let our_values = &self.non_expiring_values;
         let their_values = &other.non_expiring_values;
         let only_ours = our_values.iter().find(|value| !their_values.contains(value));
         let only_theirs = their_values.iter().find(|value| !our_values.contains(value));
-        let (key, _stamp) = only_ours.or(only_theirs)?;
+        let (key, _timestamp) = only_ours.or(only_theirs)?;
         Some(key)
     }
 

@@ -21,14 +21,15 @@ impl WriteLog {
         requested_value: Option<&Encoded>,
         acknowledgement: (Stamp, Option<UnixMillis>),
     ) -> Result<(), Violation> {
-        // A replica acknowledges a client's write by returning the write's timestamp and expiry
-        // deadline. We must have recorded a write with both, and with the requested value.
-        let (stamp, deadline) = acknowledgement;
-        let recorded_write = self.find_write_id(key, stamp).map(|id| &self.writes[&id]);
-        let matching_write = recorded_write
+        // A replica acknowledges a client's write by returning its timestamp and expiry deadline.
+        let (timestamp, deadline) = acknowledgement;
+
+        // Find the write that has this timestamp. Its value and deadline must match too.
+        let matching_write = self
+            .find_write(key, timestamp)
             .filter(|write| write.value.as_ref() == requested_value && write.deadline == deadline);
         let Some(write) = matching_write else {
-            let other_write = self.describe_stamp(key, Some(stamp));
+            let other_write = self.describe_stamp(key, Some(timestamp));
             let history = self.describe_key_history(key);
             return Err(ACKNOWLEDGED_WRITE_IS_KEPT.broken(format!(
                 "the acknowledgement of a write to {key:?} names another write: \
@@ -41,9 +42,7 @@ impl WriteLog {
         if write.state == WriteState::Lost {
             return Ok(());
         }
-
-        // Record the acknowledgement, which also checks that the replica still has the write.
-        self.acknowledge(write.node, write.id)
+        self.mark_acknowledged_and_check_kept(write.node, write.id)
     }
 
     /// Describes the write that set `key` to `value`, or returns None if no replica has
@@ -57,16 +56,16 @@ impl WriteLog {
     /// Returns the identity under which a node's replica writes, or None if it was not observed
     /// yet.
     pub fn author_at(&self, node: u8) -> Option<Author> {
-        self.observed[usize::from(node)].author
+        self.observed_replicas[usize::from(node)].author
     }
 
     /// Returns the number of writes that only the replica on this node has.
     pub fn count_unreplicated(&self, node: u8) -> usize {
         let node = usize::from(node);
         let is_only_on_node = |id: WriteId| {
-            let mut other_nodes = (0..self.observed.len()).filter(|other| *other != node);
-            self.observed[node].has_received(id)
-                && !other_nodes.any(|other| self.observed[other].has_received(id))
+            let mut other_nodes = (0..self.observed_replicas.len()).filter(|other| *other != node);
+            self.observed_replicas[node].has_received(id)
+                && !other_nodes.any(|other| self.observed_replicas[other].has_received(id))
         };
         self.writes.keys().filter(|id| is_only_on_node(**id)).count()
     }
@@ -75,7 +74,7 @@ impl WriteLog {
     pub fn count_merged(&self) -> usize {
         // A replica merges each write that it receives from another node.
         let mut merged_count = 0;
-        for (node, replica) in self.observed.iter().enumerate() {
+        for (node, replica) in self.observed_replicas.iter().enumerate() {
             for (id, write) in &self.writes {
                 let is_from_other_node = usize::from(write.node) != node;
                 if is_from_other_node && replica.has_received(*id) {

@@ -12,22 +12,23 @@ use crate::names::NodeName;
 impl WriteLog {
     /// Checks that a read returns a value that was written, and not an older one than the client has seen.
     ///
-    /// `last_seen_stamp` is the timestamp of the key's newest write that the client has seen at
+    /// `last_seen_timestamp` is the timestamp of the key's newest write that the client has seen at
     /// this replica. `fastest_clock_time` is the highest reading of any node's clock so far.
     pub fn check_read(
         &self,
         key: &QualifiedKey,
         result: Option<&VisibleValue>,
-        last_seen_stamp: Option<Stamp>,
+        last_seen_timestamp: Option<Stamp>,
         fastest_clock_time: UnixMillis,
     ) -> Result<(), Violation> {
+        // If the read found no value, the node with the fastest clock may have expired it.
         let Some(result) = result else {
-            return self.check_absent(key, last_seen_stamp, fastest_clock_time);
+            return self.check_absent(key, last_seen_timestamp, fastest_clock_time);
         };
 
-        // The result must have the value and the deadline of the write with its timestamp.
-        let write = self.find_write_id(key, result.stamp).map(|id| &self.writes[&id]);
-        let is_as_written = write.is_some_and(|write| {
+        // The result's timestamp (its stamp) identifies the write that the client has read. The
+        // result must have the same value and expiry deadline as that write.
+        let is_as_written = self.find_write(key, result.stamp).is_some_and(|write| {
             write.deadline == result.deadline && write.value.as_ref() == Some(&result.value)
         });
         if !is_as_written {
@@ -41,11 +42,11 @@ impl WriteLog {
         }
 
         // At the same replica, a client must not see an older value than before.
-        if Some(result.stamp) < last_seen_stamp {
+        if last_seen_timestamp.is_some_and(|last_seen| result.stamp < last_seen) {
             return Err(READS_OWN_WRITES.broken(format!(
                 "a client read an old value: {}. It had already seen a newer write at this replica: {}{}",
                 self.describe_stamp(key, Some(result.stamp)),
-                self.describe_stamp(key, last_seen_stamp),
+                self.describe_stamp(key, last_seen_timestamp),
                 self.describe_key_history(key)
             )));
         }
@@ -56,20 +57,21 @@ impl WriteLog {
     fn check_absent(
         &self,
         key: &QualifiedKey,
-        last_seen_stamp: Option<Stamp>,
+        last_seen_timestamp: Option<Stamp>,
         fastest_clock_time: UnixMillis,
     ) -> Result<(), Violation> {
         // A client has read the key and found no value. That's fine if it has never seen one.
-        let Some(last_seen_stamp) = last_seen_stamp else { return Ok(()) };
+        let Some(last_seen_timestamp) = last_seen_timestamp else { return Ok(()) };
 
-        // Otherwise, the write that it saw last, or a newer one, must be a delete or have expired.
-        // Any node may have expired the value, so we go by the fastest clock in the cluster.
-        for write in self.writes_at_or_after(key, last_seen_stamp) {
+        // The client has seen a value, so something must have removed that value since. Look for a
+        // delete or an expired value, starting at the write that the client saw last.
+        for write in self.writes_at_or_after(key, last_seen_timestamp) {
+            // A value expires first on the node with the fastest clock.
             if write.is_delete() || write.is_expired_at(fastest_clock_time) {
                 return Ok(());
             }
         }
-        let last_seen_write = self.describe_stamp(key, Some(last_seen_stamp));
+        let last_seen_write = self.describe_stamp(key, Some(last_seen_timestamp));
         let history = self.describe_key_history(key);
         Err(READS_OWN_WRITES.broken(format!(
             "a client found no value of {key:?}, but it had seen one at this replica: \
@@ -95,17 +97,14 @@ impl WriteLog {
         returned_value: Option<&VisibleValue>,
         clocks: ClockReadings,
     ) -> Result<bool, Violation> {
-        // A read must reflect the newest write of the key that the replica has received.
+        // A client has read `key` from `replica`, which runs on `node`. The read must reflect the
+        // newest write of the key that the replica has received.
         let newest_write = self.newest_received_write(node, key);
         let may_have_expired =
             newest_write.is_some_and(|write| self.may_have_expired(write, replica, clocks));
         let is_correct = match (returned_value, newest_write) {
-            // A returned value must come from the newest write, and must not have expired yet.
-            (Some(value), Some(write)) => {
-                let has_expired = value.deadline.is_some_and(|deadline| deadline <= clocks.now);
-                value.stamp == write.stamp && !has_expired
-            }
-            // The read may return nothing only if the newest write is a delete or has expired.
+            (Some(value), Some(write)) => is_live_value_of(write, value, clocks.now),
+            // The read may return nothing if the newest write is a delete or may have expired.
             (None, Some(write)) => write.is_delete() || may_have_expired,
             // If the replica has received no write, the read must return nothing.
             (_, None) => returned_value.is_none(),
@@ -114,7 +113,7 @@ impl WriteLog {
             let name = NodeName(node);
             let now = clocks.now;
             let returned = self.describe_stamp(key, returned_value.map(|value| value.stamp));
-            let newest_stamp = self.replica_on(node).newest_received_stamp(key);
+            let newest_stamp = self.observed_replica(node).newest_received_stamp(key);
             let newest = self.describe_stamp(key, newest_stamp);
             let history = self.describe_key_history(key);
             return Err(READS_THE_NEWEST.broken(format!(
@@ -141,7 +140,7 @@ impl WriteLog {
 
     /// Returns the newest write of a key that the replica on a node has received.
     fn newest_received_write(&self, node: u8, key: &QualifiedKey) -> Option<&Write> {
-        let (_stamp, id) = self.replica_on(node).newest_received.get(key)?;
+        let (_stamp, id) = self.observed_replica(node).newest_received.get(key)?;
         Some(&self.writes[id])
     }
 
@@ -150,16 +149,23 @@ impl WriteLog {
         // Only a value with a deadline can expire.
         let (Some(_value), Some(deadline)) = (&write.value, write.deadline) else { return false };
 
-        // Each node has its own clock. The replica expires the value once its own clock reaches the
-        // deadline, and the value stays expired even if that clock jumps back later.
+        // The replica may have expired the value if its own clock has ever reached the deadline.
+        // The value then stays expired, even if that clock jumps back.
         if clocks.own_clock_may_have_reached(deadline) {
             return true;
         }
 
-        // Another node with a faster clock may also remove the value from all replicas. It must
-        // first wait until the removal time, which is the deadline plus a margin for clock skew.
-        let removal_time = self.earliest_removal_time(deadline);
+        // A node with a faster clock may also remove the value from all replicas, once its clock is
+        // safely past the deadline. If that has happened, this replica no longer stores the value.
+        let is_removal_allowed = clocks.any_clock_has_reached(self.earliest_removal_time(deadline));
         let stored_value = replica.map().entry(&write.key).and_then(|entry| entry.value());
-        stored_value.is_none() && clocks.any_clock_has_reached(removal_time)
+        is_removal_allowed && stored_value.is_none()
     }
+}
+
+/// Returns true if a value comes from `write`, and has not expired at the time `now`.
+fn is_live_value_of(write: &Write, value: &VisibleValue, now: UnixMillis) -> bool {
+    let has_same_timestamp = value.stamp == write.timestamp;
+    let has_expired = value.deadline.is_some_and(|deadline| deadline <= now);
+    has_same_timestamp && !has_expired
 }

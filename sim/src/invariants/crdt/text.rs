@@ -52,7 +52,7 @@ impl WriteLog {
         let skipped = writes.len().saturating_sub(LISTED_WRITES_MAX);
         for id in writes.values().skip(skipped) {
             let mut nodes = Vec::new();
-            for (node_index, replica) in (0_u8..).zip(&self.observed) {
+            for (node_index, replica) in (0_u8..).zip(&self.observed_replicas) {
                 if replica.has_received(*id) {
                     nodes.push(NodeName(node_index).to_string());
                 }
