@@ -108,7 +108,7 @@ impl Replicas {
         match &self.access {
             ClusterAccess::Node(node) => {
                 let replicas = self.local_replicas(node)?;
-                replica_requests::page(replicas, self.kind, keyspace, query, filter).await
+                replica_requests::read_page(replicas, self.kind, keyspace, query, filter).await
             }
             // A closure cannot be sent to a remote node, so the caller must filter the page.
             ClusterAccess::Client(client) => {

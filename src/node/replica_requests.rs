@@ -141,17 +141,6 @@ pub(crate) async fn read_page(
     task_result.map_err(|error| Error::internal(format!("the listing failed: {error}")))?
 }
 
-#[deprecated(note = "renamed to `read_page`")] // TEMPORARY
-pub(crate) async fn page(
-    replicas: &CrdtHandle,
-    kind: ReplicaKind,
-    keyspace: Keyspace,
-    query: ListQuery,
-    filter: Option<impl Fn(&str) -> bool + Send + 'static>,
-) -> Result<KeyPage<VisibleValue>> {
-    read_page(replicas, kind, keyspace, query, filter).await
-}
-
 /// Converts the result of a write to the form that is sent to clients.
 pub(crate) fn to_client_result(written: &WriteResult) -> ReplicaWriteResult {
     let WriteResult { stamp, deadline, was_shown, .. } = *written;

@@ -90,15 +90,6 @@ pub(crate) use wire::{read_change, write_change};
 
 pub use crate::old_names::raft::*;
 
-/// Former name of [`load_single_node_state`].
-#[deprecated(note = "renamed to `load_single_node_state`")] // TEMPORARY
-pub fn machine_of_only_member(
-    identity: &Identity,
-    recovered: crate::storage::Recovered,
-) -> Result<Option<crate::kv::StateMachine>, StartError> {
-    load_single_node_state(identity, recovered)
-}
-
 /// Random id of a Raft node, created together with its data directory. Never 0 and never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RaftId(pub u64);

@@ -151,7 +151,8 @@ impl CrdtWorld {
         let operation = write.operation;
         self.trace_acknowledgement(host_index, operation);
         self.clients.finish(operation.number);
-        self.write_checkers[operation.replica_kind].acknowledge(host_index, write.id)?;
+        self.write_checkers[operation.replica_kind]
+            .mark_acknowledged_and_check_kept(host_index, write.id)?;
 
         // A client must read its own writes, so later reads must not return an older value.
         self.record_write_as_seen_by_client(host_index, write);

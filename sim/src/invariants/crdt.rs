@@ -337,11 +337,6 @@ impl WriteLog {
         self.check_acknowledged(node, &[id])
     }
 
-    #[deprecated(note = "renamed to `mark_acknowledged_and_check_kept`")] // TEMPORARY
-    pub fn acknowledge(&mut self, node: u8, id: WriteId) -> Result<(), Violation> {
-        self.mark_acknowledged_and_check_kept(node, id)
-    }
-
     /// Records that the replica on a node has lost all or part of its state.
     pub fn record_lost_state(&mut self, node: u8, member_nodes: &BTreeSet<u8>) {
         self.observed_replicas[usize::from(node)] = ObservedReplica::default();

@@ -171,21 +171,6 @@ impl<M> Network<M> {
         }
     }
 
-    #[deprecated(note = "renamed to `plan_deliveries`")] // TEMPORARY
-    pub fn arrivals(
-        &mut self,
-        link: (u8, u8),
-        message: M,
-        now_us: u64,
-        latency_us: u64,
-        fault: Option<Fault>,
-    ) -> Vec<(ArrivalUs, M)>
-    where
-        M: Clone,
-    {
-        self.plan_deliveries(link, message, now_us, latency_us, fault)
-    }
-
     /// Starts a network fault, which makes links drop, hold back or delay their messages.
     pub fn begin_fault(&mut self, fault: Fault) {
         for link in self.links_affected_by(fault) {

@@ -214,16 +214,6 @@ impl WriteLog {
         Ok(())
     }
 
-    #[deprecated(note = "renamed to `check_assumed_replication`")] // TEMPORARY
-    pub fn check_known_to_all(
-        &self,
-        node: u8,
-        replica: &Replica,
-        member_nodes: &BTreeSet<u8>,
-    ) -> Result<(), Violation> {
-        self.check_assumed_replication(node, replica, member_nodes)
-    }
-
     /// Checks that a replica returns no value that a fully replicated write has replaced.
     pub(super) fn check_no_older_value(
         &self,

@@ -54,11 +54,6 @@ impl WriteLog {
         Ok(())
     }
 
-    #[deprecated(note = "renamed to `check_converged`")] // TEMPORARY
-    pub fn check_end(&self, replicas: &[(u8, &Replica)]) -> Result<(), Violation> {
-        self.check_converged(replicas)
-    }
-
     /// Checks that the newest write of a key has won, and that no newer stored write was lost.
     fn check_newest_write_won(
         &self,

@@ -127,17 +127,6 @@ impl WriteLog {
         Ok(has_hit_expired_value)
     }
 
-    #[deprecated(note = "renamed to `check_read_and_detect_expiry`")] // TEMPORARY
-    pub fn check_newest(
-        &self,
-        node_and_replica: (u8, &Replica),
-        key: &QualifiedKey,
-        returned_value: Option<&VisibleValue>,
-        clocks: ClockReadings,
-    ) -> Result<bool, Violation> {
-        self.check_read_and_detect_expiry(node_and_replica, key, returned_value, clocks)
-    }
-
     /// Returns the newest write of a key that the replica on a node has received.
     fn newest_received_write(&self, node: u8, key: &QualifiedKey) -> Option<&Write> {
         let (_stamp, id) = self.observed_replica(node).newest_received.get(key)?;
