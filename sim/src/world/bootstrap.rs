@@ -27,17 +27,20 @@ use crate::rng::mix;
 
 /// Time after which a bootstrapping node considers a silent peer gone, in milliseconds.
 const PEER_TIMEOUT_MS: u64 = 1_000;
-/// Time until the simulated operator notices that one node too many has started, in microseconds.
+/// Time until the simulated operator notices a node that was started by mistake, in microseconds.
 const EXTRA_NODE_NOTICED_AFTER_US: u64 = 10_000_000;
-/// Maximum delay before the first start of a bootstrapping node, in microseconds.
+/// Maximum delay before a node of a new cluster starts for the first time, in microseconds.
 const START_DELAY_MAX_US: u64 = 2_000_000;
-/// Factor that makes disk faults more likely during the bootstrap, because a node writes only twice then.
+/// Factor that makes disk faults more likely while nodes start a new cluster.
+///
+/// A node writes only twice in this phase, so the usual fault rate would rarely hit a write.
 const BOOTSTRAP_FAULT_RATE_FACTOR: u32 = 40;
 
 impl World {
-    /// Returns the number of nodes that try to bootstrap the cluster in this run.
+    /// Returns how many simulated nodes start with empty disks and try to form a new cluster.
     pub(super) fn bootstrap_node_count(&self) -> usize {
-        // The setting is 0 for no bootstrap, 1 for a normal one, and 2 for one node too many.
+        // If `founding` is 0, the cluster exists from the beginning. If it is 1, exactly the
+        // planned members start. If it is 2, one extra node starts, as if by mistake.
         let extra_nodes = match self.run.plan.founding {
             0 => return 0,
             setting => usize::try_from(setting - 1).expect("a world has few hosts"),
@@ -68,8 +71,8 @@ impl World {
         storage: Storage<MemDisk>,
         identity: Identity,
     ) -> Result<(), Violation> {
-        // A pledge is a node's promise to start one particular cluster. If the simulated node saved
-        // a pledge before it restarted, the pledge must still be on its disk.
+        // Before a restart, the node may have promised to start one particular cluster. It stores
+        // this promise, called a pledge, in its identity file. The pledge must still be there.
         self.checker.bootstraps.check_and_record_pledge(&identity)?;
         let has_pledge = identity.pledge.is_some();
         if has_pledge {
@@ -91,22 +94,22 @@ impl World {
 
     /// Creates the state of the bootstrap protocol for a node that has just started.
     fn new_bootstrap_protocol(&self, index: HostIndex, identity: Identity) -> Bootstrap {
-        // The node will wait until it has found enough peers for a cluster of the planned size.
+        // The node will wait until it has found enough peers for a cluster of the planned size. It
+        // proposes two random numbers, an id and an epoch, to make the new cluster unique.
         let cluster_size = self.initial_member_count();
         let proposal = self.propose_cluster_id_and_epoch(index);
         let own_member = self.hosts[index].member();
         let mut protocol =
             Bootstrap::new(own_member, identity, cluster_size, proposal, PEER_TIMEOUT_MS);
 
-        // The node finds its peers by contacting them, so the protocol needs to know all nodes that
-        // take part in the bootstrap.
+        // Tell the protocol which nodes it should contact.
         for peer in self.hosts.iter().take(self.bootstrap_node_count()) {
             protocol.handle_peer(peer.member());
         }
         protocol
     }
 
-    /// Returns the two random numbers that a node proposes to identify a new cluster.
+    /// Returns a random cluster id and a random epoch, which a node proposes for a new cluster.
     fn propose_cluster_id_and_epoch(&self, index: HostIndex) -> (ClusterId, u64) {
         let mut rng = self.rng_for_node_start(index);
         let cluster_id = ClusterId(rng.next());
@@ -130,7 +133,7 @@ impl World {
         self.process_bootstrap_outputs(index)
     }
 
-    /// Sends the messages of a bootstrapping node, and schedules a disk write if it has state to save.
+    /// Sends the messages of a node that has no cluster yet, and schedules its next disk write.
     fn process_bootstrap_outputs(&mut self, index: HostIndex) -> Result<(), Violation> {
         // A bootstrapping node does no IO itself, so we collect what it wants to save and send.
         let host = &mut self.hosts[index];
@@ -145,8 +148,8 @@ impl World {
             self.schedule_bootstrap_save(index);
         }
 
-        // With hello messages, nodes find each other and agree on the cluster to start. The checker
-        // verifies that a hello only announces state that its sender has saved.
+        // Send the hello messages, with which nodes agree on the cluster to start. A node must not
+        // announce its agreement while the save is still pending, so we check each hello first.
         for (receiver, hello) in hellos {
             self.checker.bootstraps.check_hello(&hello)?;
             self.send(index, Packet::Hello { to: receiver.id, hello: Box::new(hello) });
@@ -161,8 +164,9 @@ impl World {
         self.schedule_for_process(index, duration_us, ProcessEvent::SaveBootstrapState);
     }
 
-    /// Writes the pending state of a bootstrapping node to its disk. A random fault may crash the
-    /// node instead.
+    /// Saves a node's progress in starting or joining a cluster to the node's disk.
+    ///
+    /// A random disk fault may crash the node instead.
     pub(super) fn save_bootstrap_state(&mut self, index: HostIndex) -> Result<(), Violation> {
         // Decide at random whether the disk fails during this save. Saves are rare during a
         // bootstrap, so we raise the fault rate to get enough failures.
@@ -176,8 +180,8 @@ impl World {
             return self.handle_saved_bootstrap_state(index, state);
         }
 
-        // The save has failed, so the node goes down. Unless the power has failed, the node has
-        // seen a storage error and stopped itself, which we count for the coverage report.
+        // The save has failed, either with a storage error or because the power failed. The node
+        // goes down in both cases. The coverage report counts the storage errors.
         if !is_power_failure(fault) {
             self.run.coverage.count_situation(Situation::StorageStopped);
         }
@@ -211,7 +215,7 @@ impl World {
         }
     }
 
-    /// Restarts a bootstrapping node as a Raft node, after the node has saved the id of its cluster.
+    /// Restarts a node as a cluster member, once the node has saved the id of its cluster.
     fn restart_as_member(&mut self, index: HostIndex) -> Result<(), Violation> {
         let host = &mut self.hosts[index];
         host.bootstrap_node = None;
@@ -219,7 +223,7 @@ impl World {
         self.start(index)
     }
 
-    /// Crashes a node that has no cluster yet. Without a restart delay, the node stays down.
+    /// Crashes a node that has not joined a cluster. The node restarts only if a delay is given.
     pub(super) fn crash_bootstrap_node(
         &mut self,
         index: HostIndex,
@@ -237,7 +241,9 @@ impl World {
         let is_power_lost = crash_and_maybe_lose_power(&mut disk, crash_seed);
         host.disk = Some(disk.clone());
 
-        // The node's identity file holds its progress in the bootstrap. Check what has survived.
+        // The node may have saved a pledge, which is a promise to start one particular cluster.
+        // Check that the pledge has survived a power failure. A mere process crash proves nothing,
+        // because even unsynced data survives it. We read a copy, as reading may repair the disk.
         let identity = self.read_identity_from_disk(index, disk)?;
         if is_power_lost {
             self.check_pledge_survived(&identity)?;
@@ -264,10 +270,10 @@ impl World {
         self.recover_identity(index, &recovered)
     }
 
-    /// Call this only after a power failure. Otherwise, an unsynced pledge would count as durable.
+    /// Checks that a power failure has not destroyed a node's promise to start a cluster.
     fn check_pledge_survived(&mut self, identity: &Identity) -> Result<(), Violation> {
-        // A pledge is a node's promise to start one particular cluster. A node without a cluster
-        // must never lose its pledge, or it could start a second cluster.
+        // This promise is called a pledge. A node without a cluster must never lose its pledge, or
+        // it could start a second cluster.
         if identity.cluster.is_none() {
             self.checker.bootstraps.check_and_record_pledge(identity)?;
         }
@@ -308,14 +314,15 @@ impl World {
         // If the cluster has started without this node, the node isn't a member yet. The simulated
         // operator will add the node during its maintenance of the cluster.
         let host = &mut self.hosts[index];
-        if self.checker.bootstraps.joins_existing_cluster(host.id, cluster) {
+        let is_latecomer = self.checker.bootstraps.joins_existing_cluster(host.id, cluster);
+        if is_latecomer {
             host.should_bootstrap = false;
             self.operator.enable_maintenance();
             return Ok(());
         }
 
-        // Otherwise, the node is one of the cluster's first members. The checker verifies that all
-        // of them had agreed to start this cluster.
+        // Otherwise, the node is one of the cluster's first members. Record the cluster's start.
+        // This fails unless all of the first members had agreed to start this cluster.
         host.has_bootstrapped = true;
         self.cluster = cluster;
         self.checker.bootstraps.record_cluster_start(host.id, cluster)
@@ -334,8 +341,8 @@ impl World {
 
     fn wipe_stuck_nodes(&mut self) -> Result<(), Violation> {
         // A new cluster starts only once all of its members have promised to start it, and a
-        // promise is final. For example, if A has promised {A, B} but B has promised {B, C}, then A
-        // is stuck forever. A is also stuck if B no longer exists.
+        // promise is final. For example, node A promises to start a cluster with node B. If B has
+        // promised to start a cluster with C instead, or if B no longer exists, A is stuck forever.
         for index in self.hosts.indexes() {
             let host = &self.hosts[index];
             let node_exists = |id| self.hosts.with_id(id).is_some();
@@ -382,14 +389,15 @@ impl World {
         // The node is stuck, because it has promised to start a cluster that can never start.
         self.run.coverage.count_stuck_bootstrap();
 
-        // With an empty disk, the node forgets its promise. Wiping also takes it off the list of
-        // desired members, so we put it back.
+        // With an empty disk, the node forgets its promise. `stop_and_wipe` also gives up on the
+        // node as a member, but we still want it in the cluster.
         self.stop_and_wipe(index)?;
         let host = &mut self.hosts[index];
         host.should_be_member = true;
 
-        // If other nodes have started a cluster meanwhile, the simulated operator will add the node
-        // during its maintenance. Otherwise, the node takes part in the bootstrap again.
+        // There are two ways into the cluster. If other nodes have started the cluster meanwhile,
+        // the operator (a simulated administrator) adds the node. Otherwise, the node tries again
+        // to bootstrap the cluster with its peers.
         if self.checker.bootstraps.has_cluster() {
             self.operator.enable_maintenance();
         } else {
@@ -421,7 +429,7 @@ impl World {
     }
 }
 
-/// Returns the message with which a member reports its cluster to a bootstrapping node.
+/// Returns a member's reply to a node that is looking for a cluster. The reply has the cluster id.
 fn hello_from_member(host: &Host, cluster: ClusterId, now_us: u64) -> Hello {
     // A member does not want to found a new cluster, and has made no pledge (promise) to found one.
     Hello {
@@ -433,7 +441,9 @@ fn hello_from_member(host: &Host, cluster: ClusterId, now_us: u64) -> Hello {
     }
 }
 
-/// Returns a short hash of a bootstrap message, for the check that two runs are identical.
+/// Returns a short hash of a `Hello`, the message with which nodes find each other.
+///
+/// The simulator uses the hash to check that the same seed always produces the same messages.
 pub(crate) fn hello_fingerprint(hello: &Hello) -> u64 {
     let cluster_id = hello.cluster.map_or(0, |cluster| cluster.0);
     let pledge_hash = match &hello.pledge {

@@ -11,7 +11,7 @@ use plimsoll::storage::{MemDisk, SnapshotMeta, Storage, StorageError};
 /// Node that belongs to no cluster yet.
 #[derive(Debug)]
 pub(super) struct BootstrapNode {
-    /// The node's state in the protocol with which nodes agree to start a cluster.
+    /// State of the bootstrap protocol, which lets nodes agree on starting a new cluster.
     pub protocol: Bootstrap,
     /// State that the node is about to write to disk, or None if no write is scheduled.
     pub pending_save: Option<BootstrapState>,
@@ -20,9 +20,10 @@ pub(super) struct BootstrapNode {
 /// State that a bootstrapping node must save before it continues.
 #[derive(Debug)]
 pub(super) enum BootstrapState {
-    /// The node has promised to start a new cluster with a fixed list of members.
+    /// The node has pledged (promised) to start a new cluster with a fixed list of members.
     PledgedToBootstrap(Identity),
-    /// The node is a member of the new cluster, with this identity and this first snapshot.
+    /// The node is a member of a new cluster. The fields are the node's identity, and the metadata
+    /// and contents of the cluster's first snapshot.
     InNewCluster(Identity, SnapshotMeta, Bytes),
     /// The node has found an existing cluster, and joins it with this identity.
     InExistingCluster(Identity),
@@ -33,24 +34,25 @@ impl BootstrapNode {
         Self { protocol, pending_save: None }
     }
 
-    /// Returns the next state that the node must save, or None if there is nothing new to save.
+    /// Returns the node's unsaved progress in starting or joining a cluster, or None.
     pub fn poll_state_to_save(&mut self, own_id: RaftId, now: Now) -> Option<BootstrapState> {
-        // To start a new cluster, a node first saves a pledge: a promise to start the cluster with
-        // certain peers. A new pledge comes as an update of the node's identity.
+        // A node saves up to two things. The first is its pledge: a promise to start a cluster with
+        // certain peers. The protocol hands us the pledge inside the node's identity record.
         if let Some(identity_with_pledge) = self.protocol.poll_save() {
             return Some(BootstrapState::PledgedToBootstrap(identity_with_pledge));
         }
 
-        // Otherwise, only the outcome of the bootstrap remains to be saved. We wait for a pending
-        // save to finish, so that we don't save the same outcome twice.
+        // The second is its membership in the cluster that it has started or joined. We wait for a
+        // pending save to finish, so that we don't save the membership twice.
         if self.pending_save.is_some() {
             return None;
         }
-        self.bootstrap_outcome(own_id, now)
+        self.membership_to_save(own_id, now)
     }
 
-    /// Returns the cluster that the node will belong to, or None if the bootstrap is not over.
-    fn bootstrap_outcome(&self, own_id: RaftId, now: Now) -> Option<BootstrapState> {
+    /// Returns the state that the node must save to become a member of a cluster, or None if the
+    /// node has no cluster yet.
+    fn membership_to_save(&self, own_id: RaftId, now: Now) -> Option<BootstrapState> {
         // If the node has found an existing cluster, it joins that cluster.
         if let BootstrapStatus::Join { cluster, .. } = self.protocol.status(now) {
             let identity = Identity { cluster: Some(cluster), ..Identity::new(own_id) };

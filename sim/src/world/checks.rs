@@ -26,13 +26,13 @@ impl World {
         // A node must not start a needless election, for example while it hears from a leader.
         host.campaign_monitor.check_campaign_has_reason(node, self.run.plan.election_ticks)?;
 
-        // Check the node against the other nodes, and against its own state at the last check. The
-        // comparison also reveals whether the node has won an election since the last check.
+        // Check the node against the other nodes, and against its own state at the last check.
         let applied_before = host.last_check.applied;
         let applied_now = node.applied();
-        let comparison = self.checker.check_node(node, &mut host.last_check);
-        let is_new_leader =
-            comparison.map_err(|violation| self.add_state_details(violation, applied_now))?;
+        let is_new_leader = match self.checker.check_node(node, &mut host.last_check) {
+            Ok(has_just_won_election) => has_just_won_election,
+            Err(violation) => return Err(self.add_state_details(violation, applied_now)),
+        };
 
         // Newly applied log entries may have changed the membership.
         if applied_now != applied_before {
@@ -44,9 +44,9 @@ impl World {
         Ok(())
     }
 
-    /// Adds each node's last command and its effect to the report that the nodes' state machines differ.
+    /// Adds details to a violation if it reports that the nodes' state machines differ.
     ///
-    /// Returns any other violation unchanged.
+    /// The details show each node's last command and the effect of that command.
     fn add_state_details(&self, violation: Violation, applied_index: u64) -> Violation {
         if violation.name != SAME_STATE_ON_ALL_NODES.name {
             return violation;
@@ -69,7 +69,7 @@ impl World {
 
     /// Checks the membership changes that a node has applied after the log index `applied_before`.
     ///
-    /// If the node has entered joint consensus, this may also schedule a crash of the node.
+    /// If a change is still in progress, the simulator may also crash the node, to test that case.
     fn handle_membership_changes(
         &mut self,
         host_index: HostIndex,
@@ -93,7 +93,8 @@ impl World {
             return Ok(());
         }
 
-        // Check that the node agrees with the other nodes about the voters.
+        // Check that the node agrees with the other nodes about the voters. The checker also tells
+        // us if joint consensus has begun: the phase in which both old and new voters must agree.
         let has_joint_consensus_begun =
             self.checker.membership.check_voters_and_detect_joint(node, &change_log_indexes)?;
 
@@ -107,7 +108,7 @@ impl World {
         Ok(())
     }
 
-    /// Sometimes schedules a crash of a node that has just entered Raft's joint consensus.
+    /// Decides at random whether to crash a node in the middle of a membership change.
     fn maybe_crash_in_joint_consensus(&mut self, host_index: HostIndex) {
         self.run.coverage.count_situation(Situation::Joint);
         self.joint_configuration_count += 1;
@@ -119,7 +120,9 @@ impl World {
         }
     }
 
-    /// Returns true if the node is a voter in the newest Raft configuration that any node has applied.
+    /// Returns true if the node is a voter in the cluster's newest Raft configuration.
+    ///
+    /// A configuration counts as soon as one node has applied it.
     pub(super) fn is_voter(&self, host_index: HostIndex) -> bool {
         self.checker.membership.voters().any(|voter| voter == self.hosts[host_index].id)
     }
@@ -142,12 +145,13 @@ impl World {
         self.trace_new_leader(leader, term);
     }
 
-    /// Counts an election for the coverage report, which shows that the runs reach the rare cases.
+    /// Counts unusual elections for the coverage report, such as two in quick succession.
     fn count_election_for_coverage(&mut self, new_leader: HostIndex) {
         // If another node won an election only a moment ago, its leadership was unusually short.
         let election_timeout_us = self.run.plan.election_us();
         let was_elected_just_before = |host: &Host| {
-            let is_former_leader = host.index != new_leader && host.last_term_as_leader() > 0;
+            let has_been_leader = host.last_term_as_leader() > 0; // Terms begin at 1.
+            let is_former_leader = host.index != new_leader && has_been_leader;
             let time_since_election_us = self.run.now_us - host.leader_since_us;
             is_former_leader && time_since_election_us < election_timeout_us / 2
         };
@@ -156,8 +160,8 @@ impl World {
         }
 
         // Every election after the first one of the run is a change of leader.
-        let won_election_count = self.checker.raft.leaders_len();
-        if won_election_count > 1 {
+        let leader_count_so_far = self.checker.raft.leaders_len();
+        if leader_count_so_far > 1 {
             self.run.coverage.count_situation(Situation::SecondLeader);
         }
 

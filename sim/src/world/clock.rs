@@ -17,7 +17,7 @@ const MILLION: i64 = 1_000_000;
 pub struct HostClock {
     /// Simulated time of the last change of the clock rate, in microseconds.
     rate_changed_us: u64,
-    /// Time that the monotonic clock showed at the last change of its rate, in microseconds.
+    /// Reading of the monotonic clock when its rate last changed, in microseconds.
     monotonic_at_change_us: u64,
     /// Error of the clock rate in parts per million. A negative value means a slow clock.
     drift_ppm: i64,
@@ -26,13 +26,15 @@ pub struct HostClock {
 }
 
 impl HostClock {
-    /// Returns clocks that show the correct time.
+    /// Creates a `HostClock` that shows the correct time and does not drift.
     #[must_use]
     pub const fn accurate() -> Self {
         Self { rate_changed_us: 0, monotonic_at_change_us: 0, drift_ppm: 0, offset_ms: 0 }
     }
 
-    /// Returns the time that the clocks show. `true_us` is the simulated time in microseconds.
+    /// Reads the host's monotonic clock and wall clock.
+    ///
+    /// `true_us` is the simulator's own time, in microseconds.
     #[must_use]
     pub fn now(&self, true_us: u64) -> Now {
         let monotonic_ms = self.monotonic_us(true_us) / 1_000;

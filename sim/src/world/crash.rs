@@ -22,12 +22,12 @@ const SECOND_CRASH_PER_MILLION: u32 = 500_000;
 const SECOND_CRASH_DELAY_MAX_US: u64 = 10_000;
 /// Time for which a node stays down after a second crash, in milliseconds.
 const SECOND_CRASH_DOWN_MS: u64 = 100;
-/// Salt that derives the random numbers for a second crash from the seed of the first crash.
+/// Salt for the random decision whether a crashed node crashes again after its restart.
 const SECOND_CRASH_SALT: u64 = 0x706f_7765;
 
 /// Disk of a node after a crash.
 struct DiskAfterCrash {
-    /// Data that the next start will find, or the error with which the start will fail.
+    /// Data that the node will read when it restarts, or an error if the disk cannot be opened.
     recovered: Result<Recovered, StorageError>,
     /// Batch of log entries that the node had written but not synced before the crash, or None.
     unsynced_batch: Option<Batch>,
@@ -35,15 +35,17 @@ struct DiskAfterCrash {
     is_power_lost: bool,
 }
 
-/// Crash that follows soon after the restart from another crash.
+/// Repeated crash of a node: the node crashes, restarts, and soon crashes again.
 struct SecondCrash {
     seed: u64,
-    /// Time between the restart and the second crash, in microseconds.
+    /// Time for which the restarted node runs before it crashes again, in microseconds.
     uptime_us: u64,
 }
 
 impl SecondCrash {
-    /// Decides at random whether a second crash occurs. The same seed gives the same answer.
+    /// Decides at random whether a crashed node crashes again after its restart.
+    ///
+    /// The same seed gives the same answer.
     fn maybe_draw(first_crash_seed: u64) -> Option<Self> {
         // The salt keeps these random numbers independent of those that the first crash has used.
         let mut rng = Rng::for_purpose(first_crash_seed, SECOND_CRASH_SALT);
@@ -118,7 +120,7 @@ impl World {
         Ok(())
     }
 
-    /// Simulates a crash on a node's disk, and returns the data that the next start will find.
+    /// Simulates how a node's crash affects its disk, and returns the data that has survived.
     fn crash_host_disk(
         &mut self,
         host_index: HostIndex,
@@ -129,8 +131,8 @@ impl World {
         // writes stay in the page cache.
         let mut is_power_lost = crash_and_maybe_lose_power(&mut disk, crash_seed);
 
-        // A misdirected write has gone to a wrong file offset. We want to see its lasting damage,
-        // so we force a power failure, which either keeps the write for good or discards it.
+        // A misdirected write has gone to a wrong file offset. While the write is only in the page
+        // cache, the damage may or may not last. We force a power failure to settle that.
         let host = &mut self.hosts[host_index];
         if host.disk_faults.has_misdirected_write && !is_power_lost {
             cut_power(&mut disk, crash_seed);
@@ -171,16 +173,18 @@ impl World {
         self.run.record(Some(host_index), EventKind::Crash(crash));
     }
 
-    /// Sometimes schedules a second crash right after a restart.
+    /// Decides at random whether a crashed node crashes again right after its restart.
     fn maybe_crash_after_restart(
         &mut self,
         host_index: HostIndex,
         restart_delay_us: u64,
         first_crash_seed: u64,
     ) {
-        // The first crash has only killed the process, which leaves unsynced data in the page
-        // cache. The restarted process must sync this data before using it. To test that, we decide
-        // at random whether to crash the node a second time.
+        // The first crash has only killed the process, so unsynced data is still in the page cache.
+        // The restarted process must sync this data before using it. If it doesn't, a second crash
+        // with a power failure can lose the data, and our checks notice the loss.
+        //
+        // The seed of the first crash decides whether the second crash occurs.
         let Some(second_crash) = SecondCrash::maybe_draw(first_crash_seed) else { return };
         let fault = Fault { node: host_index, ..Fault::new(FaultKind::Crash) };
         let fault = fault.with_crash_seed(second_crash.seed).lasting(SECOND_CRASH_DOWN_MS);
@@ -232,28 +236,29 @@ impl World {
             // All data that has survived a power failure is durable.
             DurableState::from_recovered(recovered)
         } else {
-            // Only the process has ended, so a later power failure may still destroy the entries
-            // that the batch was overwriting, if there are any. They no longer count as durable.
+            // The batch is still unsynced, and a later power failure may keep it or lose it. So we
+            // can no longer rely on the entries after the last intact index.
             durable_before.without_entries_after(last_intact_index)
         };
         host.durable = durable_now;
 
         // We track received log entries for each process, so the next process starts with none.
         host.received_entries = ReceivedEntries::default();
-        self.count_fate_of_unsynced_batch(disk, durable_before, durable_now);
+        self.count_unsynced_batch_for_coverage(disk, durable_before, durable_now);
         Ok(())
     }
 
-    fn count_fate_of_unsynced_batch(
+    fn count_unsynced_batch_for_coverage(
         &mut self,
         disk: &DiskAfterCrash,
         before_crash: DurableState,
         after_crash: DurableState,
     ) {
-        // The coverage report shows whether the simulated crashes reach all three cases.
+        // If only the process ends, an unsynced batch is left in the page cache. If the power
+        // fails, the batch either survives or is lost. We count each case for the coverage report.
         let Some(batch) = &disk.unsynced_batch else { return };
         let situation = if !disk.is_power_lost {
-            Situation::UnsyncedLeft // The batch is left in the page cache.
+            Situation::UnsyncedLeft
         } else if has_batch_survived(batch, before_crash, after_crash) {
             Situation::UnsyncedSurvived
         } else {
@@ -263,7 +268,7 @@ impl World {
     }
 }
 
-/// Returns the index of the last log entry that a node had written before a crash, synced or not.
+/// Returns the last log index that a crashed node had written. Unsynced entries count too.
 fn last_written_index(synced_state: DurableState, disk: &DiskAfterCrash) -> u64 {
     // Start from the synced state, and add the batch that was still waiting for its sync.
     let mut written_state = synced_state;
@@ -284,7 +289,10 @@ fn has_batch_survived(
     after_crash.last_index == with_batch.last_index && after_crash.term == with_batch.term
 }
 
-/// Returns the last log index that a write batch leaves intact, or None if it does not change the log.
+/// Returns the index after which a write batch replaces or appends log entries.
+///
+/// For example, a batch that starts at index 8 yields 7. Returns None if the batch does not change
+/// the log.
 fn last_index_left_intact_by(batch: &Batch) -> Option<u64> {
     match batch.entries.first() {
         Some(first) => Some(first.index - 1),
@@ -292,7 +300,7 @@ fn last_index_left_intact_by(batch: &Batch) -> Option<u64> {
     }
 }
 
-/// Describes which unsynced changes of a disk a power failure keeps and loses.
+/// Lists the unsynced disk changes that survive a power failure, and those that are lost.
 fn describe_losses(mut disk_before_crash: MemDisk, crash_seed: u64) -> String {
     // A check has failed after a power failure, and the report should show what the disk lost. We
     // find out by repeating the power failure on a copy of the disk from before the crash. With the

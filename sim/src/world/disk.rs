@@ -18,9 +18,10 @@ use crate::invariants::Violation;
 
 /// Reason that a node reports when it stops after a storage failure.
 pub(super) const STORAGE_FAILED: &str = "storage failed";
-/// Factor that makes disk faults more likely in a node's first write after a start.
+/// Factor that makes disk faults more likely in a node's first write after it starts.
 ///
-/// A crash in this write shows whether the start has synced all data that it recovered.
+/// A starting node must sync the data that it reads from disk. If the node forgets this, an early
+/// power failure can lose the data and reveal the bug.
 const FIRST_WRITE_FAULT_FACTOR: u32 = 100;
 /// Factor that makes disk faults more likely while a node installs a snapshot from the leader.
 ///
@@ -40,7 +41,8 @@ impl World {
             self.run.coverage.count_situation(Situation::LogCut);
         }
 
-        // Tell the invariant checker about the new log entries, and how old they can be.
+        // Tell the invariant checker about the new log entries, and when they were proposed. That
+        // is usually now, but may be earlier if the entries had to wait for room in the disk queue.
         let earliest_proposal_us = host.disk_queue.earliest_proposal_us(self.run.now_us);
         let node = host.node.as_ref().expect("only a running node writes");
         let entries = self.checker.raft.record_entries(node, &write.batch, earliest_proposal_us);
@@ -62,7 +64,9 @@ impl World {
 
     /// Writes the queued log entries of a node as one batch, and schedules the sync of the batch.
     pub(super) fn write_batch(&mut self, host_index: HostIndex) -> Result<(), Violation> {
-        // Decide at random how long the sync will take, and whether the write or the sync fails.
+        // Decide at random how long the sync will take, and whether the write or the sync fails. A
+        // process's first attempt to write has a higher fault rate, which no longer applies after
+        // this one.
         let (sync_duration_us, fault) = self.draw_sync_duration_and_fault(host_index);
         self.hosts[host_index].disk_queue.has_attempted_write = true;
 
@@ -87,7 +91,9 @@ impl World {
         Ok(())
     }
 
-    /// Returns the duration of the next batch's sync in microseconds, and its disk fault, if any.
+    /// Decides at random how long a node's next log sync takes, and whether its disk fails.
+    ///
+    /// Returns the duration in microseconds, and the fault or None.
     fn draw_sync_duration_and_fault(&mut self, host_index: HostIndex) -> (u64, Option<Fault>) {
         // Each disk operation has an id, which seeds its random choices so that they're repeatable.
         let operation_id = self.run.next_disk_operation(host_index);
@@ -104,21 +110,23 @@ impl World {
 
     /// Syncs the log entries that a node has just written, and notifies the node.
     pub(super) fn sync_batch(&mut self, host_index: HostIndex) -> Result<(), Violation> {
-        // The sync may fail, for example because we injected a fault when we wrote the batch.
+        // Sync the batch, and reserve a spare log file if the log will soon need one. This may
+        // fail, for example because we injected a fault when we wrote the batch.
         let host = &mut self.hosts[host_index];
         if let Err(error) = host.sync_and_preallocate_log_file() {
             let fault = host.disk_queue.unsynced_batch.as_ref().and_then(|batch| batch.fault);
             return self.handle_storage_error(host_index, &error, fault);
         }
 
-        // The batch is now durable, so from now on we require it to survive every crash.
+        // The batch is now synced. Add it to the durable state, which must survive every crash.
         host.disk_queue.is_busy = false;
         let Some(synced) = host.disk_queue.unsynced_batch.take() else { return Ok(()) };
         host.durable.record_batch(&synced.batch);
 
-        // Writes are numbered, and a batch may merge several writes. For example, a batch with
-        // write number 7 completes all writes up to 7. Check that the log entries of each completed
-        // write match the entries that other nodes have at the same index and term.
+        // The batch completes all writes that were merged into it, up to its write number.
+        //
+        // Raft requires log entries with the same index and term to be equal on all nodes. Check
+        // this for the entries of each completed write.
         let last_synced_write = synced.write_number;
         while let Some(entries) = host.disk_queue.pop_synced_entries(last_synced_write) {
             self.checker.raft.check_entries(&entries)?;
@@ -186,8 +194,8 @@ impl World {
         // If the fault is a power failure, a real node would be dead before it saw any error.
         let node_sees_error = !is_power_failure(injected_fault);
 
-        // A node that sees the error stops itself. We give it a fixed text as the reason, so that
-        // our checks can recognize this stop as expected. Then we process its last outputs.
+        // A node that sees the error stops itself, and we process its last outputs.
+        // `STORAGE_FAILED` is the only reason for a stop that the invariant checks accept.
         if node_sees_error {
             let node = self.hosts[host_index].node.as_mut().expect("only a running node writes");
             node.handle_storage_error(STORAGE_FAILED);
@@ -217,7 +225,7 @@ impl World {
 }
 
 impl Host {
-    /// Returns true if a batch replaces log entries that are already synced or queued.
+    /// Returns true if a batch replaces log entries that are on disk or waiting to be written.
     fn would_overwrite_entries(&self, batch: &Batch) -> bool {
         let newest_write = self.disk_queue.waiting.back();
         let last_queued = newest_write.and_then(|write| write.batch.entries.last());
@@ -225,7 +233,7 @@ impl Host {
         batch.entries.first().is_some_and(|first| first.index <= last_index)
     }
 
-    /// Returns how many times more likely than usual a disk fault is in the next write.
+    /// Returns the factor by which the simulator multiplies the fault rate for the next disk write.
     fn next_write_fault_factor(&self) -> u32 {
         // Rare and critical writes get more faults, so that the runs test them too.
         let queue = &self.disk_queue;
@@ -256,9 +264,9 @@ impl Host {
     }
 }
 
-/// Returns the delay before a write begins, in microseconds.
+/// Returns the delay before a simulated disk write begins, in microseconds.
 pub(crate) const fn write_delay_us(slow_disk_delay_us: u64) -> u64 {
-    // A slow disk delays a sync in full, and a write only by a quarter.
+    // A slow disk mainly affects syncs, so a write gets only a quarter of the extra delay.
     WRITE_DELAY_US + slow_disk_delay_us / 4
 }
 

@@ -8,28 +8,30 @@ use plimsoll::storage::{Disk, MemDisk, SECTOR_BYTES, Storage, StorageOptions, Un
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::Rng;
 
-/// First hex digits of the random seeds for which a crash kills only the process.
+/// A simulated crash kills only the process if its random seed starts with one of these hex digits.
 ///
-/// With any other seed, the power fails too. The digits were chosen so that all recorded crashes in
-/// `sim/corpus` remain power failures.
+/// With any other seed, the power fails too. We chose digits that the power failures recorded in
+/// `sim/corpus` do not use, so those recordings stay valid.
 const PROCESS_ONLY_CRASH_DIGITS: [u64; 3] = [0x3, 0x6, 0xf];
-/// Probabilities that an unsynced change survives a power failure, per million. Each crash picks one.
+/// Probabilities that an unsynced change survives a power failure, in parts per million.
+///
+/// The simulator picks one of these probabilities for each power failure.
 const SURVIVAL_RATES_PER_MILLION: [u32; 4] = [0, 1_000_000, 500_000, 900_000];
 /// Factor that makes disk faults more likely while a node opens its storage or saves a snapshot.
 pub(crate) const RARE_OPERATION_FAULT_FACTOR: u32 = 20;
-/// Largest factor by which the simulator makes failed syncs more likely than usual.
+/// Upper limit for the factor by which the simulator multiplies the rate of sync errors.
 const SYNC_ERROR_FACTOR_MAX: u32 = RARE_OPERATION_FAULT_FACTOR;
-/// Number of upcoming file operations among which the simulator picks one for a power failure.
+/// An injected power failure strikes within this many file operations.
 const POWER_FAILURE_WINDOW_OPERATIONS: u64 = 6;
 /// Minimum time for which a node stays down after a storage failure, in milliseconds.
 pub(crate) const DOWN_MIN_MS: u64 = 300;
 /// Maximum time for which a node stays down after a storage failure, in milliseconds.
 const DOWN_MAX_MS: u64 = 3_000;
 
-/// True if an unsynced change is still on the disk after a power failure.
+/// Flag that says whether an unsynced change is still on the disk after a power failure.
 type Survives = bool;
 
-/// Decides at random whether a disk operation fails. Returns the fault, or None if it succeeds.
+/// Decides at random whether a disk operation fails. Returns the fault, or None for no failure.
 pub(super) fn draw_sync_error_or_power_failure(
     rates: &Rates,
     rate_factor: u32,
@@ -57,7 +59,8 @@ pub(super) fn draw_sync_error_or_power_failure(
     None
 }
 
-/// Makes one of the next operations on a disk fail, with a sync error or a power failure.
+/// Prepares a simulated disk to fail: its next sync returns an error, or it loses power after the
+/// number of operations that the fault specifies.
 pub(crate) fn arm_disk_fault(disk: &mut MemDisk, fault: Fault) {
     match fault.kind {
         FaultKind::SyncError => disk.fail_next_sync(),
@@ -80,7 +83,7 @@ pub(super) fn is_power_failure(disk_fault: Option<Fault>) -> bool {
 
 /// Simulates the crash of the process that uses a disk. Returns true if the power fails too.
 ///
-/// Without a power failure, the disk keeps all writes, but the unsynced ones stay unsynced.
+/// If the power stays on, no data is lost. Unsynced writes remain in the page cache.
 pub(crate) fn crash_and_maybe_lose_power(disk: &mut MemDisk, crash_seed: u64) -> bool {
     // After a failed folder sync, a real file system is read-only until the computer reboots.
     let must_reboot = disk.has_folder_sync_failed();
@@ -96,7 +99,7 @@ pub(crate) fn crash_and_maybe_lose_power(disk: &mut MemDisk, crash_seed: u64) ->
 
 /// Returns true if a crash with this seed is a power failure, and false if only the process ends.
 fn seed_chooses_power_failure(crash_seed: u64) -> bool {
-    // The seed is random, so its first hex digit serves as a die: 3 of 16 values spare the power.
+    // The first hex digit of the random seed decides. 13 of the 16 digits mean a power failure.
     const BITS_PER_HEX_DIGIT: u32 = 4;
     let first_hex_digit = crash_seed >> (u64::BITS - BITS_PER_HEX_DIGIT);
     !PROCESS_ONLY_CRASH_DIGITS.contains(&first_hex_digit)
@@ -104,7 +107,7 @@ fn seed_chooses_power_failure(crash_seed: u64) -> bool {
 
 /// Returns the disk that a process leaves behind if it crashes while it opens its storage.
 ///
-/// `disk` is a copy from before the failed attempt, with the fault still armed.
+/// `disk` must already contain the injected fault that will interrupt the opening.
 pub(crate) fn disk_after_failed_open(
     mut disk: MemDisk,
     options: StorageOptions,
@@ -116,15 +119,16 @@ pub(crate) fn disk_after_failed_open(
     disk
 }
 
-/// Simulates a power failure of a disk.
+/// Simulates a power failure on a disk.
 ///
-/// The crash seed decides which unsynced data survives: none, all, or a random part of the sectors
-/// and file names.
+/// The crash seed decides which unsynced changes survive: none, all, or a random subset.
 pub(crate) fn cut_power(disk: &mut MemDisk, crash_seed: u64) {
     cut_power_and_report(disk, crash_seed, |_, _| {});
 }
 
-/// Simulates a power failure, and calls `report(change, survives)` for each unsynced change.
+/// Simulates a power failure on a disk, and reports what happens to each unsynced change.
+///
+/// The callback `report` receives the change, and true if the change survives.
 pub(super) fn cut_power_and_report(
     disk: &mut MemDisk,
     crash_seed: u64,
@@ -160,8 +164,8 @@ pub(super) fn corrupt_log_sector(disk: &mut MemDisk, fault: Fault) -> Option<Str
 
 /// Returns the file name and the sector number of each log sector that contains data.
 ///
-/// If one of these sectors is damaged, the storage must refuse to open. Damage to a sector of zeros
-/// may look like an incomplete last write instead.
+/// The simulator corrupts only these sectors, because the storage must detect damage to them.
+/// Damage to an unused sector could pass for an incomplete last write.
 pub(super) fn written_log_sectors(disk: &MemDisk) -> Vec<(String, usize)> {
     let files = disk.names().unwrap_or_default();
     let mut written = Vec::new();

@@ -15,13 +15,14 @@ use crate::faults::Fault;
 /// Index of a computer in the simulated cluster, from 0.
 pub(super) type HostIndex = u8;
 
-/// Identifies one process on a simulated computer. A restart creates a process with a new id.
+/// Identifies one process on a simulated computer. Each start and each crash changes the id.
 ///
-/// The downtime between two processes has an id too, so that a scheduled start can be cancelled.
+/// A scheduled event carries this id, and the simulator drops the event if the id has changed. This
+/// also works while the computer is down, to cancel a scheduled start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ProcessId {
     pub host: HostIndex,
-    /// Counter that grows each time the computer's process starts or crashes.
+    /// Counter that grows each time a node starts or crashes on the simulated computer `host`.
     pub generation: u32,
 }
 
@@ -40,7 +41,7 @@ pub(super) enum Event {
     MaybeInjectFault,
     /// A fault with a limited duration ends.
     EndFault(Fault),
-    /// The simulated operator does its regular work, such as adding and removing members.
+    /// The operator, a simulated administrator, replaces damaged disks and adds or removes members.
     RunOperator,
     /// All faults end, and no new ones begin.
     Heal,
@@ -57,7 +58,7 @@ pub(super) enum Event {
 pub(super) enum ProcessEvent {
     /// The node starts.
     Start,
-    /// The timer of the node ticks.
+    /// The node receives its periodic timer tick.
     Tick,
     /// The node learns that `peer` has refused its connection.
     Unreachable { peer: RaftId },

@@ -18,38 +18,43 @@ const ROUND_TRIP_MAX_MS: u64 = 1_000;
 /// Stands for an unlimited lag in microseconds. Small enough that sums do not overflow.
 const UNLIMITED_LAG_US: u64 = u64::MAX / 4;
 
-/// Record of how wrong clocks have affected the cluster, to decide how early or late keys may expire.
+/// Record of the clock errors in a simulated cluster. They may make keys expire early or late.
 #[derive(Debug, Default)]
 pub(super) struct ClockErrors {
-    /// True if half or more of the voters have had a wrong clock at the same time.
-    has_lost_correct_majority: bool,
-    /// Number of elections in which no majority of clocks agreed on the current time.
+    /// True if, at some point, the voters with correct clocks were not a majority.
+    had_too_many_wrong_clocks: bool,
+    /// Number of elections whose winner could not learn the current time, because no majority of
+    /// the voters' clocks agreed.
     elections_without_agreed_time: u64,
-    /// For each term, how far the leader's timestamps may lag behind the true time, in microseconds.
+    /// Maximum lag of each leader's timestamps behind the simulator's clock, in microseconds. The
+    /// key is the leader's Raft term.
     timestamp_lag_us_by_term: BTreeMap<u64, u64>,
 }
 
 impl ClockErrors {
-    /// Returns how far the timestamps of the last leader before `term` may lag, in microseconds.
+    /// Returns how far the previous leader's timestamps may lag behind the simulator's clock, in
+    /// microseconds. The previous leader is the last one before Raft term `term`.
     fn lag_us_before_term(&self, term: u64) -> u64 {
         let previous_leader = self.timestamp_lag_us_by_term.range(..term).next_back();
         previous_leader.map_or(0, |(_term, lag_us)| *lag_us)
     }
 
-    /// Returns how far the timestamps of a term's leader may lag, in microseconds.
+    /// Returns how far a leader's timestamps may lag behind the simulator's clock, in microseconds.
     fn lag_us_in_term(&self, term: u64) -> u64 {
         // If we have no record of the term, we allow any lag.
         self.timestamp_lag_us_by_term.get(&term).copied().unwrap_or(UNLIMITED_LAG_US)
     }
 
-    /// Returns true if wrong clocks may have kept keys from expiring on time.
+    /// Returns true if clock errors may have made keys expire late.
     pub const fn may_have_delayed_expiry(&self) -> bool {
-        self.has_lost_correct_majority || self.elections_without_agreed_time > 0
+        self.had_too_many_wrong_clocks || self.elections_without_agreed_time > 0
     }
 }
 
 impl World {
-    /// Makes the wall clock of a host jump by `jump_ms` milliseconds, or less if necessary.
+    /// Makes the wall clock of a simulated host jump by `jump_ms` milliseconds.
+    ///
+    /// The jump is shortened if it would leave the cluster without a majority of correct clocks.
     pub(super) fn jump_clock(&mut self, index: HostIndex, jump_ms: i64) {
         // A clock counts as wrong if its error exceeds a tolerance. The cluster only has to cope
         // with wrong clocks on a minority of the voters. If one more wrong clock still leaves a
@@ -68,8 +73,9 @@ impl World {
         clock.step(new_error_ms - old_error_ms);
     }
 
-    /// Returns true if a majority of the voters would still have correct clocks if this node's clock were
-    /// wrong.
+    /// Returns true if the cluster can tolerate a wrong clock on this node.
+    ///
+    /// A majority of the voters must keep correct clocks.
     fn tolerates_wrong_clock_on(&self, index: HostIndex) -> bool {
         let other_hosts = self.hosts.iter().filter(|host| host.index != index);
         let wrong_clocks = 1 + other_hosts.filter(|host| self.has_wrong_clock(host)).count();
@@ -85,14 +91,15 @@ impl World {
         host.clock.error_ms(self.run.now_us).abs() > self.clock_tolerance_ms()
     }
 
-    /// Returns the error up to which a wall clock counts as correct, in milliseconds.
+    /// Returns how far a wall clock may be off and still count as correct, in milliseconds.
     fn clock_tolerance_ms(&self) -> i64 {
         (self.run.plan.clock_bound_ms / 4).cast_signed()
     }
 
     pub(super) fn record_leader_timestamp_lag(&mut self, leader: HostIndex, term: u64) {
-        // A leader writes timestamps to the log, and they may lag behind the true time. If most
-        // clocks agreed at its election, the leader starts from the agreed time, and has no lag.
+        // A leader writes timestamps to the log, and we record how far they may lag behind the true
+        // time. A new leader compares the voters' clocks. If a majority of the clocks agree on the
+        // time, the leader adopts that time and has no lag.
         let node = self.hosts[leader].node().expect("the leader is running");
         if has_found_agreeing_clocks(node) {
             self.clock_errors.timestamp_lag_us_by_term.insert(term, 0);
@@ -101,9 +108,8 @@ impl World {
         self.clock_errors.elections_without_agreed_time += 1;
         self.run.coverage.count_situation(Situation::ClockUnresolved);
 
-        // Without an agreed time, the leader counts on from the previous leader's last timestamp.
-        // So it inherits the previous lag, and `tolerated_lag_us` adds the time that has passed
-        // since that timestamp.
+        // The clocks disagree, so the leader continues from the last timestamp in the log. For
+        // example, if that timestamp lagged by 1 s and was written 2 s ago, the lag is now 3 s.
         let previous_lag_us = self.clock_errors.lag_us_before_term(term);
         let lag_us = self.checker.expiry.tolerated_lag_us(previous_lag_us, self.run.now_us);
         self.clock_errors.timestamp_lag_us_by_term.insert(term, lag_us);
@@ -111,20 +117,22 @@ impl World {
 
     /// Checks that a command expires keys neither too early nor too late.
     ///
-    /// Returns true if the command expires a key that was written under an earlier leader.
+    /// Returns true if the command expires a key that an earlier leader wrote. The coverage report
+    /// counts this rare case.
     pub(super) fn check_key_expiry(&mut self, applied: &AppliedCommand) -> Result<bool, Violation> {
-        // If too many clocks are wrong, a leader may adopt a wrong time. Its timestamps stay in the
-        // log, so we remember this for the rest of the run.
+        // If too many clocks are wrong, a leader may write wrong timestamps, which stay in the log.
+        // So we set a flag that lasts for the rest of the run.
         if !self.has_majority_of_correct_clocks() {
-            self.clock_errors.has_lost_correct_majority = true;
+            self.clock_errors.had_too_many_wrong_clocks = true;
         }
 
-        // Wrong clocks make keys expire early or late, so the checker must know the clock errors.
+        // Check the command, allowing for the clock errors. The result is true if the command
+        // expires a key that an earlier leader wrote.
         let conditions = self.expiry_conditions(applied);
         self.checker.expiry.check_applied(applied, conditions)
     }
 
-    /// Collects the times and clock errors that decide how early or late a command may expire keys.
+    /// Collects the facts that the simulator needs to check whether a command expires keys on time.
     fn expiry_conditions(&self, applied: &AppliedCommand) -> ExpiryConditions {
         // A key's time to live starts when its command is proposed. If we have no record of the
         // proposal, we use the current time, which is the latest possible one.
@@ -135,8 +143,11 @@ impl World {
             proposed_us: recorded_proposal_us.unwrap_or(now_us),
             term: applied.term,
 
-            // Keys expire by the leader's time, so these errors make them expire early or late.
+            // Keys expire by the leader's time, which may be off by this much.
             leader_clock_error_max_us: self.leader_clock_error_max_us(),
+
+            // If the clocks disagree at an election, the winner's timestamps lag behind. This makes
+            // keys expire late.
             elections_without_agreed_time: self.clock_errors.elections_without_agreed_time,
             timestamp_lag_us: self.clock_errors.lag_us_in_term(applied.term),
         }
@@ -149,23 +160,25 @@ impl World {
         wrong_clocks == 0 || 2 * wrong_clocks < membership.voters().count()
     }
 
-    /// Returns how wrong a new leader's time can be in microseconds, or None if there is no limit.
+    /// Returns the maximum error of a new leader's time, in microseconds, or None if unlimited.
     fn leader_clock_error_max_us(&self) -> Option<u64> {
         // A new leader adopts the time on which a majority of the clocks agree. If half of the
         // clocks have ever been wrong at once, that time may be arbitrarily wrong.
-        if self.clock_errors.has_lost_correct_majority {
+        if self.clock_errors.had_too_many_wrong_clocks {
             return None;
         }
 
-        // Otherwise, at least one of the agreeing clocks is correct, and the others are close to
-        // it. Reading the clocks over the network adds up to one round trip.
-        let correct_clock_error_ms = self.clock_tolerance_ms().unsigned_abs();
-        let agreeing_clocks_spread_ms = self.run.plan.clock_bound_ms;
-        Some((correct_clock_error_ms + agreeing_clocks_spread_ms + ROUND_TRIP_MAX_MS) * 1_000)
+        // Otherwise, at least one of the agreeing clocks is correct, and three errors add up. A
+        // correct clock may be off by the tolerance. The other agreeing clocks may differ from it
+        // by the clock bound. Reading the clocks over the network takes up to one round trip.
+        let tolerance_ms = self.clock_tolerance_ms().unsigned_abs();
+        let clock_bound_ms = self.run.plan.clock_bound_ms;
+        Some((tolerance_ms + clock_bound_ms + ROUND_TRIP_MAX_MS) * 1_000)
     }
 }
 
-/// Returns true if a majority of the voters' clocks agreed on the time at a leader's election.
+/// Returns true if this leader found a majority of voters with agreeing clocks at its election.
 fn has_found_agreeing_clocks(leader: &Node) -> bool {
-    !leader.status().clock_unresolved
+    let did_clocks_disagree = leader.status().clock_unresolved;
+    !did_clocks_disagree
 }

@@ -24,13 +24,13 @@ use crate::trace::Seconds;
 const LISTED_OPERATIONS_MAX: usize = 5;
 /// Number of election timeouts within which the cluster must elect a leader.
 const ELECTION_TIMEOUTS_MAX: u64 = 10;
-/// Number of attempts that a client may need to find out the outcome of a write.
+/// Number of attempts that the simulator allows for one client write after all faults end.
 const WRITE_ATTEMPTS_MAX: u64 = 3;
-/// Total time that a client may wait between its attempts, in microseconds.
+/// Upper limit for the sum of a client's pauses between the attempts of one write, in microseconds.
 const RETRY_WAITS_MAX_US: u64 = 5_000_000;
-/// Longest delay that wrong clocks can add to a key's expiry, as a multiple of the allowed clock difference.
+/// Clock errors delay a key's expiry by at most this many times the allowed clock difference.
 ///
-/// Two leaders contribute their errors: the one that wrote the key, and the one that removes it.
+/// The factor allows 2 for the leader that writes the key, and 2 for the leader that removes it.
 const EXPIRY_DELAY_FACTOR: u64 = 4;
 /// Time that the members get to catch up with the leader before the final checks, in microseconds.
 const CATCH_UP_US: u64 = 5_000_000;
@@ -130,7 +130,7 @@ impl World {
         let leader_node = self.hosts[leader].node().expect("the leader is running");
         self.check_all_keys_expired(leader, leader_node)?;
         self.check_members_converged(leader, leader_node)?;
-        self.check_removed_nodes_do_not_vote()?;
+        self.check_removed_nodes_are_not_voters()?;
         self.check_all_members_are_up()?;
 
         let last_applied_index = leader_node.applied();
@@ -140,7 +140,7 @@ impl World {
 
     /// Checks that all keys with a time to live have expired on the leader.
     ///
-    /// The check passes if wrong clocks may have delayed the expiry.
+    /// Unexpired keys are tolerated if clock errors may have delayed their expiry.
     fn check_all_keys_expired(&self, leader: HostIndex, node: &Node) -> Result<(), Violation> {
         let unexpired = node.machine().expiring_len();
         if unexpired == 0 || self.clock_errors.may_have_delayed_expiry() {
@@ -177,10 +177,10 @@ impl World {
         Ok(())
     }
 
-    fn check_removed_nodes_do_not_vote(&self) -> Result<(), Violation> {
-        // A removed node may never receive the log entry that removes it, so its list of voters may
-        // be stale. That is harmless if another member has notified it of its removal, because it
-        // then no longer starts elections.
+    fn check_removed_nodes_are_not_voters(&self) -> Result<(), Violation> {
+        // A removed node must not act as a voter. The node may have missed the log entry that
+        // removes it, and then still finds itself in its list of voters. We accept this only if
+        // another member has told the node of its removal, which stops the node from campaigning.
         let removed_hosts = self.hosts.iter().filter(|host| host.removal_decided_us.is_some());
         for host in removed_hosts {
             let Some(status) = host.node().map(Node::status) else { continue };

@@ -23,9 +23,9 @@ use crate::invariants::{
     CampaignMonitor, DurableState, EntryFingerprint, LastCheck, ReceivedEntries, Violation,
 };
 
-/// Number of a simulated computer's first disk. Each replacement disk gets the next number.
+/// The disks of a simulated computer are numbered from this value. A replacement gets the next one.
 const FIRST_DISK_NUMBER: u64 = 1;
-/// Number of low bits in a Raft id that identify the simulated computer.
+/// Width of the lowest field of a Raft id, in bits. This field identifies the simulated computer.
 const HOST_BITS: u32 = 8;
 /// Maximum number of events that wait for a paused node. Further messages are lost.
 const POSTPONED_EVENTS_MAX: usize = 2_000;
@@ -40,22 +40,25 @@ pub struct Host {
 
     /// Raft node, or None if the process is down or has no cluster yet.
     pub(super) node: Option<Node>,
-    /// Node that is still looking for a cluster to start or join, or None.
+    /// Running node that belongs to no cluster yet, or None.
     pub(super) bootstrap_node: Option<BootstrapNode>,
-    /// Counter that grows with each start and crash, so that each process has its own id.
+    /// Counter that grows with each start and crash, to invalidate the events scheduled until then.
     generation: u32,
     /// Number of times that the process has started.
     pub(super) start_count: u32,
     /// Current pause of the process, or None if the process is not paused.
     pub(super) pause: Option<Pause>,
-    /// Requests that the node has not answered yet, keyed by the node's own request ids.
+    /// Requests that the node has not answered yet.
+    ///
+    /// The key is the local id under which the node received the request, not the client's id.
     pub(super) open_requests: BTreeMap<RequestId, OpenRequest>,
-    /// Id under which the node received its latest request. Each process counts from 1.
+    /// Last request id that the simulator has assigned on this host. A crash resets it to 0.
     pub(super) last_local_request_id: u64,
 
     /// The running process's storage, which owns the disk. None while the process is down.
     pub(super) storage: Option<Storage<MemDisk>>,
-    /// The disk while the process is down. None while the process runs.
+    /// Disk of the host while its process is down. None while the process runs, because `storage`
+    /// then owns the disk.
     pub(super) disk: Option<MemDisk>,
     pub(super) disk_faults: DiskFaults,
     pub(super) disk_queue: DiskQueue,
@@ -66,7 +69,7 @@ pub struct Host {
     pub(super) received_entries: ReceivedEntries,
     /// State of the node when its invariants were last checked.
     pub(super) last_check: LastCheck,
-    /// Checks that the node does not start an election without a reason.
+    /// Monitor that detects needless elections, such as while the node still hears from a leader.
     pub(super) campaign_monitor: CampaignMonitor,
     /// Time at which the node last became the leader, in microseconds.
     pub(super) leader_since_us: u64,
@@ -75,7 +78,7 @@ pub struct Host {
     pub(super) should_be_member: bool,
     /// True if the node started with an empty disk to bootstrap a cluster with other nodes.
     pub(super) should_bootstrap: bool,
-    /// True if the node has become one of the first members of a new cluster.
+    /// True if the node is a founding member: it has started a new cluster together with its peers.
     pub(super) has_bootstrapped: bool,
     /// Time at which the operator decided to remove the node from the cluster, in microseconds.
     pub(super) removal_decided_us: Option<u64>,
@@ -97,11 +100,13 @@ pub(super) struct OpenRequest {
     pub id: RequestId,
     /// Deadline on the node's monotonic clock, in milliseconds.
     pub deadline_ms: u64,
-    /// True if the request is a read that arrived while the cluster was stable.
+    /// True if the request is a read that must succeed, because the cluster was healthy on arrival.
     pub is_read_that_must_succeed: bool,
     /// Simulated time at which the request arrived, in microseconds.
     pub received_us: u64,
-    /// Total number of lost, duplicated or delayed messages in the cluster when the request arrived.
+    /// Value of the cluster's counter of message faults when the request arrived.
+    ///
+    /// The counter grows with each lost, duplicated or delayed message.
     pub message_faults_at_arrival: u64,
 }
 
@@ -111,9 +116,11 @@ pub(super) struct DiskFaults {
     pub is_full: bool,
     /// Extra duration of each operation on a slow disk, in microseconds.
     pub delay_us: u64,
-    /// True if synced data is corrupt, so that the node must refuse to start.
+    /// True if synced data is corrupt. The node must then refuse to start.
     pub is_damaged: bool,
-    /// True if an injected fault makes one write of the running process land at a wrong file offset.
+    /// True if the simulator has told the disk to put one write at a wrong file offset.
+    ///
+    /// The flag stays set until the process crashes, whether or not the write has happened yet.
     pub has_misdirected_write: bool,
 }
 
@@ -126,28 +133,30 @@ impl DiskFaults {
 /// Disk operations of a node that are not complete.
 #[derive(Debug, Default)]
 pub(super) struct DiskQueue {
-    /// Writes that the node has requested and the disk has not begun.
+    /// Writes that the node has requested, and that wait for the disk to become idle.
     pub waiting: VecDeque<DiskWrite>,
-    /// True if a write or a sync is scheduled.
+    /// True if the simulated disk is busy writing or syncing log entries.
     pub is_busy: bool,
-    /// True if the node has tried to write a batch since its start.
+    /// True if the node has tried to write to its Raft log since it started.
     pub has_attempted_write: bool,
     /// Batch that is written but not synced.
     pub unsynced_batch: Option<UnsyncedBatch>,
     /// Snapshot that the node is about to save.
     pub snapshot_job: Option<SnapshotJob>,
-    /// Log entries that the simulator will check once they are synced, each list with the number of its
-    /// write.
+    /// Sequence number and log entries of each unsynced write, oldest first.
+    ///
+    /// The simulator checks the entries after the sync.
     pub entries_to_check: VecDeque<(u64, Vec<EntryFingerprint>)>,
-    /// Time at which the write queue last became full, in microseconds. None if the last write did not fill
-    /// it.
+    /// Time since which the node has been blocked by a full write queue, in microseconds.
+    ///
+    /// Each new write updates this field, and sets it to None if the queue still has room.
     pub full_since_us: Option<u64>,
 }
 
 impl DiskQueue {
-    /// Adds a write to the queue. `entries` are the fingerprints of the write's log entries.
-    pub fn push(&mut self, write: DiskWrite, entries: Vec<EntryFingerprint>, now_us: u64) {
-        self.entries_to_check.push_back((write.number, entries));
+    /// Adds a write to the queue, with fingerprints (hashes) of its log entries for later checks.
+    pub fn push(&mut self, write: DiskWrite, fingerprints: Vec<EntryFingerprint>, now_us: u64) {
+        self.entries_to_check.push_back((write.number, fingerprints));
         self.waiting.push_back(write);
 
         // At this limit, the node hands out no further write until a sync has made room.
@@ -156,7 +165,7 @@ impl DiskQueue {
         self.full_since_us = is_full.then_some(now_us);
     }
 
-    /// Returns the earliest time at which the log entries of a new write can have been proposed.
+    /// Returns a lower bound for the time at which the entries of a new disk write were proposed.
     pub fn earliest_proposal_us(&self, now_us: u64) -> u64 {
         // A node normally writes an entry as soon as the entry is proposed. But while this queue is
         // full, the node holds its entries back. For example, if the queue filled up 3 ms ago, the
@@ -164,7 +173,10 @@ impl DiskQueue {
         self.full_since_us.unwrap_or(now_us)
     }
 
-    /// Removes and returns the log entries of the oldest write, if that write is synced.
+    /// Takes the oldest disk write off the list of writes to check, and returns its log entries.
+    ///
+    /// Writes are numbered in order. Returns None if the oldest one comes after
+    /// `last_synced_write`.
     pub fn pop_synced_entries(&mut self, last_synced_write: u64) -> Option<Vec<EntryFingerprint>> {
         let oldest = self.entries_to_check.pop_front_if(|(number, _)| *number <= last_synced_write);
         oldest.map(|(_number, entries)| entries)
@@ -174,7 +186,7 @@ impl DiskQueue {
 /// Batch of log entries that is written but not synced.
 #[derive(Debug)]
 pub(super) struct UnsyncedBatch {
-    /// Sequence number of the newest write that was merged into the batch.
+    /// Sequence number of the last write request in this batch. A batch can merge several requests.
     pub write_number: u64,
     pub batch: Batch,
     /// Injected disk fault that affects this batch.
@@ -257,7 +269,7 @@ impl Host {
         self.should_bootstrap && !self.has_bootstrapped
     }
 
-    /// Returns true if the host is free for a new node.
+    /// Returns true if this simulated computer is unused, so that a new member can run on it.
     pub(super) const fn is_spare(&self) -> bool {
         let is_being_removed = self.removal_decided_us.is_some();
         !self.should_be_member && !self.is_up() && !is_being_removed
@@ -274,13 +286,14 @@ impl Host {
         self.node().is_some_and(|node| node.role() == Role::Leader)
     }
 
-    /// Returns the last term in which this node was the leader since it started, or 0.
+    /// Returns the last term in which this node was the leader, or 0. A restart resets it to 0.
     pub(super) const fn last_term_as_leader(&self) -> u64 {
         self.last_check.led_term
     }
 
-    /// Returns the time that the host's clocks show. `true_us` is the simulated time in
-    /// microseconds.
+    /// Reads the host's monotonic clock and wall clock.
+    ///
+    /// `true_us` is the simulator's own time, in microseconds.
     #[must_use]
     pub fn now(&self, true_us: u64) -> Now {
         self.clock.now(true_us)
@@ -300,7 +313,7 @@ impl Host {
         ProcessId { host: self.index, generation: self.generation + 1 }
     }
 
-    /// Counts a start, and cancels the events that were scheduled before it.
+    /// Records that a new process starts on this host, and cancels the host's scheduled events.
     pub(super) const fn begin_new_process(&mut self) {
         self.start_count += 1;
         self.cancel_scheduled_events();
@@ -317,7 +330,7 @@ impl Host {
         self.campaign_monitor = CampaignMonitor::default();
     }
 
-    /// Cancels all events that are scheduled for the current process, including a restart.
+    /// Cancels all scheduled events of this simulated host, such as ticks or a restart.
     pub(super) const fn cancel_scheduled_events(&mut self) {
         // The simulator drops events that were scheduled with an older value of this counter.
         self.generation += 1;
@@ -365,7 +378,9 @@ impl Host {
         Ok(())
     }
 
-    /// Checks that an outgoing message confirms no term, vote or log entry that is not synced.
+    /// Checks that the node has synced to disk everything that an outgoing message promises.
+    ///
+    /// For example, the node must sync a log entry before it acknowledges the entry.
     pub(super) fn check_confirms_only_synced_state(
         &self,
         envelope: &Envelope,
@@ -381,7 +396,9 @@ impl Host {
         }
     }
 
-    /// Writes a member's identity and the first snapshot of its cluster to the empty disk.
+    /// Prepares a new host's disk as if the host were already a member of a cluster.
+    ///
+    /// Writes the member's identity and a snapshot of the cluster's initial state.
     pub(super) fn write_first_state(
         &mut self,
         options: StorageOptions,
@@ -463,7 +480,10 @@ impl IndexMut<HostIndex> for Hosts {
     }
 }
 
-/// Returns the Raft id of a host's node. `disk_number` starts at 1 and grows with each lost disk.
+/// Returns the Raft id of the node on a simulated computer.
+///
+/// A node that loses its disk must rejoin as a new member, so the id includes the disk's number.
+/// The computer's first disk is number 1.
 #[must_use]
 pub const fn raft_id(host_index: u8, disk_number: u64) -> RaftId {
     RaftId((disk_number << HOST_BITS) | (host_index as u64 + 1))

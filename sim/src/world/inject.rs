@@ -15,15 +15,17 @@ use crate::faults::{Fault, FaultKind};
 use crate::invariants::{Violation, undetected_damage};
 use crate::rng::Rng;
 
-/// Factor that makes faults more likely while nodes bootstrap a cluster, because that phase is short.
+/// Factor that makes faults more likely while nodes start a new cluster.
+///
+/// This phase is so short that few faults would hit it at the usual rate.
 const BOOTSTRAP_FAULT_FACTOR: u32 = 3;
-/// Delay between injecting a write to a wrong offset and crashing the node, in microseconds.
+/// After the simulator misdirects a disk write, it crashes the node this many microseconds later.
 const CRASH_AFTER_MISDIRECTION_US: u64 = 1_500_000;
 /// Maximum extra downtime of each node after all nodes have crashed at once, in microseconds.
 const RESTART_JITTER_US: u64 = 500_000;
 
 impl World {
-    /// Sometimes injects a random fault, and schedules the next call.
+    /// Decides at random whether to inject a fault now, and schedules the next such decision.
     pub(super) fn maybe_inject_fault(&mut self) -> Result<(), Violation> {
         // The last phase of a run has no faults, so that the cluster can recover.
         if self.run.have_faults_ended() {
@@ -38,13 +40,13 @@ impl World {
 
         match self.inject(fault)? {
             Injection::Done => {
-                // Reads are allowed to fail for as long as the fault lasts.
+                // The cluster counts as unstable while the fault lasts, so reads may fail.
                 self.stability.mark_unstable_until(self.run.now_us + fault.duration_us());
                 self.run.coverage.count_fault(fault.kind);
                 self.trace_injected_fault(fault);
             }
             // The fault is impossible right now, such as a crash of a node that is already down.
-            // `choices` lists the faults of this run, so we remove the fault from that list.
+            // Mark this slot's fault as skipped, so that a replay of the run leaves it out.
             Injection::Skipped => self.run.choices.skip(slot_id),
         }
         Ok(())
@@ -110,7 +112,7 @@ impl World {
         Ok(Injection::Done)
     }
 
-    /// Ends a fault of a disk or of network links after its duration.
+    /// Ends a temporary disk fault or network fault.
     pub(super) fn end_fault(&mut self, fault: Fault) {
         // The repair at the end of the run has already ended all faults.
         if self.run.is_healed {
@@ -139,7 +141,7 @@ impl World {
         self.schedule_after(fault.duration_us(), Event::EndFault(fault));
     }
 
-    /// Schedules a second crash soon after a node's restart, if `first_crash` specifies one.
+    /// Schedules a second crash soon after a node's restart, if the fault is a double crash.
     fn maybe_schedule_second_crash(&mut self, first_crash: Fault) {
         let Some(uptime_us) = first_crash.second_crash_delay_us() else { return };
         let down_us = first_crash.duration_us();
@@ -159,7 +161,7 @@ impl World {
         Ok(())
     }
 
-    /// Returns true if the node is a voter, and the other voters can continue without its data.
+    /// Returns true if this host runs a voter, and the other voters can continue without its disk.
     fn tolerates_disk_loss_of(&self, index: HostIndex) -> bool {
         // We only destroy the disks of voters, and not in the middle of a membership change (Raft's
         // joint consensus), when both the old and the new voters need a majority.
@@ -177,9 +179,9 @@ impl World {
         others_form_quorum && other_voters.all(|id| self.has_intact_disk_and_newest_membership(id))
     }
 
-    /// Returns true if a voter has an intact disk and has applied the newest configuration.
+    /// Returns true if a voter has an intact disk and has applied the newest Raft configuration.
     ///
-    /// A voter with an older configuration might need other nodes for its majority.
+    /// With an older configuration, the voter might wait for votes from nodes that have left.
     fn has_intact_disk_and_newest_membership(&self, voter: RaftId) -> bool {
         let Some(host) = self.hosts.with_id(voter) else { return false };
         let Some(node) = host.node() else { return false };
@@ -221,8 +223,8 @@ impl World {
             return Ok(Injection::Skipped);
         }
 
-        // Stop the node, and flip bits in a random sector of its log. There may be no such sector,
-        // because stopping the node can discard unsynced writes.
+        // Stop the node, and flip bits in a random sector of its log. Stopping can discard unsynced
+        // writes, so the log may now be empty after all. In that case, we corrupt nothing.
         self.stop_node(index)?;
         let host = &mut self.hosts[index];
         let disk = host.disk.as_mut().expect("a stopped host has its disk");
@@ -238,7 +240,8 @@ impl World {
         host.disk_faults.is_damaged = corrupted_sector.is_some();
 
         // Try to restart the node later. If its disk is damaged, the node refuses to start until
-        // the simulated operator replaces the disk during its maintenance.
+        // the simulated operator replaces the disk. Even without damage, the fault counts as done,
+        // because it has stopped the node.
         host.cancel_scheduled_events();
         self.schedule_start(index, fault.duration_us());
         self.operator.enable_maintenance();

@@ -32,7 +32,8 @@ impl World {
         self.process_outputs(index)
     }
 
-    /// Schedules the next timer tick of a node. The interval follows the node's own clock, which may drift.
+    /// Schedules the next timer tick of a node. The interval follows the node's own clock, which
+    /// may drift.
     pub(super) fn schedule_tick(&mut self, index: HostIndex) {
         let host = &self.hosts[index];
         let tick_us = host.clock.timer_expiry_us(self.run.now_us, self.run.plan.tick_ms * 1_000);
@@ -93,7 +94,7 @@ impl World {
         let Some(pause) = host.pause.take() else { return Ok(()) };
         let resumed_process = host.current_process();
 
-        // Count for the coverage report if a leader wakes up after it has been replaced.
+        // A paused leader may have been replaced meanwhile. The coverage report counts this case.
         let own_term = host.last_term_as_leader();
         let has_newer_leader =
             self.hosts.iter().any(|other| other.last_term_as_leader() > own_term);
@@ -102,7 +103,7 @@ impl World {
         }
         self.trace_resume(index);
 
-        // Reads are allowed to time out while the cluster is unstable, as it was during the pause.
+        // The node needs a moment to catch up, so the cluster is unstable and reads may time out.
         self.mark_cluster_unstable();
 
         // Catch up on the messages, requests and disk operations that waited during the pause.
@@ -163,13 +164,13 @@ impl World {
         // The simulator observes the message before the node handles it.
         self.count_message_for_coverage(&envelope);
 
-        // If the message appends log entries, remember how far they reach. We'll need that to check
-        // the node's acknowledgement.
+        // Remember which log entries the node receives, to check its acknowledgements later.
+        // `record_append` ignores all messages except appends.
         let host = &mut self.hosts[receiver];
         host.received_entries.record_append(&envelope);
 
-        // The campaign monitor checks that the node doesn't start an election while it hears from a
-        // leader. So the monitor must see the message too.
+        // A node must not campaign (start an election) while it hears from a leader. The monitor
+        // checks this rule, so it must see the message too.
         let node = host.node.as_ref().expect("only a running node receives messages");
         host.campaign_monitor.record_message(&envelope, node);
 
@@ -223,17 +224,19 @@ impl World {
         })
     }
 
-    /// Notes the circumstances in which a request has arrived at a node.
+    /// Creates the record with which the simulator tracks a request until the node responds.
     fn new_open_request(&self, index: HostIndex, sent: &SentRequest) -> OpenRequest {
         // The node measures the timeout on its own clock, which may drift.
         let node_now_ms = self.hosts[index].now(self.run.now_us).monotonic_ms;
         OpenRequest {
             id: sent.id,
             deadline_ms: node_now_ms + sent.timeout_ms,
+
+            // A read must succeed if it arrives while the cluster is healthy.
             is_read_that_must_succeed: self.is_read_that_must_succeed(index, sent),
 
-            // Any request may fail if faults occur while it waits. To tell later whether new faults
-            // have occurred, we note the current time and the current fault count.
+            // A request is allowed to fail if faults occur while it waits. To detect such faults
+            // later, we note the current time and the number of message faults so far.
             received_us: self.run.now_us,
             message_faults_at_arrival: self.stability.message_faults,
         }

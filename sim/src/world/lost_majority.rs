@@ -22,11 +22,11 @@ use crate::faults::Fault;
 use crate::invariants::{DurableState, LastCheck, Violation, start_violation, term_was_forgotten};
 use crate::rng::Rng;
 
-/// Maximum delay before each node starts after the recovery of the cluster, in microseconds.
+/// After a cluster is recovered, each node starts within this many microseconds.
 const RESTART_DELAY_MAX_US: u64 = 1_000_000;
 
 impl World {
-    /// Destroys the disks of all nodes but one, either now or during the next election.
+    /// Destroys the disks of all nodes but one. `fault` says whether to wait for an election first.
     pub(super) fn inject_majority_loss(&mut self, fault: Fault) -> Result<Injection, Violation> {
         // This fault destroys the disks of all nodes but one, and then recovers the cluster from
         // the surviving disk. It has two variants, and the simple one strikes at once.
@@ -49,14 +49,12 @@ impl World {
         Ok(Injection::Done)
     }
 
-    /// Injects the loss of a majority that is waiting for an election, if one is under way.
-    ///
-    /// The survivor may then have voted in term 6 while its log ends in term 5. If the recovery
-    /// took the term from the log, the survivor could vote in term 6 again.
+    /// Destroys the disks of all nodes but one, if this fault is pending and an election has begun.
     pub(super) fn inject_pending_majority_loss(&mut self) -> Result<(), Violation> {
         // This fault destroys all disks but one, and recovers the cluster from the surviving node.
-        // It stays pending until an election is under way, to test that the recovery keeps the
-        // survivor's new term.
+        // It waits for an election to test a tricky case: the survivor may have voted in term 6
+        // while its log still ends in term 5. The recovery must keep term 6, or the survivor could
+        // vote twice in that term.
         let Some(fault) = self.pending_majority_loss else { return Ok(()) };
 
         // Keep waiting until some node is in an election and has all data that the recovery needs.
@@ -64,7 +62,8 @@ impl World {
             |host: &&Host| is_in_election(host) && self.can_recover_cluster_from(host);
         let Some(survivor) = self.hosts.iter().find(is_suitable_survivor) else { return Ok(()) };
 
-        // Strike now. Unless the fault is skipped, count this tricky case for the coverage report.
+        // Strike now, and count this case for the coverage report. The fault is skipped if any disk
+        // may be corrupt, because we don't combine the two faults.
         self.pending_majority_loss = None;
         let injection = self.destroy_disks_and_recover(survivor.index, fault.crash_seed())?;
         if injection != Injection::Skipped {
@@ -84,13 +83,13 @@ impl World {
             return Ok(Injection::Skipped);
         };
 
-        // The recovery will apply all commands in the survivor's log, including commands that no
-        // node has applied yet. Our checks need their results, so we compute the results first.
+        // The recovery will also apply the commands that are still waiting in the survivor's log.
+        // It doesn't return their results, which our checks need, so we compute the results here.
         let recovered_commands = self.preview_unapplied_commands(survivor);
         self.stop_all_and_wipe_disks_except(survivor)?;
 
-        // Make the survivor the only member of a new cluster. Two random numbers, the cluster id
-        // and the epoch, distinguish the new cluster from the old one.
+        // Make the survivor the only member of a new cluster. A new cluster id sets it apart from
+        // the old cluster. A new epoch, which is part of each key's version, keeps versions unique.
         let mut rng = Rng::new(seed);
         self.cluster = ClusterId(rng.next());
         let epoch = rng.next();
@@ -115,7 +114,8 @@ impl World {
 
     /// Returns a node whose disk has all committed entries, or None. Tries `preferred` first.
     fn find_survivor(&self, preferred: HostIndex) -> Option<HostIndex> {
-        // The simulator does not combine the loss of a majority with corrupt disks.
+        // The chosen node will be the only one to keep its disk. We don't risk that while any disk
+        // may be corrupt.
         if self.hosts.iter().any(|host| host.disk_faults.may_have_corrupted_data()) {
             return None;
         }
@@ -124,7 +124,7 @@ impl World {
         candidates.find(|host| self.can_recover_cluster_from(host)).map(Host::index)
     }
 
-    /// Returns true if this host's disk alone is enough to recover all committed entries.
+    /// Returns true if all committed entries can be recovered from the disk of `host` alone.
     fn can_recover_cluster_from(&self, host: &Host) -> bool {
         // We only recover from a running node that is meant to stay in the cluster.
         let Some(node) = host.node() else { return false };
@@ -144,10 +144,12 @@ impl World {
         is_in_log && is_synced && is_disk_idle
     }
 
-    /// Returns the commands in a node's log that no node has applied yet, with their results.
+    /// Computes the results that the unapplied commands in a node's log would have.
+    ///
+    /// Leaves out the commands that another node has already applied.
     fn preview_unapplied_commands(&self, host: HostIndex) -> Vec<AppliedCommand> {
-        // We want the result of each command that the node has in its log but hasn't applied. We
-        // apply the commands to a copy of the state machine, so that the node stays unchanged.
+        // We want the results of the commands in this node's log that no node has applied yet. We
+        // apply the log to a copy of the state machine, so that the node stays unchanged.
         let node = self.hosts[host].node().expect("the node is running");
         let mut machine_copy = node.machine().clone();
         let mut commands = Vec::new();
@@ -166,15 +168,14 @@ impl World {
             commands.push(AppliedCommand {
                 index: log_index,
                 term: entry.term,
-                log_time: machine_copy.log_time(),
-                origin: None, // No request waits for the result.
+                log_time: machine_copy.log_time(), // The state machine's clock after the command.
+                origin: None,                      // No request waits for the result.
                 command,
                 outcome,
             });
         }
 
-        // Other nodes may have applied some of these commands, which we have then already checked.
-        // Keep only the new commands, which no node has applied.
+        // Other nodes may be ahead of this node. Drop the commands that they have already applied.
         commands.retain(|command| self.checker.machines.is_new(command));
         commands
     }
@@ -198,14 +199,15 @@ impl World {
         Ok(())
     }
 
-    /// Recovers the cluster from one stopped node, and returns the new cluster's first snapshot.
+    /// Creates a new cluster from the disk of the only surviving node. Returns its first snapshot.
     fn recover_cluster_on_disk(
         &mut self,
         survivor: HostIndex,
         new_epoch: u64,
     ) -> Result<SnapshotMeta, Violation> {
-        // Make the survivor the only member of a new cluster. This writes two things to its disk:
-        // a snapshot with all its data, and a batch with its Raft hard state (term and vote).
+        // All nodes except `survivor` have lost their disks, so it becomes the only member of a new
+        // cluster. We write a snapshot with all its data, and a batch with its Raft term and vote.
+        // The new epoch keeps the new cluster's key versions distinct from the old ones.
         let recovery = self.rewrite_disk_for_new_cluster(survivor, new_epoch)?;
         let (snapshot_meta, _snapshot_bytes) = recovery.snapshot;
         let batch = recovery.batch;
@@ -230,7 +232,9 @@ impl World {
         Ok(snapshot_meta)
     }
 
-    /// Does the work of the command `plimsoll recover`, and returns the state that it has written.
+    /// Rewrites a stopped node's disk so that the node is the only member of a new cluster.
+    ///
+    /// The command `plimsoll recover` does the same in production. Returns the written state.
     fn rewrite_disk_for_new_cluster(
         &mut self,
         survivor: HostIndex,
@@ -253,7 +257,7 @@ impl World {
         Ok(new_state)
     }
 
-    /// Switches the invariant checkers and the simulated clients to a recovered cluster.
+    /// Tells the invariant checkers and the simulated clients that a new cluster has begun.
     fn update_checks_after_recovery(
         &mut self,
         first_log_index: u64,
@@ -266,7 +270,7 @@ impl World {
             self.check_key_expiry(command)?;
         }
 
-        // The new cluster's log continues from the timestamp of the last applied command.
+        // Each command has a timestamp, its log time. The new cluster continues from the last one.
         let log_time = match recovered_commands.last() {
             Some(last_command) => last_command.log_time,
             None => self.checker.machines.log_time(),
@@ -278,8 +282,8 @@ impl World {
         self.checker.machines.reset_after_recovery(first_log_index, log_time);
         self.checker.membership.reset_after_recovery();
 
-        // Report the commands, and where the new cluster's log starts, to the simulated clients.
-        // The epoch is a random number by which they tell the new cluster from the old one.
+        // Tell the workload (the simulated clients) about the commands, and where the new log
+        // starts. The epoch is a random number that distinguishes the new cluster from the old one.
         let start = LogPosition { index: first_log_index, log_time, epoch };
         self.call_workload(|workload, context| {
             workload.recover(recovered_commands, start, context)
@@ -288,7 +292,7 @@ impl World {
     }
 }
 
-/// Returns true if a node is in an election: it has saved a newer term than that of its last log entry.
+/// Returns true if a node is in an election: it knows of a new term, but has no entry from it yet.
 fn is_in_election(host: &Host) -> bool {
     // A node saves a new term during the election, before the winner appends an entry in that term.
     let Some(node) = host.node() else { return false };
@@ -296,7 +300,7 @@ fn is_in_election(host: &Host) -> bool {
     last_entry_term.is_some_and(|term| term < host.durable.term)
 }
 
-/// Writes the state of a recovered cluster to the disk of its first member.
+/// Saves a recovery: the snapshot, Raft state and identity with which a node starts a new cluster.
 fn save_recovery(storage: &mut Storage<MemDisk>, recovery: &Recovery) -> Result<(), StorageError> {
     let (meta, bytes) = &recovery.snapshot;
     storage.save_snapshot(*meta, bytes)?;
@@ -305,7 +309,7 @@ fn save_recovery(storage: &mut Storage<MemDisk>, recovery: &Recovery) -> Result<
     storage.save_identity(&recovery.identity.encode())
 }
 
-/// Reports an error during the recovery as a violated invariant.
+/// Converts an error into an invariant violation, because recovering a cluster must not fail.
 fn to_violation(error: impl Display) -> Violation {
     start_violation(&format!("recovery: {error}"))
 }

@@ -71,7 +71,7 @@ pub(crate) use network::{Network, Packet};
 pub use network::{link, links_between};
 pub(crate) use random_faults::{draw_message_fault, draw_slot_fault};
 pub use run::FaultSource;
-/// Former name of [`FaultSource`].
+/// Source of the faults in a simulated cluster. This is the former name of [`FaultSource`].
 pub use run::FaultSource as Deviations;
 pub(crate) use run::{Run, Simulated};
 pub(crate) use workload::ClientAction;
@@ -93,7 +93,7 @@ use stability::Stability;
 pub(crate) const SLOT_US: u64 = 100_000;
 /// Time between the starts of two members at the beginning of a run, in microseconds.
 const START_INTERVAL_US: u64 = 7_919;
-/// Smallest step of simulated time, in microseconds.
+/// Shortest delay with which the simulator schedules a later event, in microseconds.
 const SHORTEST_DELAY_US: u64 = 1;
 /// Time that a request needs from a client to its node, in microseconds.
 const CLIENT_DELAY_US: u64 = 50;
@@ -107,16 +107,16 @@ pub struct World {
     cluster: ClusterId,
     /// Number of times that the cluster has entered Raft's joint consensus.
     joint_configuration_count: u32,
-    /// Number of requests from the simulated clients and the operator, and the id of the last one.
+    /// Number of requests sent to the simulated nodes so far. The nth request gets the id n.
     request_count: u64,
     workload: Box<dyn Workload>,
-    /// Requests and timers of the simulated clients that are not in the event queue yet.
+    /// Actions of the simulated clients (requests and timers) that still have to be scheduled.
     client_actions: Vec<ClientAction>,
     operator: Operator,
     checker: Checker,
     /// Invariants that the user has added with [`World::add_invariant`].
     custom_invariants: Vec<Box<dyn Invariant>>,
-    /// Fault that waits for the next election, and then destroys the disks of most nodes.
+    /// Postponed fault that will destroy all disks but one during the next election, or None.
     pending_majority_loss: Option<Fault>,
     clock_errors: ClockErrors,
     stability: Stability,
@@ -129,7 +129,7 @@ impl World {
     /// during the run.
     ///
     /// # Errors
-    /// Returns the violated invariant if the start violates one.
+    /// Never fails at present, because no node starts before the first step.
     pub fn new(
         plan: Plan,
         fault_source: FaultSource,
@@ -180,7 +180,7 @@ impl World {
         self.schedule_after(self.run.plan.duration_ms * 1_000, Event::Heal);
     }
 
-    /// Sets up the members of a cluster that skips the bootstrap, and schedules their starts.
+    /// Creates a cluster whose members are already bootstrapped, and schedules their starts.
     fn create_bootstrapped_cluster(&mut self) {
         // Instead of letting the nodes agree on a new cluster, we write the result straight to
         // their disks: the same first snapshot for all members, and an identity for each.
@@ -289,7 +289,8 @@ impl World {
         self.queue.push(self.run.now_us + delay_us, event);
     }
 
-    /// Schedules an event for a node's current process. The event is dropped if the process crashes first.
+    /// Schedules an event for a node's current process. The event is dropped if the process crashes
+    /// first.
     fn schedule_for_process(&mut self, index: HostIndex, delay_us: u64, event: ProcessEvent) {
         let process = self.hosts[index].current_process();
         self.schedule_after(delay_us, Event::Process(process, event));
@@ -305,9 +306,9 @@ impl World {
             nodes: &*self.hosts,
             choices: &mut self.run.choices,
             coverage: &mut self.run.coverage,
-            // The clients queue their actions (sending a request or setting a timer) in this list.
+            // The clients' orders to the simulator: send a request, or set a timer.
             orders: &mut self.client_actions,
-            // The clients increment this count to get an id for each new request.
+            // The number of requests so far. The clients increment it to get each new request id.
             requests: &mut self.request_count,
         };
         call(self.workload.as_mut(), &mut context);
@@ -365,7 +366,7 @@ impl Simulated for World {
     }
 }
 
-/// Returns a cluster id that looks random, but is the same in all runs with this plan.
+/// Returns a random-looking cluster id that depends only on the seed in the simulation's settings.
 fn random_cluster_id(plan: &Plan) -> ClusterId {
     ClusterId(mix(plan.fault_free_seed()))
 }
@@ -382,12 +383,13 @@ const fn is_membership_change(entry_type: i32) -> bool {
     entry_type != NORMAL_ENTRY_TYPE
 }
 
-/// Creates the report that a custom invariant is violated, with its name and source location.
+/// Creates the violation for a user-defined invariant that has failed.
 fn violation_of(invariant: &dyn Invariant, details: String) -> Violation {
+    // The promise has the invariant's name, and the location says where the invariant is defined.
     invariant.promise().broken_in(invariant.location(), details)
 }
 
-/// Returns the text of a client request, or of a command that is in the log of any node.
+/// Describes a client request or a logged command for the trace. Returns None if it isn't found.
 fn describe_payload(workload: &dyn Workload, hosts: &[Host], payload: Payload) -> Option<String> {
     match payload {
         Payload::Request(request) => workload.describe(RequestId(request)),
@@ -407,7 +409,10 @@ enum Injection {
     Skipped,
 }
 
-/// Events without parameters. Each number goes into the hash that checks that a simulation is repeatable.
+/// Simulator events that carry no data, each with a fixed number.
+///
+/// The simulator hashes all events to check that a run is repeatable. For these events, it hashes
+/// the fixed number.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum HashedEvent {
     DamagedDisk = 1,
@@ -419,7 +424,7 @@ pub(crate) enum HashedEvent {
 }
 
 impl HashedEvent {
-    /// Returns the number that represents this event in the hash of all simulated events.
+    /// Returns the event's fixed number. The simulator hashes it to check that a run is repeatable.
     const fn fingerprint(self) -> u64 {
         self as u64
     }

@@ -14,11 +14,11 @@ use plimsoll::raft::{Envelope, Hello, RaftId};
 
 use crate::faults::{Fault, FaultKind};
 
-/// Maximum number of nodes. A set of all links between them fits into 64 bits.
+/// Maximum number of nodes. A set of links has one bit per link, and 8 × 8 links fill a u64.
 const NODES_MAX: usize = 8;
 /// Set of all nodes, with one bit for each node.
 const ALL_NODES: u64 = (1 << NODES_MAX) - 1;
-/// Empty set of links.
+/// Bit set that contains no network links.
 pub(super) const NO_LINKS: u64 = 0;
 /// Maximum number of messages that a blocked link holds back. Further messages are lost.
 const CLOGGED_MESSAGES_MAX: usize = 4_096;
@@ -31,7 +31,7 @@ type ArrivalUs = u64;
 pub(crate) enum Packet {
     /// Message between members of the cluster.
     Member(Box<Envelope>),
-    /// Message from or to a node that belongs to no cluster yet.
+    /// Message with which nodes find each other to start a cluster. `hello` names the sender.
     Hello { to: RaftId, hello: Box<Hello> },
 }
 
@@ -44,7 +44,7 @@ impl Packet {
         }
     }
 
-    /// Returns the receiver.
+    /// Returns the Raft id of the node to which the packet is sent.
     pub const fn to(&self) -> RaftId {
         match self {
             Self::Member(envelope) => envelope.to,
@@ -64,7 +64,9 @@ pub(crate) struct Network<M> {
 struct Link<M> {
     /// Number of messages sent so far.
     sent_count: u32,
-    /// Arrival time of the newest message, in microseconds. Later messages do not overtake it.
+    /// Latest arrival time of the in-order messages on this link, in microseconds.
+    ///
+    /// The next in-order message must not arrive before this time.
     last_arrival_us: u64,
     /// Number of active faults that make the link lose all messages.
     cut_count: u32,
@@ -126,7 +128,9 @@ impl<M> Network<M> {
         self.links.iter().any(|link| link.cut_count > 0)
     }
 
-    /// Returns the message if its link is open, or None if a fault makes the link hold messages back.
+    /// Returns the message, unless a fault has clogged (blocked) its link.
+    ///
+    /// A clogged link keeps the message for later delivery, and this method returns None.
     pub fn pass_unless_clogged(&mut self, from: u8, to: u8, message: M) -> Option<M> {
         let link = self.link_mut(from, to);
         if link.clog_count == 0 {
@@ -139,7 +143,8 @@ impl<M> Network<M> {
         None
     }
 
-    /// Returns each copy of a message that will be delivered, with its arrival time.
+    /// Decides when a message arrives. Returns no delivery if a fault drops the message, two
+    /// deliveries if a fault duplicates it, and otherwise one.
     pub fn plan_deliveries(
         &mut self,
         (from, to): (u8, u8),
@@ -184,7 +189,7 @@ impl<M> Network<M> {
 
     /// Ends a network fault, and returns the held-back messages that can now be delivered.
     pub fn end_fault(&mut self, fault: Fault) -> Vec<M> {
-        // Several faults can affect a link at once, so we only take away this fault's share.
+        // Several faults can affect a link at once. We undo only this fault, and the others remain.
         let mut released = Vec::new();
         for link in self.links_affected_by(fault) {
             match fault.kind {
@@ -238,12 +243,12 @@ const fn has_bit(bits: u64, position: usize) -> bool {
     (bits >> position) & 1 == 1
 }
 
-/// Returns the number of the bit that stands for a link in a set of links.
+/// Returns the index of the link from one node to another. A bit set of links uses the same index.
 const fn link_number(from: u8, to: u8) -> usize {
     from as usize * NODES_MAX + to as usize
 }
 
-/// Returns the set that contains only the link from one node to another.
+/// Returns a bit set of network links that contains only the link from one node to another.
 #[must_use]
 pub const fn link(from: u8, to: u8) -> u64 {
     1 << link_number(from, to)
@@ -251,7 +256,8 @@ pub const fn link(from: u8, to: u8) -> u64 {
 
 /// Returns the bit set of all network links from any of the senders to any of the receivers.
 ///
-/// Both arguments have one bit for each node.
+/// Both arguments have one bit for each node. In the result, bit `8 * sender + receiver` stands for
+/// the link from the sender to the receiver.
 #[must_use]
 pub const fn links_between(sender_bits: u64, receiver_bits: u64) -> u64 {
     // Each argument is a set of nodes with one bit per node: 0b110 stands for nodes 1 and 2. The

@@ -28,13 +28,13 @@ const REQUEST_TIMEOUT_MS: u64 = 3_000;
 const REMOVED_NODE_LIFETIME_US: u64 = 8_000_000;
 /// Random membership changes do not grow the cluster beyond this size.
 const MEMBERS_MAX: usize = 5;
-/// Random membership changes do not shrink the cluster below this size.
+/// The simulator removes random members only while the cluster has more than this many.
 const MEMBERS_MIN: usize = 3;
 
 /// Simulated person who replaces disks and requests membership changes.
 #[derive(Debug, Default)]
 pub(super) struct Operator {
-    /// Requests of the operator that have no response yet.
+    /// Ids of the requests for which this simulated administrator still awaits a response.
     open_requests: BTreeSet<RequestId>,
     /// Number of membership changes requested so far.
     change_count: u32,
@@ -43,7 +43,7 @@ pub(super) struct Operator {
 }
 
 impl Operator {
-    /// Makes the simulated operator replace damaged disks and adjust the membership from now on.
+    /// Lets the simulated administrator replace damaged disks and add or remove members.
     pub const fn enable_maintenance(&mut self) {
         self.is_maintenance_enabled = true;
     }
@@ -68,13 +68,13 @@ impl Operator {
 }
 
 impl World {
-    /// Does the regular work of the simulated operator, such as replacing damaged disks.
+    /// Does the periodic work of the operator, a simulated administrator of the cluster.
     pub(super) fn run_operator(&mut self) -> Result<(), Violation> {
         if self.run.is_over {
             return Ok(());
         }
 
-        // The operator is a simulated administrator who looks after the cluster at intervals.
+        // The operator is a simulated administrator, who comes back at regular intervals.
         self.schedule_after(OPERATOR_INTERVAL_US, Event::RunOperator);
 
         // If the nodes can't agree on how to start a new cluster, the operator steps in.
@@ -156,7 +156,7 @@ impl World {
         }
     }
 
-    /// Returns the next membership changes to request, or none if the cluster has the desired members.
+    /// Returns the next membership changes to request. The list is empty if no change is due.
     fn next_changes(&self, leader_status: &Status) -> Vec<MemberChange> {
         let Status { voters, learners, .. } = leader_status;
         let members: BTreeSet<RaftId> = voters.union(learners).copied().collect();
@@ -176,10 +176,8 @@ impl World {
             (Some(learner), Some(member)) if voters.len() > 1 => {
                 vec![MemberChange::Promote(learner), MemberChange::Remove(member)]
             }
-            // A sole voter can't leave before another voter exists, so we promote first.
-            (Some(learner), Some(_)) => vec![MemberChange::Promote(learner)],
-            // If only one change is due, we request it. The leader may still reject it.
-            (Some(learner), None) => vec![MemberChange::Promote(learner)],
+            // Otherwise, we promote first. A sole voter can't leave before another voter exists.
+            (Some(learner), _) => vec![MemberChange::Promote(learner)],
             (None, Some(member)) => vec![MemberChange::Remove(member)],
             (None, None) => Vec::new(),
         }
@@ -261,7 +259,9 @@ impl World {
         Injection::Done
     }
 
-    /// Asks the leader to transfer its leadership, if `target` is another voter.
+    /// Asks the leader to hand its leadership to `target`.
+    ///
+    /// Does nothing unless `target` is a voter other than the leader.
     pub(super) fn request_leadership_transfer(&mut self, target: HostIndex) -> Injection {
         let Some(leader) = self.hosts.leader() else { return Injection::Skipped };
         if target == leader || !self.is_voter(target) {

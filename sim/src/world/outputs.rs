@@ -10,14 +10,16 @@ use crate::coverage::Situation;
 use crate::faults::Fault;
 use crate::invariants::Violation;
 
-/// Factor that makes network faults more likely for bootstrap messages, because those messages are rare.
+/// Factor that makes network faults more likely for hello messages.
+///
+/// Nodes send hellos only to start a cluster, so the usual fault rate would rarely hit one.
 const HELLO_FAULT_RATE_FACTOR: u32 = 8;
 
-/// Id of a packet: its link, and its sequence number on that link.
+/// Id of a network packet: its sender, its receiver and a sequence number.
 type PacketId = Subject;
 
 impl World {
-    /// Handles a node's pending disk writes, messages, applied commands, responses and snapshot.
+    /// Carries out the work that a node has requested, such as disk writes and messages.
     ///
     /// Then checks the node's invariants.
     pub(super) fn process_outputs(&mut self, index: HostIndex) -> Result<(), Violation> {
@@ -62,7 +64,9 @@ impl World {
         poll(self.hosts[index].node.as_mut()?)
     }
 
-    /// Checks a change of a node's state machine, and reports it to the simulated clients.
+    /// Handles a command that a node has applied, or a snapshot that it has installed.
+    ///
+    /// Checks the invariants for a new command, and notifies the simulated clients.
     fn handle_state_change(
         &mut self,
         host: HostIndex,
@@ -78,8 +82,8 @@ impl World {
             StateChange::Applied(command) => {
                 self.trace_applied_command(host, command);
 
-                // Every node applies the same commands, so we check each command only once. A
-                // command is new if this node is the first one to apply it.
+                // Every node applies the same commands, so we check each command only once. The
+                // checker calls a command new if no node has applied it before.
                 is_new_command = self.checker.machines.is_new(command);
                 if is_new_command {
                     self.check_new_command(host, command)?;
@@ -87,29 +91,32 @@ impl World {
             }
         }
 
-        // The workload (the simulated clients) follows the progress of each state machine.
+        // Tell the workload (the simulated clients) that this node's state machine has changed.
         self.call_workload(|workload, context| {
             workload.progress(host, change, is_new_command, context);
         });
         Ok(())
     }
 
-    /// Checks the effect of a command, the first time that any node applies it.
+    /// Checks a command's result against the invariants of the state machine and of key expiry.
+    ///
+    /// Called only for the first node that applies the command.
     fn check_new_command(
         &mut self,
         index: HostIndex,
         applied: &AppliedCommand,
     ) -> Result<(), Violation> {
-        // Check the command's result, for example that the log's timestamps never go backwards.
+        // Check the command's result, such as its timestamp and the versions of the keys it wrote.
+        // A version includes the cluster's epoch, so the checker needs the epoch too.
         let node = self.hosts[index].node().expect("only a running node applies commands");
-        let cluster_epoch = node.machine().epoch(); // Changes when a cluster is restored.
+        let cluster_epoch = node.machine().epoch();
         self.checker.machines.check_applied(applied, cluster_epoch)?;
 
-        // Check that the command expires keys neither too early nor too late.
+        // Check that the command expires keys neither too early nor too late. The check also tells
+        // us whether one leader wrote a key and a later leader has expired it.
         let has_expired_under_later_leader = self.check_key_expiry(applied)?;
 
-        // Expiry is hardest if one leader writes a key and a later leader expires it, because their
-        // clocks differ. Count that case for the coverage report.
+        // The coverage report counts that case, which is hard because the leaders' clocks differ.
         if has_expired_under_later_leader {
             self.run.coverage.count_expiry_under_later_leader();
         }

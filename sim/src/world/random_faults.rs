@@ -8,9 +8,9 @@ use super::network::{link, links_between};
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::Rng;
 
-/// Kinds of faults that the simulator injects at random times.
+/// Kinds of faults that can begin in a time slot. A slot is a short interval of simulated time.
 ///
-/// If several kinds are due at the same time, only the first in this list is injected.
+/// In each slot, the simulator tries the kinds in this order, and injects at most one fault.
 const SLOT_FAULT_KINDS: &[FaultKind] = &[
     FaultKind::LostMajority,
     FaultKind::Corruption,
@@ -35,17 +35,19 @@ const SLOT_FAULT_KINDS: &[FaultKind] = &[
     FaultKind::Straggle,
 ];
 
-/// Probability of one half, per million.
+/// Probability of 50%, in parts per million.
 const FIFTY_PERCENT: u32 = 500_000;
 /// Probability that a fault affects the leader instead of a random node, per million.
-const LEADER_PER_MILLION: u32 = 400_000;
-/// Probability that a node crashes again soon after the restart from a crash, per million.
+const LEADER_AS_VICTIM_PER_MILLION: u32 = 400_000;
+/// Probability, in parts per million, that a crashed node crashes again soon after its restart.
 const REPEATED_CRASH_PER_MILLION: u32 = 300_000;
 /// Probability that a clock-drift fault resets the clock to the correct rate, in parts per million.
 const ZERO_DRIFT_PER_MILLION: u32 = 200_000;
-/// Largest error of a clock's rate, in parts per million. The checks of expiry assume this limit.
+/// Maximum drift of a simulated clock, in parts per million: it runs up to 2% fast or slow.
+///
+/// The simulator relies on this limit when it checks that keys expire on time.
 const DRIFT_PPM_MAX: u64 = 20_000;
-/// Maximum delay of a crash that the simulator injects into a membership change, in microseconds.
+/// Maximum time from the start of a membership change to an injected crash, in microseconds.
 const MEMBERSHIP_CRASH_DELAY_MAX_US: u64 = 30_000;
 /// Minimum extra delay of a duplicated or reordered message, in microseconds.
 const MESSAGE_DELAY_MIN_US: u64 = 200;
@@ -86,7 +88,7 @@ pub(super) fn draw_crash_during_membership_change(rates: &Rates, rng: &mut Rng) 
     Some(crash.with_delay_us(delay_us).with_crash_seed(crash_seed).lasting(down_ms))
 }
 
-/// Decides at random whether a fault begins now, and returns the fault with its parameters, or None.
+/// Decides at random whether a fault begins in the current time slot (a short interval of the run).
 pub(crate) fn draw_slot_fault(
     rates: &Rates,
     rate_factor: u32,
@@ -103,7 +105,7 @@ pub(crate) fn draw_slot_fault(
     // Choose the victim: often the leader, whose faults matter most, and otherwise a random node.
     let random_node = draw_node(node_count, rng);
     let victim = match leader {
-        Some(leader) if rng.chance(LEADER_PER_MILLION) => leader,
+        Some(leader) if rng.chance(LEADER_AS_VICTIM_PER_MILLION) => leader,
         _ => random_node,
     };
     let fault = Fault { node: victim, ..Fault::new(kind) };
@@ -117,6 +119,7 @@ pub(crate) fn draw_slot_fault(
                 .lasting(duration_ms)
         }
         // A clogged link holds its messages until the fault ends. A slow link delays each message.
+        // Both affect a path from the victim to `random_node`.
         FaultKind::Clog | FaultKind::SlowLink => {
             draw_delay_parameters(fault, random_node, node_count, rng)
         }
@@ -124,7 +127,7 @@ pub(crate) fn draw_slot_fault(
     })
 }
 
-/// Adds random parameters to a fault that delays messages.
+/// Chooses at random which links a message delay affects, how large it is and how long it lasts.
 fn draw_delay_parameters(fault: Fault, destination: u8, node_count: u64, rng: &mut Rng) -> Fault {
     // The fault affects two one-way links: from the faulty node to a random peer, and from that
     // peer to `destination`. If `destination` is the faulty node, they form a round trip.
@@ -135,7 +138,7 @@ fn draw_delay_parameters(fault: Fault, destination: u8, node_count: u64, rng: &m
     fault.with_links(links).with_delay_us(delay_us).lasting(duration_ms)
 }
 
-/// Adds random parameters to a fault of a process, a disk or a clock.
+/// Chooses a random duration or size for a fault of a process, a disk or a clock.
 fn draw_host_fault_parameters(fault: Fault, rng: &mut Rng) -> Fault {
     // The exact numbers don't matter. They only have to cover both brief and long faults.
     match fault.kind {
@@ -165,7 +168,9 @@ fn draw_host_fault_parameters(fault: Fault, rng: &mut Rng) -> Fault {
     }
 }
 
-/// Adds random parameters to a fault that takes nodes down. Returns other faults unchanged.
+/// Chooses a random downtime and crash details for a fault that takes nodes down.
+///
+/// Returns other faults unchanged.
 fn draw_outage_parameters(fault: Fault, rng: &mut Rng) -> Fault {
     // Each of these faults gets a downtime in milliseconds, and a crash seed. The seed decides the
     // random details of the crash, such as which unsynced data survives.
@@ -225,10 +230,13 @@ fn draw_clock_drift_ppm(rng: &mut Rng) -> i64 {
     if rng.chance(ZERO_DRIFT_PER_MILLION) { 0 } else { drift_ppm }
 }
 
-/// Chooses the links that a network partition cuts, as a set with one bit for each link.
+/// Returns a bit set of the links that a random network partition cuts.
 fn choose_links_to_cut(kind: FaultKind, node_count: u64, victim: u8, rng: &mut Rng) -> u64 {
-    // Split the nodes into two sides. A set of nodes has one bit per node, so a random number from
-    // 1 to `all_nodes` is a random nonempty subset. For example, 0b101 stands for nodes 0 and 2.
+    // Split the nodes into two sides. `victim` is the node at which the fault is aimed. The left
+    // side is either the victim alone or a random subset. If the subset has all nodes, the right
+    // side is empty and nothing is cut.
+    //
+    // A set of nodes has one bit per node. For example, 0b101 stands for nodes 0 and 2.
     let all_nodes = (1_u64 << node_count) - 1;
     let only_victim = 1_u64 << victim;
     let isolates_victim = rng.chance(FIFTY_PERCENT);

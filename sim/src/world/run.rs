@@ -18,7 +18,7 @@ use crate::rng::{Rng, mix};
 use crate::scenario::{HOSTS_MAX, Plan};
 use crate::trace::{EventKind, Filter, Note, Payload, SimTime, Trace};
 
-/// Id of a disk operation, under which the run records its fault.
+/// Id of a disk operation: its node and a sequence number.
 type DiskOperationId = Subject;
 
 /// Source of the faults in a simulated cluster.
@@ -38,13 +38,16 @@ pub(crate) trait Simulated {
     /// Processes the next event. Returns false after the last one.
     fn step(&mut self) -> Result<bool, Violation>;
 
-    /// Checks the clients' results at the end of the simulation, and returns their operation counts.
+    /// Checks the clients' results at the end of the simulation, and returns their operation
+    /// counts.
     fn finish(&mut self) -> Result<Summary, Violation>;
 
     /// Returns a description of all nodes.
     fn overview(&self) -> String;
 
-    /// Returns the text of a client request or a replicated command for the trace, or None if it is unknown.
+    /// Describes a client request or a replicated command for the trace.
+    ///
+    /// Returns None if the request or command cannot be found.
     fn describe(&self, payload: Payload) -> Option<String>;
 
     /// Runs the simulation to its end. Returns the clients' operation counts, or the first violated
@@ -75,18 +78,19 @@ pub(crate) struct Run {
     pub now_us: u64,
     /// Number of events processed so far.
     pub steps: u64,
-    /// Number of fixed-length time slots that have begun. In each, the simulator may inject one fault.
+    /// Number of time slots so far. The simulator divides time into slots of equal length, and
+    /// injects at most one fault in each.
     pub slots: u32,
     /// Number of disk operations of each host so far.
     disk_operations: [u32; HOSTS_MAX as usize],
     pub coverage: Coverage,
     pub trace: Trace,
-    /// Hash of all simulated events so far. Two simulations with the same seed must have the same hash.
+    /// Hash of all simulated events so far. Two simulations with the same seed must have the same
+    /// hash.
     pub hash: u64,
     /// True once the simulator has ended all faults, so that the cluster can recover.
     pub is_healed: bool,
-    /// True once all events have been processed. Only the results of the clients remain to be
-    /// checked.
+    /// True once the simulation has processed its last event.
     pub is_over: bool,
 }
 
@@ -96,11 +100,11 @@ impl Run {
     pub fn new(plan: Plan, fault_source: FaultSource, print_filter: Option<Filter>) -> Self {
         // `Choices` makes all random decisions of the run.
         let (choices, rates) = match fault_source {
-            // A new run draws its faults at random. The faults have their own seed, so that we can
-            // vary them while everything else, such as message delays, stays the same.
+            // A new run draws its faults at random, from their own seed. All other choices, such as
+            // message delays, use the "fault-free" seed. So we can vary the faults alone.
             FaultSource::Drawn(seed_for_faults, rates) => {
-                let seed_for_all_else = plan.fault_free_seed();
-                (Choices::random(seed_for_all_else, seed_for_faults), rates)
+                let fault_free_seed = plan.fault_free_seed();
+                (Choices::random(fault_free_seed, seed_for_faults), rates)
             }
             // A replay injects only the recorded faults, and no random ones.
             FaultSource::Recorded(schedule) => (Choices::replay(&schedule), Rates::none()),
@@ -111,7 +115,7 @@ impl Run {
             choices,
             now_us: 0,
             steps: 0,
-            slots: 0, // Counts the short time intervals, in each of which one fault may begin.
+            slots: 0, // Time is divided into slots, with at most one new fault in each.
             disk_operations: [0; HOSTS_MAX as usize],
             coverage: Coverage::default(),
             trace: Trace::new(print_filter),
@@ -126,7 +130,9 @@ impl Run {
         self.is_healed
     }
 
-    /// Begins the next time slot, in which one fault may be injected, and returns the slot's id.
+    /// Begins the next time slot, and returns its id.
+    ///
+    /// A slot is a short interval of simulated time in which at most one fault begins.
     pub(crate) const fn begin_next_time_slot(&mut self) -> Subject {
         self.slots += 1;
         Subject::Slot { n: self.slots }
@@ -155,18 +161,23 @@ impl Run {
         Schedule { plan: self.plan.clone(), deviations: faults }
     }
 
-    /// Records an event in the trace, and adds its `fingerprint` to the hash that checks determinism.
+    /// Records an event in the trace, and in the hash that shows whether two runs are identical.
+    ///
+    /// `fingerprint` is a number that represents the event in the hash.
     pub fn record_and_hash(&mut self, node: Option<u8>, event: EventKind, fingerprint: u64) {
         self.add_to_hash(fingerprint);
         self.record(node, event);
     }
 
-    /// Records a line of text in the trace, and adds `fingerprint` to the hash that checks determinism.
+    /// Records a text in the trace, and in the hash that shows whether two runs are identical.
+    ///
+    /// `fingerprint` is a number that represents the text in the hash.
     pub fn record_text(&mut self, node: Option<u8>, text: &'static str, fingerprint: u64) {
         self.record_and_hash(node, EventKind::Word(text), fingerprint);
     }
 
-    /// Records a line of text about a node in the trace. The hash that checks determinism stays unchanged.
+    /// Records a line of text about a node in the trace. The hash that checks determinism stays
+    /// unchanged.
     pub fn record_unhashed_text(&mut self, node: u8, text: &'static str) {
         self.record(Some(node), EventKind::Word(text));
     }
@@ -178,16 +189,17 @@ impl Run {
         self.hash = mix(self.hash ^ fingerprint).wrapping_add(self.now_us);
     }
 
-    /// Adds an event to the trace for failure reports.
+    /// Adds an event to the trace for failure reports, but not to the hash that compares two runs.
     ///
-    /// The event does not affect the hash that compares two runs, so it should be a direct
-    /// consequence of an event that does.
+    /// Use this for an event whose cause is already in the hash.
     pub fn record(&mut self, node: Option<u8>, event: EventKind) {
         let entry = self.new_trace_entry(node, event);
         self.trace.record(entry, |_| None);
     }
 
-    /// Records an event about a request or a command in the trace and in the hash of the run.
+    /// Records an event whose trace line shows the contents of a request or a command.
+    ///
+    /// Also adds the event to the hash that shows whether two runs are identical.
     pub fn record_with_contents(
         &mut self,
         node: u8,
@@ -198,8 +210,8 @@ impl Run {
         // We combine all events into one hash, to check that the same seed gives the same run.
         self.add_to_hash(event_hash);
 
-        // The event doesn't store the contents of its request or command, but only a number that
-        // refers to them. To print the event, the trace calls `describe_contents` for the text.
+        // The event doesn't store the contents of its request or command, only a `Payload`: the
+        // request's id or the command's log index. `describe_contents` turns the payload into text.
         let entry = self.new_trace_entry(Some(node), event);
         self.trace.record(entry, describe_contents);
     }
@@ -210,8 +222,8 @@ impl Run {
 
     /// Adds the end of a network fault or a disk fault to the trace.
     pub fn record_end_of_fault(&mut self, fault: Fault) {
-        // There are two partial partitions: one loses messages in one direction only, and the other
-        // leaves a "bridge" node that reaches both sides. We trace both as plain partitions.
+        // The trace shows two special kinds of partition as plain partitions. `OneWay` loses
+        // messages in only one direction, and `Bridge` leaves a node that reaches both sides.
         let kind = match fault.kind {
             FaultKind::OneWay | FaultKind::Bridge => FaultKind::Partition,
             kind => kind,
@@ -226,14 +238,17 @@ impl Run {
         self.record(node, EventKind::FaultEnds { kind, links });
     }
 
-    /// Returns a random number generator that depends only on the run's seed and on `event_id`.
-    pub const fn rng_for(&self, event_id: Subject) -> Rng {
-        self.choices.rng_for(event_id)
+    /// Returns the random number generator for one subject, such as a message or a disk operation.
+    ///
+    /// The generator depends only on the subject and on the seed of the simulation.
+    pub const fn rng_for(&self, subject: Subject) -> Rng {
+        self.choices.rng_for(subject)
     }
 
     /// Decides whether a fault hits an event, such as one message. Returns the fault, or None.
     ///
-    /// A new run calls `choose_at_random`. A replay looks the fault up in its schedule instead.
+    /// Normally, the given callback decides at random. When the simulator replays an earlier run,
+    /// it uses the fault recorded in that run instead.
     pub fn draw_fault(
         &mut self,
         event_id: Subject,
@@ -252,8 +267,8 @@ impl Run {
         self.plan.link_us_min
     }
 
-    /// Returns the duration of a disk operation in microseconds, without the delay of a slow disk.
-    pub fn disk_duration_us(&self, operation: Subject) -> u64 {
+    /// Returns a random duration for an operation on a healthy disk, in microseconds.
+    pub fn disk_duration_us(&self, operation: DiskOperationId) -> u64 {
         self.rng_for(operation).between(self.plan.disk_us_min, self.plan.disk_us_max)
     }
 
@@ -290,7 +305,9 @@ impl Run {
         self.record_and_hash(Some(node), EventKind::Fault(fault), fault.crash_seed());
     }
 
-    /// Begins a disk operation of a node, and decides at random whether the operation fails.
+    /// Decides at random whether a node's next disk operation fails. Returns the fault, or None.
+    ///
+    /// `rate_factor` multiplies the usual probability of a fault.
     pub fn draw_next_disk_fault(&mut self, node: u8, rate_factor: u32) -> Option<Fault> {
         let operation = self.next_disk_operation(node);
         self.draw_disk_fault(node, operation, rate_factor)

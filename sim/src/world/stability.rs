@@ -13,17 +13,20 @@ use crate::names::NodeName;
 
 /// Time without faults and elections after which the cluster counts as stable, in microseconds.
 const STABLE_AFTER_US: u64 = 2_000_000;
-/// A read must succeed even if this many messages are lost, duplicated or delayed meanwhile.
+/// Number of lost, duplicated or delayed messages that a single read must survive.
 const TOLERATED_MESSAGE_FAULTS: u64 = 2;
-/// Maximum number of committed log entries that an up-to-date node may lack.
+/// Number of committed log entries by which a node may lag and still count as up to date.
 const MISSING_ENTRIES_MAX: u64 = 32;
-/// A read with a shorter timeout than this may fail even in a stable cluster. In milliseconds.
+/// Minimum timeout of a read, in milliseconds, for the simulator to require that the read succeeds.
 const READ_TIMEOUT_MIN_MS: u64 = 2_000;
 
-/// Record of the disturbances, such as crashes and lost messages, that excuse a failed read.
+/// Tracks whether the simulated cluster is stable, which means free of faults and elections.
+///
+/// The simulator requires reads to succeed only while the cluster is stable.
 #[derive(Debug, Default)]
 pub(super) struct Stability {
-    /// End of the latest crash, partition, election or similar event, in microseconds.
+    /// Time until which a fault, election, node start or membership change makes the cluster
+    /// unstable, in microseconds.
     unstable_until_us: u64,
     /// Number of messages that a fault has dropped, duplicated or delayed.
     pub message_faults: u64,
@@ -35,14 +38,15 @@ impl Stability {
         self.unstable_until_us = self.unstable_until_us.max(until_us);
     }
 
-    /// Returns true if the cluster was unstable at any time from `since_us` on.
+    /// Returns true if a fault, election or other disturbance has lasted until `since_us` or later.
     const fn has_been_unstable_since(&self, since_us: u64) -> bool {
         self.unstable_until_us >= since_us
     }
 }
 
 impl World {
-    /// Records a disturbance such as a crash, which allows current and imminent reads to fail.
+    /// Records a disturbance such as a crash. The simulator then tolerates failed reads, until the
+    /// cluster has been stable for `STABLE_AFTER_US`.
     pub(super) fn mark_cluster_unstable(&mut self) {
         self.stability.mark_unstable_until(self.run.now_us);
     }
@@ -69,14 +73,16 @@ impl World {
         self.run.now_us > calm_since_us + STABLE_AFTER_US
     }
 
-    /// Returns true if a node has nearly all committed entries, so that it needs no snapshot.
+    /// Returns true if a node's commit index is at most `MISSING_ENTRIES_MAX` behind any other.
     fn is_up_to_date(&self, index: HostIndex) -> bool {
         let commit_index = |host: &Host| host.node().map_or(0, Node::commit);
         let highest_commit_index = self.hosts.iter().map(commit_index).max().unwrap_or(0);
         highest_commit_index <= commit_index(&self.hosts[index]) + MISSING_ENTRIES_MAX
     }
 
-    /// Returns a violation if a read has timed out although the cluster was stable all the time.
+    /// Checks that a failed request was allowed to fail.
+    ///
+    /// A read must not time out unless a fault, an election or a similar disturbance explains it.
     pub(super) fn check_failure_is_justified(
         &self,
         index: HostIndex,

@@ -36,13 +36,13 @@ impl World {
         }
         let Some(mut disk) = host.disk.take() else { return Ok(()) };
 
-        // A full disk stays full across restarts. We also sometimes inject a fault, which makes one
-        // of the next few disk operations fail.
+        // A full disk stays full across restarts. We also sometimes inject a fault (a sync error or
+        // a power failure), which makes one of the next few disk operations fail.
         let capacity_bytes = if host.disk_faults.is_full { Some(0) } else { None };
         disk.set_capacity(capacity_bytes);
         let fault = self.maybe_inject_open_fault(host_index, &mut disk);
 
-        // Open a copy, because a failed open does not return the disk.
+        // `Storage::open` consumes the disk even if it fails. We pass a copy, to keep the original.
         let (mut storage, recovered) =
             match Storage::open(disk.clone(), self.run.plan.storage_options()) {
                 Ok(opened) => opened,
@@ -61,19 +61,21 @@ impl World {
         self.start_with_storage(host_index, storage, recovered)
     }
 
-    /// Decides at random whether a node's disk fails during startup. If so, sets up the fault and returns it.
+    /// Decides at random whether a node's disk fails during startup. If so, sets up the fault and
+    /// returns it.
     fn maybe_inject_open_fault(
         &mut self,
         host_index: HostIndex,
         disk: &mut MemDisk,
     ) -> Option<Fault> {
-        // We want to test that the storage refuses a damaged disk. An injected fault would make the
-        // open fail anyway and spoil that test.
+        // Inject no fault into a damaged disk. The storage must refuse such a disk because of the
+        // damage, and we couldn't verify that if a fault made the opening fail anyway.
         if self.hosts[host_index].disk_faults.is_damaged {
             return None;
         }
 
-        // Opens are much rarer than writes, so we multiply the usual fault rate by a factor.
+        // A node opens its storage much less often than it writes, so we raise the fault rate. If a
+        // fault is drawn, we set up the disk to fail during one of its next operations.
         let fault = self.run.draw_next_disk_fault(host_index, RARE_OPERATION_FAULT_FACTOR)?;
         arm_disk_fault(disk, fault);
         Some(fault)
@@ -121,7 +123,7 @@ impl World {
         self.run.record_and_hash(Some(host_index), event, HashedEvent::FailedStart.fingerprint());
     }
 
-    /// Continues the start of a node after its storage has been opened.
+    /// Starts a node whose storage is already open.
     fn start_with_storage(
         &mut self,
         host_index: HostIndex,
@@ -131,14 +133,14 @@ impl World {
         // The disk must still contain everything that the node had synced.
         self.hosts[host_index].check_and_record_recovered_state(&recovered)?;
 
-        // A node without a cluster must first bootstrap one, together with its peers.
+        // If the disk has no cluster id, the node must first bootstrap a cluster with its peers.
+        // The node then saves the cluster's id and restarts, which calls this function again.
         let mut identity = self.recover_identity(host_index, &recovered)?;
         let Some(cluster) = identity.cluster else {
             return self.start_bootstrap_node(host_index, storage, identity);
         };
 
-        // The disk has a cluster id. If the node was waiting for a cluster until now, it has just
-        // completed its bootstrap.
+        // If this is the first start with a cluster id, the node has just completed that bootstrap.
         if self.hosts[host_index].is_waiting_for_cluster() {
             self.finish_bootstrap(host_index, cluster)?;
         }
@@ -154,7 +156,7 @@ impl World {
         self.start_member(host_index, &identity, storage, recovered)
     }
 
-    /// Returns the identity on a node's disk, or a new one if the disk is empty.
+    /// Returns a node's identity (its Raft id and cluster), or a new identity if its disk has none.
     pub(super) fn recover_identity(
         &self,
         host_index: HostIndex,
@@ -180,14 +182,14 @@ impl World {
         storage: Storage<MemDisk>,
         recovered: Recovered,
     ) -> Result<(), Violation> {
-        // The coverage report counts the starts that combine a snapshot with log entries.
+        // The coverage report counts the nodes that start from both a snapshot and log entries.
         let last_log_index = recovered.entries.last().map_or(0, |entry| entry.index);
         let has_snapshot = recovered.snapshot.as_ref().is_some_and(|(meta, _)| meta.index > 0);
         if last_log_index > 0 && has_snapshot {
             self.run.coverage.count_situation(Situation::StartedFromBoth);
         }
 
-        // Create the Raft node. Each process gets its own seed, for example for election timeouts.
+        // Create the Raft node. It needs a random seed, for example to randomize election timeouts.
         self.hosts[host_index].begin_new_process();
         let seed = self.rng_for_node_start(host_index).next();
         let now = self.hosts[host_index].now(self.run.now_us);
@@ -204,7 +206,7 @@ impl World {
         self.process_outputs(host_index)
     }
 
-    /// Returns a random number generator that is specific to the latest start of a node.
+    /// Returns a random number generator for a node's process. Each restart gets different numbers.
     pub(super) fn rng_for_node_start(&self, host_index: HostIndex) -> Rng {
         self.run.rng_for(Subject::Start { node: host_index, n: self.hosts[host_index].start_count })
     }

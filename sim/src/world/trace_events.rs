@@ -30,8 +30,8 @@ impl World {
             self.trace_remark(host, "has a new, empty disk");
         }
 
-        // All events go into one hash, which shows whether a repeated run is identical. Any number
-        // that characterizes the event will do, so we combine the seed and the log index.
+        // Record the start in the trace. To check that a repeated run is identical, the simulator
+        // also combines a hash of each event. For a start, we hash the seed and the log index.
         let event = EventKind::node_start(start_number, last_log_index);
         let event_hash = node_seed ^ last_log_index;
         self.run.record_and_hash(Some(host), event, event_hash);
@@ -51,7 +51,7 @@ impl World {
         self.run.record_text(Some(host), text, HashedEvent::Resume.fingerprint());
     }
 
-    /// Adds a line of text to the trace, without changing the hash of the run.
+    /// Adds a line of text to the trace. The check that two runs are identical ignores it.
     pub(super) fn trace_remark(&mut self, host: HostIndex, text: &'static str) {
         self.run.record_unhashed_text(host, text);
     }
@@ -99,8 +99,9 @@ impl World {
             "loses power before it joins a cluster; its disk has no pledge"
         };
 
-        // The seed determines all random details of the crash, so it serves as the event's hash.
-        self.run.record_and_hash(Some(host), EventKind::Word(text), crash_seed);
+        // Record the text. To check that a repeated run is identical, the simulator also hashes one
+        // number for each event. We pass the seed, which determines all details of the crash.
+        self.run.record_text(Some(host), text, crash_seed);
     }
 }
 
@@ -176,7 +177,9 @@ impl World {
         self.record_with_contents(host, event, command.index);
     }
 
-    /// Records an event whose line in the trace includes the text of a request or a command.
+    /// Records an event about a request or a command, and shows its contents in the trace.
+    ///
+    /// `fingerprint` represents the event in the hash that shows whether two runs are identical.
     fn record_with_contents(&mut self, host: HostIndex, event: EventKind, fingerprint: u64) {
         let describe = |payload| describe_payload(self.workload.as_ref(), &self.hosts, payload);
         self.run.record_with_contents(host, event, fingerprint, describe);
@@ -199,15 +202,18 @@ impl World {
     }
 }
 
-/// Hashes a disk write, for the check that two simulations with the same seed are identical.
+/// Combines a disk write's sequence number and last log index into a hash.
+///
+/// The simulator uses the hash to check that two runs with the same seed are identical.
 const fn write_fingerprint(write_number: u64, last_log_index: u64) -> u64 {
     // Shift the index, so that two equal numbers do not cancel each other out.
     const INDEX_SHIFT_BITS: u32 = 20;
     write_number ^ (last_log_index << INDEX_SHIFT_BITS)
 }
 
-/// Hashes a response, for the check that two simulations with the same seed are identical.
+/// Combines a response's request id and the length of its outcome text into a cheap hash.
+///
+/// The simulator uses the hash to check that two runs with the same seed are identical.
 const fn response_fingerprint(request: RequestId, outcome: &str) -> u64 {
-    // The length of the text is a cheap stand-in for a hash of the text.
     request.0 ^ outcome.len() as u64
 }

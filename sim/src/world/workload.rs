@@ -19,21 +19,20 @@ use crate::trace::SimTime;
 /// Number of nodes whose addresses are in the configuration of each simulated client.
 const CONFIGURED_NODE_COUNT: u8 = 3;
 
-/// Code that uses a simulated cluster, such as its clients.
+/// Source of the requests to a simulated cluster, usually a set of simulated clients.
 ///
 /// Nodes are numbered from 0.
 pub trait Workload {
     /// Starts the workload, at the beginning of the run.
     fn start(&mut self, context: &mut Context<'_>);
 
-    /// Handles a timer that the workload has set with [`Context::wake_at`]. `token` identifies the
-    /// timer.
+    /// Called when a timer from [`Context::wake_at`] fires. `token` identifies the timer.
     fn wake(&mut self, token: u32, context: &mut Context<'_>);
 
-    /// Handles the response to a request.
+    /// Called when a node responds to a request.
     ///
     /// A successful response to a read contains no data. It means that the node's state machine is
-    /// up to date, and the workload can look the data up there.
+    /// up to date, and the client can look the data up there.
     fn respond(&mut self, node: u8, response: Response, context: &mut Context<'_>);
 
     /// Called when a node refuses a request because the node is down. Does nothing by default.
@@ -41,9 +40,9 @@ pub trait Workload {
         let _ = (node, request, context);
     }
 
-    /// Called when a node's state machine has applied a command or installed a snapshot.
+    /// Called when a node makes progress: it has applied a command or installed a snapshot.
     ///
-    /// `is_new` is true if no other node has applied this command before.
+    /// `is_new` is true if this node is the first to apply the command. It is false for a snapshot.
     fn progress(
         &mut self,
         node: u8,
@@ -54,24 +53,27 @@ pub trait Workload {
         let _ = (node, progress, is_new, context);
     }
 
-    /// Called after a node has crashed or stopped, which closes its connections. Does nothing by
-    /// default.
+    /// Called after a node has crashed or stopped. Its connections to the clients are now closed.
+    ///
+    /// Does nothing by default.
     fn end_node(&mut self, node: u8, context: &mut Context<'_>) {
         let _ = (node, context);
     }
 
-    /// Called when the simulator ends all faults. The workload must start no new operations afterwards.
+    /// Called when the simulator ends all faults. The workload must start no new operations
+    /// afterwards.
     fn heal(&mut self, context: &mut Context<'_>);
 
-    /// Returns the number of unfinished operations.
+    /// Returns the number of unfinished operations. The default implementation reports none.
     fn pending(&self) -> usize {
         0
     }
 
-    /// Called after a cluster has lost most of its disks and was recovered from one node.
+    /// Called after a cluster has lost most of its disks and was rebuilt from one node's disk.
     ///
-    /// `new_commands` are the commands in that node's log that only the recovery has applied.
-    /// `start` is the log position at which the recovered cluster begins.
+    /// The rebuild applies that node's whole log. `new_commands` are the commands that no node had
+    /// applied before. `start` is the log position at which the new cluster begins. Does nothing by
+    /// default.
     fn recover(
         &mut self,
         new_commands: &[AppliedCommand],
@@ -81,7 +83,7 @@ pub trait Workload {
         let _ = (new_commands, start, context);
     }
 
-    /// Returns the text with which traces and failure reports show a request.
+    /// Describes a request for traces and failure reports. Returns None by default.
     fn describe(&self, request: RequestId) -> Option<String> {
         let _ = request;
         None
@@ -95,7 +97,8 @@ pub trait Workload {
         Vec::new()
     }
 
-    /// Called at the end of the simulation. Checks the results, and returns the counts of the operations.
+    /// Called at the end of the simulation. Checks the results, and returns the counts of the
+    /// operations.
     ///
     /// # Errors
     /// Returns the invariant that the results violate.
@@ -107,16 +110,16 @@ pub trait Workload {
 pub struct Summary {
     /// Number of operations that were started.
     pub operations: u64,
-    /// Number of operations for which the client has learned whether they took effect.
+    /// Number of operations with a definite outcome: the client knows whether they took effect.
     pub definite: u64,
 }
 
 /// Read-only view of the nodes, for the simulated clients.
 pub trait Nodes {
-    /// Returns the nodes to which clients send requests. Some of them may be down.
+    /// Returns the nodes whose addresses the clients know. Some of these nodes may be down.
     fn known(&self) -> Vec<u8>;
 
-    /// Returns the nodes that are members, or will be after the current membership changes.
+    /// Returns the nodes that the simulator wants as members. Some may still be joining.
     fn wanted(&self) -> Vec<u8>;
 
     /// Returns the state machine of a node, or None if the node does not run.
@@ -160,9 +163,11 @@ pub struct Context<'a> {
     pub coverage: &'a mut Coverage,
     /// Number of the current simulation step.
     pub(crate) step: u64,
-    /// New requests and timers of the clients, which the simulator schedules after this step.
+    /// Orders from the clients to the simulator: send a request, or set a timer.
+    ///
+    /// The simulator carries them out after the current step.
     pub(crate) orders: &'a mut Vec<ClientAction>,
-    /// Number of requests so far, which is also the id of the last one.
+    /// Counter of the requests sent so far. The nth request gets the id n.
     pub(crate) requests: &'a mut u64,
 }
 
@@ -171,7 +176,7 @@ pub struct Context<'a> {
 pub(crate) enum ClientAction {
     /// Send a request to a node, which must respond within `patience_ms` milliseconds.
     Ask { node: u8, id: RequestId, request: Request, patience_ms: u64 },
-    /// Set a timer that calls [`Workload::wake`] at `at_us`. `token` identifies the timer.
+    /// Timer that a client has set. It calls [`Workload::wake`] with `token` at the time `at_us`.
     Wake { at_us: u64, token: u32 },
 }
 
@@ -202,8 +207,10 @@ impl Context<'_> {
         self.nodes.machine(node)
     }
 
-    /// Returns a random number generator that depends only on the run's seed and on `event_id`.
-    pub(crate) fn rng_for(&self, event_id: Subject) -> Rng {
-        self.choices.rng_for(event_id)
+    /// Returns the random number generator for one subject, such as a client operation.
+    ///
+    /// The generator depends only on the subject and on the seed of the simulation.
+    pub(crate) fn rng_for(&self, subject: Subject) -> Rng {
+        self.choices.rng_for(subject)
     }
 }
