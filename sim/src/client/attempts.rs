@@ -10,22 +10,24 @@ use plimsoll::raft::{Request, RequestId};
 use super::operation::{GeneratedOperation, OperationGenerator};
 use super::recording::Purpose;
 use super::table::CoverageCategory;
-use super::{Clients, OpenOperation, PendingRequest, RequestOrigin, wake_client_at};
+use super::{Clients, PendingOperation, PendingRequest, RequestOrigin, wake_client_at};
 use crate::choices::Subject;
 use crate::coverage::{Coverage, Situation};
 use crate::rng::Rng;
 use crate::scenario::Plan;
 use crate::world::Context;
 
-/// Offset for the seed of retries, so that their random numbers differ from those of operations and watches.
+/// Number added to a retry's random seed, so that retries draw different random numbers than
+/// operations and watches do.
 const RETRY_RNG_OFFSET: u32 = 1 << 30;
 /// Shortest wait before a retry, in microseconds.
 const RETRY_WAIT_MIN_US: u64 = 50_000;
 /// Longest wait before a retry, in microseconds.
 const RETRY_WAIT_MAX_US: u64 = 1_500_000;
-/// Longest wait before a retry once all faults are repaired, in microseconds.
+/// Longest wait before a retry at the end of a simulation, in microseconds.
 const RETRY_WAIT_MAX_AT_END_US: u64 = 300_000;
-/// Offset for the seed of watches, so that their random numbers differ from those of operations and retries.
+/// Number added to a watch's random seed, so that watches draw different random numbers than
+/// operations and retries do.
 const WATCH_RNG_OFFSET: u32 = 1 << 29;
 /// Probability, per million, that a client sends an operation to its usual node instead of a random one.
 const CONNECTED_NODE_CHANCE_PER_MILLION: u32 = 700_000;
@@ -50,7 +52,8 @@ impl Clients {
         // The client may also be watching keys for changes, over a connection that can break.
         self.reconnect_watch_if_needed(client, context);
 
-        // After all faults are healed, the run is ending. Only wait for the pending requests.
+        // In the last phase of a simulation, clients start no new operations. They only keep waking
+        // up to time out their pending requests.
         if self.is_run_ending {
             if !self.pending_requests.is_empty() {
                 wake_client_at(client, context.now_us + TIMEOUT_CHECK_INTERVAL_US, context);
@@ -107,7 +110,10 @@ impl Clients {
         self.send_operation(operation, node, context);
     }
 
-    /// Returns the id for a client's next operation. The id seeds the random choices of that operation.
+    /// Allocates the id of a client's next operation.
+    ///
+    /// The id is a `Subject`: a label from which the simulator derives the operation's random
+    /// numbers.
     pub(super) fn next_operation_id(&mut self, client_index: u8) -> Subject {
         let client = &mut self.clients[usize::from(client_index)];
         client.operation_count += 1;
@@ -137,18 +143,19 @@ impl Clients {
         generator.generate(rng)
     }
 
-    /// Records the start of an operation, and returns the state with which the client tracks it.
+    /// Records that a simulated client has started a read or write, and returns it as a pending
+    /// operation.
     fn record_start(
         &mut self,
         client: u8,
         node: u8,
         generated: GeneratedOperation,
-    ) -> OpenOperation {
+    ) -> PendingOperation {
         // Add the operation to the history, which we check for linearizability after the run.
         let keyspace = &self.keys.keyspaces[generated.keyspace_index];
         let history_index = self.history.begin_call(client, node, keyspace, generated.request);
 
-        OpenOperation {
+        PendingOperation {
             client,
             history_index,
             // The test coverage report will count the operation's result under this category.
@@ -167,7 +174,7 @@ impl Clients {
     /// Sends a read or a write to a node.
     pub(super) fn send_operation(
         &mut self,
-        operation: OpenOperation,
+        operation: PendingOperation,
         node: u8,
         context: &mut Context<'_>,
     ) {
@@ -187,15 +194,18 @@ impl Clients {
         }
     }
 
-    /// Sends a write for the first time, or queues the write if its client has no session yet.
-    fn send_new_write(&mut self, write: OpenOperation, node: u8, context: &mut Context<'_>) {
+    /// Sends a client's write for the first time.
+    ///
+    /// A write needs a client session. If the client has no session yet, the write waits in a
+    /// queue.
+    fn send_new_write(&mut self, write: PendingOperation, node: u8, context: &mut Context<'_>) {
         let session = &mut self.clients[usize::from(write.client)].session;
         if session.needs_opening() {
             return self.queue_until_session_opens(write, node, context);
         }
 
-        // Begin a write in the open session. This allocates the write's stamp (session id and
-        // sequence number), by which the cluster deduplicates retries.
+        // The session gives the write a stamp: the session id and the next sequence number. The
+        // cluster uses the stamp to recognize retries, so that it executes the write only once.
         let Ok(stamp) = session.begin() else {
             // The session has too many unfinished writes.
             return self.finish_failed(&write, ErrorKind::RateLimited, context);
@@ -207,7 +217,7 @@ impl Clients {
     /// Resends a write, or gives it up if a retry could execute it twice.
     fn resend_write(
         &mut self,
-        write: OpenOperation,
+        write: PendingOperation,
         previous_stamp: SessionStamp,
         node: u8,
         context: &mut Context<'_>,
@@ -225,7 +235,7 @@ impl Clients {
 
     fn send_stamped_write(
         &mut self,
-        mut write: OpenOperation,
+        mut write: PendingOperation,
         stamp: SessionStamp,
         node: u8,
         context: &mut Context<'_>,
@@ -247,7 +257,7 @@ impl Clients {
     /// Queues a write until its client has a session. The first queued write requests the session.
     fn queue_until_session_opens(
         &mut self,
-        write: OpenOperation,
+        write: PendingOperation,
         node: u8,
         context: &mut Context<'_>,
     ) {
@@ -319,7 +329,7 @@ impl Clients {
     /// Records that the client does not know whether a write took effect, and schedules a retry of the write.
     pub(super) fn handle_unknown_outcome(
         &mut self,
-        mut write: OpenOperation,
+        mut write: PendingOperation,
         context: &mut Context<'_>,
     ) {
         // Keep the stamp (session id and sequence number), so that the cluster can deduplicate
@@ -341,29 +351,33 @@ impl Clients {
     }
 
     /// Schedules another attempt of an operation, after a random wait.
-    pub(super) fn schedule_retry(&mut self, operation: OpenOperation, context: &mut Context<'_>) {
+    pub(super) fn schedule_retry(
+        &mut self,
+        operation: PendingOperation,
+        context: &mut Context<'_>,
+    ) {
         // Pick a random wait. When the run is ending, the clients hurry to finish their operations.
         let wait_max_us =
             if self.is_run_ending { RETRY_WAIT_MAX_AT_END_US } else { RETRY_WAIT_MAX_US };
         let mut rng = retry_rng(operation.client, operation.history_index, context);
         let wait_us = rng.between(RETRY_WAIT_MIN_US, wait_max_us);
 
-        // Start a timer. When it fires, its token lets us find the operation in `retries`.
-        let timer_token = self.allocate_retry_token();
-        context.wake_at(context.now_us + wait_us, timer_token);
-        self.retries.insert(timer_token, operation);
+        // Start a timer. When it fires, its id lets us find the operation in `retries`.
+        let timer_id = self.allocate_retry_timer_id();
+        context.wake_at(context.now_us + wait_us, timer_id);
+        self.retries.insert(timer_id, operation);
     }
 
-    /// Returns an unused id (token) for a retry timer.
-    const fn allocate_retry_token(&mut self) -> u32 {
-        self.last_retry_token += 1;
-        self.last_retry_token
+    /// Returns an unused id for a retry timer.
+    const fn allocate_retry_timer_id(&mut self) -> u32 {
+        self.last_retry_timer_id += 1;
+        self.last_retry_timer_id
     }
 
     /// Resends an operation whose retry timer has fired.
     pub(super) fn retry(
         &mut self,
-        operation: OpenOperation,
+        operation: PendingOperation,
         retry_id: u32,
         context: &mut Context<'_>,
     ) {
@@ -371,10 +385,11 @@ impl Clients {
         // operation can pick different nodes.
         let mut rng = retry_rng(operation.client, retry_id, context);
 
-        // A simulated client doesn't know which nodes are up, so it normally tries any node. When
-        // the simulation run is ending, the retry should succeed, so we pick a remaining member.
+        // A simulated client doesn't know which nodes are up, so it normally tries any node. But
+        // the simulation can only end once all operations have finished. So near the end, we only
+        // pick nodes that stay in the cluster.
         let node = if self.is_run_ending {
-            random_remaining_member(&mut rng, context)
+            random_final_member(&mut rng, context)
         } else {
             random_node(&mut rng, context)
         };
@@ -390,16 +405,17 @@ impl Clients {
     /// Records the final result of an operation.
     pub(super) fn finish_operation(
         &mut self,
-        operation: &OpenOperation,
+        operation: &PendingOperation,
         result: CallResult,
         context: &mut Context<'_>,
     ) {
-        // Count the result, both for the test coverage report and for the summary of the run.
+        // Count the result for the test coverage report. The client now knows whether the operation
+        // succeeded, so also count it as a definite result for the summary of the run.
         count_final_result(operation, &result, context.coverage);
-        self.known_outcome_count += 1;
+        self.definite_result_count += 1;
 
-        // Remember what the result reveals, such as a key's version, for use in later operations.
-        self.remember_versions_and_cursor(operation.history_index, &result);
+        // The result may contain data that later requests can use, such as a key's version.
+        self.remember_for_later_requests(operation.history_index, &result);
 
         // Add the result to the history, which we check for linearizability after the run.
         self.history.end_call(operation.history_index, result);
@@ -408,42 +424,46 @@ impl Clients {
         self.mark_finished_in_session(operation);
     }
 
-    /// Ends an operation that has failed without an effect.
+    /// Records the error of a client operation that has failed without changing any data.
     pub(super) fn finish_failed(
         &mut self,
-        operation: &OpenOperation,
+        operation: &PendingOperation,
         kind: ErrorKind,
         context: &mut Context<'_>,
     ) {
         self.finish_operation(operation, answers::failed(kind), context);
     }
 
-    /// Ends a write whose outcome stays unknown.
+    /// Stops retrying a write, and records that the client doesn't know whether the write took
+    /// effect.
     pub(super) fn give_up_with_unknown_outcome(
         &mut self,
-        write: &OpenOperation,
+        write: &PendingOperation,
         context: &mut Context<'_>,
     ) {
         self.history.end_call(write.history_index, CallResult::Unknown);
 
-        // The test coverage report counts each write's unknown outcome only once. If an earlier
-        // attempt has left the outcome unknown, we counted it then.
-        let is_already_counted = write.has_unknown_outcome;
-        if !is_already_counted {
+        // Count the unknown outcome for the test coverage report, but only once for each write. For
+        // example, if an earlier attempt timed out, we already counted the write at that timeout.
+        let was_unknown_before = write.has_unknown_outcome;
+        if !was_unknown_before {
             context.coverage.count_unknown_outcome(write.coverage_category);
         }
         self.mark_finished_in_session(write);
     }
 
-    /// Marks a write as finished in its client's session, so that the cluster may discard the stored result.
-    fn mark_finished_in_session(&mut self, operation: &OpenOperation) {
+    /// Marks a write as finished, so that the cluster may forget its result.
+    ///
+    /// Until then, the cluster keeps the result to answer retries of the write.
+    fn mark_finished_in_session(&mut self, operation: &PendingOperation) {
         if let Some(stamp) = operation.session_stamp {
             self.clients[usize::from(operation.client)].session.finish(stamp);
         }
     }
 
-    /// Lets a client learn from the result of its operation.
-    pub(super) fn remember_versions_and_cursor(&mut self, history_index: u32, result: &CallResult) {
+    /// Remembers the key versions and the pagination cursor in a result, for the client's later
+    /// requests.
+    pub(super) fn remember_for_later_requests(&mut self, history_index: u32, result: &CallResult) {
         let call = self.history.call(history_index);
         let client = &mut self.clients[call.client as usize];
 
@@ -457,7 +477,7 @@ impl Clients {
         match result {
             // Reading or putting a single key returns that key's entry.
             CallResult::Ok(ReturnValue::Entry(entry)) => {
-                if let Some(key) = key_of_read_or_put(&call.request) {
+                if let Some(key) = key_of_get_or_put(&call.request) {
                     remember_version(key, entry.version);
                 }
             }
@@ -481,15 +501,16 @@ impl Clients {
         }
     }
 
-    /// Connects a client to a random node.
+    /// Connects a simulated client to a random node.
     pub(super) fn reconnect(&mut self, client: u8, context: &mut Context<'_>) {
-        // The retry token only serves as a counter that varies the random choice.
-        let mut rng = client_rng(client, self.last_retry_token, context);
+        // We need a seed that changes over time, or the client would always pick the same node. Any
+        // growing counter will do, so we use the id of the last retry timer.
+        let mut rng = client_rng(client, self.last_retry_timer_id, context);
         self.clients[usize::from(client)].connected_node = random_node(&mut rng, context);
     }
 }
 
-fn count_final_result(operation: &OpenOperation, result: &CallResult, coverage: &mut Coverage) {
+fn count_final_result(operation: &PendingOperation, result: &CallResult, coverage: &mut Coverage) {
     // An earlier attempt may have left the outcome unknown, for example after a timeout. A retry
     // has now resolved the outcome, and we count that as a success of its own.
     if operation.has_unknown_outcome {
@@ -503,13 +524,14 @@ pub(super) fn random_node(rng: &mut Rng, context: &Context<'_>) -> u8 {
     rng.pick(&context.nodes.known())
 }
 
-/// Picks a random node that is a member, or will be after the current membership changes.
-fn random_remaining_member(rng: &mut Rng, context: &Context<'_>) -> u8 {
+/// Picks a random node among those that should be in the cluster once all membership changes are
+/// done.
+fn random_final_member(rng: &mut Rng, context: &Context<'_>) -> u8 {
     rng.pick(&context.nodes.wanted())
 }
 
-/// Returns the key of a request that returns a single entry, or None for all other requests.
-fn key_of_read_or_put(request: &history::Request) -> Option<&Key> {
+/// Returns the key of a `Get`, `Entry` or `Put` request, or None for any other request.
+fn key_of_get_or_put(request: &history::Request) -> Option<&Key> {
     match request {
         history::Request::Get(key) | history::Request::Entry(key) => Some(key),
         history::Request::Put(put) => Some(&put.key),
@@ -517,18 +539,20 @@ fn key_of_read_or_put(request: &history::Request) -> Option<&Key> {
     }
 }
 
-/// Returns a random generator for a client. The same simulation seed and `stream` give the same numbers.
-fn client_rng(client: u8, stream: u32, context: &Context<'_>) -> Rng {
-    context.rng_for(Subject::Operation { client, n: stream })
+/// Returns a deterministic random generator for a client. Each `seed` gives different numbers.
+fn client_rng(client: u8, seed: u32, context: &Context<'_>) -> Rng {
+    context.rng_for(Subject::Operation { client, n: seed })
 }
 
-/// Returns the random generator for a client's retry. `retry_id` varies the numbers.
+/// Returns a deterministic random generator for a client's retry, seeded with `retry_id`.
 fn retry_rng(client: u8, retry_id: u32, context: &Context<'_>) -> Rng {
     // The offset keeps these random numbers apart from those of operations and watches.
     client_rng(client, RETRY_RNG_OFFSET + retry_id, context)
 }
 
-/// Returns true if the simulator is replaying a recorded run, and the replay leaves out this operation.
+/// Returns true if the client must skip this operation.
+///
+/// The replay of a failed simulation may omit operations, to make the failure easier to study.
 fn is_omitted_from_replay(operation: Subject, context: &mut Context<'_>) -> bool {
     // A schedule file lists omitted operations among its faults. Random runs omit no operations.
     let draw_no_fault = |_: &mut Rng| None;

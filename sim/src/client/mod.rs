@@ -48,10 +48,10 @@ use recording::{ClientHistory, HistoryVerdict, Purpose};
 use table::CoverageCategory;
 use watch::Watch;
 
-/// Offset above which the ids (tokens) of retry timers begin.
+/// Boundary between the ids of client timers and the ids of retry timers.
 ///
-/// A timer with a smaller id starts the next operations of the client with that index.
-const RETRY_TOKEN_OFFSET: u32 = 1_000;
+/// Client 0 uses timer 0, client 1 uses timer 1, and so on. Retries use timers 1001 and up.
+const RETRY_TIMER_IDS_START: u32 = 1_000;
 /// Timeout for connecting a watch to a node, in milliseconds.
 const WATCH_TIMEOUT_MS: u64 = 500;
 /// Probability, per million, that a client disconnects its watch, to test resuming.
@@ -67,20 +67,21 @@ pub struct Clients {
     keys: Keys,
     clients: Vec<Client>,
     history: ClientHistory,
-    /// Requests that have no response yet.
+    /// Requests that the clients have sent and that have no response yet.
     pending_requests: BTreeMap<RequestId, PendingRequest>,
-    /// Operations that wait for a retry, keyed by the id (token) of their retry timer.
-    retries: BTreeMap<u32, OpenOperation>,
-    /// Token of the most recently started retry timer.
-    last_retry_token: u32,
+    /// Operations that wait for a retry, keyed by the id of their retry timer.
+    retries: BTreeMap<u32, PendingOperation>,
+    /// Id of the most recently started retry timer.
+    last_retry_timer_id: u32,
     watches: Vec<Watch>,
     /// Indexes of the clients that run in their own simulated process and use the network.
     remote_clients: BTreeSet<u8>,
     /// Number of unfinished operations of remote clients.
     remote_pending_count: usize,
-    /// Number of operations with a known outcome.
-    known_outcome_count: u64,
-    /// True once all faults are repaired. Clients then start no new operations.
+    /// Number of operations that have ended with a definite success or failure.
+    definite_result_count: u64,
+    /// True in the last phase of a simulation, when faults have stopped and clients start no new
+    /// operations.
     is_run_ending: bool,
 }
 
@@ -91,11 +92,11 @@ struct Client {
     /// True while the client waits for the response to its `OpenSession` request.
     is_opening_session: bool,
     /// Writes that wait until the session is open.
-    waiting_writes: Vec<OpenOperation>,
+    waiting_writes: Vec<PendingOperation>,
     /// Number of operations that the client has started.
     operation_count: u32,
     connected_node: u8,
-    /// Versions that the client has seen of each key, indexed by [`Keys::key_index`].
+    /// For each key, the last versions that the client has seen. Indexed by [`Keys::key_index`].
     known_versions: Vec<KnownVersions>,
     /// Cursor at which the client's next list request can continue; empty if its last listing is complete.
     list_cursor: String,
@@ -117,12 +118,12 @@ impl Client {
 
 /// Client read or write that has no final result yet. The client may have to send it several times.
 #[derive(Clone, Debug)]
-struct OpenOperation {
+struct PendingOperation {
     client: u8,
-    /// Index of the operation among the calls in the history.
+    /// Index of this operation in the recorded history of all client operations.
     history_index: u32,
     coverage_category: CoverageCategory,
-    /// Command of a write; None for a read.
+    /// Action that the cluster executes if this operation is a write; None for a read.
     write_action: Option<Action>,
     /// Session id and sequence number, by which the cluster deduplicates retries of a write.
     ///
@@ -132,11 +133,12 @@ struct OpenOperation {
     send_count: u32,
     /// True if the operation may have been applied although the client received no result.
     has_unknown_outcome: bool,
-    /// True if the client has repeated the operation after the cluster had already executed it.
+    /// True if the cluster had already applied an earlier attempt of this write when the client
+    /// resent it.
     was_applied_by_earlier_attempt: bool,
 }
 
-impl OpenOperation {
+impl PendingOperation {
     const fn is_write(&self) -> bool {
         self.write_action.is_some()
     }
@@ -154,8 +156,8 @@ struct PendingRequest {
 /// Reason why a client has sent a request. It determines how the client handles the response.
 #[derive(Debug)]
 enum RequestOrigin {
-    /// The request performs an operation.
-    Operation(OpenOperation),
+    /// The client has sent the request to execute this read or write.
+    Operation(PendingOperation),
     /// The request opens a session for this client.
     OpenSession(u8),
 }
@@ -174,16 +176,19 @@ impl Clients {
             history: ClientHistory::new(plan.watches),
             pending_requests: BTreeMap::new(),
             retries: BTreeMap::new(),
-            last_retry_token: RETRY_TOKEN_OFFSET,
+            // The lower timer ids are reserved for the clients' own wake-up timers.
+            last_retry_timer_id: RETRY_TIMER_IDS_START,
             watches,
             remote_clients: BTreeSet::new(),
             remote_pending_count: 0,
-            known_outcome_count: 0,
+            definite_result_count: 0,
             is_run_ending: false,
         }
     }
 
-    /// Reconnects a client's watch if it is disconnected, and sometimes disconnects it first.
+    /// Reconnects a client's watch (its subscription to key changes) if the watch is disconnected.
+    ///
+    /// To test reconnection, this also breaks a working connection now and then.
     fn reconnect_watch_if_needed(&mut self, client: u8, context: &mut Context<'_>) {
         let mut rng = self.rng_for_watch(client, context);
 
@@ -219,7 +224,7 @@ impl Clients {
     }
 
     /// Returns the operations that wait for a response, for a retry, or for a session.
-    fn unfinished_operations(&self) -> impl Iterator<Item = &OpenOperation> {
+    fn unfinished_operations(&self) -> impl Iterator<Item = &PendingOperation> {
         let in_flight =
             self.pending_requests.values().filter_map(|request| match &request.origin {
                 RequestOrigin::Operation(operation) => Some(operation),
@@ -243,8 +248,8 @@ impl Clients {
         is_first_node_to_apply: bool,
         context: &mut Context<'_>,
     ) {
-        // We record the command and its changes together with the epoch, which identifies the
-        // cluster that they belong to.
+        // A disaster recovery replaces the cluster with a new one, which gets a new random number,
+        // called its epoch. We record the epoch too, to tell the two clusters apart.
         let epoch = cluster_epoch_on(node, context);
 
         // Every node applies the command, but the history records it only once.
@@ -253,7 +258,7 @@ impl Clients {
 
             // Usually the leader's cleanup removes expired entries. Count the rare case that a
             // client's write gets there first, for the test coverage report.
-            if has_write_removed_expired_entries(applied) {
+            if is_write_that_removed_expired_entries(applied) {
                 context.coverage.count_situation(Situation::ExpiredInWrite);
             }
         }
@@ -266,7 +271,9 @@ impl Clients {
         }
     }
 
-    /// Adds an applied command to the history of operations. Called only for the first node that applies it.
+    /// Records an applied Raft command for the linearizability check.
+    ///
+    /// Every node applies the command, but it must be recorded only once.
     fn record_command(&mut self, applied: &AppliedCommand, epoch: u64, context: &mut Context<'_>) {
         let execution = self.history.record_command(applied, epoch);
 
@@ -292,15 +299,15 @@ impl Workload for Clients {
         }
     }
 
-    fn wake(&mut self, token: u32, context: &mut Context<'_>) {
+    fn wake(&mut self, timer_id: u32, context: &mut Context<'_>) {
         self.history.set_current_time(context.time());
 
-        // A small timer token is the index of a client. A larger one identifies a scheduled retry.
-        if token < RETRY_TOKEN_OFFSET {
-            let client = u8::try_from(token).expect("a client index fits in u8");
+        // A small timer id is the index of a client. A larger one identifies a scheduled retry.
+        if timer_id < RETRY_TIMER_IDS_START {
+            let client = u8::try_from(timer_id).expect("a client index fits in u8");
             self.start_operation_burst(client, context);
-        } else if let Some(operation) = self.retries.remove(&token) {
-            self.retry(operation, token, context);
+        } else if let Some(operation) = self.retries.remove(&timer_id) {
+            self.retry(operation, timer_id, context);
         }
     }
 
@@ -313,7 +320,7 @@ impl Workload for Clients {
     fn refuse(&mut self, _node: u8, request_id: RequestId, context: &mut Context<'_>) {
         // The simulator calls this when a node has refused a request, because the node is down.
         self.history.set_current_time(context.time());
-        self.handle_refusal(request_id, context);
+        self.handle_node_down(request_id, context);
     }
 
     fn progress(
@@ -373,11 +380,12 @@ impl Workload for Clients {
         new_cluster_start: LogPosition,
         context: &mut Context<'_>,
     ) {
-        // The simulator calls this after a disaster recovery, in which it has built a new cluster
-        // from the log of the old cluster's last surviving node.
+        // The simulator has just built a new cluster from the log of the old cluster's last
+        // surviving node. The clients have nothing to recover, and only record what happened.
         //
-        // The recovery has applied the remaining commands in that log. We record them in the
-        // history as commands of the old cluster, which is identified by its epoch.
+        // The recovery has applied the remaining commands in that log. These commands still belong
+        // to the old cluster, so we record them under its epoch (a number that each recovery
+        // changes).
         let old_cluster_epoch = self.history.epoch();
         for command in commands_applied_by_recovery {
             self.record_command(command, old_cluster_epoch, context);
@@ -406,30 +414,32 @@ impl Workload for Clients {
     fn finish(&mut self) -> Result<Summary, Violation> {
         let verdict = self.history.check().map_err(|details| LINEARIZABLE.broken(details))?;
         let verified_count = match verdict {
-            HistoryVerdict::Linearizable => self.known_outcome_count,
+            HistoryVerdict::Linearizable => self.definite_result_count,
             HistoryVerdict::NothingSucceeded => 0,
         };
         Ok(Summary { operations: self.history.call_count() as u64, definite: verified_count })
     }
 }
 
-/// Returns the state machine of a node that has just responded to a client.
+/// Returns the state machine of a running node. Panics if the node is down.
 fn state_machine_of<'a>(node: u8, context: &'a Context<'_>) -> &'a StateMachine {
     context.machine(node).expect("a node that responds is running")
 }
 
 /// Returns the epoch of a node's cluster, or 0 if the node is down.
+///
+/// The epoch is a random number that changes when the cluster is restored after a disaster.
 fn cluster_epoch_on(node: u8, context: &Context<'_>) -> u64 {
     context.machine(node).map_or(0, StateMachine::epoch)
 }
 
-/// Sets a timer for a client's next operations.
+/// Sets a timer that wakes a simulated client at `at_us`, so that it can start new operations.
 fn wake_client_at(client_index: u8, at_us: u64, context: &mut Context<'_>) {
-    let timer_token = u32::from(client_index);
-    context.wake_at(at_us, timer_token);
+    let timer_id = u32::from(client_index);
+    context.wake_at(at_us, timer_id);
 }
 
-/// Creates `count` key watches, spread over both keyspaces and three key prefixes.
+/// Creates `count` watches (subscriptions to key changes), with varying keyspaces and key prefixes.
 fn create_watches(count: u64, keys: &Keys) -> Vec<Watch> {
     let mut watches = Vec::new();
     for id in 0..count {
@@ -441,8 +451,10 @@ fn create_watches(count: u64, keys: &Keys) -> Vec<Watch> {
     watches
 }
 
-/// Returns true if an applied command has removed expired entries, and is not the leader's own cleanup.
-fn has_write_removed_expired_entries(applied: &AppliedCommand) -> bool {
+/// Returns true if a client's write has removed expired entries as a side effect.
+///
+/// The leader's own command for removing expired entries (`Advance`) doesn't count.
+fn is_write_that_removed_expired_entries(applied: &AppliedCommand) -> bool {
     let Some(change) = &applied.outcome.change else { return false };
     let is_leader_cleanup = applied.command.action == Action::Advance;
     !is_leader_cleanup && change.events.iter().any(|event| event.kind == EventKind::Expire)

@@ -20,9 +20,12 @@ use crate::scenario::Plan;
 const DELETE_PERCENT: u64 = 25;
 /// Probability, per million, that an operation uses the second of the two keyspaces.
 const SECOND_KEYSPACE_PER_MILLION: u32 = 300_000;
-/// Probability, per million, that the second or third step of a transaction may get a condition.
+/// Probability, per million, of drawing a random condition for a transaction step after the first.
+///
+/// The result of the draw can still be "no condition".
 const LATER_STEP_CONDITION_CHANCE_PER_MILLION: u32 = 300_000;
-/// Probability, per million, that a written value is only a number, without padding.
+/// Probability, per million, that a client writes a short value (a number) instead of a long
+/// string.
 const SHORT_VALUES_PER_MILLION: u32 = 900_000;
 /// Upper limit for the number of padding characters in a written value.
 const PADDING_MAX: u64 = 400;
@@ -34,7 +37,7 @@ const WRITES_MAX: i64 = 4;
 pub(crate) struct Keys {
     pub keyspaces: [Keyspace; 2],
     keys: Vec<Key>,
-    /// All keys of the first keyspace, followed by all keys of the second keyspace.
+    /// Every key combined with every keyspace, ordered by keyspace.
     qualified: Vec<QualifiedKey>,
 }
 
@@ -59,7 +62,7 @@ impl Keys {
         Self { keyspaces, keys, qualified }
     }
 
-    /// Returns a key without its keyspace.
+    /// Looks up a key by its id, and returns the bare key, such as `a0`.
     pub fn key(&self, key_id: KeyId) -> &Key {
         &self.keys[key_id.key]
     }
@@ -68,7 +71,7 @@ impl Keys {
         &self.qualified[self.key_index(key_id)]
     }
 
-    /// Returns a number below [`Keys::len`] that identifies a key across both keyspaces.
+    /// Converts a key's id (keyspace and key) to a single array index below [`Keys::len`].
     pub fn key_index(&self, key_id: KeyId) -> usize {
         key_id.keyspace * self.keys.len() + key_id.key
     }
@@ -93,8 +96,7 @@ pub(crate) struct KeyId {
     pub key: usize,
 }
 
-/// Last two versions of a key that a client has seen. The client uses them as conditions of later
-/// writes.
+/// Last two versions of a key that a client has seen, for use in its compare-and-swap writes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct KnownVersions {
     latest: Option<Version>,
@@ -116,12 +118,14 @@ impl KnownVersions {
 enum ConditionKind {
     Unconditional,
     IfAbsent,
-    /// The key must still have the version that the client saw last.
-    IfLastVersion,
-    /// The write expects an older version of the key, so it must fail.
-    IfOldVersion,
-    /// The write expects a version that seems to come from another cluster, so it must fail.
-    IfForeignVersion,
+    /// The write succeeds only if the key still has the version that the client saw last.
+    IfLastSeenVersion,
+    /// The write expects a version that the client knows is outdated. This tests that such a write
+    /// fails.
+    IfOutdatedVersion,
+    /// The write expects a version with a wrong epoch (cluster identity). This tests that such a
+    /// write fails.
+    IfVersionOfOtherCluster,
 }
 
 /// Random client operation, ready to be recorded and sent.
@@ -129,9 +133,9 @@ enum ConditionKind {
 pub(crate) struct GeneratedOperation {
     pub coverage_category: CoverageCategory,
     pub keyspace_index: usize,
-    /// Operation in the form that the linearizability checker reads.
+    /// The client's request, as it is recorded for the linearizability check.
     pub request: Request,
-    /// Command of a write; None for a read.
+    /// Action that the cluster executes if this operation is a write; None for a read.
     pub write_action: Option<Action>,
 }
 
@@ -139,11 +143,11 @@ pub(crate) struct GeneratedOperation {
 pub(crate) struct OperationGenerator<'a> {
     pub plan: &'a Plan,
     pub keys: &'a Keys,
-    /// Versions that the client has seen of each key, indexed by [`Keys::key_index`].
+    /// For each key, the last versions that the client has seen. Indexed by [`Keys::key_index`].
     pub known_versions: &'a [KnownVersions],
-    /// Cursor after which a list request continues; empty to start with the first key.
+    /// Pagination cursor for a request that lists keys; empty to list the first page.
     pub list_cursor: &'a str,
-    /// Number that is unique to this operation. The written values are derived from it.
+    /// Unique number of the operation to generate. A write derives its value from this number.
     pub operation_number: i64,
 }
 
@@ -181,8 +185,8 @@ impl OperationGenerator<'_> {
     }
 
     fn generate_read(&self, key_id: KeyId, rng: &mut Rng) -> GeneratedOperation {
-        // Pick one of the three ways to read a key. The test coverage report counts reads by their
-        // method. It calls them "plain", because they have no optional arguments.
+        // Pick one of the three ways to read a key: `Get` returns the value, `Entry` returns the
+        // value with its version, and `Has` returns whether the key exists.
         let key = self.keys.key(key_id).clone();
         let (method, request) = match rng.below(3) {
             0 => (Method::Get, Request::Get(key)),
@@ -190,6 +194,7 @@ impl OperationGenerator<'_> {
             _ => (Method::Has, Request::Has(key)),
         };
         GeneratedOperation {
+            // The test coverage report counts a call without optional arguments as plain.
             coverage_category: CoverageCategory::plain(method),
             keyspace_index: key_id.keyspace,
             request,
@@ -278,8 +283,10 @@ impl OperationGenerator<'_> {
         // steps than keys.
         let step_count = rng.between(2, 3).min(self.keys_per_keyspace());
 
-        // We need each step in two forms: for the linearizability checker, and for the cluster.
-        let mut checker_steps = Vec::new();
+        // We need each step in two forms. The client's request lists the steps for the
+        // linearizability checker. The write action lists the same steps as writes, for the cluster
+        // to execute.
+        let mut request_steps = Vec::new();
         let mut cluster_writes = Vec::new();
         for step_index in 0..step_count {
             let key_id = self.key_for_step(step_index, first_key);
@@ -290,13 +297,13 @@ impl OperationGenerator<'_> {
 
             let key = self.keys.key_with_keyspace(key_id).clone();
             cluster_writes.push(to_cluster_write(&step, key));
-            checker_steps.push(step);
+            request_steps.push(step);
         }
 
         GeneratedOperation {
             coverage_category,
             keyspace_index: first_key.keyspace,
-            request: Request::transact(checker_steps),
+            request: Request::transact(request_steps),
             write_action: Some(transaction_action(cluster_writes)),
         }
     }
@@ -364,33 +371,37 @@ impl OperationGenerator<'_> {
         if !percent_chance(rng, self.plan.condition_percent) {
             return ConditionKind::Unconditional;
         }
-        // `IfLastVersion` is listed twice to double its probability.
+        // We list `IfLastSeenVersion` twice to double its probability. The last two conditions are
+        // meant to fail, which tests that the cluster rejects such writes.
         rng.pick(&[
             ConditionKind::IfAbsent,
-            ConditionKind::IfLastVersion,
-            ConditionKind::IfLastVersion,
-            ConditionKind::IfOldVersion,
-            ConditionKind::IfForeignVersion,
+            ConditionKind::IfLastSeenVersion,
+            ConditionKind::IfLastSeenVersion,
+            ConditionKind::IfOutdatedVersion,
+            ConditionKind::IfVersionOfOtherCluster,
         ])
     }
 
-    /// Builds the condition for a write, such as "the key still has the version that the client saw last".
+    /// Builds the condition for a write, such as "the key still has the version that the client saw
+    /// last".
     fn build_condition(&self, key_id: KeyId, condition_kind: ConditionKind) -> Condition {
-        // Stands in for a version that the client has not seen yet.
+        // If the client hasn't seen a suitable version of the key yet, we use a dummy version. The
+        // write will then normally fail its condition, which is a valid test too.
         const DUMMY_VERSION: Version = Version::Numbered { epoch: 1, revision: 1 };
 
-        let known = self.known_versions[self.keys.key_index(key_id)];
+        let seen_versions = self.known_versions[self.keys.key_index(key_id)];
         match condition_kind {
             ConditionKind::Unconditional => Condition::None,
             ConditionKind::IfAbsent => Condition::Absent,
-            ConditionKind::IfLastVersion => {
-                Condition::Version(known.latest.unwrap_or(DUMMY_VERSION))
+            ConditionKind::IfLastSeenVersion => {
+                Condition::Version(seen_versions.latest.unwrap_or(DUMMY_VERSION))
             }
-            ConditionKind::IfOldVersion => {
-                Condition::Version(known.previous.unwrap_or(DUMMY_VERSION))
+            ConditionKind::IfOutdatedVersion => {
+                Condition::Version(seen_versions.previous.unwrap_or(DUMMY_VERSION))
             }
-            ConditionKind::IfForeignVersion => match known.latest {
-                // Flip a bit of the epoch, so that the version seems to come from another cluster.
+            ConditionKind::IfVersionOfOtherCluster => match seen_versions.latest {
+                // Each cluster puts its own random number, the epoch, into its versions. Flip one
+                // bit of the epoch, so that the version seems to come from another cluster.
                 Some(Version::Numbered { epoch, revision }) => {
                     Condition::Version(Version::Numbered { epoch: epoch ^ 1, revision })
                 }
@@ -407,7 +418,8 @@ impl OperationGenerator<'_> {
         Ttl::from_ms(ttl_ms).expect("the time to live is in range")
     }
 
-    /// Returns a number that makes the value of this write differ from all other written values.
+    /// Returns a unique id for a write. The written value contains the id, so that no two values
+    /// are equal.
     const fn unique_write_id(&self) -> i64 {
         self.operation_number * WRITES_MAX
     }
@@ -432,14 +444,15 @@ const fn categorize_put(condition_kind: ConditionKind, ttl: Option<Ttl>) -> Cove
 }
 
 const fn categorize_write(method: Method, condition_kind: ConditionKind) -> CoverageCategory {
-    // The test coverage report counts writes separately for each method and kind of condition.
-    // For example, a plain delete and a delete that expects an old version are two categories.
+    // The test coverage report counts writes separately for each method and kind of condition, and
+    // calls the kind of condition a variant. For example, an unconditional delete and a delete that
+    // expects an outdated version are two categories.
     let variant = match condition_kind {
         ConditionKind::Unconditional => Variant::Plain,
         ConditionKind::IfAbsent => Variant::IfAbsent,
-        ConditionKind::IfLastVersion => Variant::LastVersion,
-        ConditionKind::IfOldVersion => Variant::OldVersion,
-        ConditionKind::IfForeignVersion => Variant::ForeignVersion,
+        ConditionKind::IfLastSeenVersion => Variant::LastVersion,
+        ConditionKind::IfOutdatedVersion => Variant::OldVersion,
+        ConditionKind::IfVersionOfOtherCluster => Variant::ForeignVersion,
     };
     CoverageCategory { method, variant }
 }
@@ -458,18 +471,19 @@ fn percent_chance(rng: &mut Rng, percent: u64) -> bool {
     rng.below(100) < percent
 }
 
-/// Returns the action for a single write that evicts no other entries.
+/// Wraps a single write in an `Action`, which the cluster can execute.
 const fn single_write_action(write: Write) -> Action {
+    // If the store is full, the write must not evict other entries to make room.
     Action::Write { write, make_room: false }
 }
 
-/// Returns the action for a transaction that evicts no other entries.
+/// Wraps the writes of a transaction in an `Action`, which the cluster can execute.
 const fn transaction_action(writes: Vec<Write>) -> Action {
-    // The transaction must not evict other entries to make room for its own.
+    // If the store is full, the transaction must not evict other entries to make room.
     Action::Transact { writes, make_room: false }
 }
 
-/// Converts a step of a transaction to the write that the cluster executes.
+/// Converts one `Operation` of a client's transaction to the `Write` that the cluster executes.
 fn to_cluster_write(step: &Operation, key: QualifiedKey) -> Write {
     match step {
         Operation::Check { condition, .. } => Write::Check { key, condition: *condition },

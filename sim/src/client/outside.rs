@@ -25,29 +25,33 @@ use crate::trace::SimTime;
 /// Read or write that a simulated client sends to the cluster over the simulated network.
 #[derive(Clone, Debug)]
 pub(crate) struct RemoteOperation {
-    /// Request id under which traces and failure reports show the operation.
+    /// Id that identifies this operation in the simulator's traces and failure reports.
     pub request_id: RequestId,
     pub keyspace: Keyspace,
     /// Operation in the form that the linearizability checker reads.
     pub request: Request,
-    /// Command that the cluster executes for a write; None for a read.
+    /// Action that the cluster executes if this operation is a write; None for a read.
     pub write_action: Option<Action>,
-    /// Index of the operation among the calls in the history.
+    /// Index of this operation in the recorded history of all client operations.
     history_index: u32,
-    /// True once the history contains the session stamp of this write.
+    /// True once the simulator has recorded this write's stamp (its session id and sequence
+    /// number).
     is_stamp_recorded: bool,
 }
 
 /// Subscription to key changes, held by a client that connects over the simulated network.
 #[derive(Clone, Debug)]
 pub(crate) struct RemoteWatch {
-    /// Id under which the watch's changes are recorded. A watch that cannot resume gets a new id.
+    /// Id of this watch in the recorded history. The watch gets a new id if it has missed changes
+    /// for good.
     pub id: u64,
     pub client: u8,
     pub keyspace: Keyspace,
     /// Prefix with which all watched keys begin.
     pub prefix: Vec<u8>,
-    /// Last revision that the watch delivered, or the revision after which it started.
+    /// Version of the last change that the watch delivered.
+    ///
+    /// Until the first change arrives, this is the version at which the watch started, if known.
     pub last: Option<Version>,
 }
 
@@ -71,16 +75,17 @@ impl RemoteOperation {
 }
 
 impl Clients {
-    /// Marks clients as remote, which means that they connect to the nodes over the simulated network.
+    /// Marks clients as remote: they send requests over the simulated network instead of calling
+    /// the nodes directly.
     ///
-    /// Returns the key ranges that these clients watch, so that the caller can start those watches.
+    /// Returns the watches of these clients, which the caller must start.
     pub(crate) fn make_remote(&mut self, clients: &[u8]) -> Vec<RemoteWatch> {
         self.remote_clients = clients.iter().copied().collect();
         let watches = self.watches.iter().filter(|watch| clients.contains(&watch.client));
         watches.map(RemoteWatch::from_local).collect()
     }
 
-    /// Sets the simulated time with which the following client events are recorded.
+    /// Sets the current simulated time, which is used to timestamp the clients' events.
     pub(crate) const fn set_time(&mut self, now: SimTime) {
         self.history.set_current_time(now);
     }
@@ -104,8 +109,7 @@ impl Clients {
     ) -> RemoteOperation {
         // A remote client sends its operations over the simulated network itself, so we only
         // generate a random operation for it. The operation's id seeds the random generator.
-        let operation_id = self.next_operation_id(client_index);
-        let mut rng = choices.rng_for(operation_id);
+        let mut rng = choices.rng_for(self.next_operation_id(client_index));
         let generated = self.generate_operation(client_index, plan, &mut rng);
         let keyspace = self.keys.keyspaces[generated.keyspace_index].clone();
         let request = generated.request;
@@ -115,7 +119,8 @@ impl Clients {
         let history_index =
             self.history.begin_call(client_index, UNKNOWN_NODE, &keyspace, request.clone());
 
-        // Traces and failure reports refer to the operation by its request id, so link the two.
+        // The history identifies the operation by its index, but failure reports identify it by its
+        // request id. Record that the two belong together.
         self.history.record_request(request_id, Purpose::Operation { history_index });
 
         self.remote_pending_count += 1;
@@ -125,12 +130,12 @@ impl Clients {
             request,
             write_action: generated.write_action,
             history_index,
-            // A write gets its stamp (session id and sequence number) later, when it is sent.
+            // If this is a write, the client stamps it with a sequence number only when sending it.
             is_stamp_recorded: false,
         }
     }
 
-    /// Records the session stamp of a remote client's write.
+    /// Records a write's stamp (session id and sequence number), which its client has reported.
     pub(crate) fn record_remote_stamp(&mut self, write: &mut RemoteOperation, stamp: SessionStamp) {
         // The stamp (session id and sequence number) identifies a write in the Raft log. The
         // history needs the stamp to match the client's write with the command that the nodes
@@ -149,9 +154,9 @@ impl Clients {
         self.history.end_call(operation.history_index, CallResult::Unknown);
     }
 
-    /// Records the final result of a remote client's operation.
+    /// Records the final result of an operation that a client has sent over the simulated network.
     ///
-    /// For a read, `log_position` is the last log entry that the read saw.
+    /// For a read, `log_position` shows how much of the Raft log the serving node had applied.
     pub(crate) fn finish_remote_operation(
         &mut self,
         operation: &RemoteOperation,
@@ -160,21 +165,22 @@ impl Clients {
     ) {
         self.remote_pending_count -= 1;
         if result != CallResult::Unknown {
-            self.known_outcome_count += 1;
+            self.definite_result_count += 1;
         }
 
         // The result may contain key versions, or the cursor for the next page of a key listing.
         // The client remembers both, to use them in later operations.
-        self.remember_versions_and_cursor(operation.history_index, &result);
+        self.remember_for_later_requests(operation.history_index, &result);
 
         // Add the result to the history, which we check for linearizability after the run.
         self.history.end_call_at(operation.history_index, result, log_position);
     }
 
-    /// Checks that the response to a write names the log position at which the write was executed.
+    /// Checks that the response to a write reports the correct position of the write in the Raft
+    /// log.
     ///
     /// # Errors
-    /// Returns a violation if it names another one, or if no state machine has executed the write.
+    /// Fails if the write was executed at a different position, or was never executed.
     pub(crate) fn check_log_position(
         &self,
         operation: &RemoteOperation,
@@ -192,14 +198,16 @@ impl Clients {
         )))
     }
 
-    /// Records a change that the watch of a remote client has delivered.
+    /// Records that a client has received a change to its watched keys over the simulated network.
     pub(crate) fn record_remote_change(
         &mut self,
         watch: &mut RemoteWatch,
         epoch: u64,
         change: &RevisionChange,
     ) {
-        // Clients see a revision as a version, which also includes the cluster's epoch.
+        // The cluster numbers its changes with a counter, the revision. Clients identify a change
+        // by its version, which combines that revision with the cluster's epoch. The watch
+        // remembers the version of its last change.
         let version = Version::Numbered { epoch, revision: change.revision };
         let previous_version = watch.last.replace(version);
 
@@ -213,22 +221,23 @@ impl Clients {
             prefix: watch.prefix.clone(),
             // Link to the previous delivery, so that gaps and duplicates show in the history.
             after: previous_version,
-            // This is a placeholder, which `record_delivery` replaces with the current time.
+            // The history replaces this placeholder with the current time.
             delivered_at: 0,
+            // Despite its name, the `revision` field holds the whole version.
             change: Change { revision: version, events },
         });
     }
 
-    /// Restarts a watch under a new id, after the cluster has discarded changes that the watch still needed.
+    /// Restarts a watch that has missed changes which the cluster no longer stores.
     ///
-    /// With the old id, the checker would report the missed changes as a violation.
+    /// The watch gets a new id, so that the gap in its changes is not reported as a bug.
     pub(crate) fn restart_remote_watch(&mut self, watch: &mut RemoteWatch) {
         watch.id = self.history.allocate_watch_id();
         watch.last = None;
     }
 }
 
-/// Invariant: the response to a write names the log position at which the write was executed.
+/// Invariant that the response to a write must report the write's true position in the Raft log.
 const REPORTED_POSITION_IS_RIGHT: Promise = Promise {
     name: "response names log index",
     sentence: "the response to a write names the log index at which it was first executed",

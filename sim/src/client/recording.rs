@@ -22,16 +22,16 @@ use crate::names::NodeName;
 use crate::report::text::{replace_words, shorten};
 use crate::trace::{Seconds, SimTime};
 
-/// Node index that is recorded for an operation when the simulator does not know which node receives it.
+/// Placeholder for a node index, used when the simulator doesn't know which node serves a client.
 pub(super) const UNKNOWN_NODE: u8 = u8::MAX;
-/// Offset added to the id of an operation that was never sent, so that the id matches no request id.
+/// Start of the id range that failure reports use for operations that were never sent.
 const UNSENT_CALL_ID_OFFSET: u64 = 1 << 40;
 
 /// Record of all operations of the simulated clients and their times, for the linearizability check.
 #[derive(Debug, Default)]
 pub(super) struct ClientHistory {
     recorder: Recorder,
-    /// Current simulated time, with which new events are recorded.
+    /// Current simulated time, used to timestamp new events.
     now: SimTime,
     /// Simulated time of each recorded event. Event number 1 has index 0.
     event_times: Vec<SimTime>,
@@ -43,7 +43,8 @@ pub(super) struct ClientHistory {
     next_watch_id: u64,
 }
 
-/// Result of a linearizability check that found no violation.
+/// Outcome of a linearizability check that has not failed: either a real pass, or nothing to
+/// verify.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HistoryVerdict {
     Linearizable,
@@ -51,19 +52,22 @@ pub(super) enum HistoryVerdict {
     NothingSucceeded,
 }
 
-/// Reason why a client sends a request.
+/// Purpose of a client's request: to read or write, to open a session, or to start a watch.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Purpose {
-    /// The request is the first attempt or a retry of a client's read or write.
+    /// The request sends or resends a read or write. `history_index` identifies that operation.
     Operation { history_index: u32 },
     /// The request opens a session for the client.
     OpenSession { client: u8 },
-    /// The request connects the client's watch.
+    /// The request subscribes the client to key changes on a node.
     Watch { client: u8 },
 }
 
 impl ClientHistory {
-    /// Creates an empty history for clients whose watches have the ids `0..watch_count`.
+    /// Creates an empty history of client operations.
+    ///
+    /// The ids `0..watch_count` are reserved for the clients' initial watches (subscriptions to key
+    /// changes).
     pub fn new(watch_count: u64) -> Self {
         Self { next_watch_id: watch_count, ..Self::default() }
     }
@@ -74,7 +78,7 @@ impl ClientHistory {
         id
     }
 
-    /// Sets the simulated time with which the following events are recorded.
+    /// Sets the current simulated time, which is used to timestamp new events.
     pub const fn set_current_time(&mut self, now: SimTime) {
         self.now = now;
     }
@@ -99,9 +103,9 @@ impl ClientHistory {
         }
     }
 
-    /// Records the stamp (session id and sequence number) of a write.
+    /// Records the session id and sequence number of a write, together called its stamp.
     ///
-    /// The stamp links the client's call to the command that the nodes apply.
+    /// The write's Raft log entry carries the same stamp, so the two can be matched.
     pub fn record_session_stamp(&mut self, history_index: u32, stamp: SessionStamp) {
         self.recorder.stamp(history_index, stamp);
     }
@@ -113,9 +117,10 @@ impl ClientHistory {
         self.end_call_at(history_index, result, log_position);
     }
 
-    /// Records the result of a client operation.
+    /// Records the end of a client's call (a read or write), with its result and Raft log position.
     ///
-    /// For a read, `log_position` is the last Raft log entry that the read saw.
+    /// For a read, `log_position` is the last log entry that the read saw. A write needs none,
+    /// because its position is recorded when a node applies it.
     pub fn end_call_at(
         &mut self,
         history_index: u32,
@@ -132,19 +137,23 @@ impl ClientHistory {
         self.recorder.deliver(delivery);
     }
 
-    /// Adds an applied command to the history. Called only for the first node that applies it.
+    /// Records an applied Raft command. Call this only once for each command, not once for each
+    /// node.
     ///
-    /// The result distinguishes the first execution of a write from a deduplicated retry.
+    /// Returns whether the command has executed a new write or only repeated an earlier one.
     pub fn record_command(&mut self, applied: &AppliedCommand, epoch: u64) -> Execution {
         self.recorder.applied(applied, epoch)
     }
 
-    /// Records that the cluster was rebuilt from one surviving node, and continues at `log_position`.
+    /// Records a disaster recovery, which rebuilds the cluster from one surviving node.
+    ///
+    /// The new cluster starts at `log_position`.
     pub fn record_recovery(&mut self, log_position: LogPosition) {
         self.recorder.restored(log_position);
     }
 
-    /// Returns the cluster's epoch, a number that changes each time the cluster is rebuilt from one node.
+    /// Returns the cluster's epoch: a random number that changes when the cluster is restored after
+    /// a disaster.
     pub const fn epoch(&self) -> u64 {
         self.recorder.epoch()
     }
@@ -165,7 +174,8 @@ impl ClientHistory {
         self.log_position(history_index).is_some()
     }
 
-    /// Returns the Raft log position at which a client operation was executed, or None if it has none yet.
+    /// Returns the Raft log position at which a client operation was executed, or None if it was
+    /// not executed.
     pub fn log_position(&self, history_index: u32) -> Option<LogPosition> {
         log_position_of_call(self.call(history_index))
     }
@@ -201,10 +211,11 @@ impl ClientHistory {
         })
     }
 
-    /// Checks that the recorded calls are linearizable.
+    /// Checks that the recorded client operations are linearizable.
     ///
     /// # Errors
-    /// Returns the explanation of the violation, and the calls that contradict each other.
+    /// Fails if they are not, or if none was recorded. The error text explains the violation and
+    /// lists the conflicting operations.
     pub fn check(&self) -> Result<HistoryVerdict, String> {
         if self.recorder.history.calls.is_empty() {
             return Err("no call was recorded".to_owned());
@@ -225,10 +236,10 @@ impl ClientHistory {
         text
     }
 
-    /// Returns a copy of the history for failure reports, with the times and request ids that the
-    /// trace shows.
+    /// Returns a copy of the recorded client operations, prepared for a failure report.
     ///
-    /// The copy has the same order of events, so it violates the same invariants.
+    /// The copy uses simulated times and request ids instead of event numbers. It keeps the order
+    /// of events, so it violates the same invariants.
     fn history_for_report(&self) -> History {
         // The history numbers its events 1, 2, 3, and so on, but a failure report should show
         // simulated times. So we make a copy in which each event number is replaced by a timestamp.
@@ -258,10 +269,9 @@ impl ClientHistory {
         history
     }
 
-    /// Returns the simulated time of each event in nanoseconds. No two events have the same time.
+    /// Returns a unique timestamp for each recorded event, in nanoseconds of simulated time.
     ///
-    /// Simulated time counts microseconds, so several events can occur at the same time. Each later
-    /// one is then a nanosecond after the previous one.
+    /// Events within the same microsecond are spread one nanosecond apart: 5000, 5001, 5002.
     fn unique_timestamps_ns(&self) -> Vec<u64> {
         let mut timestamps_ns = Vec::with_capacity(self.event_times.len());
         let mut last_ns = 0;
@@ -272,12 +282,14 @@ impl ClientHistory {
         timestamps_ns
     }
 
-    /// Returns the index of the recorded event that has this unique timestamp, or None.
+    /// Returns the index of the recorded event with this timestamp, or None if there is no such
+    /// event.
     fn find_event_index(&self, timestamp_ns: u64) -> Option<usize> {
         self.unique_timestamps_ns().binary_search(&timestamp_ns).ok()
     }
 
-    /// Rewrites the checker's explanation of a violation in the notation of failure reports.
+    /// Makes an error message of the linearizability checker easier to read, with short times and
+    /// names.
     fn reword_explanation(&self, explanation: &str) -> String {
         // Before: `call 7 at node 2 started at 49781477000`.
         // After: `request 7 at n2 started at 49.781477 s`.
@@ -288,23 +300,26 @@ impl ClientHistory {
         shorten(&text.replace("at node ", "at n"))
     }
 
-    /// Converts a timestamp such as `49781477000` to `49.781477 s`, or returns None if no recorded
-    /// event has this timestamp.
+    /// Formats a recorded event's timestamp as seconds: `49781477000` nanoseconds become
+    /// `49.781477 s`.
+    ///
+    /// Returns None if the number is not the timestamp of any event.
     fn format_event_time(&self, timestamp_ns: u64) -> Option<String> {
-        // Find the event with this timestamp, and format its time in seconds: `49.781477 s`.
+        // The timestamp is the event's time, adjusted by a few nanoseconds to make it unique. Look
+        // up the event's original time, and format that time in seconds: `49.781477 s`.
         let event_index = self.find_event_index(timestamp_ns)?;
         let event_time = self.event_times[event_index];
         let seconds = Seconds(event_time.at_us);
 
-        // Most events can be found in the simulation's trace by their request id. A watch delivery
-        // has no request id, so we add the number of its simulation step to help find it.
+        // A reader can find most events in the simulation's trace by their request id. But a change
+        // that is delivered to a watching client has no request id, so we add its step number.
         if self.is_watch_delivery(event_index) {
             return Some(format!("{seconds} (step {})", event_time.step));
         }
         Some(seconds.to_string())
     }
 
-    /// Returns true if the recorded event with this index is a change that a watch delivered to its client.
+    /// Returns true if the event at this index is a watch notification to a client.
     fn is_watch_delivery(&self, event_index: usize) -> bool {
         // The history numbers its events from 1.
         let event_number = event_index as u64 + 1;
@@ -312,9 +327,9 @@ impl ClientHistory {
         deliveries.any(|delivery| delivery.delivered_at == event_number)
     }
 
-    /// Describes a call in two lines of a failure report: the operation, then its times.
+    /// Describes a client's call for a failure report: what it did, and when it started and ended.
     ///
-    /// The call must come from [`Self::history_for_report`].
+    /// The call must contain timestamps instead of event numbers; see [`Self::history_for_report`].
     fn describe_call(&self, call: &Call) -> String {
         // The first line shows who sent which operation, and with what result.
         let Call { id, client, request, keyspace, outcome, .. } = call;
@@ -348,7 +363,7 @@ impl ClientHistory {
         format!("sent at {sent_at}, {end}")
     }
 
-    /// Returns the simulated time and step of the recorded event that has this unique timestamp.
+    /// Converts a recorded event's nanosecond timestamp to a `SimTime`, the form that traces show.
     fn to_simulated_time(&self, timestamp_ns: u64) -> SimTime {
         let event_index = self.find_event_index(timestamp_ns).expect("an event has this time");
         self.event_times[event_index]
@@ -391,7 +406,8 @@ impl ClientHistory {
         shorten(&self.abbreviate_versions(text))
     }
 
-    /// Abbreviates the versions in a text: `5ab3…-12` becomes `v12`.
+    /// Shortens each key version (`<epoch>-<revision>`) in a text. For example, `5ab3…-12` becomes
+    /// `v12`.
     fn abbreviate_versions(&self, text: &str) -> String {
         // A version has the form `<epoch>-<revision>`. Revision 12 becomes `v12` in the first
         // epoch, and `e2.v12` in the second epoch.
@@ -403,7 +419,8 @@ impl ClientHistory {
         text
     }
 
-    /// Returns all epochs that occur in the history.
+    /// Returns all cluster epochs in the recorded operations. Each disaster recovery starts a new
+    /// epoch.
     fn epochs(&self) -> Vec<u64> {
         // The cluster begins a new epoch each time it is rebuilt from one node. Every log position
         // names its epoch, so we go through all log positions in the history: those of client
@@ -423,7 +440,8 @@ impl ClientHistory {
     }
 }
 
-/// Returns the Raft log position at which a client operation was executed, or None if it has none yet.
+/// Returns the Raft log position at which a client operation was executed, or None if it was not
+/// executed.
 const fn log_position_of_call(call: &Call) -> Option<LogPosition> {
     // The history labels each executed call with its log position.
     call.label

@@ -6,7 +6,7 @@ use plimsoll::kv::CommandResult;
 use plimsoll::raft::{self, Failure, RequestId, Response};
 
 use super::table::CoverageCategory;
-use super::{Clients, OpenOperation, RequestOrigin, state_machine_of};
+use super::{Clients, PendingOperation, RequestOrigin, state_machine_of};
 use crate::coverage::Situation;
 use crate::world::Context;
 
@@ -41,18 +41,18 @@ impl Clients {
         }
     }
 
-    /// Handles a request that was refused because its node is down.
-    pub(super) fn handle_refusal(&mut self, request_id: RequestId, context: &mut Context<'_>) {
-        // If a watch (a subscription to key changes) sent the request, it handles the refusal.
+    pub(super) fn handle_node_down(&mut self, request_id: RequestId, context: &mut Context<'_>) {
+        // A request has reached a node that is down. If a watch (a subscription to key changes)
+        // sent the request, the watch handles the failure.
         let mut watches = self.watches.iter_mut();
         if let Some(watch) = watches.find(|watch| watch.is_waiting_for(request_id)) {
-            return watch.handle_refusal(context.coverage);
+            return watch.handle_node_down(context.coverage);
         }
 
-        // Ignore a late refusal of a request that has already timed out.
+        // There is nothing to do if the request has already timed out.
         let Some(request) = self.pending_requests.remove(&request_id) else { return };
 
-        // The node is down, so reconnect the client to a random node, and fail the request.
+        // Reconnect the client to a random node, and fail the request.
         match request.origin {
             RequestOrigin::OpenSession(client) => {
                 self.reconnect(client, context);
@@ -69,7 +69,7 @@ impl Clients {
     /// Handles a node's successful response to an operation.
     fn handle_success(
         &mut self,
-        operation: OpenOperation,
+        operation: PendingOperation,
         node: u8,
         success: &raft::Success,
         context: &mut Context<'_>,
@@ -85,22 +85,22 @@ impl Clients {
         }
     }
 
-    /// Completes a linearizable read from a node's state machine, which is up to date.
+    /// Executes a client's read on a node, after the node has confirmed that it is up to date.
     fn finish_read(
         &mut self,
-        read: &OpenOperation,
+        read: &PendingOperation,
         node: u8,
         applied_index: u64,
         context: &mut Context<'_>,
     ) {
         // The node has confirmed that its state machine is up to date, having applied the Raft log
-        // up to `applied_index`. We can now execute the read directly on that state machine.
+        // up to `applied_index`. We can now answer the read directly from that state machine.
         let state_machine = state_machine_of(node, context);
         let call = self.history.call(read.history_index);
         let result = answers::read(state_machine, &call.keyspace, &call.request);
 
-        // Record that index as the read's position in the log. The linearizability check uses the
-        // position to order the read among the writes.
+        // Convert `applied_index` to a full log position, and record that the read happened there.
+        // The linearizability check uses this position to order the read among the writes.
         let log_position = answers::read_position(state_machine, applied_index);
         self.history.set_log_position(read.history_index, log_position);
 
@@ -114,7 +114,7 @@ impl Clients {
 
     fn handle_write_reply(
         &mut self,
-        write: OpenOperation,
+        write: PendingOperation,
         reply: &CommandResult,
         context: &mut Context<'_>,
     ) {
@@ -125,8 +125,8 @@ impl Clients {
             return self.handle_expired_session(write, context);
         };
 
-        // If an earlier attempt left the outcome unknown, the cluster has applied either that
-        // attempt or this retry. The test coverage report counts the two cases separately.
+        // If an earlier attempt left the outcome unknown, this reply resolves it. The test coverage
+        // report counts two cases: the write was already applied, or it was applied only now.
         if write.has_unknown_outcome {
             context.coverage.count_situation(if write.was_applied_by_earlier_attempt {
                 Situation::ResolvedApplied
@@ -137,11 +137,11 @@ impl Clients {
         self.finish_operation(&write, result, context);
     }
 
-    /// Handles a write whose session has expired.
+    /// Handles a write that the cluster has rejected because the client's session has expired.
     ///
-    /// If the write was sent only once, the client sends it again in a new session. Otherwise its
-    /// outcome stays unknown.
-    fn handle_expired_session(&mut self, mut write: OpenOperation, context: &mut Context<'_>) {
+    /// The client resends the write in a new session, unless an earlier attempt may have executed
+    /// it.
+    fn handle_expired_session(&mut self, mut write: PendingOperation, context: &mut Context<'_>) {
         context.coverage.count_situation(Situation::SessionExpired);
 
         // The write's stamp names the session in which we sent it. Drop that session, unless the
@@ -168,7 +168,7 @@ impl Clients {
     /// Handles a node's error response to an operation.
     fn handle_failure(
         &mut self,
-        operation: OpenOperation,
+        operation: PendingOperation,
         failure: &Failure,
         context: &mut Context<'_>,
     ) {

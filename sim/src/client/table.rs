@@ -35,26 +35,31 @@ pub enum Method {
     OpenSession,
     /// Starts or resumes a watch.
     Watch,
-    /// Retries a write to find out whether it took effect.
+    /// Resends a write whose outcome is unknown, to learn its result. The cluster executes the
+    /// write at most once.
     Resolve,
 }
 
-/// Optional argument of a client call: none, a time to live, a condition, or a start position.
+/// Way in which a client calls a method: plainly, or with a time to live, a condition or a start
+/// position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Variant {
-    /// The call has only its required arguments.
+    /// The client calls the method without a time to live, a condition or a start position.
     Plain,
-    /// The written entry expires after a time to live.
+    /// The client writes a value with a time to live.
     Ttl,
     /// The write has a condition: its key must be absent.
     IfAbsent,
-    /// The write has a condition: its key must still have the version that the client saw last.
+    /// The client writes only if the key is unchanged, by passing the last version that it has
+    /// seen.
     LastVersion,
-    /// The write expects an outdated version of its key, and therefore fails.
+    /// The client deliberately passes an outdated version of the key, to test that the write fails.
     OldVersion,
-    /// The write expects a version from another cluster (another epoch), and therefore fails.
+    /// The client deliberately passes a version from a different cluster, to test that the write
+    /// fails.
     ForeignVersion,
-    /// The call has a start position: the cursor of a listing, or the revision of a watch.
+    /// The client continues after an earlier position: it lists the next page of keys, or resumes a
+    /// watch.
     After,
 }
 
@@ -69,23 +74,25 @@ pub enum Ending {
     Unknown,
 }
 
-/// Cell of the coverage table: one combination of a call's method, variant and ending.
+/// Cell of the test coverage table, which counts one kind of client call with one kind of result.
 ///
 /// An example is a `put` that expects an old version and fails with `CONFLICT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cell {
     /// Method that the client calls.
     pub method: Method,
-    /// Variant of the call, for example with a condition or with a time to live.
+    /// Way in which the client calls the method, for example with a condition or with a time to
+    /// live.
     pub variant: Variant,
     /// How the call ended.
     pub ending: Ending,
 }
 
-/// Whether a simulated call can end in a certain way.
+/// Whether a simulated client's call can have a given result, such as success or a timeout.
 enum Possibility {
     Possible,
-    /// The call cannot end in this way. The text is the reason, which the coverage report shows.
+    /// The call can never have the given result. The text explains why, for the test coverage
+    /// report.
     Impossible(&'static str),
 }
 
@@ -113,10 +120,13 @@ const VARIANTS: [Variant; 7] = [
 ];
 const ENDING_COUNT: usize = 2 + ErrorKind::ALL.len();
 
-/// Number of combinations of a client call's method, variant and ending, including impossible ones.
+/// Number of cells in the test coverage table, including cells that can never occur.
+///
+/// Each cell counts one kind of client call with one result, such as "put if absent: done".
 pub(crate) const CELLS: usize = METHODS.len() * VARIANTS.len() * ENDING_COUNT;
 
-/// Method and variant of a client call, under which the coverage report counts how the call ends.
+/// Kind of client call, such as "put if absent". The test coverage report counts results for each
+/// kind.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CoverageCategory {
     pub method: Method,
@@ -127,7 +137,7 @@ impl CoverageCategory {
     pub const OPEN_SESSION: Self = Self::plain(Method::OpenSession);
     pub const RESOLVE_UNKNOWN_OUTCOME: Self = Self::plain(Method::Resolve);
 
-    /// Returns the category of a call without optional arguments.
+    /// Returns the test coverage category for calling `method` with only its required arguments.
     pub const fn plain(method: Method) -> Self {
         Self { method, variant: Variant::Plain }
     }
@@ -160,7 +170,8 @@ impl Coverage {
 }
 
 impl Cell {
-    /// Returns every combination of a client method, a variant that the method supports, and an ending.
+    /// Returns all cells of the test coverage table: each valid kind of client call, with each kind
+    /// of result.
     pub fn all() -> impl Iterator<Item = Self> {
         // Combine each method with each of its variants, and with each way in which a call can end.
         let mut combinations = Vec::new();
@@ -174,7 +185,8 @@ impl Cell {
         combinations.into_iter()
     }
 
-    /// Returns the index of this cell in a flat array of [`CELLS`] counters.
+    /// Returns the index of the counter for this kind of call and result in the flattened test
+    /// coverage table.
     pub(crate) fn counter_index(self) -> usize {
         let ending_index = match self.ending {
             Ending::Done => 0,
@@ -191,7 +203,8 @@ impl Cell {
         (method_index * VARIANTS.len() + variant_index) * ENDING_COUNT + ending_index
     }
 
-    /// Returns the reason why this combination of call and result cannot occur, or None if it can.
+    /// Explains why this kind of client call can never have this result. Returns None if the result
+    /// is possible.
     #[must_use]
     pub fn why_impossible(self) -> Option<&'static str> {
         let possibility = match self.ending {
@@ -215,11 +228,13 @@ impl Cell {
     }
 
     const fn can_have_unknown_outcome(self) -> Possibility {
-        // Decide whether a call can end without the client knowing if the call had an effect.
+        // Decide whether a call can end without the client knowing if the call had an effect. If it
+        // can't, we return the reason, which the test coverage report shows.
         match self.method {
-            // `Resolve` keeps resending a write, and ends only when the client learns the outcome.
+            // A `Resolve` call resends a write until the client learns the write's outcome.
             Method::Resolve => Impossible("the client retries until the outcome is known"),
-            // An unused session is harmless, so the client treats any error as a plain failure.
+            // A failed call may still have opened a session. The client doesn't care, since it
+            // never uses that session, and simply counts the call as failed.
             Method::OpenSession => Impossible("the client opens another session instead"),
             method if method.is_read() => Impossible("a read has no effect"),
             _ => Possible,
@@ -232,18 +247,19 @@ impl Cell {
         // Decide whether a simulation run is expected to end this call with the given error.
         match kind {
             Kind::NotFound | Kind::AlreadyExists | Kind::Conflict => {
-                self.can_fail_on_key_state(kind)
+                self.can_fail_precondition(kind)
             }
 
-            // Any call fails if its node is down or too slow. The exception is `Resolve`, which
-            // keeps resending a write until the client learns the write's outcome.
+            // Any call can fail because its node is down or too slow. The exception is `Resolve`,
+            // which keeps resending a write until the client learns the write's outcome.
             Kind::Unavailable | Kind::Timeout if self.method == Method::Resolve => {
                 Impossible("the client retries until the outcome is known")
             }
             Kind::Unavailable | Kind::Timeout => Possible,
 
-            // A watch can't resume if the node has discarded changes that the watch missed. An
-            // ordinary run never gets that far, so we treat the error as impossible.
+            // A watch can't resume if the node has discarded changes that the watch missed. That
+            // takes 8,192 newer changes (revisions), or a disaster recovery, which starts a new
+            // epoch. Neither happens in an ordinary run, so we treat the error as impossible.
             Kind::Invalid if self.resumes_watch() => {
                 Impossible("needs 8,192 newer revisions or another epoch")
             }
@@ -258,13 +274,15 @@ impl Cell {
         }
     }
 
-    fn can_fail_on_key_state(self, kind: ErrorKind) -> Possibility {
-        // A call can fail on the state of its key only if the call requires a certain state.
+    fn can_fail_precondition(self, kind: ErrorKind) -> Possibility {
+        // These errors mean that the key didn't meet a precondition: it had to exist, be absent, or
+        // have a certain version. Each error is only possible for a call with that precondition.
         match kind {
             ErrorKind::NotFound if self.needs_existing_key() => Possible,
             ErrorKind::AlreadyExists if self.variant == Variant::IfAbsent => Possible,
             ErrorKind::Conflict if self.requires_version() => Possible,
-            // `Resolve` repeats a write to learn its outcome. It succeeds even if the write fails.
+            // A `Resolve` call resends a write to learn its outcome. If the write has failed, we
+            // count the error for that write, and count the `Resolve` call as a success.
             _ if self.method == Method::Resolve => {
                 Impossible("counted as the result of the repeated write")
             }
@@ -277,7 +295,7 @@ impl Cell {
         matches!(self.method, Method::Get | Method::Entry) || self.requires_version()
     }
 
-    /// Returns true if the call succeeds only if the key has a certain version.
+    /// Returns true if the client's call is conditional on the key's version.
     fn requires_version(self) -> bool {
         self.variant.is_version_condition() && self.method != Method::Resolve
     }
@@ -301,15 +319,16 @@ impl Variant {
 }
 
 impl Method {
-    /// Returns true if the method changes no entry.
+    /// Returns true for read-only client methods, such as `Get` and `List`.
     const fn is_read(self) -> bool {
         matches!(self, Self::Get | Self::Entry | Self::Has | Self::List | Self::Watch)
     }
 
-    /// Returns true if clients can call this method with the given optional argument.
+    /// Returns true if this client method can be called in the given way. For example, `Set`
+    /// supports `Ttl`.
     const fn supports(self, variant: Variant) -> bool {
-        // Decide whether a client can call this method in the given variant. A variant names the
-        // call's optional argument, and a plain call has none.
+        // A variant shows which extra argument the client passes to the method: a time to live, a
+        // start position, or a condition. A plain call passes none of these.
         let is_plain = matches!(variant, Variant::Plain);
         let has_ttl = matches!(variant, Variant::Ttl);
         let has_start_position = variant.is_start_position();
@@ -320,7 +339,7 @@ impl Method {
             Self::Get | Self::Entry | Self::Has | Self::OpenSession | Self::Resolve => is_plain,
             // A listing or a watch can start where an earlier one stopped.
             Self::List | Self::Watch => is_plain || has_start_position,
-            // `Set` is the unconditional write, and `Put` is the conditional write.
+            // `Set` never has a condition. `Put` always has one, so it can't be plain.
             Self::Set => is_plain || has_ttl,
             Self::Put => requires_absent_key || requires_version,
             Self::Delete => is_plain || requires_version,

@@ -21,10 +21,12 @@ use crate::world::Context;
 /// Subscription of a client to the changes of all keys with a prefix.
 #[derive(Debug)]
 pub(crate) struct Watch {
-    /// Id under which the watch's changes are recorded. A watch that cannot resume gets a new id.
+    /// Id of this watch in the recorded history. The watch gets a new id if it has missed changes
+    /// for good.
     pub id: u64,
     pub client: u8,
-    /// Node to which the watch is connected, or was connected last; at first [`UNKNOWN_NODE`].
+    /// Node that the watch connected to most recently, or [`UNKNOWN_NODE`] before its first
+    /// connection.
     pub node: u8,
     pub keyspace: Keyspace,
     /// Prefix with which all watched keys begin.
@@ -37,16 +39,17 @@ pub(crate) struct Watch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Connection {
     Disconnected,
-    /// The watch waits for the response to this read request, which proves that the node is up to date.
+    /// The watch has asked a node to confirm that it is up to date, and waits for the response to
+    /// that request.
     Connecting(RequestId),
-    /// The watch has delivered all changes up to this revision.
+    /// The watch is connected to a node, and delivers every change after `revision`.
     Connected {
         revision: u64,
     },
 }
 
 impl Watch {
-    /// Creates a disconnected watch.
+    /// Creates a watch that is not connected to any node yet.
     pub const fn new(id: u64, client: u8, keyspace: Keyspace, prefix: Vec<u8>) -> Self {
         Self {
             id,
@@ -75,14 +78,18 @@ impl Watch {
 
     /// Begins to connect the watch to a node, and returns the id of the request that it sends.
     pub fn connect(&mut self, node: u8, timeout_ms: u64, context: &mut Context<'_>) -> RequestId {
-        // A successful read proves that the node's state is current.
+        // The watch must not start from an outdated state. So we first send the node a linearizable
+        // read request, which succeeds only once the node is up to date.
         let request = context.ask(node, Request::Read, timeout_ms);
         self.node = node;
         self.connection = Connection::Connecting(request);
         request
     }
 
-    /// Handles the node's response to [`Watch::connect`], and delivers the missed changes.
+    /// Handles the node's response to [`Watch::connect`].
+    ///
+    /// If the watch is reconnecting, it then delivers the changes that happened while it was
+    /// disconnected.
     pub fn handle_connect_response(
         &mut self,
         response: &Response,
@@ -117,8 +124,8 @@ impl Watch {
         coverage: &mut Coverage,
     ) {
         // A node keeps only its recent changes. If it has already discarded (compacted) changes
-        // that the watch missed, resuming fails with an `Invalid` error. We count the failure for
-        // the test coverage report, and start over.
+        // that the watch missed, the watch must start over. A real client would get an `Invalid`
+        // error here, so we count that error for the test coverage report.
         let Some(missed_changes) = changes_after(state_machine, last_delivered) else {
             coverage.count_situation(Situation::WatchCompacted);
             coverage.count_failure(self.coverage_category(), ErrorKind::Invalid);
@@ -140,12 +147,13 @@ impl Watch {
     }
 
     /// Handles a connection attempt that failed because the node is down.
-    pub fn handle_refusal(&mut self, coverage: &mut Coverage) {
+    pub fn handle_node_down(&mut self, coverage: &mut Coverage) {
         coverage.count_failure(self.coverage_category(), ErrorKind::Unavailable);
         self.disconnect();
     }
 
-    /// Delivers a change that the node has applied, if the watch is connected.
+    /// Passes a newly applied change to the watching client. Does nothing unless the watch is
+    /// connected to a node.
     pub fn handle_change(
         &mut self,
         change: &RevisionChange,
@@ -167,7 +175,8 @@ impl Watch {
             && qualified_key.key().as_bytes().starts_with(&self.prefix)
     }
 
-    /// Records that the client receives a change, restricted to the watched keys.
+    /// Records that the watch has delivered a change to its client. Keys that it doesn't watch are
+    /// left out.
     fn record_delivery(
         &mut self,
         change: &RevisionChange,
@@ -181,7 +190,8 @@ impl Watch {
             return;
         }
 
-        // Clients see a revision as a version, which also includes the cluster's epoch.
+        // The cluster numbers its changes with a counter, the revision. Clients identify a change
+        // by its version, which combines that revision with the cluster's epoch.
         let version = Version::Numbered { epoch, revision: change.revision };
         history.record_delivery(Delivery {
             watch: self.id,
@@ -191,8 +201,9 @@ impl Watch {
             prefix: self.prefix.clone(),
             // Link to the previous delivery, so that gaps and duplicates show in the history.
             after: self.last_delivered,
-            // This is a placeholder, which `record_delivery` replaces with the current time.
+            // The history replaces this placeholder with the current time.
             delivered_at: 0,
+            // Despite its name, the `revision` field holds the whole version.
             change: Change { revision: version, events },
         });
         self.last_delivered = Some(version);

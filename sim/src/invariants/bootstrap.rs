@@ -35,14 +35,18 @@ pub(crate) const FOUNDED_AFTER_HEALING: Promise = Promise {
 /// Checks that nodes which bootstrap a cluster together agree on its id and initial members.
 #[derive(Debug, Default)]
 pub(crate) struct BootstrapChecker {
-    /// Pledge (cluster id and founders) that each node has saved to disk.
+    /// Each node's pledge on disk. A pledge is a promise to start one particular cluster and no
+    /// other.
     saved_pledges: BTreeMap<RaftId, BootstrapAgreement>,
-    /// Founders of each cluster that has started.
+    /// Initial members of each cluster that has started.
     started_clusters: BTreeMap<ClusterId, BTreeSet<RaftId>>,
 }
 
 impl BootstrapChecker {
-    /// Records the pledge on a node's disk, and checks that it never changes or vanishes.
+    /// Checks that a node never changes or loses its pledge: its promise to start one particular
+    /// cluster.
+    ///
+    /// The checker remembers the pledge in `identity` for later checks.
     pub fn check_and_record_pledge(&mut self, identity: &Identity) -> Result<(), Violation> {
         // Before nodes start a new cluster together, each of them saves a pledge: a promise to
         // start this cluster and no other.
@@ -68,7 +72,8 @@ impl BootstrapChecker {
         Ok(())
     }
 
-    /// Checks that a node sends its pledge only after it has saved the pledge to disk.
+    /// Checks that a node's hello message promises to start a cluster only if that promise is
+    /// already on disk.
     pub fn check_hello(&self, hello: &Hello) -> Result<(), Violation> {
         // A hello message may carry its sender's pledge: a promise to start one particular cluster.
         // If it carries none, there is nothing to check.
@@ -89,15 +94,17 @@ impl BootstrapChecker {
         )))
     }
 
-    /// Returns true if a node can only join `cluster`: the cluster has started, and the
-    /// node never made a pledge.
+    /// Returns true if a node is joining `cluster` as a newcomer instead of starting it.
+    ///
+    /// That is the case if the cluster has already started, and the node never promised to start
+    /// any cluster.
     pub fn joins_existing_cluster(&self, id: RaftId, cluster: ClusterId) -> bool {
         !self.saved_pledges.contains_key(&id) && self.started_clusters.contains_key(&cluster)
     }
 
-    /// Returns true if a node has pledged to start a cluster that can never start.
+    /// Returns true if a node will wait forever for the other initial members to start its cluster.
     ///
-    /// `node_exists` returns false for the id of a node that has lost its disk.
+    /// `node_exists` must return false for a node that has lost its disk.
     pub fn is_bootstrap_stuck(&self, id: RaftId, node_exists: impl Fn(RaftId) -> bool) -> bool {
         // To bootstrap a cluster, each of its founders (the initial members) saves a pledge: a
         // promise to start this cluster and no other. It then waits for the other founders.
@@ -116,7 +123,7 @@ impl BootstrapChecker {
         })
     }
 
-    /// Returns true if any saved pledge lists the node as a founder.
+    /// Returns true if any saved agreement to start a cluster lists this node as an initial member.
     pub fn is_in_any_agreement(&self, id: RaftId) -> bool {
         let mut founders = self.saved_pledges.values().flat_map(|pledge| &pledge.founders);
         founders.any(|founder| founder.id == id)
@@ -127,7 +134,8 @@ impl BootstrapChecker {
         !self.started_clusters.is_empty()
     }
 
-    /// Records that a node has started a cluster, and checks that all founders had pledged to it.
+    /// Records that a node has started a cluster, and checks that all initial members had agreed to
+    /// start it.
     pub fn record_cluster_start(
         &mut self,
         node_id: RaftId,
@@ -174,7 +182,7 @@ impl BootstrapChecker {
     }
 }
 
-/// Describes a pledge for a failure report.
+/// Describes a node's pledge (its agreement to start a cluster) for a failure report.
 fn describe_pledge(pledge: Option<&BootstrapAgreement>) -> String {
     let Some(pledge) = pledge else { return "no cluster".to_owned() };
     let founders = member_names(pledge.founders.iter().map(|founder| founder.id.0));
@@ -200,7 +208,8 @@ mod tests {
         cluster: ClusterId,
         founder_ids: &[RaftId],
     ) {
-        // Show the checker a pledge, as if the node had just saved it in its identity on disk.
+        // Simulate that the node has saved a pledge: its agreement to start this cluster with these
+        // founders (initial members). A node stores its pledge in its `Identity` record.
         let pledge = agreement_to_start(cluster, founder_ids);
         let identity = Identity { pledge: Some(pledge), ..Identity::new(node) };
         checker.check_and_record_pledge(&identity).unwrap();
@@ -246,8 +255,9 @@ mod tests {
         assert_eq!(checker.record_cluster_start(NODE_1, CLUSTER_A), Ok(()));
         assert_eq!(checker.record_cluster_start(NODE_2, CLUSTER_B), Ok(()));
 
-        // A node may pledge only once, so make the checker forget node 2's pledge. Node 2 then
-        // pledges to start cluster C.
+        // Now let node 2 pledge to start cluster C as well. The checker would already reject a
+        // second pledge, but we want to test the check at the cluster's start. So we first remove
+        // node 2's old pledge from the checker.
         checker.saved_pledges.remove(&NODE_2);
         save_pledge(&mut checker, NODE_2, CLUSTER_C, &[NODE_2]);
 

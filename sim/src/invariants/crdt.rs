@@ -65,8 +65,9 @@ impl Write {
         result: &WriteResult,
         time: SimTime,
     ) -> Self {
-        // A durable replica returns the number of the write's disk record, and the write is pending
-        // until that record is synced. An in-memory replica stores the write at once.
+        // A replica has just accepted a write and returned `result`. If the replica is on disk, the
+        // result refers to a disk record, and the write is pending until that record is synced. An
+        // in-memory replica has no disk record, and stores the write at once.
         let awaits_disk_sync = result.record.is_some();
         let state = if awaits_disk_sync { WriteState::Pending } else { WriteState::Stored };
         Self {
@@ -107,7 +108,9 @@ enum WriteState {
     Lost,
 }
 
-/// Record of all client writes to one kind of replica (volatile or durable), used to check the replicas.
+/// Checks CRDT replicas against a log of all client writes.
+///
+/// In-memory replicas and on-disk replicas have separate logs.
 #[derive(Debug)]
 pub(crate) struct WriteLog {
     writes: BTreeMap<WriteId, Write>,
@@ -119,27 +122,29 @@ pub(crate) struct WriteLog {
     last_timestamp_by_member: BTreeMap<MemberId, Stamp>,
     /// Newest fully replicated write of each key. No replica may return an older value.
     ///
-    /// A write counts as fully replicated once all members have received it, or once a member has
-    /// dropped its tombstone.
+    /// A write is fully replicated once all members have received it. A delete also counts as fully
+    /// replicated once any member has garbage-collected the delete's tombstone.
     fully_replicated_writes: BTreeMap<QualifiedKey, (Stamp, WriteId)>,
-    /// For each key, the timestamp that a new replica must catch up to before it serves clients.
+    /// For each key, the minimum timestamp that a new replica must have received before it may
+    /// serve clients.
     min_timestamps_for_new_replicas: BTreeMap<QualifiedKey, Stamp>,
     /// Largest tolerated difference between the clocks of two nodes, in milliseconds.
     max_clock_skew_ms: u64,
 }
 
-/// Current cluster members and clock readings, against which a replica is checked.
+/// Current cluster members and clock readings. The invariant checks of a CRDT replica need both.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MembersAndClocks<'a> {
     /// Indexes of the nodes that are currently members.
     pub listed_nodes: &'a BTreeSet<u8>,
     /// Version of the newest member list.
     pub epoch: u64,
-    /// Current wall-clock time on the replica's node.
+    /// Current wall-clock time on the node whose CRDT replica is being checked.
     pub wall: UnixMillis,
-    /// Highest reading of the node's clock between the arrival of a write and this check.
+    /// Highest time that the node's clock has shown since the newly received writes arrived.
     ///
-    /// A replica may accept a write some time after its arrival, and the clock may jump meanwhile.
+    /// The clock may have jumped back since the replica accepted those writes, so the current time
+    /// may be too low to judge their timestamps.
     pub highest_since_write_arrival: UnixMillis,
     /// Highest time that the node's clock has ever shown.
     pub highest_on_node: UnixMillis,
@@ -152,34 +157,39 @@ pub(crate) struct MembersAndClocks<'a> {
 struct MemberList<'a> {
     /// Indexes of the nodes that are members.
     nodes: &'a BTreeSet<u8>,
-    /// Version of the list.
+    /// Version number of the member list, called its epoch. It grows with each change of the
+    /// members.
     epoch: u64,
 }
 
-/// Wall-clock readings that decide whether a value counts as expired when a client reads it.
+/// Wall-clock readings, used to decide whether a value had expired when a client read it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClockReadings {
-    /// Current time of the node's clock.
+    /// Current wall-clock time on the node that serves the read.
     pub now: UnixMillis,
-    /// Time up to which the replica may have expired values, even if its clock has jumped back.
+    /// Latest deadline that the replica could already treat as passed.
+    ///
+    /// This is later than `now` if the node's clock has jumped back.
     pub expired_until: UnixMillis,
     /// Highest time that any clock has ever shown.
     pub highest_on_any_node: UnixMillis,
 }
 
-/// Changes in a replica since the simulator last checked it.
+/// Flags that show how a CRDT replica has changed since the simulator last checked it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReplicaChanges {
     /// True if the replica has changed since the last check.
     pub has_changed: bool,
     /// True if the replica has dropped a tombstone since the last check.
     pub has_dropped_tombstone: bool,
-    /// True if the replica has joined the cluster since the last check, and now serves clients.
+    /// True if the replica has just finished joining the cluster, and now serves clients.
     pub has_joined: bool,
 }
 
 impl ClockReadings {
-    /// Returns true if the replica's own clock may have reached `deadline`, now or in the past.
+    /// Returns true if the replica could treat `deadline` as passed, judging by its own clock.
+    ///
+    /// The clock can jump back, so we compare with `expired_until` instead of the current time.
     fn own_clock_may_have_reached(self, deadline: UnixMillis) -> bool {
         deadline <= self.expired_until
     }
@@ -227,8 +237,8 @@ impl WriteLog {
         let write = Write::new(node, key, value, result, time);
 
         // The write's timestamp must be greater than every timestamp that the node has seen.
-        self.check_stamp_grows(&write)?;
-        self.record_last_stamp(write.timestamp);
+        self.check_timestamp_grows(&write)?;
+        self.record_last_timestamp(write.timestamp);
 
         // The write's id must be unique, with one exception: if a crash has undone an earlier
         // write, the node may reuse its id. We then forget the undone write.
@@ -240,7 +250,8 @@ impl WriteLog {
         self.insert_write(write)
     }
 
-    /// Adds a write to the log, and checks that no other write of its key has the same timestamp.
+    /// Records a new write, and checks that its timestamp is unique among the writes to the same
+    /// key.
     fn insert_write(&mut self, write: Write) -> Result<(), Violation> {
         let (id, timestamp) = (write.id, write.timestamp);
         let conflicting_id = self.find_write_id(&write.key, timestamp);
@@ -260,22 +271,26 @@ impl WriteLog {
         Ok(())
     }
 
-    /// Records the timestamp of a new write as the latest one of the member that made the write.
-    fn record_last_stamp(&mut self, stamp: Stamp) {
-        self.last_timestamp_by_member.insert(stamp.author.member, stamp);
+    /// Remembers `timestamp` as the latest timestamp that its author has issued.
+    fn record_last_timestamp(&mut self, timestamp: Stamp) {
+        self.last_timestamp_by_member.insert(timestamp.author.member, timestamp);
     }
 
     /// Checks that a new write has a greater timestamp than all writes that its node knows.
-    fn check_stamp_grows(&self, new_write: &Write) -> Result<(), Violation> {
+    fn check_timestamp_grows(&self, new_write: &Write) -> Result<(), Violation> {
         // The write with the greatest timestamp wins. A new write must win against all writes that
         // its node has made or received before, so it needs a greater timestamp than any of them.
-        let Some(greatest_stamp) = self.greatest_stamp_before(new_write) else { return Ok(()) };
-        if new_write.timestamp > greatest_stamp {
+        let Some(greatest_timestamp) = self.greatest_timestamp_before(new_write) else {
+            return Ok(());
+        };
+        if new_write.timestamp > greatest_timestamp {
             return Ok(());
         }
 
-        // The timestamp is too small. Look up the earlier write, so that the error can name it.
-        let earlier_write = self.writes.values().find(|write| write.timestamp == greatest_stamp);
+        // The timestamp is too small. Look up the earlier write, so that the error can name it. The
+        // error shows only the wall-clock part of each timestamp.
+        let earlier_write =
+            self.writes.values().find(|write| write.timestamp == greatest_timestamp);
         let (earlier_time, earlier_description) = match earlier_write {
             Some(write) => (write.wall_clock_time(), self.describe_write_id(write.id)),
             None => (UnixMillis::default(), "unknown".to_owned()),
@@ -289,16 +304,18 @@ impl WriteLog {
         )))
     }
 
-    /// Returns the greatest timestamp that the node of a new write had made or received before.
-    fn greatest_stamp_before(&self, new_write: &Write) -> Option<Stamp> {
+    /// Returns the greatest timestamp that a node had issued or received before it made
+    /// `new_write`.
+    fn greatest_timestamp_before(&self, new_write: &Write) -> Option<Stamp> {
         // Consider both the writes that the writer has made itself and those that it has received.
         let writer = new_write.timestamp.author.member;
         let greatest_made = self.last_timestamp_by_member.get(&writer).copied();
-        let greatest_received = self.observed_replica(new_write.node).greatest_stamp;
+        let greatest_received = self.observed_replica(new_write.node).greatest_timestamp;
         [greatest_made, greatest_received].into_iter().flatten().max()
     }
 
-    /// Checks that a crash has undone the recorded write whose id a new write reuses.
+    /// Checks that a node may reuse a write id. This is allowed only if a crash has undone the
+    /// earlier write.
     fn check_earlier_write_was_undone(&self, reused_id: WriteId) -> Result<(), Violation> {
         // A node may reuse the id of an earlier write only if a crash has undone that write. A
         // write is undone if the node never stored it, and no replica has received it.
@@ -346,27 +363,30 @@ impl WriteLog {
         self.forget_lost_writes(member_nodes);
     }
 
-    /// Forgets the timestamp of a member's latest write, because the member has lost its disk.
+    /// Exempts a member from the check that its next timestamp exceeds its previous one.
     ///
-    /// Without its disk, the member cannot know its old timestamps and may issue smaller ones.
+    /// Call this when the member has lost its disk, and therefore no longer knows its old
+    /// timestamps.
     pub fn forget_last_stamp(&mut self, member: MemberId) {
         self.last_timestamp_by_member.remove(&member);
     }
 
-    /// Allows older values of a key to reappear if all members have lost the key's newer write.
+    /// Stops expecting replicas to have writes that no member has any more.
     ///
-    /// Call this after each change of the members.
+    /// The checks then tolerate older values of those keys. Call this after each change of the
+    /// members.
     pub fn forget_lost_writes(&mut self, member_nodes: &BTreeSet<u8>) {
         // A write counts as fully replicated only while some member still has the write.
         let observed = &self.observed_replicas;
         self.fully_replicated_writes.retain(|_, (_, write_id)| {
             member_nodes.iter().any(|node| observed[usize::from(*node)].has_received(*write_id))
         });
-        self.drop_unreachable_join_requirements(member_nodes);
+        self.waive_catch_up_if_no_source(member_nodes);
     }
 
-    /// Stops requiring new replicas to catch up on earlier writes, if no member can supply those writes.
-    fn drop_unreachable_join_requirements(&mut self, member_nodes: &BTreeSet<u8>) {
+    /// Drops the requirement that new replicas fetch all earlier writes, if no member can supply
+    /// any data.
+    fn waive_catch_up_if_no_source(&mut self, member_nodes: &BTreeSet<u8>) {
         // New replicas fetch their data from members that have joined.
         let has_source =
             member_nodes.iter().any(|node| self.observed_replicas[usize::from(*node)].has_joined);
@@ -375,9 +395,10 @@ impl WriteLog {
         }
     }
 
-    /// Checks a replica against all recorded writes, after its node has handled an event.
+    /// Checks that a CRDT replica's data is consistent with the writes that clients have made.
     ///
-    /// Returns how the replica has changed since its last check.
+    /// Call this after the replica's node has handled an event. Returns how the replica has changed
+    /// since its last check.
     pub fn check_replica(
         &mut self,
         node: u8,
@@ -396,7 +417,7 @@ impl WriteLog {
         let is_new_author = observed.author != Some(replica.author());
         if is_new_author {
             observed.reset_for_new_author(replica.author());
-            self.drop_unreachable_join_requirements(members.nodes);
+            self.waive_catch_up_if_no_source(members.nodes);
         }
         let has_joined = serves_clients(replica);
         let observed = &mut self.observed_replicas[usize::from(node)];
@@ -439,7 +460,8 @@ impl WriteLog {
         Ok(ReplicaChanges { has_changed: true, has_dropped_tombstone, has_joined: has_just_joined })
     }
 
-    /// Records which writes a replica has received. Returns those that are new since the last call.
+    /// Updates our copy of a replica's set of received writes, and returns the ids of the new
+    /// writes.
     fn record_received_writes(
         &mut self,
         node: u8,
@@ -473,13 +495,15 @@ impl WriteLog {
         Ok(write_ids(&new_ids).collect())
     }
 
-    /// Returns true if a write is a delete, or expired so long ago that replicas may have removed it.
+    /// Returns true if replicas may have removed a write's entry: the write is a delete, or its
+    /// value expired long ago.
     fn is_delete_or_long_expired(&self, write: &Write, fastest_clock_time: UnixMillis) -> bool {
         let has_passed = |deadline| self.earliest_removal_time(deadline) <= fastest_clock_time;
         write.is_delete() || write.deadline.is_some_and(has_passed)
     }
 
-    /// Returns the clock time from which a node may remove an expired value from all replicas.
+    /// Returns the earliest time at which a node may remove an expired value on behalf of all
+    /// replicas.
     fn earliest_removal_time(&self, deadline: UnixMillis) -> UnixMillis {
         // The node's clock must have passed the deadline by the tolerated clock difference.
         deadline.after(self.max_clock_skew_ms)
@@ -494,26 +518,27 @@ impl WriteLog {
         members: MemberList<'_>,
     ) {
         // Once all members have received a write, no replica may return an older value of its key.
-        for id in newly_received {
-            if self.have_all_members_received(*id, members) {
-                self.forbid_values_older_than(*id);
+        for write_id in newly_received {
+            if self.have_all_members_received(*write_id, members) {
+                self.forbid_values_older_than_write(*write_id);
             }
         }
 
         // A member drops a delete's tombstone only once all members have received the delete. So a
-        // dropped tombstone also shows that a write is fully replicated. We can't trust a removed
-        // node on this, because its list of the members may be outdated.
-        if !members.contains(node) {
+        // dropped tombstone also shows that a write is fully replicated. This only holds if the
+        // node is still a member, since a removed node may have an outdated list of the members.
+        let is_removed_node = !members.contains(node);
+        if is_removed_node {
             return;
         }
-        for (key, stamp) in dropped_tombstones {
-            if let Some(delete_id) = self.find_write_id(key, *stamp) {
-                self.forbid_values_older_than(delete_id);
+        for (key, timestamp) in dropped_tombstones {
+            if let Some(delete_id) = self.find_write_id(key, *timestamp) {
+                self.forbid_values_older_than_write(delete_id);
             }
         }
     }
 
-    /// Returns true if the replicas of all members have received a write.
+    /// Returns true if every member's replica has received the write with this id.
     fn have_all_members_received(&self, id: WriteId, members: MemberList<'_>) -> bool {
         members.nodes.iter().all(|node| {
             let replica = &self.observed_replicas[usize::from(*node)];
@@ -522,9 +547,9 @@ impl WriteLog {
         })
     }
 
-    /// Records that from now on, no replica may return a value of this write's key that is
-    /// older than the write.
-    fn forbid_values_older_than(&mut self, id: WriteId) {
+    /// Marks a write as fully replicated. From now on, no replica may return an older value for the
+    /// same key.
+    fn forbid_values_older_than_write(&mut self, id: WriteId) {
         let Write { key, timestamp: stamp, .. } = &self.writes[&id];
         let oldest = self.fully_replicated_writes.entry(key.clone()).or_insert((*stamp, id));
         *oldest = (*oldest).max((*stamp, id));

@@ -34,7 +34,7 @@ const NO_VOTE: u64 = 0;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DurableState {
     pub term: u64,
-    /// Candidate that received this term's vote, or 0.
+    /// Id of the candidate that the node has voted for in this term, or 0 if it has not voted.
     pub vote: u64,
     /// Index of the last log entry.
     pub last_index: u64,
@@ -42,14 +42,16 @@ pub(crate) struct DurableState {
     pub snapshot_index: u64,
 }
 
-/// Highest log index that a node has received from the leader of each term, since the node started.
+/// Tracks the Raft log entries that a node has received since it started, as the highest index for
+/// each term.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReceivedEntries {
     last_index_by_term: BTreeMap<u64, u64>,
 }
 
 impl ReceivedEntries {
-    /// Records the last log index of an incoming append message. Ignores other messages.
+    /// Records how far the entries in a leader's append message reach in the log. Ignores other
+    /// messages.
     pub fn record_append(&mut self, envelope: &Envelope) {
         let Body::Raft(message) = &envelope.body else { return };
         if envelope.body.kind() != "append" {
@@ -62,7 +64,8 @@ impl ReceivedEntries {
         *last_index = received_index.max(*last_index);
     }
 
-    /// Returns the last index that the node has received from the leader of a term, or 0.
+    /// Returns the highest log index that the node has received in `term`, or 0 if it has received
+    /// none.
     fn last_index_in_term(&self, term: u64) -> u64 {
         self.last_index_by_term.get(&term).copied().unwrap_or(0)
     }
@@ -167,24 +170,24 @@ impl DurableState {
         )))
     }
 
-    /// Checks that a node has synced the term, vote or log entries that its outgoing message
-    /// confirms.
+    /// Checks that an outgoing Raft message only reports a term, vote or log entries that the
+    /// sender has synced to disk.
     pub fn check_message(
         &self,
         outgoing: &Envelope,
         received: &ReceivedEntries,
     ) -> Result<(), Violation> {
-        // A node may confirm a term, a vote or log entries only after it has synced them to disk.
-        // Otherwise, a crash could make it forget something that the receiver relies on.
-        let synced = self;
-        let Some(unsynced_state) = synced.describe_unsynced_state_in(outgoing) else {
+        // `self` is the state that the sender has synced to disk. A message must not report a term,
+        // a vote or log entries beyond that state. Otherwise, a crash could make the sender forget
+        // something that the receiver relies on.
+        let Some(unsynced_state) = self.describe_unsynced_state_in(outgoing) else {
             return Ok(());
         };
 
-        // There is one exception. A delayed response to an old leader may confirm entries that a
-        // newer leader has since replaced. That's harmless: a majority has moved on to the newer
-        // term and rejects the old leader, so the old leader can't commit those entries.
-        if synced.is_delayed_append_response(outgoing, received) {
+        // There is one exception. Suppose that a follower receives entry 7 in term 2, and a leader
+        // of term 3 removes the entry before the follower's response is sent. That delayed response
+        // is harmless: a majority is in term 3 by now, so the old leader can't commit the entry.
+        if self.is_delayed_append_response(outgoing, received) {
             return Ok(());
         }
 
@@ -193,14 +196,17 @@ impl DurableState {
         let kind = outgoing.body.kind();
         Err(DURABLE_BEFORE_SENT.broken(format!(
             "{from} confirms {unsynced_state} to {to} in a message {kind}, but has synced only \
-             {synced}"
+             {self}"
         )))
     }
 
-    /// Describes the state that a message confirms although it is not durable, or returns None.
+    /// Describes the term, vote or log entries that a message reports before its sender has synced
+    /// them to disk.
+    ///
+    /// Returns None if the sender has synced everything that the message reports.
     fn describe_unsynced_state_in(&self, outgoing: &Envelope) -> Option<String> {
-        // Look for anything that the message confirms, but that its sender has not synced to disk.
-        let synced = self;
+        // `self` is the state that the sender has synced to disk. Look for anything in the message
+        // that goes beyond this state, and that the sender could therefore lose in a crash.
         let Body::Raft(message) = &outgoing.body else { return None };
         match outgoing.body.kind() {
             // A pre-vote changes no state, so there is nothing to sync.
@@ -210,21 +216,21 @@ impl DurableState {
             // which case it can never vote in the message's term again.
             "vote-response" if !message.reject => {
                 let candidate = outgoing.to;
-                let has_synced_vote = synced.has_vote_for(candidate, message.term);
-                let has_synced_later_term = synced.term > message.term;
+                let has_synced_vote = self.has_vote_for(candidate, message.term);
+                let has_synced_later_term = self.term > message.term;
                 if has_synced_vote || has_synced_later_term {
                     return None;
                 }
                 Some(format!("its vote in term {}", message.term))
             }
 
-            // A successful append response confirms all entries up to its index.
-            "append-response" if !message.reject && message.index > synced.last_index => {
+            // A successful append response claims that all entries up to its index are on disk.
+            "append-response" if !message.reject && message.index > self.last_index => {
                 Some(format!("the log up to index {}", message.index))
             }
 
-            // Every message confirms the term of its sender.
-            _ if message.term > synced.term => Some(format!("term {}", message.term)),
+            // Every message carries its sender's term, which must be on disk too.
+            _ if message.term > self.term => Some(format!("term {}", message.term)),
             _ => None,
         }
     }
@@ -233,7 +239,8 @@ impl DurableState {
         self.term == term && RaftId(self.vote) == candidate
     }
 
-    /// Returns true if a message only confirms entries that the leader of a past term has sent.
+    /// Returns true if a message is a late acknowledgement of log entries that the node received in
+    /// an earlier term.
     fn is_delayed_append_response(&self, outgoing: &Envelope, received: &ReceivedEntries) -> bool {
         // A response is delayed if the node has moved on to a later term before sending it.
         let Body::Raft(message) = &outgoing.body else { return false };
@@ -246,24 +253,28 @@ impl DurableState {
     }
 }
 
-/// Creates the violation for storage that fails to open although its synced data is intact.
+/// Creates the error for a node that fails to start, although no fault has damaged its synced data.
 pub(crate) fn start_violation(why: &str) -> Violation {
     STORAGE_OPENS.broken(why)
 }
 
-/// Creates the violation for a node's disk that fails to open although its synced data is intact.
+/// Creates the error for a disk that cannot be opened, although no fault has damaged its synced
+/// data.
 pub(crate) fn disk_does_not_open(node: u8, why: &StorageError) -> Violation {
     start_violation(&format!("the disk of {} cannot be opened: {why}", NodeName(node)))
 }
 
-/// Creates the violation for a cluster that was rebuilt from one surviving node and starts in too low a term.
+/// Creates the error for a disaster recovery that has lowered the Raft term.
+///
+/// The surviving node had synced the term `durable`, but the new cluster starts in the lower term
+/// `recovered`.
 pub(crate) fn term_was_forgotten(durable: u64, recovered: u64) -> Violation {
     NOTHING_FORGOTTEN.broken(format!(
         "the survivor had synced term {durable}, but the recovered cluster starts in term {recovered}"
     ))
 }
 
-/// Creates the violation for a node that starts although a part of its log is damaged.
+/// Creates the error for a node that failed to detect damage in its log and started anyway.
 pub(crate) fn undetected_damage(node: u8, damaged: &str) -> Violation {
     DAMAGE_IS_REFUSED.broken(format!(
         "{} crashes and opens its log again, although a fault has damaged {damaged}",

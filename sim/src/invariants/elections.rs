@@ -26,12 +26,13 @@ pub(crate) struct CampaignMonitor {
 }
 
 impl CampaignMonitor {
-    /// Counts a tick of the node.
+    /// Advances the count of ticks since the node last heard from a leader.
     pub const fn tick(&mut self) {
         self.ticks_without_leader += 1;
     }
 
-    /// Notes an incoming heartbeat, append or leadership transfer from the current leader.
+    /// Records an incoming message from the leader, which affects whether the node may start an
+    /// election.
     pub fn record_message(&mut self, envelope: &Envelope, node: &Node) {
         let Body::Raft(message) = &envelope.body else { return };
 
@@ -48,8 +49,9 @@ impl CampaignMonitor {
         }
     }
 
-    /// Checks that a new candidate has timed out, received a leadership transfer, or is the only
-    /// voter.
+    /// Checks that a node starts an election only for a valid reason.
+    ///
+    /// Valid reasons are an election timeout, a leadership transfer, and being the only voter.
     pub fn check_campaign_has_reason(
         &mut self,
         node: &Node,

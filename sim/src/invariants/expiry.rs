@@ -36,19 +36,24 @@ pub(super) const NOT_LATE: Promise = Promise {
 
 /// Largest drift of a simulated clock, in percent.
 pub(crate) const DRIFT_PERCENT_MAX: u64 = 2;
-/// Gap between two applied commands above which the checker assumes there was no leader, in microseconds.
+/// Longest normal gap between two applied commands, in microseconds. A longer gap counts as time
+/// without a leader.
 const LEADERLESS_GAP_US: u64 = 300_000;
-/// How much too early an entry may expire even if all clocks are right, in microseconds.
+/// Tolerance for entries that expire early even though all clocks are right, in microseconds.
 ///
-/// A write gets its timestamp when it is proposed, but becomes visible only when it is applied.
+/// The time to live starts when a write is proposed, so part of it has passed when the write
+/// becomes visible.
 const EARLY_TOLERANCE_US: u64 = 1_500_000;
-/// How much too late an entry may expire even if all clocks are right, in microseconds.
+/// Tolerance for entries that expire late even though all clocks are right, in microseconds.
 ///
-/// The leader proposes the removal at its next tick, perhaps repeatedly, and a majority must commit
-/// it.
+/// Expiry takes time: the leader proposes the removal at its next tick, may have to retry, and
+/// needs a majority to commit it.
 const LATE_TOLERANCE_US: u64 = 3_000_000;
-/// Extra expiry delay allowed for each election in which the voters' clocks disagreed, in
-/// microseconds.
+/// Extra tolerance for late expiry of entries, in microseconds, for each election with disagreeing
+/// clocks.
+///
+/// After such an election, the new leader resumes from the last timestamp in the log, so its time
+/// lags behind.
 const CLOCK_DISAGREEMENT_DELAY_US: u64 = 10_000_000;
 
 /// Checks that entries with a time to live expire in order and on time.
@@ -61,7 +66,7 @@ pub(crate) struct ExpiryChecker {
     total_leaderless_us: u64,
 }
 
-/// Key-value entry that will expire, with the facts needed to check that it expires on time.
+/// Key-value entry that will expire: when it was written, and how long it should live.
 #[derive(Clone, Copy, Debug)]
 struct ExpiringEntry {
     deadline: UnixMillis,
@@ -71,17 +76,19 @@ struct ExpiringEntry {
     proposed_at_us: u64,
     /// Log index of the write.
     index: u64,
-    /// Simulator time at which the write was first applied, in microseconds.
+    /// Simulator time at which the first node applied the entry's write, in microseconds.
     written_at_us: u64,
     /// Term of the leader that gave the write its timestamp.
     write_term: u64,
-    /// Total time that the cluster had spent without a leader before the write, in microseconds.
+    /// Total time without a leader from the start of the simulation until this entry was written,
+    /// in microseconds.
     total_leaderless_at_write_us: u64,
-    /// How far the write's timestamp may have lagged behind simulator time, in microseconds.
+    /// Upper bound for how far the leader's time was behind the true time when it wrote this entry,
+    /// in microseconds.
     max_timestamp_lag_us: u64,
 }
 
-/// Times and clock errors when a command is applied. They determine how early or late entries may expire.
+/// Timing of an applied command, used to decide how early or late the command may expire entries.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ExpiryConditions {
     /// Current simulator time in microseconds.
@@ -90,51 +97,59 @@ pub(crate) struct ExpiryConditions {
     pub proposed_us: u64,
     /// Term in which the command was proposed.
     pub term: u64,
-    /// Largest possible error of a new leader's time, which the leader derives from the voters' clocks.
+    /// Upper bound for the error in a new leader's estimate of the current time, in microseconds.
     ///
-    /// In microseconds. None if so many clocks have been wrong that the error is unbounded.
+    /// None means that there is no bound, because too many voters have had wrong clocks.
     pub leader_clock_error_max_us: Option<u64>,
-    /// Number of elections so far in which no majority of clocks agreed on the current time.
+    /// Number of elections after which the new leader could not determine the time, because the
+    /// voters' clocks disagreed.
     pub elections_without_agreed_time: u64,
-    /// How far the command's timestamp may lag behind simulator time, in microseconds.
+    /// Upper bound for how far the leader's time is behind the true time, in microseconds.
+    ///
+    /// A leader falls behind if it cannot determine the time at its election and resumes from an
+    /// old timestamp.
     pub timestamp_lag_us: u64,
 }
 
 impl ExpiryChecker {
-    /// Checks the deadlines that a command sets and the entries that it expires.
+    /// Checks that a command gives new entries the right deadlines, and removes expired entries on
+    /// time.
     ///
-    /// Runs once for each command. Returns true if an entry expired under a later leader than the
-    /// one that wrote it.
+    /// Call this once for each command. The result is only for test coverage: it is true if an
+    /// entry was written under one leader and expired under a later one.
     pub fn check_applied(
         &mut self,
         applied: &AppliedCommand,
-        conditions: ExpiryConditions,
+        timing: ExpiryConditions,
     ) -> Result<bool, Violation> {
-        self.record_command_time(conditions.now_us);
+        self.record_command_time(timing.now_us);
 
-        // Check each key that the command has written, deleted or expired. For test coverage, we
-        // also return whether an entry was written under one leader and expired under a later one.
+        // Check each key that the command has written, deleted or expired. Along the way, we note
+        // whether an entry has expired under a later leader (a higher term) than the one that wrote
+        // it. That isn't an error, and the caller only counts it for test coverage.
         let mut previous_deadline = None;
         let mut has_expired_under_later_leader = false;
         for event in key_events(applied) {
             // An entry must expire on time, and in the right order after the previous one.
             if event.kind == EventKind::Expire {
-                let entry = self.find_expiring_entry(&event.key, applied)?;
-                self.check_expired_on_time(&event.key, entry, applied, conditions)?;
+                let entry = self.entry_of_expired_key(&event.key, applied)?;
+                self.check_expired_on_time(&event.key, entry, applied, timing)?;
                 check_expiry_order(&event.key, entry.deadline, previous_deadline, applied)?;
                 previous_deadline = Some(entry.deadline);
-                has_expired_under_later_leader |= conditions.term > entry.write_term;
+                has_expired_under_later_leader |= timing.term > entry.write_term;
             }
 
             // A written value must get the right deadline. We track it until the value expires.
             check_written_deadline(event, applied)?;
-            self.track_deadline(event, applied, conditions);
+            self.track_deadline(event, applied, timing);
         }
         Ok(has_expired_under_later_leader)
     }
 
-    /// Records when a command was applied. A long gap since the previous command counts as
-    /// time without a leader.
+    /// Records when a command was applied, and updates the estimate of the time without a leader.
+    ///
+    /// Only a leader can commit commands, so we assume that there was no leader during a long gap
+    /// between commands.
     const fn record_command_time(&mut self, now_us: u64) {
         let gap_us = now_us - self.last_command_us;
         self.last_command_us = now_us;
@@ -143,9 +158,10 @@ impl ExpiryChecker {
         }
     }
 
-    /// Returns how far a new leader's timestamps may lag behind simulator time, in microseconds.
+    /// Returns how far a new leader's time may be behind the true time, in microseconds.
     ///
-    /// This limit applies if the voters' clocks disagreed at the leader's election.
+    /// Use this for a leader that could not determine the time, because the voters' clocks
+    /// disagreed.
     pub const fn tolerated_lag_us(&self, previous_term_lag_us: u64, now_us: u64) -> u64 {
         // The leader continues from the timestamp of the last command, so the time since then is
         // lost.
@@ -153,14 +169,14 @@ impl ExpiryChecker {
         previous_term_lag_us + CLOCK_DISAGREEMENT_DELAY_US + since_last_command_us
     }
 
-    /// Returns the tracked entry of a key that a command expires.
-    fn find_expiring_entry(
+    /// Looks up the recorded deadline and write time of a key that has just expired.
+    fn entry_of_expired_key(
         &self,
         key: &QualifiedKey,
         applied: &AppliedCommand,
     ) -> Result<&ExpiringEntry, Violation> {
-        // The applied command has removed this key as expired. We track every entry that has a
-        // deadline. An untracked key has no deadline, so its expiry violates the invariant.
+        // We remember every entry that has a deadline. If we don't find the key, it has expired
+        // without having a deadline, which violates the invariant.
         self.expiring_entries.get(key).ok_or_else(|| {
             let index = applied.index;
             let details = format!("at index {index}, {key:?} expires, but it has no deadline");
@@ -174,7 +190,7 @@ impl ExpiryChecker {
         key: &QualifiedKey,
         entry: &ExpiringEntry,
         applied: &AppliedCommand,
-        conditions: ExpiryConditions,
+        timing: ExpiryConditions,
     ) -> Result<(), Violation> {
         // The state machine's clock is the log time: the timestamp that the leader gave the applied
         // command. Expiring an entry before the log time reaches its deadline breaks an invariant.
@@ -187,11 +203,10 @@ impl ExpiryChecker {
 
         // The log time itself could be wrong, so we also check how long the entry has really lived,
         // by the simulator's exact clock.
-        self.check_lifetime(key, entry, applied.index, conditions)
+        self.check_lifetime(key, entry, applied.index, timing)
     }
 
-    /// Checks that an expired entry has lived for its time to live, within the tolerated clock
-    /// errors.
+    /// Checks that an entry's actual lifetime matches its time to live, allowing for clock errors.
     ///
     /// `index` is the log index of the command that removes the entry.
     fn check_lifetime(
@@ -199,16 +214,16 @@ impl ExpiryChecker {
         key: &QualifiedKey,
         entry: &ExpiringEntry,
         index: u64,
-        conditions: ExpiryConditions,
+        timing: ExpiryConditions,
     ) -> Result<(), Violation> {
         // If too many clocks are wrong, the error is unbounded and nothing can be checked.
-        let Some(leader_clock_error_us) = conditions.leader_clock_error_max_us else {
+        let Some(leader_clock_error_us) = timing.leader_clock_error_max_us else {
             return Ok(());
         };
 
         // Two leaders affect an entry: one writes it, and one removes it.
         let two_leaders_error_us = 2 * leader_clock_error_us;
-        let lifetime_us = conditions.now_us - entry.written_at_us;
+        let lifetime_us = timing.now_us - entry.written_at_us;
         let drift_us = entry.ttl_us.max(lifetime_us) * DRIFT_PERCENT_MAX / 100;
         let violation_text = |allowed_us: u64| {
             format!(
@@ -224,11 +239,11 @@ impl ExpiryChecker {
 
         // Check for early expiry. A single leader's clock error cancels out. A later leader has its
         // own error, and also catches up on the lag of the write's timestamp.
-        let has_same_leader = conditions.term == entry.write_term;
+        let has_same_leader = timing.term == entry.write_term;
         let leader_change_error_us =
             if has_same_leader { 0 } else { two_leaders_error_us + entry.max_timestamp_lag_us };
         let allowed_early_us = drift_us + EARLY_TOLERANCE_US + leader_change_error_us;
-        let longest_lifetime_us = conditions.now_us - entry.proposed_at_us;
+        let longest_lifetime_us = timing.now_us - entry.proposed_at_us;
         if longest_lifetime_us + allowed_early_us < entry.ttl_us {
             return Err(NOT_EARLY.broken(violation_text(allowed_early_us)));
         }
@@ -237,7 +252,7 @@ impl ExpiryChecker {
         let allowed_late_us = two_leaders_error_us
             + drift_us
             + (self.total_leaderless_us - entry.total_leaderless_at_write_us)
-            + conditions.elections_without_agreed_time * CLOCK_DISAGREEMENT_DELAY_US
+            + timing.elections_without_agreed_time * CLOCK_DISAGREEMENT_DELAY_US
             + LATE_TOLERANCE_US;
         if lifetime_us > entry.ttl_us + allowed_late_us {
             return Err(NOT_LATE.broken(violation_text(allowed_late_us)));
@@ -245,12 +260,13 @@ impl ExpiryChecker {
         Ok(())
     }
 
-    /// Starts, updates or stops the tracking of a changed key's deadline.
+    /// Remembers the new deadline of a key that has changed, or forgets the key if it can no longer
+    /// expire.
     fn track_deadline(
         &mut self,
         event: &KeyEvent,
         applied: &AppliedCommand,
-        conditions: ExpiryConditions,
+        timing: ExpiryConditions,
     ) {
         // If the key was removed, or its new value has no deadline, it can no longer expire.
         let deadline = event.record.as_ref().and_then(|record| record.deadline);
@@ -266,13 +282,15 @@ impl ExpiryChecker {
             deadline,
             ttl_us: ttl_ms * 1_000,
             index: applied.index,
-            write_term: conditions.term,
-            proposed_at_us: conditions.proposed_us,
-            written_at_us: conditions.now_us,
-            // Time without a leader excuses a late expiry, because only a leader expires entries.
+            write_term: timing.term,
+            proposed_at_us: timing.proposed_us,
+            written_at_us: timing.now_us,
+            // Only a leader expires entries, so time without a leader delays the expiry. Note the
+            // total so far, so that we can later compute the delay during the entry's life.
             total_leaderless_at_write_us: self.total_leaderless_us,
-            // A lagging timestamp excuses an early expiry, because the deadline is based on it.
-            max_timestamp_lag_us: conditions.timestamp_lag_us,
+            // If the leader's time is 5 seconds behind, the deadline is 5 seconds too early. We
+            // must then tolerate an early expiry.
+            max_timestamp_lag_us: timing.timestamp_lag_us,
         };
         self.expiring_entries.insert(event.key.clone(), entry);
     }
@@ -286,7 +304,7 @@ fn key_events(applied: &AppliedCommand) -> &[KeyEvent] {
     }
 }
 
-/// Checks that a command that only removes expired entries takes the earliest deadlines first.
+/// Checks that the leader removes expired entries in the order of their deadlines.
 fn check_expiry_order(
     key: &QualifiedKey,
     deadline: UnixMillis,
@@ -323,7 +341,7 @@ fn check_written_deadline(event: &KeyEvent, applied: &AppliedCommand) -> Result<
     check_deadline(&event.key, record.deadline, ttl, written_at)
 }
 
-/// Returns the time to live that a command gives to a key, or None.
+/// Returns the time to live with which a command writes `key`, or None if it sets none.
 fn find_ttl(applied: &AppliedCommand, key: &QualifiedKey) -> Option<Ttl> {
     applied.command.action.writes().iter().find_map(|write| match write {
         Write::Put { key: written, ttl, .. } if written == key => *ttl,

@@ -40,18 +40,22 @@ pub(super) const SESSION_OF_EPOCH: Promise = Promise {
 /// Checks that all nodes reach the same states, and that revisions and timestamps only grow.
 #[derive(Debug, Default)]
 pub(crate) struct StateMachineChecker {
-    /// For each log index: the first node that applied it, and the digest (hash) of its state.
+    /// For each log index, the first node that applied the entry, and that node's state hash
+    /// afterwards.
     first_digests: FirstSeenByIndex<(RaftId, Digest)>,
     last_command: LastCommand,
 }
 
-/// Last command that any node has applied, with the state after it.
+/// Command with the highest log index applied so far in the cluster, and the state that it
+/// produced.
 #[derive(Clone, Copy, Debug, Default)]
 struct LastCommand {
     index: u64,
     log_time: UnixMillis,
     epoch: u64,
-    /// Revision after the command, or None if no entry has changed since the cluster's start or recovery.
+    /// The store's revision (its change counter) after the command.
+    ///
+    /// None until the first change after the cluster has started or was recovered.
     revision: Option<u64>,
 }
 
@@ -78,12 +82,15 @@ impl StateMachineChecker {
         )))
     }
 
-    /// Returns true if no node has applied this command before.
+    /// Returns true if the reporting node is the first to apply this command: its log index is the
+    /// highest so far.
     pub const fn is_new(&self, applied: &AppliedCommand) -> bool {
         applied.index > self.last_command.index
     }
 
-    /// Checks a command's timestamp, revision, session and entry versions, once for each command.
+    /// Checks the state machine's invariants for a newly applied command.
+    ///
+    /// Call this only for the first node that applies the command.
     pub fn check_applied(&mut self, applied: &AppliedCommand, epoch: u64) -> Result<(), Violation> {
         // The leader gives each command a timestamp (its log time), which must never go backwards.
         self.check_log_time_grows(applied)?;
@@ -102,7 +109,8 @@ impl StateMachineChecker {
         Ok(())
     }
 
-    /// Remembers a command, to compare the next command with it.
+    /// Remembers a command's timestamp and revision, to check that the next command doesn't go
+    /// backwards.
     fn record_last_command(&mut self, applied: &AppliedCommand, epoch: u64) {
         // The revision counts the changes to the store. A command that changes nothing keeps it.
         let revision = match &applied.outcome.change {
@@ -125,13 +133,17 @@ impl StateMachineChecker {
         )))
     }
 
-    /// Returns the latest revision, or None if no entry has changed yet in the state machine with id `epoch`.
+    /// Returns the store's latest revision (its change counter), or None if we have seen no change
+    /// in this epoch.
+    ///
+    /// A new epoch begins each time the cluster is restored after a disaster.
     const fn last_revision_in(&self, epoch: u64) -> Option<u64> {
         // A recovered cluster begins a new epoch, whose first revision is unknown to the checker.
         if epoch == self.last_command.epoch { self.last_command.revision } else { None }
     }
 
-    /// Resets the checker to this log index and time, after the cluster was rebuilt from one surviving node.
+    /// Restarts the state machine checks at this log index and time, after a disaster recovery has
+    /// rebuilt the cluster.
     pub fn reset_after_recovery(&mut self, index: u64, log_time: UnixMillis) {
         self.last_command = LastCommand { index, log_time, ..LastCommand::default() };
         self.first_digests.clear();
@@ -143,7 +155,7 @@ impl StateMachineChecker {
     }
 }
 
-/// Checks that a command that changes entries gets the next revision.
+/// Checks that each change to the store increases the revision (the change counter) by exactly one.
 fn check_revision_grows(
     applied: &AppliedCommand,
     last_revision: Option<u64>,
@@ -159,9 +171,9 @@ fn check_revision_grows(
     )))
 }
 
-/// Checks that the state machine rejects commands of client sessions from before the cluster's recovery.
+/// Checks that the state machine rejects a command if its client session belongs to an old epoch.
 ///
-/// Each recovery from one surviving node gives the cluster a new `epoch`.
+/// A new epoch begins each time the cluster is restored after a disaster.
 fn check_session_epoch(applied: &AppliedCommand, epoch: u64) -> Result<(), Violation> {
     let Some(stamp) = applied.command.session else { return Ok(()) };
     if stamp.session.epoch == epoch || applied.outcome.reply.is_session_rejection() {
@@ -173,7 +185,10 @@ fn check_session_epoch(applied: &AppliedCommand, epoch: u64) -> Result<(), Viola
     )))
 }
 
-/// Checks that all entries written by a command have that command's version (epoch and revision).
+/// Checks that a command gives the right version to every entry that it writes.
+///
+/// A version consists of the cluster's epoch (its identity) and the command's revision (a change
+/// counter).
 fn check_versions(applied: &AppliedCommand, epoch: u64) -> Result<(), Violation> {
     let Some(change) = &applied.outcome.change else { return Ok(()) };
     let expected = Version::Numbered { epoch, revision: change.revision };

@@ -23,7 +23,8 @@ pub(super) const EQUAL_CONFIGURATIONS: Promise = Promise {
     sentence: "members that have applied the same log index have the same configuration",
 };
 
-/// Voting members of a Raft configuration, which may be a joint configuration.
+/// Voting members of a Raft cluster. While voters are being replaced, there is an old set and a new
+/// set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Voters {
     /// Current voters. While voters are being replaced, these are the new voters.
@@ -54,35 +55,42 @@ impl fmt::Display for Voters {
 /// Checks that all nodes agree on the voters, and that each change of the voters is safe.
 #[derive(Debug, Default)]
 pub(crate) struct MembershipChecker {
-    /// Newest voters, and the log index at which they were first observed.
+    /// Most recent set of voters, and the log index at which the simulator first observed that set.
     newest_voters: Option<(u64, Voters)>,
-    /// Voters after the membership change at each log index.
+    /// Voters that resulted from each membership change, keyed by the log index of the change.
     voters_after_change: BTreeMap<u64, VotersAfterChange>,
 }
 
-/// Voters that resulted from a membership change, as far as the checker knows them.
+/// Voters that resulted from a membership change, if the simulator was able to observe them.
 #[derive(Debug)]
 enum VotersAfterChange {
     Known(Voters),
-    /// The first node that applied the change applied another one before the checker could look.
+    /// The voters after this change were never recorded.
+    ///
+    /// A node applied this change and the next one in a single step, so the simulator only saw the
+    /// final voters.
     Unknown,
 }
 
 impl MembershipChecker {
-    /// Checks the voters of a node that has just applied membership changes or installed a
-    /// snapshot.
+    /// Checks that a node agrees with the other nodes on the voters, and that a change of the
+    /// voters is safe.
     ///
-    /// Returns true if the cluster has just entered a joint configuration (old and new voters).
+    /// Call this after the node has applied membership changes or installed a snapshot. Returns
+    /// true if the cluster has just entered a joint configuration, which has both old and new
+    /// voters.
     pub fn check_voters_and_detect_joint(
         &mut self,
         node: &Node,
         applied_change_indexes: &[u64],
     ) -> Result<bool, Violation> {
-        // The node has just applied the membership changes at the given log indexes. It must now
-        // have the same voters as any other node that has applied the same changes.
+        // The node has just applied the membership changes at the given log indexes. If it is the
+        // first node to apply them, record its voters as the expected result.
         let voters = Voters::from_node(node);
         let applied_index = node.applied();
         self.record_voters_after_changes(applied_change_indexes, &voters);
+
+        // Compare the node's voters with the voters that we expect at its position in the log.
         self.check_same_voters(node.status().id, applied_index, &voters)?;
 
         // The rest is only needed once for each change, when the first node reaches new voters.
@@ -98,7 +106,8 @@ impl MembershipChecker {
         Ok(self.is_joint())
     }
 
-    /// Returns true if `voters` at log index `index` are newer than, and differ from, the last known voters.
+    /// Returns true if `voters` is a new set of voters: it differs from the last known set, and has
+    /// a higher log index.
     fn are_voters_new(&self, index: u64, voters: &Voters) -> bool {
         // A node that has just joined does not know the voters yet.
         if voters.current.is_empty() {
@@ -125,7 +134,8 @@ impl MembershipChecker {
         )))
     }
 
-    /// Records the voters that result from the membership changes that a node has just applied.
+    /// Records a node's current voters as the result of the last membership change that it has just
+    /// applied.
     fn record_voters_after_changes(&mut self, change_log_indexes: &[u64], voters_now: &Voters) {
         // A node may apply several membership changes at once, and we only see its voters at the
         // end. For example, if it applies the changes at log indexes 5 and 6, we learn the voters
@@ -167,12 +177,13 @@ impl MembershipChecker {
         )))
     }
 
-    /// Returns the last membership change at or before a log index, with its own log index.
+    /// Returns the log index and the resulting voters of the last membership change at or before
+    /// `log_index`.
     fn last_change_up_to(&self, log_index: u64) -> Option<(&u64, &VotersAfterChange)> {
         self.voters_after_change.range(..=log_index).next_back()
     }
 
-    /// Forgets all configurations, after the cluster was rebuilt from one surviving node.
+    /// Forgets all recorded sets of voters, after a disaster recovery has rebuilt the cluster.
     pub fn reset_after_recovery(&mut self) {
         self.newest_voters = None;
         self.voters_after_change.clear();
@@ -185,19 +196,20 @@ impl MembershipChecker {
         self.newest_voters.as_ref().is_some_and(|(_, voters)| has_quorum(voters, is_included))
     }
 
-    /// Returns true if the newest configuration is joint: it still needs a majority of the old
-    /// voters too.
+    /// Returns true while voters are being replaced. Each decision then needs majorities of both
+    /// the old and the new voters.
     pub fn is_joint(&self) -> bool {
         self.newest_voters.as_ref().is_some_and(|(_, voters)| !voters.old.is_empty())
     }
 
-    /// Returns the log index at which the newest configuration was first observed, or 0 before the
-    /// first one.
+    /// Returns the log index at which the newest set of voters was first observed, or 0 if no
+    /// voters are known yet.
     pub fn newest_index(&self) -> u64 {
         self.newest_voters.as_ref().map_or(0, |(index, _)| *index)
     }
 
-    /// Returns the voters of the newest configuration; old and new voters if it is joint.
+    /// Returns the cluster's current voters. While voters are being replaced, this includes both
+    /// the old and the new ones.
     pub fn voters(&self) -> impl Iterator<Item = RaftId> {
         let newest = self.newest_voters.iter();
         newest.flat_map(|(_, voters)| voters.current.union(&voters.old)).copied()
@@ -226,9 +238,10 @@ fn quorums_overlap(one: &Voters, other: &Voters) -> bool {
     true
 }
 
-/// Returns true if a group of members, given by `is_included`, is a quorum of the voters.
+/// Returns true if the members selected by `is_included` form a quorum of the voters.
 ///
-/// A joint configuration needs a majority of its new voters and a majority of its old ones.
+/// While voters are being replaced, a quorum needs a majority of the old voters and a majority of
+/// the new voters.
 fn has_quorum(voters: &Voters, is_included: impl Fn(RaftId) -> bool) -> bool {
     let has_majority = |set: &BTreeSet<RaftId>| {
         set.is_empty() || set.iter().filter(|id| is_included(**id)).count() > set.len() / 2

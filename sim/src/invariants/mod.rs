@@ -54,7 +54,7 @@ pub(crate) use machine::{SAME_STATE_ON_ALL_NODES, StateMachineChecker, check_rec
 pub(crate) use membership::MembershipChecker;
 pub(crate) use raft::{EntryFingerprint, RaftChecker};
 
-/// Name and description of an invariant that the simulator checks.
+/// A promise that the system must always keep (an invariant), with its name and description.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Promise {
     /// Short name for reports.
@@ -107,7 +107,8 @@ impl fmt::Display for Violation {
 
 /// A custom invariant that the simulator checks after every step.
 pub trait Invariant {
-    /// Returns the name and description of the invariant, for failure reports.
+    /// Returns the promise that this invariant checks: a name and a description for failure
+    /// reports.
     fn promise(&self) -> Promise;
 
     /// Checks the invariant against the current state of the simulated cluster.
@@ -117,14 +118,15 @@ pub trait Invariant {
     /// `request 7` or `index 40`, the failure report also lists the related events.
     fn check(&mut self, world: &World) -> Result<(), String>;
 
-    /// Returns the location of the check in the source code, for failure reports. By default, this
-    /// is the name of the type.
+    /// Returns a hint for failure reports on where to find this check's code. The default is the
+    /// implementing type's name.
     fn location(&self) -> &'static str {
         std::any::type_name::<Self>()
     }
 }
 
-/// All built-in invariants. Programs can add their own by implementing [`Invariant`].
+/// All promises that the simulator checks by default. To check more, implement the [`Invariant`]
+/// trait.
 pub const PROMISES: &[Promise] = &[
     raft::ONE_LEADER,
     raft::LOG_MATCHING,
@@ -281,8 +283,9 @@ impl LastCheck {
 }
 
 impl Checker {
-    /// Checks the changes in a node since its last check. Returns true if the node has just become
-    /// leader.
+    /// Checks Raft's safety properties for the changes on a node since its last check.
+    ///
+    /// Returns true if the node has just become leader.
     pub fn check_node(
         &mut self,
         node: &Node,

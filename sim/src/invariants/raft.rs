@@ -43,17 +43,22 @@ pub(super) const TERM_AND_COMMIT_NEVER_DECREASE: Promise = Promise {
 pub(crate) struct RaftChecker {
     /// Leader of each term.
     leaders: BTreeMap<u64, RaftId>,
-    /// Number of leaders that were elected before the cluster was last rebuilt from one surviving node.
+    /// Number of leaders elected before the last disaster recovery. A recovery clears `leaders`.
     leader_count_before_recovery: usize,
-    /// Lower bound for the time at which each log entry was proposed, in microseconds.
+    /// Earliest time at which each log entry could have been proposed, in microseconds.
     proposal_times_us: BTreeMap<EntryId, u64>,
-    /// For each log index, the first entry that became durable on any node.
-    first_entry_by_index: FirstSeenByIndex<EntryFingerprint>,
-    /// Durable entries whose term differs from that of the first durable entry at their index.
-    overflow_entries: BTreeMap<EntryId, EntryFingerprint>,
-    /// Term of the committed entry at each index.
+    /// For each log index, the first entry that any node synced to disk. Entries synced later are
+    /// compared with it.
+    first_synced_by_index: FirstSeenByIndex<EntryFingerprint>,
+    /// First synced entry for each further term at a log index.
+    ///
+    /// Leaders of different terms can write to the same index, but `first_synced_by_index` holds
+    /// only one entry for each index.
+    first_synced_in_other_terms: BTreeMap<EntryId, EntryFingerprint>,
+    /// For each log index, the term of the entry that was committed there first. All nodes must
+    /// commit the same entry.
     committed_terms: FirstSeenByIndex<u64>,
-    /// For each term, the last log entry that any node committed while it was in that term.
+    /// Last log entry committed during each term. The entry itself may come from an earlier term.
     last_commit_by_term: BTreeMap<u64, EntryId>,
 }
 
@@ -71,14 +76,16 @@ pub(crate) struct EntryFingerprint {
     term: u64,
     /// Hash of everything in the entry except for its index and term.
     content_hash: u64,
-    /// Term of the previous entry in the log.
+    /// Term of the entry at `index - 1`.
     previous_term: u64,
 }
 
 impl RaftChecker {
-    /// Records the log entries that a node is about to write, and returns their fingerprints.
+    /// Records log entries that a node is about to write, and returns a fingerprint (a compact
+    /// summary) of each.
     ///
-    /// `proposed_us` is a lower bound for the time at which the entries were proposed.
+    /// `proposed_us` is the earliest time at which the entries could have been proposed. The checks
+    /// for early expiry need this time.
     pub fn record_entries(
         &mut self,
         node: &Node,
@@ -106,8 +113,9 @@ impl RaftChecker {
             let reference = self.get_or_insert_reference_entry(*entry);
             let has_same_content = entry.content_hash == reference.content_hash;
 
-            // The logs must also be equal before the entry. If the previous entries have the same
-            // term, this check has already compared them, and so on back to the start of the log.
+            // The logs must also be equal before the entry, and it is enough to compare the
+            // previous term. For example, if two copies of entry 8 both follow an entry 7 of term
+            // 2, we have already compared those copies of entry 7, which in turn covered entry 6.
             let has_same_previous_entry = entry.previous_term == reference.previous_term;
             if has_same_content && has_same_previous_entry {
                 continue;
@@ -126,41 +134,47 @@ impl RaftChecker {
         Ok(())
     }
 
-    /// Returns the first synced entry with the same index and term, which may be `entry` itself.
+    /// Returns the reference entry for an index and term, which all nodes must match.
+    ///
+    /// If there is no reference entry yet, `entry` becomes the reference.
     fn get_or_insert_reference_entry(&mut self, entry: EntryFingerprint) -> EntryFingerprint {
         // The first entry that we see with a given index and term is the reference for all later
         // ones. Most indexes only ever see one term, so we first look the entry up by index alone.
         let EntryFingerprint { index, term, .. } = entry;
-        let first_at_index = self.first_entry_by_index.get_or_insert(index, entry);
+        let first_at_index = self.first_synced_by_index.get_or_insert(index, entry);
         if first_at_index.term == term {
             return first_at_index;
         }
 
-        // The index is already taken by an entry of another term, so we use the overflow map,
-        // which is keyed by both index and term.
-        *self.overflow_entries.entry(EntryId { index, term }).or_insert(entry)
+        // The index is already taken by an entry of another term, so we use a second map, which is
+        // keyed by both index and term.
+        *self.first_synced_in_other_terms.entry(EntryId { index, term }).or_insert(entry)
     }
 
-    /// Returns a lower bound for the time at which a log entry was proposed, in microseconds.
+    /// Returns the earliest time at which a log entry could have been proposed, in microseconds.
     ///
-    /// Returns None if no node has written the entry.
+    /// Returns None for an unknown entry. Entries become known when a node first writes them to its
+    /// log.
     pub fn proposed_us(&self, index: u64, term: u64) -> Option<u64> {
         self.proposal_times_us.get(&EntryId { index, term }).copied()
     }
 
-    /// Resets the checker after the cluster was recovered from one node, whose log ends at
-    /// `last_index`.
+    /// Resets the Raft safety checks after a disaster recovery has rebuilt the cluster from one
+    /// surviving node.
+    ///
+    /// That node's log ends at `last_index`.
     pub fn reset_after_recovery(&mut self, last_index: u64) {
         // The cluster has lost its majority, and was rebuilt from the log of one surviving node.
         // That log ends at `last_index`. All later entries are gone, even committed ones, and the
-        // new cluster will write different entries at their indexes.
-        self.first_entry_by_index.forget_after(last_index);
+        // new cluster will write different entries at their indexes. So this checker must forget
+        // which entries it has seen synced or committed there.
+        self.first_synced_by_index.forget_after(last_index);
         self.committed_terms.forget_after(last_index);
 
         // Forget everything else about the old cluster, except for the number of its leaders.
         self.leader_count_before_recovery += self.leaders.len();
         self.leaders.clear();
-        self.overflow_entries.clear();
+        self.first_synced_in_other_terms.clear();
         self.proposal_times_us.clear();
         self.last_commit_by_term.clear();
     }
@@ -193,7 +207,8 @@ impl RaftChecker {
         Ok(())
     }
 
-    /// Records the node's last committed entry, if no other node has committed that far.
+    /// Tracks the highest committed entry in the cluster, so that we can check that later leaders
+    /// have it.
     fn record_commit(&mut self, node: &Node) {
         let index = node.commit();
         let (greatest_committed_index, _) = self.last_committed();
@@ -252,12 +267,12 @@ impl RaftChecker {
         Some(*last_committed)
     }
 
-    /// Returns the number of terms that had a leader.
+    /// Returns the number of leaders that have been elected so far, counting one for each term.
     pub fn leaders_len(&self) -> usize {
         self.leader_count_before_recovery + self.leaders.len()
     }
 
-    /// Returns the greatest committed index and the term of its entry, or zeros if nothing is
+    /// Returns the index and term of the last committed log entry, or `(0, 0)` if nothing is
     /// committed.
     pub fn last_committed(&self) -> (u64, u64) {
         let last = self.last_commit_by_term.values().next_back().copied().unwrap_or_default();
@@ -265,7 +280,7 @@ impl RaftChecker {
     }
 }
 
-/// Checks a running node against its term and commit index at the last check.
+/// Checks that a running node's term and commit index have not decreased since the last check.
 pub(super) fn check_term_and_commit_index_never_decrease(
     node: &Node,
     last_check: &LastCheck,

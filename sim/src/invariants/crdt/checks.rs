@@ -22,14 +22,14 @@ impl WriteLog {
         &self,
         node: u8,
         newly_received: &[WriteId],
-        local_clock_max: UnixMillis,
+        highest_clock_reading: UnixMillis,
     ) -> Result<(), Violation> {
         // A write with a timestamp far in the future would win against all later writes of its key,
         // so a replica must not accept it. A timestamp may be ahead of the replica's clock only by
-        // the maximum clock skew. That clock can jump back, so we use its highest reading since
-        // the writes arrived.
+        // the maximum clock skew, also called the clock bound. The clock may have jumped back since
+        // the writes arrived, so the caller gives us the highest clock reading.
         let max_clock_skew_ms = self.max_clock_skew_ms;
-        let latest_allowed_time = local_clock_max.after(max_clock_skew_ms);
+        let latest_allowed_time = highest_clock_reading.after(max_clock_skew_ms);
         for id in newly_received {
             let write_time = self.writes[id].wall_clock_time();
             if write_time > latest_allowed_time {
@@ -37,7 +37,7 @@ impl WriteLog {
                 let write = self.describe_write_id(*id);
                 return Err(NOTHING_FROM_THE_FUTURE.broken(format!(
                     "{node} has accepted this write, whose timestamp is {write_time:?}: {write}. \
-                     Its own clock has shown at most {local_clock_max:?} since the \
+                     Its own clock has shown at most {highest_clock_reading:?} since the \
                      write arrived, and the clock bound is {max_clock_skew_ms} ms"
                 )));
             }
@@ -59,8 +59,10 @@ impl WriteLog {
                 continue;
             }
 
-            // Deleted and long-expired values become tombstones, which replicas eventually drop. So
-            // their entries may be missing. The node with the fastest clock expires values first.
+            // The entry may be missing if it became a tombstone, since replicas eventually drop
+            // those. A delete leaves a tombstone. So does an expired value, once any node's clock
+            // has passed the deadline by the maximum clock skew. We therefore judge by the fastest
+            // clock.
             let newest_write = &self.writes[newest_id];
             let may_be_tombstone = self.is_delete_or_long_expired(newest_write, fastest_clock_time);
             if entry_stamp.is_none() && may_be_tombstone {
@@ -78,7 +80,7 @@ impl WriteLog {
         Ok(())
     }
 
-    /// Checks that a replica has neither invented nor altered any of its entries.
+    /// Checks that each entry of a replica matches a write that a client has really made.
     pub(super) fn check_entries_match_writes(
         &self,
         node: u8,
@@ -93,7 +95,9 @@ impl WriteLog {
                     && write.deadline == entry.deadline()
             });
 
-            // We must also have observed the replica receiving some write of this key.
+            // A replica gets its entries from the writes that it receives. If it has received no
+            // write of this key, the entry can't be genuine either, and we report it in the same
+            // way.
             let has_received_key = self.observed_replica(node).newest_received.contains_key(&key);
 
             if !matches_write || !has_received_key {
@@ -142,7 +146,7 @@ impl WriteLog {
         Ok(())
     }
 
-    /// Returns those of `nodes` whose replicas have joined the cluster, each with its replica.
+    /// Returns the node index and replica of each node in `nodes` that serves clients.
     fn replicas_serving_clients(
         &self,
         nodes: &BTreeSet<u8>,
@@ -152,7 +156,8 @@ impl WriteLog {
         replicas.filter(|(_, replica)| replica.has_joined)
     }
 
-    /// Checks that a replica that has just joined has every fully replicated write.
+    /// Checks that a newly joined replica has caught up on the writes that all other members had
+    /// received.
     pub(super) fn check_newly_joined(
         &self,
         node: u8,
@@ -165,14 +170,15 @@ impl WriteLog {
         }
 
         // If a write had reached all existing members, the new replica must have received that
-        // write too, or a newer write of the same key.
+        // write too, or a newer write of the same key. This matters most for deletes: a replica
+        // that missed a delete could bring the deleted value back.
         let replica = self.observed_replica(node);
-        for (key, required_stamp) in &self.min_timestamps_for_new_replicas {
-            if replica.has_received_write_or_newer(key, *required_stamp) {
+        for (key, min_timestamp) in &self.min_timestamps_for_new_replicas {
+            if replica.has_received_write_or_newer(key, *min_timestamp) {
                 continue;
             }
             let node = NodeName(node);
-            let missing_write = self.describe_stamp(key, Some(*required_stamp));
+            let missing_write = self.describe_stamp(key, Some(*min_timestamp));
             let newest_on_node = self.describe_stamp(key, replica.newest_received_stamp(key));
             let history = self.describe_key_history(key);
             return Err(NO_DELETE_IS_MISSED.broken(format!(
@@ -214,7 +220,8 @@ impl WriteLog {
         Ok(())
     }
 
-    /// Checks that a replica returns no value that a fully replicated write has replaced.
+    /// Checks that a replica never returns an old value once all members have received a newer
+    /// write of the key.
     pub(super) fn check_no_older_value(
         &self,
         node: u8,

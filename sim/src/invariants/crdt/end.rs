@@ -12,10 +12,10 @@ use crate::invariants::Violation;
 use crate::names::{NodeName, member_names};
 
 impl WriteLog {
-    /// Returns the latest point in time that any write mentions, as its timestamp or its expiry deadline.
+    /// Returns the latest time among the timestamps and expiry deadlines of all writes.
     ///
-    /// The simulator finally advances all clocks at least this far, so that no write seems
-    /// to be from the future.
+    /// At the end of a run, the simulator advances all clocks to at least this time, so that no
+    /// write lies in the future.
     pub fn latest_instant(&self) -> UnixMillis {
         let mut latest = UnixMillis(0);
         for write in self.writes.values() {
@@ -54,28 +54,33 @@ impl WriteLog {
         Ok(())
     }
 
-    /// Checks that the newest write of a key has won, and that no newer stored write was lost.
+    /// Checks that the replicas have converged on the newest write of a key, ignoring writes that
+    /// faults destroyed.
     fn check_newest_write_won(
         &self,
         key: &QualifiedKey,
         converged_replica: &Replica,
         members: &[(u8, &Replica)],
     ) -> Result<(), Violation> {
-        // The replicas have converged. Their entry must come from the newest write that they know.
+        // The replicas have converged, so their entry for the key must come from the newest write
+        // that they know. By now, deleted and expiring values are gone, so we expect an entry only
+        // if that write stored a permanent value.
         let known_writes = converged_replica.received_writes();
         let newest_known = self.find_newest_write(key, |id| known_writes.contains(*id));
-        let actual_stamp = converged_replica.map().entry(key).map(|entry| entry.stamp());
-        let has_wrong_entry = actual_stamp != newest_known.and_then(Write::stamp_at_end_of_run);
+        let actual_timestamp = converged_replica.map().entry(key).map(|entry| entry.stamp());
+        let expected_timestamp = newest_known.and_then(Write::timestamp_if_permanent);
+        let has_wrong_entry = actual_timestamp != expected_timestamp;
 
-        // They also must not have missed a newer write that has survived. A write survives if the
-        // node that accepted it still stores it, and is still a member.
+        // The replicas must also know about the newest write that has survived all faults. A write
+        // survives if the node that accepted it still stores it and is still a member. The replicas
+        // have missed that survivor if they know no write at all, or only an older one.
         let newest_survivor = self.find_newest_write(key, |id| self.has_survived(id, members));
         let has_missed_survivor = newest_survivor.is_some_and(|survivor| {
             newest_known.is_none_or(|known| known.timestamp < survivor.timestamp)
         });
 
         if has_wrong_entry || has_missed_survivor {
-            let entry = self.describe_stamp(key, actual_stamp);
+            let entry = self.describe_stamp(key, actual_timestamp);
             let known = self.describe_stamp(key, newest_known.map(|write| write.timestamp));
             let survivor = self.describe_stamp(key, newest_survivor.map(|write| write.timestamp));
             let history = self.describe_key_history(key);
@@ -87,7 +92,7 @@ impl WriteLog {
         Ok(())
     }
 
-    /// Returns the newest write of a key among those whose id matches a predicate.
+    /// Returns the newest write of `key` whose id satisfies `predicate`.
     fn find_newest_write(
         &self,
         key: &QualifiedKey,
@@ -98,7 +103,8 @@ impl WriteLog {
         Some(&self.writes[id])
     }
 
-    /// Returns true if the node that accepted a write still stores it, and is still a member.
+    /// Returns true if a write has survived: its original node still stores it and is still a
+    /// cluster member.
     fn has_survived(&self, id: &WriteId, members: &[(u8, &Replica)]) -> bool {
         let write = &self.writes[id];
         write.state == WriteState::Stored && members.iter().any(|(node, _)| *node == write.node)
@@ -138,8 +144,9 @@ impl WriteLog {
 }
 
 impl Write {
-    /// Returns the timestamp of the entry that this write leaves for good, if any.
-    fn stamp_at_end_of_run(&self) -> Option<Stamp> {
+    /// Returns the timestamp of this write if its value is permanent, or None for a delete or an
+    /// expiring value.
+    fn timestamp_if_permanent(&self) -> Option<Stamp> {
         // A run ends only after all values with a time to live have expired, and all tombstones
         // have been dropped. So only a value that never expires still has an entry.
         let is_permanent_value = self.value.is_some() && self.deadline.is_none();
@@ -147,7 +154,8 @@ impl Write {
     }
 }
 
-/// Checks that a replica has dropped all tombstones, and could drop future ones too.
+/// Checks that a replica has garbage-collected all tombstones, and that nothing blocks further
+/// collection.
 fn check_tombstones_dropped(node: u8, replica: &Replica) -> Result<(), Violation> {
     // At the end of a run, the replica must have no tombstones left.
     let status = replica.status();
@@ -155,7 +163,8 @@ fn check_tombstones_dropped(node: u8, replica: &Replica) -> Result<(), Violation
 
     // The replica must also be able to drop future tombstones. That has two requirements:
     // - No member is blocking. A member blocks as long as it may be missing a delete.
-    // - The replica has fetched its missing data from every other member.
+    // - The replica is whole, which means that it has fetched its missing data from every other
+    //   member.
     let blocking_members = &status.blocking;
     let has_fetched_missing_data = status.is_whole;
     let can_drop_future_tombstones = blocking_members.is_empty() && has_fetched_missing_data;
@@ -163,6 +172,8 @@ fn check_tombstones_dropped(node: u8, replica: &Replica) -> Result<(), Violation
     if tombstone_count == 0 && can_drop_future_tombstones {
         return Ok(());
     }
+
+    // Otherwise, report the invariant as broken, and show the state of all three requirements.
     let node = NodeName(node);
     let blocking_names = member_names(blocking_members.iter().map(|member| member.0));
     let has_or_has_not = if has_fetched_missing_data { "has" } else { "has not" };

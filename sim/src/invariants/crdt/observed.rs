@@ -8,12 +8,14 @@ use plimsoll::kv::QualifiedKey;
 
 use super::Write;
 
-/// State of a replica when the simulator last observed it. The simulator keeps it while the node is down.
+/// State of a CRDT replica when the simulator last observed it. This copy remains available while
+/// the replica is down.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ObservedReplica {
-    /// Identity under which the replica writes, or None before the first observation.
+    /// Author id that the replica puts on its writes, or None until the simulator first observes
+    /// the replica.
     ///
-    /// A replica that has lost data gets a new identity.
+    /// A replica gets a new author id each time it loses data.
     pub author: Option<Author>,
     /// Version of the member list that the replica uses. It grows with each change of the members.
     pub epoch: u64,
@@ -23,15 +25,15 @@ pub(super) struct ObservedReplica {
     pub received_writes: WriteIdSet,
     /// Hash of all the replica's entries.
     pub entries_hash: u128,
-    /// Newest write of each key that the replica has received.
+    /// For each key, the newest write that the replica has received.
     pub newest_received: BTreeMap<QualifiedKey, (Stamp, WriteId)>,
     /// Greatest timestamp of all writes that the replica has received.
-    pub greatest_stamp: Option<Stamp>,
+    pub greatest_timestamp: Option<Stamp>,
     /// Timestamp of the replica's entry for each key.
     pub entries: BTreeMap<QualifiedKey, Stamp>,
     /// Key and timestamp of each entry that is not a tombstone and never expires.
     pub non_expiring_values: Vec<(QualifiedKey, Stamp)>,
-    /// Writes that the replica has acknowledged to clients.
+    /// Ids of the writes that the replica has acknowledged to clients.
     pub acknowledged: Vec<WriteId>,
 }
 
@@ -44,7 +46,8 @@ impl ObservedReplica {
             || self.received_writes != *replica.received_writes()
     }
 
-    /// Forgets the state of a replica that has lost data and continues under a new identity.
+    /// Resets the simulator's view of a replica that has lost data and now writes under a new
+    /// author id.
     pub fn reset_for_new_author(&mut self, author: Author) {
         *self = Self {
             author: Some(author),
@@ -55,7 +58,7 @@ impl ObservedReplica {
         };
     }
 
-    /// Updates the newest timestamps with a write that the replica has just received.
+    /// Records that the replica has received a write, which may now be the newest write of its key.
     pub fn record_received_write(&mut self, write: &Write) {
         // Writes can arrive in any order, so we keep the write with the greatest timestamp as the
         // newest write of its key.
@@ -66,12 +69,13 @@ impl ObservedReplica {
         }
 
         // Also keep the greatest timestamp across all keys.
-        if self.greatest_stamp.is_none_or(|greatest| write.timestamp > greatest) {
-            self.greatest_stamp = Some(write.timestamp);
+        if self.greatest_timestamp.is_none_or(|greatest| write.timestamp > greatest) {
+            self.greatest_timestamp = Some(write.timestamp);
         }
     }
 
-    /// Records the current entries of the replica.
+    /// Copies the replica's current keys and timestamps into this observation, for the invariant
+    /// checks to compare.
     pub fn record_entries(&mut self, replica: &Replica) {
         let map = replica.map();
         let key_and_stamp = |entry: &Entry| (entry.key(), entry.stamp());
@@ -82,7 +86,8 @@ impl ObservedReplica {
         self.non_expiring_values = map.iter().filter(never_expires).map(key_and_stamp).collect();
     }
 
-    /// Returns the entries among `previous_entries` whose key the replica no longer contains.
+    /// Returns the entries that the replica has dropped: their keys are in `previous_entries`, but
+    /// are now gone.
     pub fn dropped_since(
         &self,
         previous_entries: BTreeMap<QualifiedKey, Stamp>,
@@ -90,7 +95,7 @@ impl ObservedReplica {
         previous_entries.into_iter().filter(|(key, _)| !self.entries.contains_key(key)).collect()
     }
 
-    /// Returns a key with a non-expiring value that only one of the two replicas has.
+    /// Returns a key whose value differs between two replicas, ignoring values that can expire.
     pub fn find_key_with_different_value<'a>(
         &'a self,
         other: &'a Self,

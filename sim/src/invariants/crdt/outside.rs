@@ -13,8 +13,10 @@ use super::{ACKNOWLEDGED_WRITE_IS_KEPT, WriteLog, WriteState};
 use crate::invariants::Violation;
 
 impl WriteLog {
-    /// Checks that an acknowledgement matches the client's put (with a value) or delete, and that
-    /// the replica still has the write.
+    /// Checks that a replica has acknowledged the write that the client requested, and still has
+    /// that write.
+    ///
+    /// For a delete, pass None as `requested_value`.
     pub fn check_acknowledgement(
         &mut self,
         key: &QualifiedKey,
@@ -29,11 +31,12 @@ impl WriteLog {
             .find_write(key, timestamp)
             .filter(|write| write.value.as_ref() == requested_value && write.deadline == deadline);
         let Some(write) = matching_write else {
-            let other_write = self.describe_stamp(key, Some(timestamp));
+            // The timestamp doesn't belong to the requested write. Report which write has it.
+            let write_with_timestamp = self.describe_stamp(key, Some(timestamp));
             let history = self.describe_key_history(key);
             return Err(ACKNOWLEDGED_WRITE_IS_KEPT.broken(format!(
                 "the acknowledgement of a write to {key:?} names another write: \
-                 {other_write}{history}"
+                 {write_with_timestamp}{history}"
             )));
         };
 
@@ -53,8 +56,9 @@ impl WriteLog {
         Some(self.describe_write_id(*id))
     }
 
-    /// Returns the identity under which a node's replica writes, or None if it was not observed
-    /// yet.
+    /// Returns the author id that a node's replica puts on its writes.
+    ///
+    /// Returns None until the simulator has first observed the replica.
     pub fn author_at(&self, node: u8) -> Option<Author> {
         self.observed_replicas[usize::from(node)].author
     }
@@ -70,7 +74,8 @@ impl WriteLog {
         self.writes.keys().filter(|id| is_only_on_node(**id)).count()
     }
 
-    /// Returns the total number of writes that the replicas have received from other nodes.
+    /// Counts the writes that each replica has merged from other nodes, and returns the sum for all
+    /// replicas.
     pub fn count_merged(&self) -> usize {
         // A replica merges each write that it receives from another node.
         let mut merged_count = 0;

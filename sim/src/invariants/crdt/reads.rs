@@ -10,10 +10,11 @@ use crate::invariants::Violation;
 use crate::names::NodeName;
 
 impl WriteLog {
-    /// Checks that a read returns a value that was written, and not an older one than the client has seen.
+    /// Checks that a read returns a value that was really written, and that the value is not stale.
     ///
-    /// `last_seen_timestamp` is the timestamp of the key's newest write that the client has seen at
-    /// this replica. `fastest_clock_time` is the highest reading of any node's clock so far.
+    /// A value is stale if it is older than `last_seen_timestamp`, the newest that the client has
+    /// seen at this replica. A missing value may have expired by `fastest_clock_time`, the highest
+    /// reading of any clock so far.
     pub fn check_read(
         &self,
         key: &QualifiedKey,
@@ -21,13 +22,14 @@ impl WriteLog {
         last_seen_timestamp: Option<Stamp>,
         fastest_clock_time: UnixMillis,
     ) -> Result<(), Violation> {
-        // If the read found no value, the node with the fastest clock may have expired it.
+        // If the read found no value, check that a delete or an expiry explains this. Any node can
+        // expire a value for all replicas, so we judge expiry by the fastest clock.
         let Some(result) = result else {
             return self.check_absent(key, last_seen_timestamp, fastest_clock_time);
         };
 
-        // The result's timestamp (its stamp) identifies the write that the client has read. The
-        // result must have the same value and expiry deadline as that write.
+        // Look up the write that the client has read, by its unique timestamp. The result must have
+        // the same value and expiry deadline as that write.
         let is_as_written = self.find_write(key, result.stamp).is_some_and(|write| {
             write.deadline == result.deadline && write.value.as_ref() == Some(&result.value)
         });
@@ -53,7 +55,8 @@ impl WriteLog {
         Ok(())
     }
 
-    /// Checks that a delete or an expiry explains why a read found no value.
+    /// Checks a read that found no value. If the client saw a value earlier, the key must have been
+    /// deleted or have expired.
     fn check_absent(
         &self,
         key: &QualifiedKey,
@@ -87,23 +90,25 @@ impl WriteLog {
         ids_from_stamp_on.map(|(_stamp, id)| &self.writes[id])
     }
 
-    /// Checks that a read returns the newest write of the key that the replica has received.
+    /// Checks that a read returns the replica's newest write of the key, and detects reads of
+    /// expired values.
     ///
-    /// Returns true if the read found no value because the value had expired.
+    /// Returns an error if the read was wrong. Otherwise, returns whether the value was missing
+    /// because it had expired.
     pub fn check_read_and_detect_expiry(
         &self,
         (node, replica): (u8, &Replica),
         key: &QualifiedKey,
         returned_value: Option<&VisibleValue>,
-        clocks: ClockReadings,
+        clock_readings: ClockReadings,
     ) -> Result<bool, Violation> {
         // A client has read `key` from `replica`, which runs on `node`. The read must reflect the
-        // newest write of the key that the replica has received.
+        // newest write of the key that the replica has received. If it doesn't, we return an error.
         let newest_write = self.newest_received_write(node, key);
         let may_have_expired =
-            newest_write.is_some_and(|write| self.may_have_expired(write, replica, clocks));
+            newest_write.is_some_and(|write| self.may_have_expired(write, replica, clock_readings));
         let is_correct = match (returned_value, newest_write) {
-            (Some(value), Some(write)) => is_live_value_of(write, value, clocks.now),
+            (Some(value), Some(write)) => is_unexpired_value_of(write, value, clock_readings.now),
             // The read may return nothing if the newest write is a delete or may have expired.
             (None, Some(write)) => write.is_delete() || may_have_expired,
             // If the replica has received no write, the read must return nothing.
@@ -111,10 +116,10 @@ impl WriteLog {
         };
         if !is_correct {
             let name = NodeName(node);
-            let now = clocks.now;
+            let now = clock_readings.now;
             let returned = self.describe_stamp(key, returned_value.map(|value| value.stamp));
-            let newest_stamp = self.observed_replica(node).newest_received_stamp(key);
-            let newest = self.describe_stamp(key, newest_stamp);
+            let newest_timestamp = self.observed_replica(node).newest_received_stamp(key);
+            let newest = self.describe_stamp(key, newest_timestamp);
             let history = self.describe_key_history(key);
             return Err(READS_THE_NEWEST.broken(format!(
                 "{name} returns {returned} when its clock shows {now:?}. \
@@ -122,7 +127,8 @@ impl WriteLog {
             )));
         }
 
-        // Tell the caller if the read hit an expired value. It counts such reads for test coverage.
+        // The read was correct. Return whether it hit an expired value, so that the caller can
+        // count such reads for test coverage.
         let has_hit_expired_value = returned_value.is_none() && may_have_expired;
         Ok(has_hit_expired_value)
     }
@@ -133,27 +139,29 @@ impl WriteLog {
         Some(&self.writes[id])
     }
 
-    /// Returns true if a replica may treat the value of a write as expired.
+    /// Returns true if `replica` is allowed to treat the value that `write` stored as expired.
     fn may_have_expired(&self, write: &Write, replica: &Replica, clocks: ClockReadings) -> bool {
         // Only a value with a deadline can expire.
         let (Some(_value), Some(deadline)) = (&write.value, write.deadline) else { return false };
 
-        // The replica may have expired the value if its own clock has ever reached the deadline.
-        // The value then stays expired, even if that clock jumps back.
+        // Clocks differ between nodes and can jump, so we only know when expiry is allowed. It is
+        // allowed once the replica's own clock has reached the deadline. The value then stays
+        // expired, even if that clock jumps back.
         if clocks.own_clock_may_have_reached(deadline) {
             return true;
         }
 
-        // A node with a faster clock may also remove the value from all replicas, once its clock is
-        // safely past the deadline. If that has happened, this replica no longer stores the value.
+        // A node with a faster clock may also remove the value from all replicas, once its clock
+        // has passed the deadline by the maximum clock skew. If that has happened, this replica no
+        // longer stores the value.
         let is_removal_allowed = clocks.any_clock_has_reached(self.earliest_removal_time(deadline));
         let stored_value = replica.map().entry(&write.key).and_then(|entry| entry.value());
         is_removal_allowed && stored_value.is_none()
     }
 }
 
-/// Returns true if a value comes from `write`, and has not expired at the time `now`.
-fn is_live_value_of(write: &Write, value: &VisibleValue, now: UnixMillis) -> bool {
+/// Returns true if `value` has the timestamp of `write`, and has not expired by `now`.
+fn is_unexpired_value_of(write: &Write, value: &VisibleValue, now: UnixMillis) -> bool {
     let has_same_timestamp = value.stamp == write.timestamp;
     let has_expired = value.deadline.is_some_and(|deadline| deadline <= now);
     has_same_timestamp && !has_expired

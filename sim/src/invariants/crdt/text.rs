@@ -32,7 +32,8 @@ impl WriteLog {
         }
     }
 
-    /// Describes up to [`LISTED_WRITES_MAX`] writes of a set, and counts the omitted writes.
+    /// Describes the first [`LISTED_WRITES_MAX`] writes of a set. Any others are summarized, as in
+    /// "3 more".
     pub(super) fn describe_writes(&self, writes: &WriteIdSet) -> String {
         let mut texts: Vec<_> = write_ids(writes).map(|id| self.describe_write_id(id)).collect();
         let omitted = texts.len().saturating_sub(LISTED_WRITES_MAX);
