@@ -32,7 +32,7 @@ pub(super) const ENTRY_OVERHEAD_BYTES: usize = 75;
 
 /// Size in bytes above which an entry counts as large.
 ///
-/// The indexes by key and by deadline store large entries without their values.
+/// To save memory, the map's key index and deadline indexes omit the value of a large entry.
 const LARGE_ENTRY_BYTES: usize = 512;
 
 const VALUE_HASH_BYTES: usize = 16;
@@ -43,10 +43,10 @@ const VALUE_FOLLOWS: u8 = 1;
 
 /// Deadline, length and hash of a written value.
 ///
-/// The derived order breaks the tie if a bug gives two writes the same timestamp.
+/// If a bug gives two writes the same timestamp, the write with the greater metadata wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ValueMetadata {
-    /// Time at which the value expires.
+    /// Time at which the value expires, or None if it never does.
     pub deadline: Option<UnixMillis>,
     /// Length of the encoded value in bytes, or 0 for a delete.
     pub length: u32,
@@ -59,7 +59,7 @@ pub struct ValueMetadata {
 pub struct Entry(ThinArc<(), u8>);
 
 impl Entry {
-    /// Creates the entry that a put stores.
+    /// Creates an entry that sets `key` to `value`.
     #[must_use]
     pub fn put(
         key: &QualifiedKey,
@@ -82,7 +82,10 @@ impl Entry {
         Self::from_bytes(writer.as_slice())
     }
 
-    /// Creates the tombstone that a delete stores. `sequence_number` counts the writing replica's writes.
+    /// Creates a tombstone, an entry that marks `key` as deleted.
+    ///
+    /// Each replica numbers its own writes 1, 2, 3, and so on. `sequence_number` is the number of
+    /// this delete.
     #[must_use]
     pub fn delete(key: &QualifiedKey, stamp: Stamp, sequence_number: u64) -> Self {
         let mut writer = Writer::with_capacity(ENTRY_OVERHEAD_BYTES + key.as_bytes().len());
@@ -108,7 +111,9 @@ impl Entry {
         FieldReader::new(self).read_key()
     }
 
-    /// Returns the entry's timestamp and value metadata as a last-writer-wins register.
+    /// Returns the entry as a last-writer-wins register.
+    ///
+    /// The register holds the entry's timestamp, and the deadline, length and hash of its value.
     #[must_use]
     pub fn register(&self) -> LWWReg<ValueMetadata, Stamp> {
         let Fields { stamp, metadata, .. } = self.fields();
@@ -165,7 +170,7 @@ impl Entry {
         has_value && !has_expired
     }
 
-    /// Returns the approximate size in bytes of the entry in a message, without its key.
+    /// Estimates how many bytes the entry adds to a message. The key is not counted.
     #[must_use]
     pub fn size(&self) -> usize {
         let value_bytes = match self.fields().marker_and_value {
@@ -186,13 +191,13 @@ impl Entry {
         ThinArc::strong_count(&self.0)
     }
 
-    /// Returns the entry without its value if the entry is large, and otherwise a clone.
+    /// Returns a copy of the entry. If the entry is large, the copy omits the value.
     pub(super) fn without_large_value(&self) -> Self {
         let is_large = self.bytes().len() > LARGE_ENTRY_BYTES;
         if is_large { self.with_value_omitted() } else { self.clone() }
     }
 
-    /// Returns true if this is a header-only copy of an entry, with the value left out.
+    /// Returns true if the write has a value, but this copy of the entry does not contain it.
     pub(super) fn is_value_omitted(&self) -> bool {
         // Check the last byte first, to avoid parsing most entries.
         let ends_with_marker = self.bytes().last() == Some(&VALUE_IS_OMITTED);
@@ -204,9 +209,10 @@ impl Entry {
         Self::from_bytes(self.header())
     }
 
-    /// Returns the entry as it is sent to other replicas.
+    /// Returns the copy of this entry that is sent to other replicas.
     ///
-    /// An expired value is sent as a put without its value, not as a tombstone.
+    /// Each replica expires values by its own clock. So if a value has expired and was freed here,
+    /// the copy marks the value as omitted instead of deleted.
     pub(super) fn to_sendable(&self) -> Self {
         // Do not send an expired value as a tombstone: the receiver expires values by its own clock.
         let is_expired_value = self.is_tombstone() && !self.is_delete();
@@ -223,22 +229,22 @@ impl Entry {
         let mut reader = FieldReader::new(self);
         let key = reader.read_key();
         let key_end = reader.position;
-        let timestamp = reader.read_stamp();
+        let stamp = reader.read_stamp();
         let _sequence_number = reader.read_varint();
         let metadata = reader.read_value_metadata();
         let header_end = reader.position;
 
         Fields {
             key,
-            stamp: timestamp,
+            stamp,
             metadata,
             header_after_key: &self.bytes()[key_end..header_end],
-            // The value stays unparsed. A marker byte before it shows whether it was omitted.
+            // We don't parse the rest: a marker byte that says if the value follows, and the value.
             marker_and_value: &self.bytes()[header_end..],
         }
     }
 
-    /// Parses the entry, and computes the hashes of its key and of its whole header.
+    /// Returns the entry together with its parsed fields, its key hash and its content hash.
     pub(super) fn hashed(&self) -> HashedEntry<'_> {
         let fields = self.fields();
         let key_hash = xxh3_64(fields.key);
@@ -262,12 +268,14 @@ impl Entry {
             return ours.metadata < theirs.metadata;
         }
 
-        // In a complete tie, we keep our entry. The exception is an entry that reached us without
-        // its value: we replace it with a duplicate, which may include the value.
+        // The timestamp and the metadata are equal, so we normally keep our entry. But ours may be
+        // a copy with the value omitted. A duplicate of the same write may then supply the value.
         self.is_value_omitted() && self.is_duplicate_of(incoming)
     }
 
-    /// Returns true if both entries are identical, except that one of them may lack the value.
+    /// Returns true if both entries are copies of one write: their headers are identical.
+    ///
+    /// The values are not compared, because a copy may omit its value to save memory.
     pub(super) fn is_duplicate_of(&self, other: &Self) -> bool {
         self.header() == other.header()
     }
@@ -279,7 +287,7 @@ impl Entry {
         ours.stamp == theirs.stamp && ours.metadata != theirs.metadata
     }
 
-    /// Returns true if both entries stem from the same write, even if only one of them contains the value.
+    /// Returns true if both entries have the same timestamp, deadline, value length and value hash.
     pub(super) fn is_same_write(&self, other: &Self) -> bool {
         self.register() == other.register()
     }
@@ -350,13 +358,13 @@ fn encode_header(
     }
 }
 
-/// Reads past an encoded entry, and checks that all of its fields are valid.
+/// Consumes one encoded entry from `reader`, and fails if any of its fields is invalid.
 fn validate_entry(reader: &mut Reader) -> Result<(), DecodeError> {
     // Read the fields in order. The strings name what we expected, for the error message.
     let key = reader.bytes("a key")?;
-    QualifiedKey::checked_text(&key).ok_or(reader.expected("a key"))?;
-    Stamp::decode(reader)?;
-    WriteId::decode_counter(reader)?;
+    let _key_text = QualifiedKey::checked_text(&key).ok_or(reader.expected("a key"))?;
+    let _timestamp = Stamp::decode(reader)?;
+    let _sequence_number = WriteId::decode_counter(reader)?;
     let deadline = reader.optional("a deadline")?;
     let value_length = reader.unsigned("a length")?;
 
@@ -398,9 +406,11 @@ pub(super) struct Fields<'a> {
     key: &'a [u8],
     stamp: Stamp,
     metadata: ValueMetadata,
-    /// Encoded timestamp, sequence number and value metadata.
+    /// Bytes of the entry's header that follow the key: the timestamp, the write's sequence number,
+    /// and the value's deadline, length and hash.
     header_after_key: &'a [u8],
-    /// Bytes after the header: a marker byte, then the value unless it is omitted. Empty for a tombstone.
+    /// Bytes after the entry's header: `[1, value...]` if the value is included, `[0]` if this copy
+    /// omits the value, and nothing for a tombstone.
     marker_and_value: &'a [u8],
 }
 
@@ -410,13 +420,13 @@ impl Fields<'_> {
     }
 }
 
-/// An entry with its parsed fields and hashes, so that each index need not compute them again.
+/// An entry with its parsed fields and its hashes, which are computed once and then reused.
 pub(super) struct HashedEntry<'a> {
     pub entry: &'a Entry,
     pub fields: Fields<'a>,
-    /// Hash of the key, which determines where the entry is in the hash trie.
+    /// Hash of the entry's key. It determines the entry's position in the Merkle trie.
     pub key_hash: u64,
-    /// Hash of the entry's header. It also covers the value, whose hash is in the header.
+    /// Hash of the whole entry. It changes if the key, the timestamp or the value changes.
     pub entry_hash: u128,
 }
 
@@ -452,7 +462,7 @@ impl fmt::Debug for Entry {
 }
 
 impl ValueMetadata {
-    /// Metadata of a delete, which has no value.
+    /// Placeholder metadata for a deleted key: no deadline, length 0 and hash 0.
     pub const DELETED: Self = Self { deadline: None, length: 0, digest: Digest(0) };
 
     fn new(value: &Encoded, deadline: Option<UnixMillis>) -> Self {
@@ -465,7 +475,9 @@ impl ValueMetadata {
     }
 }
 
-/// Reads the fields of an entry in order. It returns no errors, because entries are validated on creation.
+/// Cursor that reads the fields of an encoded entry in order.
+///
+/// Reading cannot fail, because every `Entry` holds valid bytes.
 struct FieldReader<'a> {
     bytes: &'a [u8],
     /// Index of the next byte to read.

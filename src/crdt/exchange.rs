@@ -42,20 +42,26 @@ use crate::limits::CRDT_TRIE_NODES_PER_MESSAGE_MAX;
 pub(super) struct Exchange {
     pub id: ExchangeId,
     pub server: MemberId,
-    /// Writes that the serving replica need not send.
+    /// Ids of the writes that this replica asks the other replica not to send.
     ///
-    /// This replica already has them, or has postponed them because their timestamps are in the future.
+    /// This replica either has them already, or cannot accept them yet because their timestamps are
+    /// too far ahead of its clock.
     writes_to_skip: WriteIdSet,
     /// Sequence number of the current request.
     request_number: u64,
-    /// State that the serving replica reported in its first response, or None until that response arrives.
+    /// Writes and dropped tombstones that the other replica reported in its first response, or None
+    /// until that response arrives.
     initial_server_state: Option<ServerState>,
     /// Last key that the server has sent. The next chunk continues after this key.
     last_received_key: Option<QualifiedKey>,
-    /// Entries received before this replica has joined the cluster. They are merged when all have arrived.
+    /// Entries that this replica has fetched while it is still joining the cluster.
+    ///
+    /// A joining replica must not apply a partial copy, so it merges them after the last response.
     buffered_entries: Vector<Entry>,
     phase: Phase,
-    /// Local entries that the serving replica has deleted. They are removed when the copying is complete.
+    /// Entries that this replica still stores, although the other replica has deleted their keys.
+    ///
+    /// This replica removes them after the last response.
     deleted_on_server: Vector<Entry>,
 }
 
@@ -64,32 +70,34 @@ pub(super) struct Exchange {
 /// Most exchanges need only the first phase.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase {
-    /// The requester copies the entries that it lacks.
+    /// This replica fetches the entries that it lacks from the other replica.
     CopyMissingEntries,
-    /// Both replicas compare their keys, to find deletes whose tombstones were garbage-collected.
+    /// This replica looks for keys that it stores but the other replica has deleted.
+    ///
+    /// Only a comparison of keys reveals a delete whose tombstone was garbage-collected.
     CompareKeys(TrieComparison),
-    /// The requester copies the writes that the serving replica has received since its first response.
+    /// This replica fetches the writes that reached the other replica during the earlier phases.
     CopyNewerWrites,
 }
 
-/// State of the replica from which entries are copied, as reported in each of its responses.
+/// State of the server, that is, the replica from which this replica fetches missing entries.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct ServerState {
     report: ReplicaReport,
     dropped_tombstones: DroppedTombstones,
 }
 
-/// Next action of a replica that copies missing entries, after it has handled a response.
+/// Action that a replica takes after each response while it fetches entries from a peer.
 pub(super) enum NextStep {
     SendNextRequest,
-    /// Start to copy the missing entries again from the beginning.
+    /// Discard the progress so far, and fetch the peer's entries again from the first key.
     Restart,
-    /// End the exchange, because there is nothing more to request.
+    /// Stop fetching entries from the peer, because there is nothing more to request.
     End,
 }
 
 impl Exchange {
-    /// Prepares to copy all writes except `writes_to_skip` from the member `server`.
+    /// Prepares to fetch entries from the member `server`, which will leave out `writes_to_skip`.
     pub fn new(id: ExchangeId, server: MemberId, writes_to_skip: WriteIdSet) -> Self {
         // In an exchange, we copy the entries that we lack from another replica, the server. We
         // ask it to skip the writes that we don't need, mostly because we already have them.
@@ -107,15 +115,16 @@ impl Exchange {
         }
     }
 
-    /// Returns the next request to send to the replica from which entries are copied.
+    /// Builds the request that this replica must currently send to fetch its missing entries.
     pub fn current_request(&self, own_state: &ReplicaState) -> ExchangeRequest {
         // We catch up with another replica, the server, in up to three phases.
         let query = match &self.phase {
-            // First, we ask for its entries. It can skip some writes, such as those that we have.
+            // First, we ask for its entries, except those that we have or can't accept yet.
             Phase::CopyMissingEntries => self.query_entries_except(self.writes_to_skip.clone()),
 
-            // Second, we look for keys that the server has deleted. We send the hashes of some of
-            // our Merkle trie nodes, and the server returns the nodes that differ.
+            // Second, we look for keys that we store but the server has deleted. We send hashes of
+            // our Merkle trie nodes. The server returns its nodes that differ, down to the leaves,
+            // which list the keys that it still stores.
             Phase::CompareKeys(comparison) => {
                 let node_hashes =
                     comparison.next_nodes(own_state.map.trie(), CRDT_TRIE_NODES_PER_MESSAGE_MAX);
@@ -144,19 +153,23 @@ impl Exchange {
             && response.server_report().from.member == self.server
     }
 
-    /// Returns true if this replica has asked the server to skip a write that it needs from that server.
+    /// Returns true if a write in `writes_to_skip` is missing here, although the server has it.
+    ///
+    /// That happens if the write's timestamp was too far in the future when the exchange began.
     pub fn skips_needed_write(&self, own_writes: &WriteIdSet, server_writes: &WriteIdSet) -> bool {
         let skipped_but_missing = self.writes_to_skip.difference(own_writes);
         skipped_but_missing.overlaps(server_writes)
     }
 
-    /// Returns true if the serving replica already had the write when it sent its first response.
-    pub fn includes(&self, write_id: WriteId) -> bool {
+    /// Returns true if this exchange (a bulk fetch from a peer) covers the given write.
+    ///
+    /// It covers the writes that the peer listed in its first response.
+    pub fn covers_write(&self, write_id: WriteId) -> bool {
         let Some(server) = &self.initial_server_state else { return false };
         server.received_writes().contains(write_id)
     }
 
-    /// Processes a response with entries or hash trie nodes, and returns what this replica must do next.
+    /// Handles a peer's response to a request for missing entries, and returns the next action.
     ///
     /// The caller must first check that the response's timestamps are not too far in the future.
     pub fn handle_response(
@@ -174,7 +187,8 @@ impl Exchange {
             return NextStep::Restart;
         }
 
-        // If we must ignore this server's entries, there is no point in requesting more.
+        // Once we've joined the cluster, we ignore a server that is still joining, because it may
+        // store deleted values. There is then no point in requesting more.
         if own_state.must_ignore_entries_from(&server_state.report) {
             return NextStep::End;
         }
@@ -182,8 +196,8 @@ impl Exchange {
         self.request_number += 1;
         let next_step = self.handle_requested_data(own_state, data, &server_state);
 
-        // The server can't send a tombstone that it has dropped. If it has dropped one while we
-        // were copying, we may never hear of that delete, so we start over.
+        // Before we take that step, we check that the server hasn't dropped a tombstone while we
+        // were copying. If it has, we may never hear of that delete, so we start over.
         if server_state.has_dropped_tombstones_since(self.initial_server_state())
             && own_state.may_have_missed_delete(&server_state)
         {
@@ -192,7 +206,7 @@ impl Exchange {
         next_step
     }
 
-    /// Handles a chunk of entries or a list of hash trie nodes that the server has sent.
+    /// Handles the data in a peer's response: either entries, or nodes of the peer's Merkle trie.
     fn handle_requested_data(
         &mut self,
         own_state: &mut ReplicaState,
@@ -209,24 +223,25 @@ impl Exchange {
                     NextStep::SendNextRequest
                 }
             }
-            // The nodes of the server's Merkle trie show which keys it stores. If it lacks one of
-            // our keys, it may have deleted that key.
+            // We request Merkle trie nodes to learn which keys the server stores. That reveals the
+            // keys that we still store although the server has deleted them.
             ExchangeData::Nodes(nodes) => {
                 self.find_keys_deleted_on_server(own_state.map.trie(), nodes, server_state)
             }
         }
     }
 
-    /// Finishes copying from another replica: merges the buffered entries, and applies its deletes.
+    /// Finishes fetching from a peer: merges the buffered entries, and removes the keys that the
+    /// peer has deleted.
     pub fn complete(self, own_state: &mut ReplicaState) {
-        // This exchange has copied entries from another replica, the server. If we're still joining
-        // the cluster, we've only buffered the entries so far, and now merge them all at once.
+        // This exchange has copied entries from another replica, the server. Merge the entries that
+        // we've buffered. The buffer is empty unless we were still joining the cluster.
         for entry in &self.buffered_entries {
             own_state.merge_entry(entry);
         }
 
-        // Record how far we've caught up. We may have missed writes that reached the server while
-        // we were copying, so we use the state that it had at the start.
+        // Mark the server's writes as received, and remove the keys that it has deleted. We use the
+        // server's initial state, because we may have missed writes that reached it later.
         let server_state = self.initial_server_state();
         own_state.complete_exchange(
             &server_state.report,
@@ -250,16 +265,17 @@ impl Exchange {
         }
     }
 
-    /// Chooses the next step after the last chunk of entries has arrived.
+    /// Decides whether to keep sending requests to a peer after its last entries have arrived.
     fn step_after_last_chunk(&mut self, own_state: &ReplicaState) -> NextStep {
-        // We've received the server's last chunk of entries. No phase follows `CopyNewerWrites`.
+        // We catch up with a server in up to three phases: copy its entries, compare keys, and copy
+        // its newer writes. If this chunk ends the third phase, we're done.
         if self.phase == Phase::CopyNewerWrites {
             return NextStep::End;
         }
 
-        // Usually, one pass over the entries is enough. But if the server has garbage-collected a
-        // tombstone, we may have missed that delete. We then compare our keys with the server's
-        // keys, to find the ones that we must remove.
+        // Otherwise, the first phase has ended, which is usually enough. But if the server has
+        // garbage-collected a tombstone, we may have missed that delete. We then compare our keys
+        // with the server's keys, to find the ones that we must remove.
         let has_keys = !own_state.map.is_empty();
         if has_keys && own_state.may_have_missed_delete(self.initial_server_state()) {
             self.phase = Phase::CompareKeys(TrieComparison::new());
@@ -268,7 +284,7 @@ impl Exchange {
         NextStep::End
     }
 
-    /// Compares nodes of the server's hash trie with the local trie, to find keys that the server deleted.
+    /// Finds the keys that a peer has deleted, by comparing its Merkle trie with the local one.
     fn find_keys_deleted_on_server(
         &mut self,
         own_trie: &Trie,
@@ -281,14 +297,14 @@ impl Exchange {
             return NextStep::SendNextRequest;
         };
 
-        // The server has sent the nodes of its Merkle trie that differ from ours. Each leaf among
-        // them lists all keys that the server stores under one trie path.
+        // The server has sent its Merkle trie nodes that differ from ours. The comparison queues
+        // the children of branches for later requests, and gives us the leaves.
         let server_leaves =
             comparison.handle_nodes(own_trie, CRDT_TRIE_NODES_PER_MESSAGE_MAX, server_nodes);
         let is_comparison_over = comparison.is_over();
 
-        // If the server once received one of our entries but no longer lists its key, then the
-        // server has deleted that entry.
+        // Each leaf lists the keys that the server stores under one trie path. We compare that list
+        // with our entries under the same path, to see which ones the server has deleted.
         for (path, server_keys) in server_leaves {
             self.record_entries_deleted_on_server(own_trie.entries(path), &server_keys);
         }
@@ -300,17 +316,17 @@ impl Exchange {
         }
     }
 
-    /// Chooses the next step after both replicas have compared all their keys.
+    /// Decides whether to fetch more entries from a peer after comparing all keys with that peer.
     fn step_after_comparison(&mut self, current_server_state: &ServerState) -> NextStep {
-        // We've compared keys with the server, to find the ones that it has deleted. That finds
-        // them all, provided the server has received no new writes since we began to copy from it.
+        // We've compared keys with the server, to find our stale entries: those that it has
+        // deleted. That finds them all, unless the server has received new writes in the meantime.
         let initial_writes = self.initial_server_state().received_writes();
         let has_new_writes = !current_server_state.received_writes().is_subset(initial_writes);
         if !has_new_writes {
             return NextStep::End;
         }
 
-        // Otherwise, the comparison may have overlooked a delete:
+        // A new write can hide a stale entry from the comparison:
         //
         // 1. We store x=1, which the server has deleted.
         // 2. The server receives x=2.
@@ -322,7 +338,9 @@ impl Exchange {
         NextStep::SendNextRequest
     }
 
-    /// Marks local entries for removal if the serving replica once received them, but now lacks their keys.
+    /// Records which of the given local entries a peer (the server) has deleted.
+    ///
+    /// If the server once received an entry but no longer stores its key, then the key was deleted.
     fn record_entries_deleted_on_server(
         &mut self,
         own_entries: Vec<&Entry>,
@@ -378,16 +396,18 @@ impl ExchangeResponse {
         requested_data: ExchangeData,
     ) -> Self {
         Self {
-            // The request that the server is answering.
+            // A server builds this response for a replica that fetches missing entries. The field
+            // names are public API and can't change. The first three identify the request.
             asked_by: request_id.requester,
             exchange: request_id.exchange_id,
             step: request_id.request_number,
 
-            // The server's current state: the writes that it has received, and its clock.
+            // The server's current state: a report of the writes that it has, and its clock.
             image: server_report,
             time: server_clock_time,
 
-            // Which tombstones the server has garbage-collected, and how many.
+            // The tombstones that the server has garbage-collected: the highest write counter among
+            // them for each writing replica, and their total number.
             collected: dropped_tombstones.highest_counters,
             dropped: dropped_tombstones.count,
 
@@ -402,9 +422,8 @@ impl ExchangeResponse {
     }
 }
 
-/// Splits a response into the state of the responding replica and the requested data.
+/// Splits a response into the state of its sender (the server) and the requested data.
 fn split_response(response: ExchangeResponse) -> (ServerState, ExchangeData) {
-    // The public fields keep their older names for compatibility.
     let ExchangeResponse {
         image: report, collected: highest_counters, dropped: count, reply, ..
     } = response;

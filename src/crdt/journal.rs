@@ -13,24 +13,24 @@ use super::rule::MemberList;
 use super::saved_state::SavedState;
 use crate::limits::CRDT_PENDING_RECORDS_MAX;
 
-/// Tracks which changes of a durable replica are on disk, and which are still being saved.
+/// Tracks which changes to a CRDT replica are already on disk, and which are still being saved.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Journal {
     /// Newest state that is completely on disk. Clients and other replicas see only this state.
     pub durable: SavedState,
-    /// Newer states whose log records are still being written to disk, oldest first.
+    /// One copy of the replica's state for each log record that is not on disk yet, oldest first.
     pending: Vector<SavedState>,
 }
 
 impl Journal {
-    /// Creates a journal without unsaved changes. `durable` is the state that counts as already on disk.
+    /// Creates a journal with no unsaved changes, starting from the replica state `durable`.
     pub fn new(durable: SavedState) -> Self {
         Self { durable, pending: Vector::new() }
     }
 
-    /// Sets the member list in the durable state and in all pending states.
+    /// Updates the member list in every copy of the replica's state that the journal holds.
     ///
-    /// The list needs no log record, because the caller has already saved it.
+    /// This creates no log record, because the caller saves the member list separately.
     pub fn set_member_list(&mut self, list: &Arc<MemberList>) {
         self.durable.state.member_list = Arc::clone(list);
         for pending in &mut self.pending {
@@ -42,10 +42,10 @@ impl Journal {
         self.newest_state().last_record_number + 1
     }
 
-    /// Encodes the changes from the previous log record to the state `current` as a new log record.
+    /// Creates the next log record, which holds all changes since the previous record.
     ///
-    /// Keeps `current` until the record is on disk. Returns None if nothing has changed, or if too many
-    /// records are still being saved.
+    /// `current` is the replica's present state. Returns None if nothing has changed, or if too
+    /// many records are still being saved.
     pub fn create_record(&mut self, current: SavedState) -> Option<Bytes> {
         // While the disk is busy, let the changes accumulate for a later record.
         if self.pending.len() >= CRDT_PENDING_RECORDS_MAX {

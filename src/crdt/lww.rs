@@ -38,11 +38,11 @@ const ENTRY_BYTES_MIN: usize = 2;
 /// State of a key: it has a value, or its value has expired or was deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyState {
-    /// The key has a value.
+    /// The key has a value that has not expired.
     Live,
     /// The value has expired by this node's clock, but perhaps not yet by the clock of another node.
     Expired,
-    /// The key was deleted, or its value has expired by the clocks of all nodes.
+    /// The key was deleted, or its value expired so long ago that every node considers it expired.
     Tombstone,
 }
 
@@ -51,14 +51,14 @@ pub enum KeyState {
 pub enum MergeResult {
     /// The map has changed: the merged entry is the newest write of its key.
     Changed,
-    /// The map already had this write, or a newer write of the same key.
+    /// The map stays the same, because it already had this write or a newer one for the key.
     Same,
 }
 
 /// Last-writer-wins (LWW) map: it keeps the entry with the newest timestamp for each key. Cloning is O(1).
 #[derive(Clone, Debug)]
 pub struct LwwMap {
-    /// Hash trie that stores all entries with their full values.
+    /// Primary storage of all entries: a Merkle trie, arranged by the hashes of the keys.
     trie: Trie,
     /// Index of all entries, sorted by key. It omits large values to save memory.
     by_key: OrdSet<EntryByKey>,
@@ -66,9 +66,13 @@ pub struct LwwMap {
     by_write_id: WriteIndex,
     /// Entries that will expire but have not expired yet, earliest deadline first.
     live_by_deadline: OrdSet<(UnixMillis, EntryByKey)>,
-    /// Expired entries, earliest deadline first. Each becomes a tombstone once it has expired on all nodes.
+    /// Entries that have expired on this node's clock, earliest deadline first.
+    ///
+    /// Each keeps its value until even the slowest node's clock has passed the deadline.
     expired_by_deadline: OrdSet<(UnixMillis, EntryByKey)>,
-    /// XOR of the hashes of all values that never expire. Replicas compare it to detect divergence.
+    /// XOR of the hashes of all values without a TTL. Replicas compare it to detect divergence.
+    ///
+    /// Values with a TTL are left out, because replicas expire them at different moments.
     permanent_values_hash: u128,
     /// Time against which the deadlines of values are checked. It never goes back.
     expiry_clock: UnixMillis,
@@ -79,7 +83,10 @@ pub struct LwwMap {
 }
 
 impl LwwMap {
-    /// Creates an empty map. The clocks of two nodes may differ by up to `clock_skew_max_ms`.
+    /// Creates an empty map.
+    ///
+    /// `clock_skew_max_ms` is the maximum difference between two nodes' clocks. The map keeps an
+    /// expired value for that long, because a node with a slower clock may still need it.
     #[must_use]
     pub fn new(clock_skew_max_ms: u64) -> Self {
         Self {
@@ -99,14 +106,14 @@ impl LwwMap {
     /// Merges an entry into the map. It replaces the stored entry of its key if its timestamp is newer.
     pub fn merge(&mut self, new: &Entry) -> MergeResult {
         // Most keys aren't in the map yet. To save a lookup, we put the new entry into the key
-        // index right away. If it displaces no old entry, it wins.
-        let Some(displaced) = self.replace_in_key_index(new) else {
+        // index right away. If the key had no old entry, the new entry wins.
+        let Some(old_in_index) = self.replace_in_key_index(new) else {
             self.update_other_indexes(None, new);
             return MergeResult::Changed;
         };
 
-        // The key index omits large values, so look up the full old entry.
-        let old = self.full_entry(&displaced).clone();
+        // The key index omits large values to save memory, so get the full entry from the trie.
+        let old = self.full_entry(&old_in_index).clone();
 
         // Timestamps are unique, so a conflict indicates a bug. We count it for diagnosis.
         if old.has_same_stamp_but_other_value(new) {
@@ -115,7 +122,7 @@ impl LwwMap {
 
         // If the old entry wins, put it back into the key index.
         if !old.is_replaced_by(new) {
-            self.by_key.insert(displaced);
+            self.by_key.insert(old_in_index);
             return MergeResult::Same;
         }
 
@@ -141,7 +148,7 @@ impl LwwMap {
         self.update_other_indexes(old.as_ref(), entry);
     }
 
-    /// Removes an entry's key from the map, without leaving a tombstone.
+    /// Removes the key of `entry` from the map completely, so that not even a tombstone remains.
     ///
     /// The caller must ensure that no other replica can still send an old value for the key.
     pub(super) fn remove(&mut self, entry: &Entry) {
@@ -152,12 +159,12 @@ impl LwwMap {
         self.remove_from_secondary_indexes(&old);
     }
 
-    /// Inserts an entry into the index by key, and returns the entry that it displaces, if any.
+    /// Stores `entry` in the key index, and returns the previous entry of its key, if any.
     fn replace_in_key_index(&mut self, entry: &Entry) -> Option<EntryByKey> {
         self.by_key.insert(EntryByKey(entry.without_large_value()))
     }
 
-    /// Replaces `old` by `new` in the hash trie, and in the indexes by write id and by deadline.
+    /// Swaps `old` for `new` in the Merkle trie, the write id index and the deadline indexes.
     fn update_other_indexes(&mut self, old: Option<&Entry>, new: &Entry) {
         let old = old.map(Entry::hashed);
         let new = new.hashed();
@@ -192,10 +199,12 @@ impl LwwMap {
         self.expire_values();
     }
 
-    /// Removes an entry from the indexes by write id and by deadline.
+    /// Removes an entry from the write id index and the deadline indexes.
     fn remove_from_secondary_indexes(&mut self, old: &HashedEntry<'_>) {
         self.by_write_id.remove(old.entry);
 
+        // The entry is a permanent value, a value with a deadline, or a tombstone. A tombstone is
+        // in no further index.
         if old.is_permanent_value() {
             // We keep the XOR of the hashes of all permanent values (those without a deadline).
             // XOR is its own inverse, so applying this entry's hash again takes it back out.
@@ -244,7 +253,7 @@ impl LwwMap {
         deadline < slowest_clock
     }
 
-    /// Returns an entry including its value, given its copy in an index, which may omit a large value.
+    /// Returns the complete version of an indexed entry. The indexes omit large values.
     fn full_entry<'a>(&'a self, EntryByKey(indexed): &'a EntryByKey) -> &'a Entry {
         if !indexed.is_value_omitted() {
             return indexed;
@@ -258,7 +267,7 @@ impl LwwMap {
         self.by_key.get(key.as_bytes()).map(|indexed| self.full_entry(indexed))
     }
 
-    /// Returns the stored entry that has the same key as `entry`.
+    /// Looks up the key of `entry`, and returns the entry that the map currently stores for it.
     pub(super) fn entry_with_same_key(&self, entry: &Entry) -> Option<&Entry> {
         self.by_key.get(entry.key_bytes()).map(|indexed| self.full_entry(indexed))
     }
@@ -287,7 +296,7 @@ impl LwwMap {
         self.by_key.iter().map(|indexed| self.full_entry(indexed))
     }
 
-    /// Returns the current state of an entry's key, or None if the key is not in the map.
+    /// Returns whether the key of `entry` is live, expired or a tombstone, or None if it is absent.
     #[must_use]
     pub fn key_state(&self, entry: &Entry) -> Option<KeyState> {
         let stored = self.entry_with_same_key(entry)?;
@@ -298,9 +307,9 @@ impl LwwMap {
         Some(if has_expired { KeyState::Expired } else { KeyState::Live })
     }
 
-    /// Returns up to `count_max` tombstones that follow `cursor` in the order of key hashes.
+    /// Returns the next `count_max` tombstones after the entry `cursor`, or fewer if they run out.
     ///
-    /// The search wraps around after the greatest hash.
+    /// Tombstones are ordered by key hash, and the search wraps around after the greatest hash.
     pub fn tombstones_after(&self, cursor: Option<&Entry>, count_max: usize) -> Vec<Entry> {
         let Some(cursor) = cursor else { return self.trie.tombstones(0..=u64::MAX, count_max) };
 
@@ -329,7 +338,7 @@ impl LwwMap {
         self.by_write_id.len() == self.by_key.len()
     }
 
-    /// Returns the hash trie of all entries.
+    /// Returns the Merkle trie of all entries, which replicas compare to find differing keys.
     #[must_use]
     pub const fn trie(&self) -> &Trie {
         &self.trie
@@ -344,7 +353,9 @@ impl LwwMap {
         self.permanent_values_hash
     }
 
-    /// Returns the time against which the map checks the deadlines of values. It never goes back.
+    /// Returns the map's current time, which decides whether a value has expired.
+    ///
+    /// This time never goes back.
     #[must_use]
     pub const fn expiry_clock(&self) -> UnixMillis {
         self.expiry_clock
@@ -368,7 +379,9 @@ impl LwwMap {
         self.by_key.is_empty()
     }
 
-    /// Serializes all entries without their values. Two maps with equal dumps contain the same writes.
+    /// Serializes all entries, so that two maps can be compared byte for byte.
+    ///
+    /// The dump contains the hash of each value instead of the value itself.
     #[must_use]
     pub fn dump(&self) -> Bytes {
         let mut writer = Writer::new();
@@ -382,11 +395,11 @@ impl LwwMap {
         self.iter().for_each(|entry| entry.encode(writer));
     }
 
-    /// Decodes a list of entries from a snapshot or log record. Each overwrites the stored entry of its key.
+    /// Decodes entries from a snapshot or log record into this map, overwriting existing keys.
     ///
     /// # Errors
-    /// If the bytes are invalid, or the write id of an entry is not in `received_writes`. Do not use the map
-    /// afterwards.
+    /// Fails if the bytes are invalid, or if an entry comes from a write that is not in
+    /// `received_writes`. After a failure, the map is partly updated and must be discarded.
     pub fn decode_entries(
         &mut self,
         reader: &mut Reader,

@@ -15,9 +15,11 @@ use crate::kv::QualifiedKey;
 /// A message between two replicas, with its sender and receiver.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Envelope {
-    /// Sender: its member id, and a number that grows each time it loses data.
+    /// Replica that sent the message. A replica gets a new identity each time it loses its data.
     pub from: Author,
-    /// Version of the sender's member list. A receiver with another version ignores the message.
+    /// Epoch (version number) of the sender's member list.
+    ///
+    /// The receiver ignores the message if its own list has another epoch.
     pub epoch: u64,
     /// Id of the member that receives the message.
     pub to: MemberId,
@@ -32,49 +34,53 @@ pub struct Envelope {
 pub enum Body {
     /// New writes, which the sender pushes without a request.
     Push(Vec<PushedWrite>),
-    /// Anti-entropy digest: the ids of all writes that the sender has received, without their values.
+    /// Lists the ids of all writes that the sender has, so the receiver can see which it lacks.
     Digest(Box<ReplicaReport>),
     /// Hash of the set of writes that the sender has received.
     Summary(Summary),
-    /// Asks the receiver to send its [`Body::Digest`], the full list of its write ids.
+    /// Asks the receiver to list the ids of all writes that it has, in a [`Body::Digest`].
     WantDigest,
-    /// Request for entries that the sender lacks.
+    /// Asks the receiver for entries that the sender lacks.
     Ask(ExchangeRequest),
-    /// Response to a request for missing entries.
+    /// Answers an `Ask` message with the requested data.
     Answer(Box<ExchangeResponse>),
 }
 
-/// Report of a replica: which writes it has received, and what it knows about the other members.
+/// Report in which a replica lists the writes that it has, and the member restarts it knows of.
 ///
-/// A replica sends this report for anti-entropy, and with each response to a request for missing entries.
+/// Other replicas use the report to find the writes that they lack. It is sent on its own, and with
+/// each response to a request for missing entries.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ReplicaReport {
-    /// Sender: its member id, and a number that grows each time it loses data.
+    /// Replica that sent the report. A replica gets a new identity each time it loses its data.
     pub from: Author,
-    /// Ids of all writes that the sender has received, even if they were overwritten since.
+    /// Ids of all writes that the sender's data covers: every write that the sender has received,
+    /// even if a later write has overwritten it.
     pub coverage: WriteIdSet,
-    /// Each member's incarnation, as far as the sender knows: a number that grows when the member loses data.
+    /// Latest incarnation number that the sender knows for each member.
+    ///
+    /// A member's incarnation number grows each time the member restarts after losing data.
     pub incarnations: OrdMap<MemberId, Incarnation>,
     /// True if the sender has joined the cluster, and serves clients.
     pub has_joined: bool,
-    /// True if the sender's data is whole: it has copied the missing entries from every other member.
+    /// True if the sender has caught up with every other member since it last lost its data.
     pub is_whole: bool,
-    /// Hash of the sender's lasting values (those without a TTL), to detect diverged replicas.
+    /// Hash of the sender's values that never expire. Replicas compare it to detect divergence.
     pub lasting: u128,
 }
 
-/// Short form of a [`ReplicaReport`], with a hash in place of the list of received writes.
+/// Message with a hash of a replica's writes, so that a peer can cheaply check if it is in sync.
 ///
-/// A replica sends summaries only after it has joined the cluster.
+/// It is the short form of a [`ReplicaReport`]. A replica that is still joining sends none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Summary {
-    /// Hash of the ids of the sender's received writes.
+    /// Hash of the ids of all writes that the sender has.
     ///
-    /// It also covers each member's incarnation, a number that grows when the member loses data.
+    /// The hash also changes when the sender learns that a member has restarted without its data.
     pub hash: u128,
-    /// True if the sender's data is whole: it has copied the missing entries from every other member.
+    /// True if the sender has caught up with every other member since it last lost its data.
     pub is_whole: bool,
-    /// Hash of the sender's lasting values (those without a TTL), to detect diverged replicas.
+    /// Hash of the sender's values that never expire. Replicas compare it to detect divergence.
     pub lasting: u128,
 }
 
@@ -83,27 +89,32 @@ pub struct Summary {
 pub struct PushedWrite {
     /// The written key and value, or a tombstone for a delete.
     pub entry: Entry,
-    /// Ids of earlier writes to the same key, which the receiver no longer needs to fetch.
+    /// Ids of the older writes that the pushed write has overwritten.
+    ///
+    /// The receiver marks them as received, so that it never fetches them.
     pub superseded: Vec<WriteId>,
 }
 
 /// Unique id of an exchange, in which one replica copies its missing entries from another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ExchangeId {
-    /// Restart counter of the requesting member, which keeps ids unique across restarts.
+    /// Number of the requester's process start. It grows with each restart, so that exchanges from
+    /// before and after a restart have different ids.
     pub start: u64,
-    /// Sequence number of the exchange, counted from 1 after each restart.
+    /// Counts the exchanges (bulk fetches from a peer) since the requester started: 1, 2, 3, ...
     pub number: u64,
 }
 
-/// Request for entries that the sender lacks. The sender retransmits it until it gets a response.
+/// Request with which a replica fetches missing entries from a peer.
+///
+/// A series of these requests is called an exchange. Each is resent until a response arrives.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ExchangeRequest {
-    /// Id of the exchange that this request belongs to.
+    /// Id of the exchange, that is, of the series of requests that this request belongs to.
     pub exchange: ExchangeId,
-    /// Sequence number of this request among those with the same exchange id.
+    /// Position of this request in its series of requests: step 0, step 1, and so on.
     pub step: u64,
-    /// Data that the sender requests: a chunk of entries, or hash trie nodes.
+    /// Query that says which data the sender wants from the receiver.
     pub question: ExchangeQuery,
 }
 
@@ -112,60 +123,64 @@ pub struct ExchangeRequest {
 pub(super) struct RequestId {
     pub requester: Author,
     pub exchange_id: ExchangeId,
-    /// Sequence number of the request within its exchange.
+    /// Position of the request in its series of requests to one peer, counted from 0.
     pub request_number: u64,
 }
 
-/// Data that one replica requests from another to catch up: a chunk of entries, or hash trie nodes.
+/// Query that a replica sends to a peer in order to catch up with that peer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ExchangeQuery {
-    /// Asks for the next chunk of entries that the requester lacks, sorted by key.
+    /// Asks a peer for the next batch of entries that the sender lacks, in key order.
     Entries {
-        /// Ids of the writes that the response should leave out, usually because the requester has them.
+        /// Ids of the writes that the peer need not send, usually because the sender has them.
         known: WriteIdSet,
         /// Key after which the chunk starts, or None to start at the first key.
         after: Option<QualifiedKey>,
     },
-    /// Sends hashes of the requester's hash trie nodes, and asks for the receiver's nodes that differ.
+    /// Asks a peer which parts of its Merkle trie differ from the sender's trie.
+    ///
+    /// Each item is the path of a subtree, with the sender's hash of that subtree.
     Nodes(Vec<(TriePath, u128)>),
 }
 
 /// Response to a request for missing entries.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ExchangeResponse {
-    /// Replica that sent the request: its member id, and a number that grows each time it loses data.
+    /// Replica that sent the request. A replica gets a new identity each time it loses its data.
     pub asked_by: Author,
     /// Id of the exchange, copied from the request.
     pub exchange: ExchangeId,
-    /// Sequence number of the request that this response answers.
+    /// Step number of the request that is being answered, copied from that request.
     pub step: u64,
-    /// Report of the responding replica: the writes that it has received, and what it knows of the members.
+    /// Report in which the responding replica lists the ids of all writes that it has.
     pub image: ReplicaReport,
-    /// Time on the responder's hybrid logical clock. None of its writes has a later timestamp.
+    /// Current time on the responding replica's clock. None of its stored writes is later.
     pub time: HybridTime,
-    /// For each writing replica, the highest sequence number of its garbage-collected tombstones.
+    /// Describes which tombstones the responding replica has garbage-collected.
     ///
-    /// A requester that lacks any write up to this number may have missed a delete.
+    /// For example, `A: 7` means that replica A's write 7 left a tombstone that is now gone, and
+    /// A's writes 1 to 6 may have too. A requester that lacks one of them may have missed a delete.
     pub collected: OrdMap<Author, u64>,
-    /// Total number of tombstones that the responder has dropped (garbage-collected).
+    /// Total number of tombstones that the responding replica has dropped (garbage-collected).
     ///
-    /// If the number grows between two responses, the requester may have missed a delete.
+    /// A dropped tombstone can no longer be sent. So if the number grows between two responses, the
+    /// requester may never learn of a delete.
     pub dropped: u64,
-    /// The requested entries or hash trie nodes.
+    /// Data that the request asked for.
     pub reply: ExchangeData,
 }
 
-/// Data that one replica returns to another that is catching up: a chunk of entries, or hash trie nodes.
+/// Data that a replica returns to a peer that is catching up with it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ExchangeData {
-    /// Response to [`ExchangeQuery::Entries`].
+    /// Next batch of the entries that the requesting replica lacks.
     Entries {
         /// Entries, sorted by key.
         entries: Vec<Entry>,
         /// True if no more entries follow.
         is_last: bool,
     },
-    /// Response to [`ExchangeQuery::Nodes`]: the hash trie nodes that differ between the two replicas.
+    /// Nodes of the sender's Merkle trie that differ from the requester's, each with its path.
     Nodes(Vec<(TriePath, TrieNode)>),
 }
 
@@ -188,8 +203,8 @@ impl ReplicaReport {
         has_exchanged_with_all: bool,
         permanent_values_hash: u128,
     ) -> Self {
-        // Build the report with which a replica shows its peers how up to date it is. The report
-        // has no values, only write ids and a hash, which the peers compare with their own.
+        // A replica sends this report to show its peers how up to date it is. The field names are
+        // public API and can't change, so some differ from the parameter names.
         Self {
             from: sender,
             coverage: received_writes,
@@ -224,9 +239,9 @@ impl Summary {
         Self { hash: writes_hash, is_whole: has_exchanged_with_all, lasting: permanent_values_hash }
     }
 
-    /// Rebuilds the sender's full report from this summary and the receiver's own report.
+    /// Expands a peer's summary (a hash of its write ids) into a report that lists those ids.
     ///
-    /// Both replicas must have received the same writes.
+    /// The ids are taken from `own_report`, so the peer's hash must equal this replica's hash.
     pub(super) fn expand_to_report(
         self,
         sender: Author,
@@ -295,7 +310,7 @@ impl ExchangeResponse {
         }
     }
 
-    /// Returns the maximum of the responder's clock and the timestamps of all entries.
+    /// Returns the latest time in this response: its sender's clock, or an entry's timestamp.
     pub(super) fn latest_time(&self) -> HybridTime {
         let entry_times = self.entries().iter().map(|entry| entry.stamp().time);
         entry_times.fold(self.time, HybridTime::max)

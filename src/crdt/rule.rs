@@ -39,7 +39,7 @@ use super::write_id_set::WriteIdSet;
 use crate::codec::Writer;
 
 /// Maximum number of tombstones that a status request examines, so that the request stays cheap.
-const STATUS_TOMBSTONES_MAX: usize = 100;
+const TOMBSTONE_SAMPLE_SIZE: usize = 100;
 
 /// List of the cluster's members.
 ///
@@ -52,7 +52,9 @@ pub struct MemberList {
     pub members: BTreeSet<MemberId>,
 }
 
-/// A replica's entries, and its knowledge of the other members. Cloning is O(1).
+/// State of a CRDT replica: its entries, and which writes it and its peers have received.
+///
+/// Cloning is O(1).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct ReplicaState {
     pub own_id: MemberId,
@@ -65,39 +67,44 @@ pub(super) struct ReplicaState {
     pub incarnations: OrdMap<MemberId, Incarnation>,
     /// True once this replica has copied the cluster's data, and may serve clients.
     pub has_joined: bool,
-    /// Members from which this replica has copied all missing entries since it last lost data.
+    /// Members with which this replica has completed an exchange, a fetch of all missing entries.
+    ///
+    /// The set starts empty again if this replica loses its data.
     pub exchanged_with: OrdSet<MemberId>,
-    /// Members that have reported that they are still joining the cluster. Empty once this replica joins.
+    /// Other members that, like this replica, are still waiting to join the cluster.
+    ///
+    /// This replica needs them only to decide when to join, and clears them once it has joined.
     pub unjoined_members: UnjoinedMembers,
     /// For each other member, the writes that it has reported as received.
     pub reported_writes: OrdMap<MemberId, WriteIdSet>,
     pub dropped_tombstones: DroppedTombstones,
 }
 
-/// Summary of the tombstones that were garbage-collected, and can no longer be sent to other replicas.
+/// Record of which tombstones were garbage-collected, and so can no longer be sent to peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct DroppedTombstones {
-    /// For each writing replica, the highest sequence number of its garbage-collected tombstones.
+    /// Highest write counter among the dropped tombstones, for each replica that wrote one.
     ///
-    /// This includes tombstones that other replicas have dropped, as far as this replica knows.
+    /// For example, `A: 7` means that no tombstone after replica A's 7th write was dropped.
+    /// Tombstones that peers are known to have dropped count too.
     pub highest_counters: OrdMap<Author, u64>,
     /// Total number of entries that this replica has garbage-collected.
     pub count: u64,
 }
 
-/// Kind of a message from another replica.
+/// Category of an incoming message, which determines whether a replica accepts the message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MessageKind {
     /// New writes, which the sender pushes without a request.
     Push,
-    /// Response to this replica's request for missing entries.
+    /// Response in an exchange, in which this replica fetches missing entries from a peer.
     ExchangeResponse,
-    /// Report on which writes the sender has received.
+    /// Message in which the sender reports the writes that it has received.
     Report,
 }
 
 impl ReplicaState {
-    /// Creates the state of a member that starts for the first time, or after losing data.
+    /// Creates the state of a replica that is new, or that restarts after losing data.
     ///
     /// `previous` is the state from before the data loss, if that is still on disk.
     pub fn new_incarnation(
@@ -111,12 +118,14 @@ impl ReplicaState {
         let mut state = Self::new(own_id, member_list, LwwMap::new(clock_bound_ms));
         state.has_joined = state.is_only_member();
 
-        // Reuse the previous incarnation's data, if we have it, so that there is less to copy.
+        // Some of the previous incarnation's data may have survived on disk. If so, we reuse it, so
+        // that there is less to copy.
         if let Some(previous) = previous {
             state.map = previous.map;
             state.received_writes = previous.received_writes;
             state.incarnations = previous.incarnations;
-            // We keep track of which tombstones were dropped from the map, but reset their count.
+            // The reused map lacks the tombstones that were dropped, so we keep the record of them.
+            // Only their count starts again, since each incarnation counts its own.
             state.dropped_tombstones =
                 DroppedTombstones { count: 0, ..previous.dropped_tombstones };
         }
@@ -140,7 +149,7 @@ impl ReplicaState {
         }
     }
 
-    /// Returns the identity under which this replica writes. It changes each time the member loses data.
+    /// Returns this replica's identity as a writer. The identity changes if the replica loses data.
     pub fn author(&self) -> Author {
         Author { member: self.own_id, incarnation: self.incarnation_of(self.own_id) }
     }
@@ -164,7 +173,8 @@ impl ReplicaState {
         }
     }
 
-    /// Returns true if the sender is another member and uses the same member list as this replica.
+    /// Returns true if `sender` is another member, and its member list has the same version (epoch)
+    /// as this replica's list.
     pub fn accepts_sender(&self, sender: MemberId, sender_epoch: u64) -> bool {
         sender != self.own_id
             && self.is_member()
@@ -182,14 +192,16 @@ impl ReplicaState {
         self.has_joined || kind == MessageKind::ExchangeResponse
     }
 
-    /// Returns true if the replica `author` is known to have since lost data and restarted.
+    /// Returns true if `author` is an old identity of a member.
+    ///
+    /// A member gets a new identity each time it restarts after losing data.
     pub fn is_outdated(&self, author: Author) -> bool {
         author.incarnation < self.incarnation_of(author.member)
     }
 
-    /// Records a member's incarnation, a number that grows each time the member loses data.
+    /// Records that a member now runs with the given incarnation number, if that number is newer.
     ///
-    /// Ignores a number that is not greater than the known one.
+    /// A member's incarnation number grows each time the member restarts after losing data.
     pub fn record_incarnation(&mut self, Author { member, incarnation }: Author) {
         let is_listed = self.member_list.members.contains(&member);
         if is_listed && incarnation > self.incarnation_of(member) {
@@ -199,7 +211,7 @@ impl ReplicaState {
         }
     }
 
-    /// Learns from a replica's report which other members have lost data and restarted.
+    /// Records the member restarts that another replica has reported.
     pub fn record_incarnations(&mut self, report: &ReplicaReport) {
         // A member's incarnation is a number that grows each time it restarts without its data.
         // The report names its sender together with the sender's incarnation, so record that first.
@@ -226,18 +238,19 @@ impl ReplicaState {
         self.map.merge(entry)
     }
 
-    /// Returns true if an entry must be merged although its write was received before.
+    /// Returns true if an entry that arrives for the second time still needs to be merged.
     fn must_merge_again(&self, resent: &Entry) -> bool {
         // We've received this write before, so we can usually ignore it. If its key is absent, the
         // key was deleted and its tombstone dropped, and merging would resurrect the value.
         let Some(stored) = self.map.entry_with_same_key(resent) else { return false };
 
-        // If we store another timestamp for the key, the write was overwritten or deleted since.
+        // If we store another stamp (timestamp) for the key, the write was overwritten or deleted.
         if stored.stamp() != resent.stamp() {
             return false;
         }
 
-        // If the write first reached us without its value, the resent entry may supply the value.
+        // Replicas send an entry without its value if the value has expired for them. If we only
+        // have such an entry, the resent entry may supply the value.
         if stored.is_value_omitted() {
             return true;
         }
@@ -247,10 +260,10 @@ impl ReplicaState {
         !stored.is_duplicate_of(resent)
     }
 
-    /// Updates this replica's state after it has copied all missing entries from another replica, the server.
+    /// Updates this replica after it has fetched all missing entries from a peer, the server.
     ///
-    /// `server_report` and `server_dropped_tombstones` come from the server's first response.
-    /// `deleted_on_server` lists the local entries that the server once received, but no longer stores.
+    /// The first two arguments describe the server as it was when the fetch began.
+    /// `deleted_on_server` lists the local entries whose keys the server has deleted.
     pub fn complete_exchange(
         &mut self,
         server_report: &ReplicaReport,
@@ -262,13 +275,15 @@ impl ReplicaState {
         self.record_incarnations(server_report);
         self.exchanged_with.insert(server_report.from.member);
 
-        // If we've ignored the server's entries, we must not count its writes as received.
+        // A server that is still joining the cluster may store deleted values. If we've ignored its
+        // entries for that reason, we must not count its writes as received.
         if self.must_ignore_entries_from(server_report) {
             return;
         }
 
-        // Copying entries doesn't convey a delete whose tombstone the server has already dropped.
-        // So we remove the deleted entries directly, and note which tombstones are gone.
+        // A delete normally reaches us as a tombstone. But the server can't send tombstones that it
+        // has already dropped. So we remove those keys ourselves, and note which tombstones are
+        // gone.
         for entry in deleted_on_server {
             self.drop_unless_overwritten(entry);
         }
@@ -288,9 +303,9 @@ impl ReplicaState {
         self.record_reported_writes(server_report);
     }
 
-    /// Returns true if this replica must ignore another replica's entries, because that one is still joining.
+    /// Returns true if this replica has joined the cluster, but the sender of `report` has not.
     ///
-    /// A joining replica may still store values that the cluster has deleted.
+    /// The sender may then still store deleted values, so this replica must ignore its entries.
     pub fn must_ignore_entries_from(&self, report: &ReplicaReport) -> bool {
         self.has_joined && !report.has_joined
     }
@@ -356,7 +371,7 @@ impl ReplicaState {
 
     /// Returns the writes that all members are known to have received.
     ///
-    /// The result is empty until this replica is allowed to garbage-collect tombstones.
+    /// Returns an empty set until this replica has joined, and has caught up with every member.
     pub fn known_to_all(&self) -> WriteIdSet {
         // The result determines which tombstones are safe to drop. If we may not drop any yet, we
         // return an empty set.
@@ -376,7 +391,9 @@ impl ReplicaState {
         known_to_all
     }
 
-    /// Returns the writes that a member is known to have received, or None without a usable report.
+    /// Returns the writes that a member has confirmed receiving.
+    ///
+    /// Returns None if the member has confirmed nothing, or has confirmed writes that we lack.
     fn writes_confirmed_by(&self, member: MemberId) -> Option<&WriteIdSet> {
         // Each member reports which writes it has received, so we know when to drop tombstones.
         let reported = self.reported_writes.get(&member)?;
@@ -387,33 +404,33 @@ impl ReplicaState {
         reported.is_subset(&self.received_writes).then_some(reported)
     }
 
-    /// Returns the members that block the removal of tombstones, because they may not have received them.
+    /// Returns the members that keep this replica from garbage-collecting its tombstones.
     ///
-    /// Only the first [`STATUS_TOMBSTONES_MAX`] tombstones are examined, so the result may be incomplete.
+    /// Only a sample of the tombstones is examined, so the result may be incomplete.
     pub fn members_blocking_tombstone_removal(&self) -> Vec<MemberId> {
         // The result is only for diagnosis, so we keep it cheap and check a sample of tombstones.
         let from_beginning = None;
-        let sampled_tombstones = self.map.tombstones_after(from_beginning, STATUS_TOMBSTONES_MAX);
+        let sampled_tombstones = self.map.tombstones_after(from_beginning, TOMBSTONE_SAMPLE_SIZE);
 
         let mut blocking = Vec::new();
         for member in self.other_members() {
-            // We drop no tombstone until we've copied the member's data, since that data might
-            // include an old value of the deleted key.
-            let has_copied_its_data = self.exchanged_with.contains(&member);
+            // We drop no tombstone until we've exchanged data with the member, because the member
+            // might still hold an old value of the deleted key.
+            let has_exchanged_data = self.exchanged_with.contains(&member);
 
             // The member must also have confirmed that it has received our tombstones.
             let has_confirmed_tombstones = self.writes_confirmed_by(member).is_some_and(|writes| {
                 sampled_tombstones.iter().all(|tombstone| writes.contains(tombstone.write_id()))
             });
 
-            if !has_copied_its_data || !has_confirmed_tombstones {
+            if !has_exchanged_data || !has_confirmed_tombstones {
                 blocking.push(member);
             }
         }
         blocking
     }
 
-    /// Returns a report for other members that lists the writes which this replica has received.
+    /// Builds a report of the writes that this replica has received, to send to other members.
     pub fn report(&self) -> ReplicaReport {
         ReplicaReport::new(
             self.author(),
@@ -425,7 +442,7 @@ impl ReplicaState {
         )
     }
 
-    /// Returns the short form of [`ReplicaState::report`].
+    /// Builds a summary: hashes that let a peer cheaply check if it is in sync with this replica.
     pub fn summary(&self) -> Summary {
         // The receiver compares these hashes with its own. The first shows whether we've received
         // the same writes, and the second whether we store the same permanent values (no TTL).
@@ -439,7 +456,7 @@ impl ReplicaState {
 
     /// Returns a hash of the ids of all received writes, which replicas compare to detect missing writes.
     ///
-    /// It also covers each member's incarnation, a number that grows when the member loses data.
+    /// The hash also changes when a member restarts without its data, so peers notice that too.
     pub fn summary_hash(&self) -> u128 {
         let mut writer = Writer::new();
         self.received_writes.encode(&mut writer);
@@ -476,9 +493,10 @@ impl DroppedTombstones {
         self.raise_highest_counter(tombstone);
     }
 
-    /// Counts the tombstones that another replica has dropped as dropped here too.
+    /// Adds another replica's record of dropped tombstones to this record.
     ///
-    /// A replica that later copies from this one thereby learns that it may miss these deletes.
+    /// After copying that replica's data, we lack those tombstones too. Replicas that copy from us
+    /// must know that.
     fn include(&mut self, other: &Self) {
         for (&author, &counter) in &other.highest_counters {
             self.raise_highest_counter(WriteId { author, counter });
@@ -490,7 +508,7 @@ impl DroppedTombstones {
         *highest = (*highest).max(tombstone.counter);
     }
 
-    /// Returns true if any of the given writes may have left a tombstone that was garbage-collected.
+    /// Returns true if the dropped tombstones may include one of the given writes.
     pub fn may_include_any(&self, writes: &WriteIdSet) -> bool {
         // Only each author's highest dropped counter is known, so any write up to it may be dropped.
         writes.ranges().any(|(author, (first_counter, _))| {

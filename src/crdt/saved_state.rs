@@ -67,7 +67,7 @@ pub struct SavedState {
     pub(super) state: ReplicaState,
     /// Sequence number of the replica's latest write.
     pub(super) write_counter: u64,
-    /// Latest timestamp that the replica has created or received.
+    /// Time on the replica's logical clock. No write that it has seen has a later timestamp.
     pub(super) clock_time: HybridTime,
     /// Sequence number of the last log record that was applied to this state.
     pub(super) last_record_number: u64,
@@ -124,13 +124,15 @@ impl SavedState {
             return Err(reader.expected("the next record"));
         }
 
-        // A log record contains the complete metadata, but only the changes to the received writes
-        // and to the map. We apply the changes to copies, so that an invalid record has no effect.
+        // A log record contains the complete metadata, followed by the changes since the previous
+        // record. We apply the changes to copies, so that an invalid record has no effect.
         let metadata = Metadata::decode(&mut reader)?;
 
+        // First come the ids of the writes that the replica has received since then.
         let mut received_writes = self.state.received_writes.clone();
         received_writes.insert_all(&WriteIdSet::decode(&mut reader)?);
 
+        // Then come the keys that were garbage-collected, and the entries that were written.
         let mut map = self.state.map.clone();
         remove_dropped_keys(&mut reader, &mut map)?;
         map.decode_entries(&mut reader, &received_writes)?;
@@ -169,7 +171,7 @@ impl SavedState {
         self.last_record_number
     }
 
-    /// Returns the identity under which the saved replica was writing.
+    /// Returns the identity of the replica that saved this state.
     #[must_use]
     pub fn author(&self) -> Author {
         self.state.author()
@@ -211,7 +213,9 @@ impl SavedState {
         Some(writer.finish())
     }
 
-    /// Returns true if two states have the same persistent fields, apart from their entries and clocks.
+    /// Returns true if both states have the same metadata and the same set of received writes.
+    ///
+    /// The clock time is ignored, so that a mere clock change causes no log record.
     fn equals_apart_from_entries(&self, other: &Self) -> bool {
         self.write_counter == other.write_counter
             && self.state.received_writes == other.state.received_writes
@@ -236,8 +240,10 @@ impl SavedState {
 
     /// Checks the invariants of a decoded state.
     fn check_consistency(&self) -> Result<(), &'static str> {
+        // Each error string names what a valid state would have contained.
+        //
         // A replica counts its own writes, and also adds each one to its set of received writes. So
-        // the counter and the set must agree. On failure, we return what we expected to find.
+        // the counter and the set must agree.
         let last_own_counter = self.state.received_writes.last(self.author());
         if last_own_counter != self.write_counter {
             return Err("the replica's last write among the received writes");
@@ -271,6 +277,8 @@ impl Metadata {
         let clock_time = HybridTime::decode(reader)?;
         let has_joined = decode_bool(reader, "whether the member has joined")?;
         let dropped_tombstone_count = reader.unsigned("the number of dropped entries")?;
+
+        // These are the members whose data the replica has already copied.
         let exchanged_with = decode_members(reader)?;
 
         // The list of all members' incarnations repeats the replica's own, so the two must agree.
@@ -279,7 +287,8 @@ impl Metadata {
             return Err(reader.expected("the incarnation of the replica"));
         }
 
-        // The last field records which tombstones were dropped, as one write counter per writer.
+        // The last field records which tombstones were garbage-collected. For each replica that
+        // wrote some of them, it holds the highest write counter among them.
         let highest_counters = decode_counters_by_author(reader)?;
         let dropped_tombstones =
             DroppedTombstones { highest_counters, count: dropped_tombstone_count };
@@ -337,7 +346,9 @@ pub(super) fn encode_incarnations(
     }
 }
 
-/// Decodes a map from member ids to incarnation numbers. Fails unless the ids are sorted.
+/// Decodes each member's incarnation number, which grows when the member loses its data.
+///
+/// Fails unless the members are sorted by id.
 pub(super) fn decode_incarnations(
     reader: &mut Reader,
 ) -> Result<OrdMap<MemberId, Incarnation>, DecodeError> {
@@ -365,7 +376,9 @@ pub(super) fn encode_counters_by_author(writer: &mut Writer, counters: &OrdMap<A
     }
 }
 
-/// Decodes a map from writing replicas to sequence numbers. Fails unless the replicas are sorted.
+/// Decodes a map with one write counter for each author (a replica that makes writes).
+///
+/// Fails unless the authors are sorted.
 pub(super) fn decode_counters_by_author(
     reader: &mut Reader,
 ) -> Result<OrdMap<Author, u64>, DecodeError> {

@@ -24,7 +24,7 @@ pub struct MemberId(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u64);
 
-/// Identity of a replica that makes writes. A member gets a new identity each time it loses data.
+/// Identity under which a cluster member makes writes. It changes when the member loses its data.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Author {
     /// Id of the member.
@@ -33,7 +33,9 @@ pub struct Author {
     pub incarnation: Incarnation,
 }
 
-/// Timestamp of a write, with the author as a tie-breaker. The write with the greatest stamp wins.
+/// Timestamp of a write. Of two writes to a key, the one with the greater stamp wins.
+///
+/// If both have the same time, the identity of the writing replica breaks the tie.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
     /// Time of the write on the hybrid logical clock of the replica that made it.
@@ -113,7 +115,7 @@ impl Stamp {
     }
 }
 
-/// Converts the stamp of a write (its time and author) to the version of the entry, which clients see.
+/// Converts a write's timestamp to the version that clients see for the written key.
 impl From<Stamp> for Version {
     fn from(Stamp { time, author: Author { member, incarnation } }: Stamp) -> Self {
         Self::Stamped(StampVersion::new(time, member.0, incarnation.0))

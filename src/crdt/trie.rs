@@ -22,10 +22,12 @@ use super::trie_node::{BITS_PER_LEVEL, Changes, Content, Node, SubtreeStats, chi
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::kv::QualifiedKey;
 
-/// Number of children of a hash trie branch that is sent to another replica: one for each hex digit.
+/// Number of children per branch when replicas compare their Merkle tries: one per hex digit.
 pub const FANOUT: usize = 16;
 
-/// Maximum number of keys in a trie node that is sent as a leaf. A larger node is sent as a branch.
+/// Maximum number of keys that a replica lists when it describes a subtree to a peer.
+///
+/// It describes a larger subtree by the hashes of the subtree's children instead.
 const LEAF_KEYS_MAX: u32 = 8;
 
 const KEY_HASH_BITS: u8 = 64;
@@ -40,40 +42,44 @@ const ROOT_DEPTH: u8 = 0;
 
 /// Merkle tree that contains the entries of a map, arranged by the hashes of their keys. Cloning is O(1).
 ///
-/// Two replicas compare the hashes of their nodes to find the keys in which they differ.
+/// Two replicas compare the hashes of subtrees to find the keys in which they differ.
 #[derive(Clone, Debug, Default)]
 pub struct Trie {
     root: Arc<Node>,
 }
 
-/// Position of a node in the hash trie, given as a hexadecimal prefix of the key hash.
+/// Path from the root of the Merkle trie to a subtree, as a sequence of hex digits.
+///
+/// For example, the path "AB" leads to all entries whose key hashes start with 0xAB.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TriePath {
     /// Depth of the node, which is the length of its hash prefix in hexadecimal digits.
     depth: u8,
-    /// Hash prefix in the most significant bits. The remaining bits are 0.
+    /// Hex digits of the path, padded with zeros: the path "AB" is `0xAB00_0000_0000_0000`.
     prefix: u64,
 }
 
-/// Node of the hash trie, in the form that replicas send to each other to find differing keys.
+/// Description of one Merkle trie node, which a replica sends to a peer for comparison.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum TrieNode {
-    /// Hashes of the children, or 0 for an empty child.
+    /// Inner node of the trie, with one hash for each child. An empty child has the hash 0.
     Branch(Box<[u128; FANOUT]>),
-    /// Keys of all entries below the node.
+    /// Small subtree of the trie, described by the list of all its keys.
     Leaf(Vec<QualifiedKey>),
 }
 
-/// Smallest in-memory node that contains all entries with a given hash prefix.
+/// Result of looking up a key hash prefix in the trie: the deepest node that covers the prefix.
 enum EnclosingNode<'a> {
-    /// The node contains exactly the entries with the prefix.
+    /// Trie node that holds all entries with the searched hash prefix, and no other entries.
     Exact(&'a Node),
-    /// The node is a bucket that may also contain entries with other prefixes.
+    /// Leaf of the trie that holds all entries with the searched hash prefix, and perhaps others.
     Superset(&'a Node),
 }
 
 impl Trie {
-    /// Replaces the entry of one key: removes `old` if given, and inserts `new` if given.
+    /// Inserts, replaces or removes one key's entry in the trie.
+    ///
+    /// An insert has no `old` entry, and a removal has no `new` entry.
     pub(super) fn replace(&mut self, old: Option<&HashedEntry<'_>>, new: Option<&HashedEntry<'_>>) {
         if let Some(entry) = new.or(old) {
             Node::update_entry(&mut self.root, entry.key_hash, old, new, ROOT_DEPTH);
@@ -108,7 +114,7 @@ impl Trie {
         entries
     }
 
-    /// Returns the node at `path` if its hash differs from `other_hash`, which another replica has sent.
+    /// Describes the subtree at `path`, unless its hash equals another replica's `other_hash`.
     #[must_use]
     pub fn node_if_different(&self, path: TriePath, other_hash: u128) -> Option<TrieNode> {
         let subtree = self.subtree_stats(path);
@@ -162,7 +168,7 @@ impl Trie {
         }
     }
 
-    /// Returns the smallest in-memory node that contains all entries whose key hashes start with `path`.
+    /// Descends the trie along `path` as far as possible, and returns the node that it reaches.
     fn enclosing_node(&self, path: TriePath) -> EnclosingNode<'_> {
         // A path is a prefix of key hashes. Each level of the trie picks a child by the next few
         // bits of the prefix. At 2 bits per level, say, an 8-bit prefix leads 4 levels down.
@@ -186,7 +192,7 @@ fn entries_with_prefix(node: &Node, path: TriePath) -> Vec<&Entry> {
     entries
 }
 
-/// Two tries are equal if they have the same hash and the same number of entries.
+/// Two `Trie`s are equal if they have the same root hash and the same number of entries.
 impl PartialEq for Trie {
     fn eq(&self, other: &Self) -> bool {
         self.root() == other.root() && self.root.stats.entry_count == other.root.stats.entry_count
@@ -204,7 +210,7 @@ impl Hash for Trie {
 impl TriePath {
     pub(super) const ROOT: Self = Self { depth: 0, prefix: 0 };
 
-    /// Returns the length of the hash prefix in bits.
+    /// Returns the length of this trie path in bits. Each hex digit of the path has 4 bits.
     const fn prefix_bits(self) -> u8 {
         self.depth * BITS_PER_DIGIT
     }
@@ -217,7 +223,7 @@ impl TriePath {
         (key_hash >> suffix_bits) == (self.prefix >> suffix_bits)
     }
 
-    /// Returns the paths of the node's 16 children, or an empty list at the maximum depth.
+    /// Returns the 16 paths one level further down the trie, or none at the maximum depth.
     pub(super) fn children(self) -> Vec<Self> {
         if self.depth == DEPTH_MAX {
             return Vec::new();
@@ -273,7 +279,7 @@ mod tests {
         Entry::delete(&key(key_number), stamp(author(1), time_ms), counter)
     }
 
-    /// Returns a trie that contains a tombstone for each of the numbered keys.
+    /// Builds a test trie with one tombstone for each number. The number determines the key.
     fn trie_with_tombstones(key_numbers: impl IntoIterator<Item = u64>) -> Trie {
         let mut trie = Trie::default();
         for key_number in key_numbers {
@@ -296,7 +302,7 @@ mod tests {
         old
     }
 
-    /// Returns the nodes in which a trie differs from an empty trie, that is, all non-empty nodes.
+    /// Returns all nodes of the trie that contain at least one entry, each with its path.
     fn non_empty_nodes(trie: &Trie) -> Vec<(TriePath, TrieNode)> {
         // A trie returns only nodes that differ from a given hash, so compare with an empty node.
         let empty_node_hash = 0;
@@ -465,8 +471,8 @@ mod tests {
         let local = trie_with_tombstones(0..300);
         let remote = trie_with_tombstones(3..300);
 
-        // A new comparison first asks about the root. The two root hashes differ, so the remote
-        // trie responds with its root node.
+        // A new comparison starts out waiting for the remote trie's root node. We build that
+        // response by hand, once normally and once with the root node duplicated.
         let mut comparison = TrieComparison::new();
         let local_root_hash = local.hash(TriePath::ROOT);
         let remote_root = remote.node_if_different(TriePath::ROOT, local_root_hash).unwrap();

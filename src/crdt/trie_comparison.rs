@@ -19,32 +19,32 @@ pub struct TrieComparison {
 }
 
 impl TrieComparison {
-    /// Starts to compare the hash tries of two replicas, beginning at the root.
+    /// Creates a comparison of two Merkle tries, in which only the root is waiting to be compared.
     #[must_use]
     pub fn new() -> Self {
         Self { pending_paths: vec![TriePath::ROOT] }
     }
 
-    /// Returns the next nodes to compare: their paths, and their hashes on this replica.
+    /// Returns the paths and local hashes of up to `count_max` subtrees to compare next.
     #[must_use]
     pub fn next_nodes(&self, trie: &Trie, count_max: usize) -> Vec<(TriePath, u128)> {
         let next_paths = self.pending_paths.iter().rev().take(count_max);
         next_paths.map(|path| (*path, trie.hash(*path))).collect()
     }
 
-    /// Handles the other replica's differing trie nodes, and returns the keys of the leaves among them.
+    /// Handles a peer's reply to the subtree hashes from [`TrieComparison::next_nodes`].
     ///
-    /// The response lists only the requested nodes that differ. `request_size_max` must equal
-    /// `count_max` in the preceding call of [`TrieComparison::next_nodes`].
+    /// The reply contains the peer's trie nodes that differ. Returns the path and the keys of each
+    /// leaf among them. `count_max` must be the same as in the call of `next_nodes`.
     pub fn handle_nodes(
         &mut self,
         trie: &Trie,
-        request_size_max: usize,
+        count_max: usize,
         differing_nodes: Vec<(TriePath, TrieNode)>,
     ) -> Vec<(TriePath, Vec<QualifiedKey>)> {
-        // The remote replica has answered our last request, so the requested paths are no longer
-        // pending. It sends only the nodes that differ. An equal node needs no further work.
-        let mut requested_paths = self.take_paths_of_last_request(request_size_max);
+        // Our last request asked the remote replica about the top `count_max` pending paths. It has
+        // responded with only the nodes that differ, since an equal node needs no more work.
+        let mut requested_paths = self.take_paths_of_last_request(count_max);
 
         let mut differing_leaves = Vec::new();
         for (path, node) in differing_nodes {
@@ -68,14 +68,14 @@ impl TrieComparison {
         differing_leaves
     }
 
-    fn take_paths_of_last_request(&mut self, request_size_max: usize) -> BTreeSet<TriePath> {
+    fn take_paths_of_last_request(&mut self, count_max: usize) -> BTreeSet<TriePath> {
         // A request consists of the paths on top of the stack. They stay on the stack until the
         // response arrives, in case we have to resend the request.
-        let remaining = self.pending_paths.len().saturating_sub(request_size_max);
+        let remaining = self.pending_paths.len().saturating_sub(count_max);
         self.pending_paths.drain(remaining..).collect()
     }
 
-    /// Returns true if no trie nodes are left to compare.
+    /// Returns true once the two Merkle tries have been compared completely.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.pending_paths.is_empty()

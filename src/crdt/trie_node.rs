@@ -10,12 +10,12 @@ use triomphe::Arc;
 
 use super::entry::{Entry, HashedEntry};
 
-/// Number of bits of the key hash that select a child of a branch.
+/// Number of key hash bits that each level of the trie uses to choose a child.
 pub(super) const BITS_PER_LEVEL: u8 = 2;
 
 const CHILD_COUNT: usize = 1 << BITS_PER_LEVEL;
 
-/// Depth at which all 64 bits of the key hash are used up, so that a node cannot be split.
+/// Maximum depth of the trie. At this depth, all 64 bits of the key hash are used up.
 const DEPTH_MAX: u8 = 64 / BITS_PER_LEVEL;
 
 /// Maximum number of entries in a bucket (a leaf of the trie). A fuller bucket is split.
@@ -27,7 +27,7 @@ const BRANCH_ENTRIES_MIN: u32 = 16;
 /// Number of entries by which the capacity of a full bucket grows.
 const BUCKET_GROWTH: usize = 4;
 
-/// Node of the hash trie. It contains all entries whose key hashes share a prefix.
+/// Node of the Merkle trie. The key hashes of all entries below one node share a prefix.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Node {
     pub stats: SubtreeStats,
@@ -46,7 +46,9 @@ pub(super) enum Content {
 /// Combined hash and counts of all entries in a subtree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct SubtreeStats {
-    /// XOR of the hashes of all entries, as two halves. A `u128` would need more memory for its alignment.
+    /// XOR of the 128-bit hashes of all entries in the subtree, as `[high, low]`.
+    ///
+    /// A single `u128` would force 16-byte alignment, and so make each node larger.
     hash_halves: [u64; 2],
     /// Number of entries, including tombstones.
     pub entry_count: u32,
@@ -58,7 +60,7 @@ pub(super) struct SubtreeStats {
 pub(super) struct Changes<'a> {
     /// Entries that only the old version has.
     pub removed: Vec<&'a Entry>,
-    /// Entries that only the new version has.
+    /// Entries that are in the new set of entries, but not in the old set.
     pub added: Vec<&'a Entry>,
 }
 
@@ -136,21 +138,21 @@ impl Node {
         }
     }
 
-    /// Appends the tombstones with key hashes in `search_range` to `found`, sorted by key hash.
+    /// Finds the tombstones in this subtree whose key hashes are in `search_range`.
     ///
-    /// The search stops once `found` has at least `enough_count` entries.
+    /// It appends them to `found` in hash order, and stops once `found` has `wanted_count` or more.
     pub fn collect_tombstones(
         &self,
         search_range: &RangeInclusive<u64>,
         node_range: RangeInclusive<u64>,
-        enough_count: usize,
+        wanted_count: usize,
         found: &mut Vec<Entry>,
     ) {
         // This node holds the entries whose key hashes are in `node_range`. Skip it if that is
         // outside the search range, if it has no tombstones, or if we've already found enough.
         let is_outside_search =
             node_range.end() < search_range.start() || node_range.start() > search_range.end();
-        if is_outside_search || self.stats.tombstone_count == 0 || found.len() >= enough_count {
+        if is_outside_search || self.stats.tombstone_count == 0 || found.len() >= wanted_count {
             return;
         }
 
@@ -158,7 +160,7 @@ impl Node {
             Content::Branch(children) => {
                 for (index, child) in children.iter().enumerate() {
                     let child_range = child_hash_range(&node_range, index);
-                    child.collect_tombstones(search_range, child_range, enough_count, found);
+                    child.collect_tombstones(search_range, child_range, wanted_count, found);
                 }
             }
             Content::Bucket(entries) => {
@@ -173,7 +175,7 @@ impl Node {
         }
     }
 
-    /// Compares the old and the new version of a node, and appends their differences to `changes`.
+    /// Compares the old and the new version of a subtree, and adds the differences to `changes`.
     pub fn collect_changes<'a>(
         old: &'a Arc<Self>,
         new: &'a Arc<Self>,
@@ -201,7 +203,7 @@ impl Node {
         changes.added.extend(added);
     }
 
-    /// Returns true if this node's subtree contains `entry` or a clone of it. An equal copy does not count.
+    /// Returns true if this subtree contains `entry`, compared by pointer rather than by content.
     fn contains(&self, entry: &Entry, depth: u8) -> bool {
         match &self.content {
             Content::Bucket(entries) => entries.iter().any(|stored| stored.ptr_eq(entry)),
@@ -271,7 +273,7 @@ fn replace_in_bucket(entries: &mut Vec<Entry>, old: Option<&Entry>, new: Option<
     }
 }
 
-/// Splits an overfull leaf: distributes its entries among the children of a new branch.
+/// Turns an overfull bucket (a leaf of the trie) into a branch with smaller buckets below it.
 fn split_bucket(entries: &mut Vec<Entry>, depth: u8) -> Content {
     let mut child_entries: [Vec<Entry>; CHILD_COUNT] = Default::default();
     for entry in entries.drain(..) {
@@ -280,16 +282,19 @@ fn split_bucket(entries: &mut Vec<Entry>, depth: u8) -> Content {
     Content::Branch(child_entries.map(|entries| Arc::new(Node::new_bucket(entries))))
 }
 
-/// Returns the index of the child that a branch at `depth` selects for a key hash. The root has depth 0.
+/// Returns the index of the child to follow for `key_hash`, in a trie branch at `depth`.
+///
+/// The root has depth 0.
 pub(super) const fn child_index(key_hash: u64, depth: u8) -> usize {
     // Each level consumes the next bits of the hash, beginning with the most significant bits.
     let remaining_bits = 64 - BITS_PER_LEVEL * (depth + 1);
     (key_hash >> remaining_bits) as usize % CHILD_COUNT
 }
 
-/// Returns the range of key hashes that belongs to one child of a branch.
+/// Returns the range of key hashes that one child of a trie branch covers.
 fn child_hash_range(parent_range: &RangeInclusive<u64>, child_index: usize) -> RangeInclusive<u64> {
-    // The children divide the parent's range into equal parts. Rounding up accounts for the inclusive end.
+    // The children divide the parent's range into equal parts. The range is inclusive, so
+    // `end - start` is one less than its size. Rounding up makes up for that.
     let child_size = (parent_range.end() - parent_range.start()).div_ceil(CHILD_COUNT as u64);
     let first = parent_range.start() + child_size * child_index as u64;
     first..=first + (child_size - 1)

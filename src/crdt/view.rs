@@ -12,7 +12,7 @@ use crate::value::Encoded;
 /// Value of a key, as returned to a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VisibleValue {
-    /// Encoded value.
+    /// Value that the client stored, in its binary encoding.
     pub value: Encoded,
     /// Timestamp of the write. It is also the version of the entry.
     pub stamp: Stamp,
@@ -33,10 +33,12 @@ impl Replica {
         Ok(self.get(key, now)?.and_then(VisibleValue::from_entry))
     }
 
-    /// Returns a page of live values. It contains only keys that pass the filter `may_read_key`.
+    /// Returns one page of keys with their values, leaving out deleted and expired keys.
+    ///
+    /// The page also leaves out keys for which `may_read_key` returns false.
     ///
     /// # Errors
-    /// If the replica does not accept reads.
+    /// Fails if the replica does not accept reads.
     pub fn page(
         &self,
         query: PageQuery<'_>,
@@ -62,7 +64,9 @@ fn to_page_item(live_entry: &Entry) -> (QualifiedKey, VisibleValue, usize) {
 }
 
 impl VisibleValue {
-    /// Converts an entry to the form that clients receive, or returns None if the entry has no value.
+    /// Converts an entry to the form that clients receive.
+    ///
+    /// Returns None for a tombstone, and for a copy of an entry that omits the value.
     fn from_entry(entry: &Entry) -> Option<Self> {
         Some(Self { value: entry.value()?, stamp: entry.stamp(), deadline: entry.deadline() })
     }

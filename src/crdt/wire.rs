@@ -487,7 +487,9 @@ fn decode_list<T>(
     (0..count).map(|_| decode_element(reader)).collect()
 }
 
-/// Decodes a list of hash trie nodes. Each node consists of its path and the data read by `decode_node`.
+/// Decodes a list of `(path, data)` pairs, one for each Merkle trie node in a message.
+///
+/// The function `decode_node` decodes the data of one pair.
 fn decode_trie_nodes<T>(
     reader: &mut Reader,
     decode_node: impl Fn(&mut Reader) -> DecodeResult<T>,

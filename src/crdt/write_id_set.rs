@@ -21,7 +21,7 @@ use imbl::ordmap::DiffItem;
 use super::stamp::{Author, WriteId};
 use crate::codec::{DecodeError, Reader, Writer};
 
-/// Sequence number of a replica's first write.
+/// Each replica numbers its writes with a counter, which starts at this value.
 const FIRST_COUNTER: u64 = 1;
 
 // Minimum encoded sizes in bytes. The decoder rejects a list that cannot fit into the remaining input.
@@ -95,8 +95,9 @@ impl WriteIdSet {
     /// Returns the write ids that are in this set, but not in `other`.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
-        // A write id is an author (the writing replica) and a counter (1, 2, 3, ...). We subtract
-        // the counters author by author. Authors with equal counters would leave nothing over.
+        // A write id is an author (the writing replica) and a counter (1, 2, 3, ...), so we
+        // subtract author by author. If an author has the same counters in both sets, nothing would
+        // remain, so we only visit the authors whose counters differ.
         let mut by_author = OrdMap::new();
         for (author, own_counters, other_counters) in self.differing_counters_by_author(other) {
             let remaining = match other_counters {
@@ -110,7 +111,7 @@ impl WriteIdSet {
         Self { by_author }
     }
 
-    /// Returns the write ids that are in both sets.
+    /// Returns the ids that this set and `other` have in common.
     pub(super) fn intersection(&self, other: &Self) -> Self {
         let only_in_self = self.difference(other);
         self.difference(&only_in_self)
@@ -121,29 +122,31 @@ impl WriteIdSet {
         self.difference(other) != *self
     }
 
-    /// Returns each author in this set for which `other` has different counters, with both sides'.
+    /// Lists the authors (writing replicas) in this set whose writes differ in `other`.
     ///
-    /// This is fast for similar sets, because it skips the memory that they share.
+    /// Each item is `(author, our counters, their counters)`. Two similar sets compare quickly,
+    /// because the parts that they share through cloning are skipped.
     fn differing_counters_by_author<'a>(
         &'a self,
         other: &'a Self,
     ) -> impl Iterator<Item = (Author, &'a CounterSet, Option<&'a CounterSet>)> {
-        // Each set maps an author (a writing replica) to the counters that number its writes.
-        // `diff` lists the edits that would turn our map into the other map.
+        // `by_author` maps each author (a writing replica) to the counters of its writes. `diff`
+        // lists the edits that would turn our map into the other map.
         self.by_author.diff(&other.by_author).filter_map(|edit| match edit {
-            // Both sets have the author, but with different counters.
+            // Both maps have the author, but with different counters.
             DiffItem::Update { old: (author, ours), new: (_, theirs) } => {
                 Some((*author, ours, Some(theirs)))
             }
-            // Only our set has the author.
+            // Only our map has the author.
             DiffItem::Remove(author, ours) => Some((*author, ours, None)),
-            // Only the other set has the author. Our callers look for writes of ours that the other
-            // set lacks, and we have none by this author.
+            // Only the other map has the author. We have no writes by this author, so we skip it.
             DiffItem::Add(..) => None,
         })
     }
 
-    /// Returns the subset without gaps: each replica's writes 1, 2, 3 and so on, up to its first missing one.
+    /// Returns a copy of this set in which each replica's writes end before their first gap.
+    ///
+    /// For example, if the set has a replica's writes 1, 2, 3 and 5, the copy has 1, 2 and 3.
     #[must_use]
     pub fn prefix(&self) -> Self {
         let mut by_author = OrdMap::new();
@@ -183,7 +186,7 @@ impl WriteIdSet {
         })
     }
 
-    /// Appends the set to `writer`, as delta-encoded ranges of sequence numbers for each writing replica.
+    /// Appends the set to `writer`. Consecutive write ids are encoded compactly, as one range.
     pub fn encode(&self, writer: &mut Writer) {
         writer.count(self.by_author.len());
         for (author, counters) in &self.by_author {
@@ -281,7 +284,9 @@ impl CounterSet {
         // The reader rejects the count if that many ranges can't fit into the remaining input.
         let range_count = reader.count(RANGE_BYTES_MIN, "the number of ranges")?;
 
-        // The ranges are sorted, and each one is encoded relative to its earliest possible start.
+        // We decode a set of write counters (1, 2, 3, ...), stored as sorted ranges. Each range is
+        // stored as an offset from the lowest counter at which it could start. For the first range
+        // that is 1, and for the others it follows from the previous range.
         let mut ranges = Vec::new();
         let mut earliest_start = FIRST_COUNTER;
         for _ in 0..range_count {
@@ -298,13 +303,15 @@ impl CounterSet {
 
 impl CounterRange {
     fn decode(reader: &mut Reader, earliest_start: u64) -> Result<Self, DecodeError> {
-        // A range is encoded as two differences, which take fewer bytes than absolute numbers.
+        // A range of write counters is stored as two small distances. The first is measured from
+        // `earliest_start`, the lowest counter that may follow the previous range. For example,
+        // with an earliest start of 5, the distances 2 and 3 give the range 7..=10.
         let distance_to_first = reader.unsigned("the start of a range")?;
         let distance_to_last = reader.unsigned("the span of a range")?;
         let first = earliest_start.saturating_add(distance_to_first);
         let last = first.saturating_add(distance_to_last);
 
-        // Reject overflows, which saturate at `u64::MAX`.
+        // An overflow saturates at `u64::MAX`, which is never a valid counter.
         if last == u64::MAX {
             return Err(reader.expected("a range of valid counters"));
         }

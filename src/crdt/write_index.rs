@@ -13,13 +13,17 @@ use super::stamp::{Author, WriteId};
 /// Maximum number of entries in a block.
 const BLOCK_ENTRIES_MAX: usize = 32;
 
-/// Number of entries below which a block of the index is merged into the previous block, if that has room.
+/// Minimum number of entries that a block of the index should have.
+///
+/// A block that shrinks below this size is merged into the previous block, if the entries fit.
 const BLOCK_ENTRIES_MIN: usize = 8;
 
 /// Index of a map's entries, sorted by write id. Cloning is O(1).
 #[derive(Clone, Debug, Default)]
 pub(super) struct WriteIndex {
-    /// Sorted blocks of entries, keyed by the write id at which each block starts.
+    /// All entries in the order of their ids, split into small blocks like the leaves of a B-tree.
+    ///
+    /// The map key is the lowest id that a block may hold.
     blocks: OrdMap<WriteId, Arc<Vec<Entry>>>,
     /// Total number of entries in all blocks.
     len: usize,
@@ -72,7 +76,9 @@ impl WriteIndex {
         self.len += 1;
     }
 
-    /// Inserts an entry at the front of the next block, or into a new block if the next block has no room.
+    /// Inserts an entry that belongs at the end of a full block of the index.
+    ///
+    /// The entry goes to the front of the following block, or into a new block if that is full too.
     fn spill_into_next_block(&mut self, entry: Entry) {
         let id = entry.write_id();
         let mut block = self.take_next_block_with_room(id).unwrap_or_default();
@@ -82,7 +88,9 @@ impl WriteIndex {
         self.len += 1;
     }
 
-    /// Removes and returns the block after `id`, if it is not full and contains writes of the same replica.
+    /// Takes the first block of entries after `id` out of the index, if `id` can be added to it.
+    ///
+    /// The block must have room, and must hold writes of the replica that made the write `id`.
     fn take_next_block_with_room(&mut self, id: WriteId) -> Option<Arc<Vec<Entry>>> {
         let (&next_start, next_block) = self.blocks.get_next(&id)?;
         if next_start.author != id.author || next_block.len() >= BLOCK_ENTRIES_MAX {
@@ -91,7 +99,7 @@ impl WriteIndex {
         self.blocks.remove(&next_start)
     }
 
-    /// Removes an entry, unless another entry with the same write id has replaced it.
+    /// Removes exactly this entry from the index. Does nothing if the index does not contain it.
     pub fn remove(&mut self, entry: &Entry) {
         let Some((block_start, block)) = self.block_for(entry.write_id()) else { return };
         // Compare by pointer, because corrupt data may contain two entries with the same write id.
@@ -106,7 +114,7 @@ impl WriteIndex {
         }
     }
 
-    /// Returns the entries that `author` wrote with sequence numbers from `first` to `last`, inclusive.
+    /// Returns the entries written by `author` whose write counters are in `first..=last`.
     pub fn range(&self, author: Author, (first, last): (u64, u64)) -> impl Iterator<Item = &Entry> {
         let first_id = WriteId { author, counter: first };
         let last_id = WriteId { author, counter: last };
@@ -121,7 +129,7 @@ impl WriteIndex {
         self.len
     }
 
-    /// Returns the block in which a write id belongs, together with the id at which that block starts.
+    /// Finds the block (a short, sorted list of entries) that covers `id`, and its start id.
     fn block_for(&mut self, id: WriteId) -> Option<(WriteId, &mut Vec<Entry>)> {
         let (start, block) = self.blocks.get_prev_mut(&id)?;
         // Each block contains the entries of only one author.
@@ -131,7 +139,9 @@ impl WriteIndex {
         Some((*start, Arc::make_mut(block)))
     }
 
-    /// Merges the block at `start` into its predecessor, if the predecessor has room.
+    /// Merges a small block of index entries into the block before it, if the entries fit.
+    ///
+    /// `start` is the id at which the small block starts.
     fn merge_into_previous_block(&mut self, start: WriteId) {
         // Blocks are stored under their start ids, and `block_for` finds the last block that starts
         // at or before an id. So once we've taken this block out, it finds the previous block.
@@ -167,7 +177,7 @@ mod tests {
         [author(1), author(2)]
     }
 
-    /// Returns several permutations of the sequence numbers of one author.
+    /// Returns the numbers 1 to `WRITES_PER_AUTHOR` in four orders, for inserting test entries.
     fn insertion_orders() -> [Vec<u64>; 4] {
         let ascending = (1..=WRITES_PER_AUTHOR).collect();
         let descending = (1..=WRITES_PER_AUTHOR).rev().collect();
@@ -176,8 +186,9 @@ mod tests {
         let stride = 331;
         let shuffled = (0..WRITES_PER_AUTHOR).map(|n| 1 + n * stride % WRITES_PER_AUTHOR).collect();
 
-        // The index stores entries in blocks of limited size. This order fills the first block, and
-        // then counts down, so that each further entry belongs at the end of that full block.
+        // The index stores entries in blocks of limited size. This order tests a block that
+        // overflows again and again. With blocks of 32, it is 1, 2, ..., 32, then 700, 699, ...,
+        // 33: each of the later numbers falls directly after the full first block.
         let block_size = BLOCK_ENTRIES_MAX as u64;
         let first_block = 1..=block_size;
         let rest_descending = (block_size + 1..=WRITES_PER_AUTHOR).rev();
@@ -214,13 +225,13 @@ mod tests {
         }
     }
 
-    /// Asserts that the index contains exactly the expected entries, in few blocks.
+    /// Asserts that the index contains exactly the expected entries, and is not fragmented.
     fn assert_index_matches(index: &WriteIndex, expected: &BTreeMap<WriteId, Entry>) {
         let entry_count = expected.len();
         assert_eq!(index.len(), entry_count);
 
-        // The index stores each author's entries in blocks, and merges small blocks. We therefore
-        // expect blocks of at least the minimum size, but allow one small block per author.
+        // The index stores each author's (writing replica's) entries in blocks, and merges small
+        // blocks. So we expect blocks of the minimum size or more, plus one small block per author.
         let regular_blocks_max = entry_count / BLOCK_ENTRIES_MIN;
         let small_blocks_max = authors().len();
         let block_count = index.blocks.len();
@@ -229,7 +240,8 @@ mod tests {
             "{block_count} blocks of {entry_count} entries"
         );
 
-        // Range queries return the same entries as in the reference map.
+        // Range queries must return the same entries as the expected map. We try all writes, a
+        // single write, a range over several blocks, and a range that extends past the last write.
         let ranges = [(1, WRITES_PER_AUTHOR), (5, 5), (100, 230), (WRITES_PER_AUTHOR, u64::MAX)];
         for author in authors() {
             for (first, last) in ranges {

@@ -5,7 +5,9 @@ use super::random::Random;
 use crate::clock::Now;
 use crate::crdt::{Envelope, MemberId};
 
-/// Context for one call to a replica's gossip logic: the time, the live members, and the messages to send.
+/// Inputs and outputs for handling one gossip event, such as a received message or a timer.
+///
+/// It provides the time and the live members, and collects the messages to send.
 pub(super) struct CallContext<'a> {
     pub now: Now,
     /// Other members that the failure detector does not report as down, sorted by id.

@@ -45,7 +45,9 @@ pub(super) struct Disseminator {
     pusher: Pusher,
     fetcher: Fetcher,
     lag_trackers: BTreeMap<MemberId, LagTracker>,
-    /// Member that last received a hash of this replica's writes. The members take turns in the order of ids.
+    /// Member to which this replica sent its last summary (a hash of its writes).
+    ///
+    /// The next summary goes to the member with the next greater id.
     last_summary_receiver: MemberId,
     gossip_round_due_ms: u64,
     summary_due_ms: u64,
@@ -61,9 +63,8 @@ impl Disseminator {
             fetcher: Fetcher::new(),
             lag_trackers: BTreeMap::new(),
 
-            // The other members take turns to receive a summary (a hash) of our writes, in the
-            // order of their ids. We pretend that we had the last turn, so that node 3, for
-            // example, begins with node 4.
+            // We regularly send a hash of our writes to one member, going round in the order of
+            // ids. Starting from our own id makes node 3, for example, send to node 4 first.
             last_summary_receiver: own_id,
 
             // All periodic tasks are due at once, so the first tick runs them.
@@ -86,20 +87,20 @@ impl Disseminator {
         }
     }
 
-    /// Passes a message to the replica, sends the reply, and forwards any new writes.
+    /// Lets the replica handle a peer's message, and passes new writes on to other members.
     fn handle_envelope(&mut self, envelope: Envelope, context: &mut CallContext<'_>) {
         // Let our replica process the message, and send its reply if it has one.
         let sender = envelope.from;
         let now_ms = context.now.monotonic_ms;
-        let mut handled = self.replica.handle(envelope, context.now);
-        if let Some(reply) = handled.reply.take() {
+        let mut result = self.replica.handle(envelope, context.now);
+        if let Some(reply) = result.reply.take() {
             self.send_reply(reply, context);
         }
 
-        // If the message listed the ids of all the sender's writes, the replica returns that list.
-        // We use it to measure the replication lag, and to fetch any writes that we lack.
-        let is_behind_sender = handled.is_behind;
-        if let Some(sender_writes) = handled.into_sender_writes() {
+        // Some messages list the ids of all the sender's writes. We use that list to measure the
+        // replication lag, and to fetch any writes that we lack.
+        let is_behind_sender = result.is_behind;
+        if let Some(sender_writes) = result.into_sender_writes() {
             self.track_lag(sender, &sender_writes, now_ms);
             if is_behind_sender {
                 self.fetcher.schedule_fetch(sender.member, sender_writes, now_ms);
@@ -125,13 +126,15 @@ impl Disseminator {
     fn finish_fetch_if_complete(&mut self, context: &mut CallContext<'_>) {
         let Some(fetch) = self.fetcher.take_completed(&self.replica) else { return };
 
-        // Other members may lack the fetched writes too, but we don't push fetched writes.
+        // Other members may lack the fetched writes too. We'll send a few members the ids of all
+        // our writes, so that they can fetch what they lack.
         let has_new_writes = fetch.write_ids_at_start != *self.replica.received_writes();
         if has_new_writes {
-            self.pusher.note_unpushed_writes();
+            self.pusher.schedule_digest();
         }
 
-        // A replica that has not joined yet needs more data, so fetch from the next member at once.
+        // A new replica joins the cluster once it has fetched the cluster's data. If this fetch
+        // wasn't enough for that, we start the next one at once.
         if !self.replica.has_joined() {
             self.fetcher.fetch_missing_writes(&mut self.replica, context);
         }
@@ -142,7 +145,8 @@ impl Disseminator {
         let now_ms = context.now.monotonic_ms;
 
         // Gossip runs in rounds. In each round, we send the ids of recent writes to a few members,
-        // which can then request those that they lack. We also fetch the writes that we lack.
+        // which can then request those that they lack. Ending the round ages those writes, so that
+        // we eventually stop announcing them. We also fetch the writes that we lack.
         if now_ms >= self.gossip_round_due_ms {
             self.gossip_round_due_ms = now_ms + GOSSIP_ROUND_MS;
             self.replica.handle_tick(context.now);
@@ -155,11 +159,14 @@ impl Disseminator {
         if now_ms >= self.summary_due_ms {
             self.summary_due_ms = now_ms + SUMMARY_INTERVAL_MS;
             self.send_summary(context);
+
+            // At the same interval, we refresh the replication lag of each peer.
             for tracker in self.lag_trackers.values_mut() {
                 tracker.update_in_sync_time(self.replica.received_writes(), now_ms);
             }
         }
 
+        // Garbage-collect the tombstones of deletes that all members have received.
         if now_ms >= self.tombstone_gc_due_ms {
             self.tombstone_gc_due_ms = now_ms + TOMBSTONE_GC_INTERVAL_MS;
             self.replica.drop_tombstones(TOMBSTONES_PER_GC_MAX, context.now);
@@ -190,8 +197,7 @@ impl Disseminator {
         Some(tracker.lag(self.replica.received_writes(), now_ms))
     }
 
-    /// Returns the time at which to call [`Disseminator::tick`] next, on the monotonic clock in
-    /// milliseconds.
+    /// Returns the monotonic time in milliseconds at which [`Disseminator::tick`] is due next.
     pub fn due_ms(&self) -> u64 {
         let timer_due_ms =
             self.gossip_round_due_ms.min(self.summary_due_ms).min(self.tombstone_gc_due_ms);
@@ -201,7 +207,7 @@ impl Disseminator {
         }
     }
 
-    /// Updates the replication lag of a peer that has reported which writes it has.
+    /// Updates the measured replication lag of `peer`, given the writes that it has just reported.
     fn track_lag(&mut self, peer: Author, peer_writes: &WriteIdSet, now_ms: u64) {
         // A peer is identified by its member id and an incarnation number, which changes when it
         // restarts after losing data. Its earlier reports are only valid in the same incarnation.

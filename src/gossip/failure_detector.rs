@@ -35,10 +35,12 @@ const FORGET_AFTER: Duration = Duration::from_hours(24);
 /// Interval in milliseconds at which this node contacts one seed address to discover other nodes.
 const SEED_CONTACT_INTERVAL_MS: u64 = 10_000;
 
-/// Interval in milliseconds at which this node contacts all seed addresses while it knows no running node.
+/// Interval in milliseconds at which an isolated node retries its configured contact addresses.
+///
+/// A node is isolated while it knows of no other running node.
 const ISOLATED_SEED_CONTACT_INTERVAL_MS: u64 = 500;
 
-/// Last known state of another node: its description, and whether it is running.
+/// Last known state of another node: its id, address and metadata, and whether it is running.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownPeer {
     /// The node, with the address and metadata that it last published.
@@ -258,7 +260,9 @@ impl Runtime<Peer> for SwimRuntime {
     }
 }
 
-/// Returns the settings of SWIM, as described in `docs/design/gossip.md`.
+/// Returns the settings of SWIM, the protocol that detects failed nodes by pinging them.
+///
+/// `docs/design/gossip.md` describes the protocol.
 fn swim_config() -> Config {
     let non_zero = |count| NonZeroUsize::new(count).expect("the count is not 0");
     Config {
@@ -318,7 +322,7 @@ mod tests {
         format!("host:{id}")
     }
 
-    /// Returns a node that knows only the address of node 1.
+    /// Creates the failure detector of a test node, which finds the cluster by contacting node 1.
     fn new_node(id: u64, start_number: u64) -> FailureDetector {
         let me = Peer::new(MemberId(id), start_number, &address(id), Bytes::new());
         let mut node = FailureDetector::new(me, id);
@@ -433,7 +437,7 @@ mod tests {
 
     /// Returns a packet that notifies the receiver that it was declared down.
     fn declared_down_packet(sender: &Peer, receiver: &Peer) -> Vec<u8> {
-        // This is the library's name for "you were declared down".
+        // `TurnUndead` is the `foca` crate's name for the message "you were declared down".
         let message = foca::Message::TurnUndead;
         let header = foca::Header {
             src: sender.clone(),
@@ -457,7 +461,7 @@ mod tests {
         let old_identity = cluster.identity_of(1);
         let packet = declared_down_packet(&cluster.identity_of(2), &old_identity);
 
-        // Nodes 2 and 3 crash while the packet is in transit, so it's node 1's last packet.
+        // Nodes 2 and 3 crash while the packet is in transit. Node 1 will receive no other packet.
         cluster.crash(2);
         cluster.crash(3);
 
@@ -467,8 +471,8 @@ mod tests {
         let new_identity = cluster.identity_of(1);
         assert!(new_identity.renewal > old_identity.renewal, "the node has a new identity");
 
-        // Renewing the identity pauses node 1's pings. Node 1 must resume them by itself, or it
-        // would never detect the two crashes.
+        // The failure detection library stops pinging when a node renews its identity. Node 1 must
+        // restart the pings by itself, or it would never detect the two crashes.
         cluster.run_for_ms(30_000);
         assert!(cluster.live_nodes_seen_by(1).is_empty());
     }

@@ -16,27 +16,27 @@ use crate::crdt::{MemberId, Replica, WriteIdSet};
 /// Time in milliseconds that a replica waits for missing writes before it fetches them.
 const FETCH_DELAY_MS: u64 = 400;
 
-/// Time in milliseconds during which a replica avoids fetching from a member that timed out.
+/// Time in milliseconds for which a member that timed out is avoided as a source of missing writes.
 const AVOID_MEMBER_MS: u64 = 10_000;
 
-/// Fetches the writes that a replica lacks from other members.
+/// Decides when a replica fetches its missing writes, and from which member.
 #[derive(Debug)]
 pub(super) struct Fetcher {
     pending: Option<PendingFetch>,
     scheduled: Option<ScheduledFetch>,
-    /// Members that timed out, each with the time until which it is avoided.
+    /// Members whose responses timed out. No fetch is scheduled from them until the given time.
     avoided_until_ms: BTreeMap<MemberId, u64>,
-    /// True until the replica has started to fetch missing writes for the first time.
+    /// True if the replica has just started, and has not asked any member for missing writes yet.
     needs_initial_fetch: bool,
 }
 
-/// Plan to fetch missing writes from a member that is ahead of this replica.
+/// A delayed request for missing writes, to be sent to a member that is ahead of this replica.
 #[derive(Debug)]
 struct ScheduledFetch {
     source: MemberId,
-    /// Ids of all writes that the source member has.
+    /// Ids of all writes that the member to fetch from has reported having.
     source_writes: WriteIdSet,
-    /// Time at which the fetch starts, unless the missing writes have arrived by then.
+    /// Time at which to ask the member for its writes, unless they have arrived by other means.
     due_ms: u64,
 }
 
@@ -62,19 +62,22 @@ impl Fetcher {
         self.scheduled = Some(ScheduledFetch { source, source_writes, due_ms });
     }
 
-    /// Records that a chunk of missing data has arrived, and that the next chunk was requested.
+    /// Restarts the timeout of the running fetch, because the other member has just responded.
     pub fn record_response(&mut self, now_ms: u64) {
         if let Some(fetch) = &mut self.pending {
             fetch.record_response(now_ms);
         }
     }
 
-    /// Removes and returns the running fetch of missing writes, if the replica expects no more data for it.
+    /// Takes the record of the current request for missing writes, if all its data has arrived.
+    ///
+    /// Returns None while the replica is still waiting for data.
     pub fn take_completed(&mut self, replica: &Replica) -> Option<PendingFetch> {
         if is_awaiting_data(replica) { None } else { self.pending.take() }
     }
 
-    /// Retries a request for missing writes that has timed out, or starts a new fetch if needed.
+    /// Fetches the replica's missing writes: starts a fetch, or retries one that has timed
+    /// out.
     pub fn fetch_missing_writes(&mut self, replica: &mut Replica, context: &mut CallContext<'_>) {
         // A replica fetches missing writes from one other member at a time, the source. The pending
         // fetch is over once all of its data has arrived, or if its source has gone down.
@@ -127,8 +130,9 @@ impl Fetcher {
         // will do.
         if self.needs_initial_fetch || !replica.has_joined() {
             let source = self.choose_any_live_member(context);
-            let must_try_again = source.is_none();
-            self.needs_initial_fetch = must_try_again;
+
+            // If no member is live, we try again next time.
+            self.needs_initial_fetch = source.is_none();
             return source;
         }
 
@@ -137,8 +141,9 @@ impl Fetcher {
             return Some(source);
         }
 
-        // Third, when a member reports writes that we lack, we schedule it as a source for later.
-        self.take_scheduled_source_if_due(replica, context)
+        // Third, a member may have reported writes that we lack. We scheduled a fetch from that
+        // member at the time, and it may be due now.
+        self.poll_scheduled_fetch(replica, context)
     }
 
     /// Chooses a random responsive member whose data the replica has not copied yet.
@@ -152,8 +157,10 @@ impl Fetcher {
         context.random.choose(candidates)
     }
 
-    /// Removes the scheduled fetch if it is due, and returns its source if it is worth running.
-    fn take_scheduled_source_if_due(
+    /// Returns the member from which a scheduled fetch of missing writes should start now, if any.
+    ///
+    /// A fetch that is due is removed from the schedule, even if it is no longer needed.
+    fn poll_scheduled_fetch(
         &mut self,
         replica: &Replica,
         context: &CallContext<'_>,

@@ -17,9 +17,9 @@ pub struct Lag {
     pub missing: u64,
     /// Number of local writes that the peer has not confirmed receiving.
     pub unconfirmed: u64,
-    /// Milliseconds since the local replica and the peer were last in sync, or 0 if they are now.
+    /// Milliseconds for which the local replica and the peer have been out of sync; 0 if in sync.
     pub apart_ms: u64,
-    /// Age of the peer's last report of its writes, in milliseconds.
+    /// Milliseconds since the peer last told this replica which writes it has received.
     pub told_ms: u64,
 }
 
@@ -38,17 +38,19 @@ impl Lag {
 /// Measures the replication lag between the local replica and one peer.
 #[derive(Debug)]
 pub(super) struct LagTracker {
-    /// Replica whose lag is measured. It gets a new identity each time it loses data.
+    /// Identity of the peer replica. A replica gets a new identity each time it loses its data.
     pub peer_identity: Author,
-    /// Ids of the writes that the peer has received, according to its reports.
+    /// Ids of all writes that the peer has confirmed receiving.
     peer_writes: WriteIdSet,
     last_report_ms: u64,
     checkpoint: Checkpoint,
-    /// Latest time for which the local replica and the peer have all of each other's writes.
+    /// Time up to which the local replica and the peer are known to be in sync.
+    ///
+    /// Both of them now have every write that either was known to have at that time.
     last_in_sync_ms: u64,
 }
 
-/// All writes that the local replica or the peer had at one moment.
+/// Union of the local replica's writes and another replica's writes, recorded at one moment.
 #[derive(Debug)]
 struct Checkpoint {
     writes: WriteIdSet,
@@ -56,15 +58,15 @@ struct Checkpoint {
 }
 
 impl LagTracker {
-    /// Starts to measure the replication lag of a peer, from the first report of its writes.
+    /// Creates a tracker for a peer's replication lag. `peer_writes` is what the peer has so far.
     pub fn new(
         peer_identity: Author,
         peer_writes: WriteIdSet,
         own_writes: &WriteIdSet,
         now_ms: u64,
     ) -> Self {
-        // The checkpoint lists all writes that we or the peer have now. Once both sides have
-        // received all of these writes, we'll know that they are in sync up to the present moment.
+        // The checkpoint lists all writes that we or the peer have now. Once both replicas have
+        // received all of those writes, we'll count the replicas as in sync up to `now_ms`.
         let checkpoint = Checkpoint::new(own_writes, &peer_writes, now_ms);
         Self {
             peer_identity,
@@ -76,7 +78,7 @@ impl LagTracker {
         }
     }
 
-    /// Records which writes the peer has received.
+    /// Handles a report in which the peer lists the writes that it has received.
     pub fn handle_report(
         &mut self,
         peer_writes: &WriteIdSet,
@@ -99,7 +101,7 @@ impl LagTracker {
         }
 
         // While clients keep writing, one side is always a little ahead. So we also compare both
-        // sides with a checkpoint, which lists the writes that existed at some earlier time. For
+        // sides with a checkpoint: the union of both sides' writes at some earlier time. For
         // example, once both sides have every write from before 10:00, they are in sync up to
         // 10:00. We then take a new checkpoint.
         let have_both_reached_checkpoint = self.checkpoint.writes.is_subset(&self.peer_writes)
@@ -139,7 +141,7 @@ mod tests {
     const A: Author = Author { member: MemberId(1), incarnation: Incarnation(1) };
     const B: Author = Author { member: MemberId(2), incarnation: Incarnation(1) };
 
-    /// Writes that one replica has: how many were made by replica A, and how many by replica B.
+    /// Set of test writes, given as the number of writes made by each of two replicas, A and B.
     #[derive(Clone, Copy)]
     struct Writes {
         made_by_a: u64,
@@ -154,13 +156,13 @@ mod tests {
         }
     }
 
-    /// Replica A, which tracks the lag between itself and replica B.
+    /// Test fixture: a replica named A, which measures its replication lag to a peer named B.
     struct ReplicaA {
         writes: Writes,
         tracker: LagTracker,
     }
 
-    /// A [`Lag`] with the field names that the tests use.
+    /// Replication lag between the test replicas A and B, with fields that name the lagging side.
     #[derive(Debug, PartialEq)]
     struct Measured {
         a_lacks: u64,
@@ -170,7 +172,7 @@ mod tests {
     }
 
     impl ReplicaA {
-        /// Returns replica A just after B has reported the same writes as A has.
+        /// Creates test replica A, which knows that its peer B has exactly the same `writes`.
         fn in_sync_with_b(writes: Writes, now_ms: u64) -> Self {
             Self { writes, tracker: LagTracker::new(B, writes.ids(), &writes.ids(), now_ms) }
         }
@@ -205,8 +207,8 @@ mod tests {
             Measured { a_lacks: 0, b_lacks: 0, out_of_sync_ms: 0, report_age_ms: 1_000 }
         );
 
-        // At 9.0 s, the two are still in sync. Then A makes a new write, so `out_of_sync_ms` starts
-        // to count from 9.0 s.
+        // At 9.0 s, A's periodic check notes that the two are still in sync. Then A makes a new
+        // write. `out_of_sync_ms` counts from the last time that they were seen in sync, 9.0 s.
         a.run_periodic_check_at(9_000);
         a.writes.made_by_a += 1;
         assert_eq!(
@@ -240,7 +242,8 @@ mod tests {
 
     #[test]
     fn lag_under_continuous_writes_grows_only_if_the_peer_falls_behind() {
-        // Replica A measures the lag between itself and replica B, which reports once a second.
+        // Replica A measures the lag between itself and replica B. Once a second, B reports which
+        // writes it has. At the start, neither replica has any writes.
         let (start_ms, report_interval_ms) = (0, 1_000);
         let mut a = ReplicaA::in_sync_with_b(Writes { made_by_a: 0, made_by_b: 0 }, start_ms);
 
@@ -271,7 +274,7 @@ mod tests {
 
     #[test]
     fn outdated_report_causes_no_lag() {
-        // Replica A knows that replica B has the same writes as A.
+        // Replica B regularly reports to replica A which writes it has. So far, both have the same.
         let start_ms = 0;
         let mut a = ReplicaA::in_sync_with_b(Writes { made_by_a: 2, made_by_b: 2 }, start_ms);
 
@@ -279,8 +282,8 @@ mod tests {
         let now_ms = start_ms + 10;
         a.receive_report_from_b(Writes { made_by_a: 1, made_by_b: 1 }, now_ms);
 
-        // A must not conclude that B lacks any writes. A report's age counts from its arrival, so
-        // even this delayed report has age 0.
+        // Replica A must not conclude that B lacks any writes. `report_age_ms` counts from the
+        // arrival of the last report, so it is 0 even though that report was delayed.
         assert_eq!(
             a.lag_at(now_ms),
             Measured { a_lacks: 0, b_lacks: 0, out_of_sync_ms: 0, report_age_ms: 0 }

@@ -23,12 +23,14 @@ const PULL: u8 = 3;
 const VOLATILE: u8 = 0;
 const DURABLE: u8 = 1;
 
-/// Selects one of the two replicas of a node. Each namespace is stored in one of them.
+/// Kind of a CRDT replica: in memory only (volatile), or saved on disk (durable).
+///
+/// A node runs one replica of each kind, and each namespace is stored in one of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ReplicaKind {
     /// Replica in memory only. A node that restarts gets the data from other nodes.
     Volatile,
-    /// Replica on disk.
+    /// Replica that saves its data on disk, so that the data survives a restart.
     Durable,
 }
 
@@ -47,13 +49,13 @@ impl ReplicaKind {
 pub(super) enum Message {
     /// Packet for the failure detector, such as a ping.
     FailureDetector(Bytes),
-    /// Message for this node's durable or volatile replica.
+    /// Message for one of this node's two CRDT replicas: the in-memory one or the on-disk one.
     Replica(ReplicaKind, Incoming),
 }
 
 /// A message that a replica receives from another member.
 pub(super) enum Incoming {
-    /// Message of the CRDT protocol, for example with new writes.
+    /// Message that the CRDT replica handles itself, such as new writes or a request for entries.
     Envelope(Box<Envelope>),
     /// Announces the ids of the sender's recent writes.
     Hint { from: MemberId, write_ids: WriteIdSet },
@@ -64,11 +66,11 @@ pub(super) enum Incoming {
 /// A message that a replica sends to another member.
 #[derive(Debug)]
 pub(super) enum Outgoing {
-    /// Message of the CRDT protocol, for example with new writes.
+    /// Message that the CRDT replica has built itself, such as new writes or a request for entries.
     Envelope(Envelope),
     /// Announces the ids of recent writes, so that the receiver can request the writes it lacks.
     Hint { to: MemberId, write_ids: WriteIdSet },
-    /// Requests writes that the receiver has announced and this replica lacks.
+    /// Asks another member to send the writes with the given ids, after it has announced them.
     Pull { to: MemberId, write_ids: WriteIdSet },
 }
 
@@ -145,8 +147,8 @@ impl Outgoing {
     }
 }
 
-/// Encodes a packet of the failure detector as a gossip message.
-pub(super) fn encode_swim_packet(packet: &[u8]) -> Bytes {
+/// Wraps a packet of the failure detector in a gossip message.
+pub(super) fn encode_failure_detector_packet(packet: &[u8]) -> Bytes {
     let mut writer = Writer::with_capacity(packet.len() + 1);
     writer.byte(FAILURE_DETECTOR_PACKET);
     writer.raw(packet);

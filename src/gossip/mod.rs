@@ -52,5 +52,5 @@ pub use peer::Peer;
 
 pub use crate::old_names::gossip::*;
 
-/// Number of members to which a replica sends each new write or announcement.
+/// Number of members to which a replica sends a new write, or a list of recent write ids.
 const FANOUT: usize = 3;

@@ -16,7 +16,7 @@ use super::call_context::CallContext;
 use super::dissemination::Disseminator;
 use super::failure_detector::{FailureDetector, KnownPeer};
 use super::lag::Lag;
-use super::message::{Message, Outgoing, ReplicaKind, encode_swim_packet};
+use super::message::{Message, Outgoing, ReplicaKind, encode_failure_detector_packet};
 use super::peer::Peer;
 use super::random::Random;
 use crate::clock::{Now, UnixMillis};
@@ -29,7 +29,7 @@ use crate::value::Encoded;
 /// A message that the caller must send to another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transmit {
-    /// Id of the receiving node, or 0 if only its address is known.
+    /// Id of the node to send the message to. The id 0 stands for any node at `address`.
     pub to: MemberId,
     /// Address of the receiver, if gossip knows it.
     pub address: Option<Arc<str>>,
@@ -40,7 +40,7 @@ pub struct Transmit {
 /// A node that takes part in gossip.
 pub struct Node {
     failure_detector: FailureDetector,
-    /// The running replicas, each with the logic that spreads its writes.
+    /// One disseminator for each running replica. It owns the replica and spreads its writes.
     disseminators: BTreeMap<ReplicaKind, Disseminator>,
     /// All other members of the cluster. Empty if this node is not a member.
     other_members: BTreeSet<MemberId>,
@@ -52,7 +52,9 @@ pub struct Node {
 }
 
 impl Node {
-    /// Creates a node without replicas. `seed` determines its random choices.
+    /// Creates a gossip node. Its CRDT replicas are added afterwards, with `start`.
+    ///
+    /// `seed` initializes the node's random number generator.
     #[must_use]
     pub fn new(me: Peer, seed: u64) -> Self {
         Self {
@@ -74,7 +76,8 @@ impl Node {
 
     /// Adds a replica that has just started, so that gossip spreads its writes.
     ///
-    /// Call [`Node::set_list`] afterwards.
+    /// The caller must then pass the member list to [`Node::set_list`], so that the node knows
+    /// which members to gossip with.
     pub fn start(&mut self, kind: ReplicaKind, replica: Replica, now: Now) {
         self.disseminators.insert(kind, Disseminator::new(replica, now));
     }
@@ -84,10 +87,10 @@ impl Node {
         self.disseminators.remove(&kind).map(|disseminator| disseminator.replica)
     }
 
-    /// Changes all replicas to a newer member list, which the caller must have saved on disk.
+    /// Installs a newer list of the cluster's members. The caller must have saved it on disk.
     ///
     /// # Panics
-    /// If a replica has a newer list.
+    /// Panics if a replica already has a newer list.
     pub fn set_list(&mut self, list: &MemberList, now: Now) {
         // A node that is not a member exchanges no writes with members.
         let mut others = list.members.clone();
@@ -98,13 +101,13 @@ impl Node {
         }
     }
 
-    /// Writes a value to the durable or the volatile replica, and starts to spread the write.
+    /// Writes a value to the local replica selected by `kind`, and starts to replicate the write.
     ///
     /// # Errors
-    /// If the replica rejects the write.
+    /// Fails if the replica rejects the write.
     ///
     /// # Panics
-    /// If the replica was not started.
+    /// Panics if the replica was not started.
     pub fn put(
         &mut self,
         kind: ReplicaKind,
@@ -156,7 +159,7 @@ impl Node {
         Ok(())
     }
 
-    /// Runs the due timers of the failure detector and the replicas. Call it at [`Node::due_ms`].
+    /// Runs all timers that have expired. Call it at the time that [`Node::due_ms`] returns.
     pub fn tick(&mut self, now: Now) {
         self.failure_detector.tick(now.monotonic_ms);
         self.queue_failure_detector_packets();
@@ -180,13 +183,14 @@ impl Node {
         self.outbox.pop_front()
     }
 
-    /// Returns the durable replica's next batch of changes to write to disk, with its sequence
-    /// number.
+    /// Returns the next log record that the caller must save on disk, with its sequence number.
     pub fn poll_record(&mut self) -> Option<(u64, Bytes)> {
         self.disseminators.get_mut(&ReplicaKind::Durable)?.replica.poll_record()
     }
 
-    /// Reports that all log records up to `number` are on disk, so their writes may be sent.
+    /// Notifies the node that all log records up to `number` are on disk.
+    ///
+    /// The node then starts to send the writes in those records to other members.
     pub fn handle_durable(&mut self, number: u64, now: Now) {
         self.with_disseminator(ReplicaKind::Durable, now, |disseminator, context| {
             disseminator.replica.handle_durable(number);
@@ -194,28 +198,32 @@ impl Node {
         });
     }
 
-    /// Returns a new upper limit for the timestamps of this node's writes, to be reserved on disk.
+    /// Returns the time up to which this node wants to reserve timestamps for future writes.
     ///
-    /// The caller saves this limit on disk, then passes it to [`Node::reserve`]. Returns None if
-    /// the current limit is sufficient, or if the local clock is wrong.
+    /// Reserving prevents the reuse of a timestamp after a restart. The caller saves the time on
+    /// disk, then passes it to [`Node::reserve`]. Returns None if enough timestamps are still
+    /// reserved, or if the local clock is wrong.
     #[must_use]
     pub fn wanted_reservation(&self, now: Now) -> Option<UnixMillis> {
-        // Writes may only use timestamps that are reserved on disk, so that a restart never repeats
-        // one. Each replica wants to reserve them up to some time, and the latest time covers all.
-        let wanted_time = |replica: &Replica| replica.wanted_reservation(now);
+        // Writes may only use timestamps below a limit that is saved on disk, so that a restart
+        // never repeats one. All our replicas share one limit, so we take the highest they want.
+        let wanted_limit = |replica: &Replica| replica.wanted_reservation(now);
 
-        // If our clock is wrong, a wanted time may be far in the future. A replica can check the
-        // clock once it has received messages from other members, so we prefer such replicas.
+        // A replica derives its limit from our clock, which may be far ahead. A replica that knows
+        // other members' clocks notices that, and then wants no new limit. So if we have such
+        // replicas, we only ask them.
         if self.can_check_clock(now) {
             let checking_replicas = self.replicas().filter(|replica| replica.can_check_clock(now));
-            return checking_replicas.filter_map(wanted_time).max();
+            return checking_replicas.filter_map(wanted_limit).max();
         }
 
         // No replica can check the clock, so we have to trust it.
-        self.replicas().filter_map(wanted_time).max()
+        self.replicas().filter_map(wanted_limit).max()
     }
 
-    /// Returns true if this node can compare its clock with another member's, or is the only member.
+    /// Returns true if this node knows another member's clock, and can check its own against it.
+    ///
+    /// A node that is the only member needs no check, and also returns true.
     #[must_use]
     pub fn can_check_clock(&self, now: Now) -> bool {
         self.replicas().any(|replica| replica.can_check_clock(now))
@@ -223,17 +231,18 @@ impl Node {
 
     /// Returns a time later than every write of this node, or None if no replica has started.
     ///
-    /// After a clean stop, the caller may pass this time to the next start as
-    /// [`StartOptions::reserved`](crate::crdt::StartOptions::reserved).
+    /// After a clean stop, the caller may restart the replicas with this time as
+    /// [`StartOptions::reserved`](crate::crdt::StartOptions::reserved). Their clocks then need not
+    /// jump ahead over timestamps that were never used.
     #[must_use]
     pub fn first_unused_time(&self) -> Option<UnixMillis> {
         self.replicas().map(Replica::timestamp_upper_bound).max()
     }
 
-    /// Reserves the timestamps before `until` for writes. The caller must have saved `until` on
-    /// disk.
+    /// Allows this node's writes to use timestamps before `until`.
     ///
-    /// A restarted node continues at the saved time, so it never uses a timestamp twice.
+    /// The caller must first save `until` on disk. After a restart, the node's clock starts at the
+    /// saved time, so no timestamp is used twice.
     pub fn reserve(&mut self, until: UnixMillis) {
         for disseminator in self.disseminators.values_mut() {
             disseminator.replica.reserve(until);
@@ -246,10 +255,9 @@ impl Node {
         self.disseminators.get(&kind).map(|disseminator| &disseminator.replica)
     }
 
-    /// Returns the replication lag between a local replica and every other member, sorted by
-    /// member.
+    /// Returns the replication lag to each other member, which counts missing writes on both sides.
     ///
-    /// Members that have not reported their writes yet are omitted.
+    /// The result is sorted by member id. It omits members that have not reported their writes yet.
     pub fn lags(&self, kind: ReplicaKind, now: Now) -> impl Iterator<Item = (MemberId, Lag)> {
         let disseminator = self.disseminators.get(&kind);
         self.other_members.iter().filter_map(move |member| {
@@ -258,7 +266,7 @@ impl Node {
         })
     }
 
-    /// Returns the description of this node that it sends to other nodes.
+    /// Returns this node's own id, address and metadata, as other nodes see them.
     #[must_use]
     pub fn me(&self) -> &Peer {
         self.failure_detector.me()
@@ -284,7 +292,7 @@ impl Node {
         &mut disseminator.expect("the replica was started before the write").replica
     }
 
-    /// Calls `action` on a replica's [`Disseminator`], and queues the resulting messages.
+    /// Runs `action` on the gossip logic of one replica, and queues the messages that it sends.
     fn with_disseminator(
         &mut self,
         kind: ReplicaKind,
@@ -324,7 +332,7 @@ impl Node {
 
     fn queue_failure_detector_packets(&mut self) {
         while let Some((receiver, packet)) = self.failure_detector.poll_transmit() {
-            let bytes = encode_swim_packet(&packet);
+            let bytes = encode_failure_detector_packet(&packet);
             self.outbox.push_back(Transmit {
                 to: receiver.id,
                 address: Some(receiver.address),

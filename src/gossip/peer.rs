@@ -36,35 +36,37 @@ const GOSSIP_TAG: u8 = 8;
 const BROADCAST_TAG: u8 = 9;
 const TURN_UNDEAD_TAG: u8 = 10;
 
-/// Error for data that does not fit into a packet.
+/// Error that the encoder returns when a packet is too full for the next item.
 ///
-/// It is a `DecodeError` because a codec has only one error type.
+/// The `foca` crate allows a codec only one error type, so encoding also uses `DecodeError`.
 const PACKET_FULL: DecodeError = DecodeError { what: "room for another part", offset: 0 };
 
 /// Identity, address and metadata of a node, as the node announces them through gossip.
 ///
-/// Of two announcements of the same node, the one with the greater `(start, renewal)` is newer.
+/// A node announces a newer `Peer` after each restart, and after it was wrongly declared down.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Peer {
     /// Unique node id. Never 0.
     pub id: MemberId,
-    /// Restart counter of the node: a number that grows each time the node starts.
+    /// Number of the node's current start. Each restart gets a greater number.
     pub start: u64,
-    /// Number of times that the node has announced itself again, because others had wrongly declared it down.
+    /// Number of times that the node has renewed its identity since it started.
     ///
-    /// A restart resets it to 0.
+    /// A node renews its identity to rejoin the cluster after it was wrongly declared down.
     pub renewal: u64,
     /// Address at which other nodes reach this one.
     pub address: Arc<str>,
-    /// Metadata that the node publishes. Gossip does not interpret it.
+    /// Data that the node publishes about itself. Gossip passes it on without interpreting it.
     pub about: Bytes,
 }
 
 impl Peer {
-    /// Creates the identity of a starting node. `start_number` must grow with each restart.
+    /// Creates the description that a node announces to other nodes when it starts.
+    ///
+    /// `start_number` must grow with each restart, so that the newest description wins.
     ///
     /// # Panics
-    /// If the id is 0, or if the address or the metadata is too long.
+    /// Panics if the id is 0, or if the address or the metadata is too long.
     #[must_use]
     pub fn new(id: MemberId, start_number: u64, address: &str, metadata: Bytes) -> Self {
         assert_ne!(id, UNKNOWN_ID, "a node has an id greater than 0");
@@ -81,9 +83,8 @@ impl Peer {
         address: &str,
         metadata: Bytes,
     ) -> Self {
-        // A peer's identity has two counters: `start` grows each time the node starts, and
-        // `renewal` each time it rejoins after being wrongly declared down. `about` holds what the
-        // node publishes about itself.
+        // A node renews its identity each time it rejoins after being wrongly declared down. The
+        // field names are public API and can't change, so three differ from the parameter names.
         let address = Arc::from(address);
         Self { id, start: restart_counter, renewal: renewal_count, address, about: metadata }
     }
@@ -95,6 +96,7 @@ impl Peer {
 
     /// Returns a placeholder identity for a node that is known only by its address.
     pub(super) fn from_address(address: &str) -> Self {
+        // We don't know the node's id, counters or metadata, so we leave them zero or empty.
         Self { id: UNKNOWN_ID, start: 0, renewal: 0, address: address.into(), about: Bytes::new() }
     }
 
@@ -150,7 +152,8 @@ pub(super) struct PeerCodec {
 impl PeerCodec {
     fn read_header(&self, reader: &mut Reader) -> Result<Header<Peer>, DecodeError> {
         let sender = Peer::read(reader)?;
-        // A node that is wrongly suspected to be down raises its incarnation to prove otherwise.
+        // Each node has a counter, its incarnation. If others wrongly suspect that the node is
+        // down, it raises the counter, so that its "I'm alive" overrides the older suspicion.
         let sender_incarnation = read_incarnation(reader)?;
         let mut receiver = Peer::read(reader)?;
 
@@ -234,20 +237,21 @@ impl Codec<Peer> for PeerCodec {
 }
 
 fn write_message(writer: &mut Writer, message: &Message<Peer>) {
-    // These are the messages of the SWIM failure detector, as the `foca` crate names them. Each
-    // starts with a tag for its type.
+    // A message about an indirect probe consists of a type tag, a probe number and a peer.
     let mut write_indirect = |tag, probe_number: &u8, peer: &Peer| {
         writer.byte(tag);
         writer.byte(*probe_number);
         peer.write(writer);
     };
+
+    // These are the messages of the SWIM failure detector, as the `foca` crate names them.
     match message {
         // Node A probes node B with a ping, and B acknowledges it with the same probe number.
         Message::Ping(probe_number) => writer.raw(&[PING_TAG, *probe_number]),
         Message::Ack(probe_number) => writer.raw(&[ACK_TAG, *probe_number]),
 
-        // If B doesn't respond, A probes it indirectly through a helper node, in four steps. The
-        // messages between A and the helper name B, and those between the helper and B name A.
+        // If B doesn't respond, A probes it indirectly through a helper node, in four steps. Each
+        // message carries the peer that is neither its sender nor its receiver.
         Message::PingReq { target: node_b, probe_number } => {
             write_indirect(PING_REQ_TAG, probe_number, node_b); // A to helper
         }

@@ -15,7 +15,9 @@ const TIMEOUT_ROUND_TRIPS: u64 = 3;
 /// Maximum number of retries of a request to a member that has not responded yet.
 const RETRIES_MAX: u32 = 3;
 
-/// Maximum number of retries of a request to a member that has responded before, and may be slow.
+/// Maximum number of retries of a request once the other member has responded at least once.
+///
+/// That member is probably just slow, so it gets more retries than a silent member.
 const RETRIES_MAX_AFTER_RESPONSE: u32 = 6;
 
 /// An unfinished fetch of missing writes from another member.
@@ -29,7 +31,7 @@ pub(super) struct PendingFetch {
     /// Number of times that the current request for missing writes was repeated.
     retries: u32,
     timeout_ms: u64,
-    /// True if the member from which the writes are fetched has responded at least once.
+    /// True if the other member has answered at least one request of this fetch.
     has_responded: bool,
 }
 

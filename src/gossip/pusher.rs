@@ -17,19 +17,25 @@ use crate::limits::GOSSIP_PUSHED_BYTES_MAX;
 /// Minimum interval between two batches of new writes, in milliseconds.
 const PUSH_INTERVAL_MS: u64 = 10;
 
-/// Sends a replica's new writes to a few members, and announces the writes to further members.
+/// Spreads a replica's new writes by gossip.
+///
+/// A few members get each write in full. Further members get only its id, and can request it.
 #[derive(Debug)]
 pub(super) struct Pusher {
     recent_writes: RecentWrites,
-    /// Writes requested in the current gossip round, so that none is requested twice.
+    /// Ids of the writes that this replica has just requested, so that it does not ask twice.
+    ///
+    /// The set is cleared several times a second, in case a request was lost.
     requested_writes: WriteIdSet,
     /// Members that are next to receive gossip, in random order. Refilled when all have had a turn.
     next_receivers: Vec<MemberId>,
-    /// True if the replica has new writes that are not pushed: large ones, or fetched ones.
-    has_unpushed_writes: bool,
+    /// True if this replica must send a few members a digest, the list of all its write ids.
+    ///
+    /// That is how members learn of writes that are too large to gossip, or were fetched in bulk.
+    must_send_digest: bool,
     /// Earliest time at which the next batch of writes may be sent.
     next_push_ms: u64,
-    /// True if the rate limit is holding back new writes, which a timer must send later.
+    /// True if new writes are waiting for the rate limit, so that a timer must push them later.
     needs_timer_for_next_push: bool,
 }
 
@@ -39,7 +45,7 @@ impl Pusher {
             recent_writes: RecentWrites::default(),
             requested_writes: WriteIdSet::default(),
             next_receivers: Vec::new(),
-            has_unpushed_writes: false,
+            must_send_digest: false,
             next_push_ms: now_ms,
             needs_timer_for_next_push: false,
         }
@@ -62,21 +68,23 @@ impl Pusher {
             self.push_to_random_members(writes, replica, context);
         }
 
-        // We never push certain writes, such as those with large values. If we have any, we send a
-        // few members the ids of all our writes instead, so that they can fetch what they lack.
-        if self.has_unpushed_writes {
-            self.has_unpushed_writes = false;
+        // Some writes never go through the queue above, or are too large to push. Members learn of
+        // them from a digest, a list of all our write ids, and then fetch what they lack.
+        if self.must_send_digest {
+            self.must_send_digest = false;
             self.next_push_ms = now_ms + PUSH_INTERVAL_MS;
-            self.send_all_write_ids(replica, context);
+            self.send_digest(replica, context);
         }
     }
 
-    /// Notes that some new writes are not pushed. Members get the ids of all writes instead.
-    pub const fn note_unpushed_writes(&mut self) {
-        self.has_unpushed_writes = true;
+    /// Schedules a digest: a message that lists the ids of all writes that this replica has.
+    ///
+    /// A few members get the digest, and can then fetch the writes that they lack.
+    pub const fn schedule_digest(&mut self) {
+        self.must_send_digest = true;
     }
 
-    /// Returns the time at which rate-limited writes may be sent, or None if no writes are waiting.
+    /// Returns the time at which a push that the rate limit has delayed is due, if there is one.
     pub fn delayed_push_due_ms(&self) -> Option<u64> {
         self.needs_timer_for_next_push.then_some(self.next_push_ms)
     }
@@ -95,7 +103,7 @@ impl Pusher {
         }
     }
 
-    /// Ends a gossip round.
+    /// Ends one period of gossip: ages the cached writes, and forgets which writes were requested.
     pub fn end_round(&mut self) {
         // Recent writes are cached for a limited number of gossip rounds, so age them by one.
         self.recent_writes.end_round();
@@ -137,7 +145,7 @@ impl Pusher {
         }
     }
 
-    /// Sends writes to a few random members, and caches the writes for later announcements.
+    /// Sends writes to a few random members, and caches them so that others can request them later.
     fn push_to_random_members(
         &mut self,
         mut writes: Vec<PushedWrite>,
@@ -152,11 +160,12 @@ impl Pusher {
             writes.retain(|write| write.entry.write_id().author == this_replica);
         }
 
-        // We don't push large writes, because members would receive them several times.
+        // We don't push large writes, because members would receive them several times. Instead, we
+        // send a digest (a list of our write ids), so that members can fetch what they lack.
         let is_small = |write: &PushedWrite| write.entry.size() <= GOSSIP_PUSHED_BYTES_MAX;
         let (small_writes, large_writes): (Vec<_>, Vec<_>) = writes.into_iter().partition(is_small);
         if !large_writes.is_empty() {
-            self.note_unpushed_writes();
+            self.schedule_digest();
         }
         if small_writes.is_empty() {
             return;
@@ -166,14 +175,14 @@ impl Pusher {
             send_writes(member, &small_writes, replica, context);
         }
 
-        // The pushes may miss some members. So we remember the writes for a few gossip rounds, in
-        // which we offer them to further members. A larger cluster needs more rounds.
+        // The pushes may miss some members. So we cache the writes, and announce their ids to
+        // further members for a few rounds. A larger cluster needs more announcement rounds.
         let rounds = announcement_rounds(context.live_members.len());
         self.recent_writes.add(small_writes, rounds);
     }
 
-    /// Sends a digest (the ids of all received writes) to a few random members.
-    fn send_all_write_ids(&mut self, replica: &Replica, context: &mut CallContext<'_>) {
+    /// Sends the ids of all writes that this replica has to a few random members.
+    fn send_digest(&mut self, replica: &Replica, context: &mut CallContext<'_>) {
         for member in self.choose_receivers(context) {
             if let Some(digest) = replica.digest(member, context.now) {
                 context.send(digest);
@@ -181,7 +190,9 @@ impl Pusher {
         }
     }
 
-    /// Chooses up to [`FANOUT`] random live members. Every member gets a turn before any repeats.
+    /// Chooses up to [`FANOUT`] random live members to gossip to.
+    ///
+    /// Across calls, each member is chosen once before any member is chosen a second time.
     fn choose_receivers(&mut self, context: &mut CallContext<'_>) -> Vec<MemberId> {
         let count = FANOUT.min(context.live_members.len());
         let mut chosen = Vec::with_capacity(count);

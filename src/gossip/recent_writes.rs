@@ -10,9 +10,9 @@ use super::FANOUT;
 use crate::crdt::{PushedWrite, WriteId, WriteIdSet};
 use crate::limits::{CRDT_CHUNK_BYTES, GOSSIP_CACHE_BYTES_MAX};
 
-/// Number of gossip rounds for which a write stays cached after its id was last announced.
+/// Number of extra gossip rounds for which a write stays cached, to serve late requests.
 ///
-/// Members whose requests arrive late can then still get the write.
+/// They begin when the replica stops advertising the write's id to other members.
 const ROUNDS_FOR_LATE_REQUESTS: u32 = 5;
 
 /// Cache of recently sent writes, oldest first. Its total size is limited.
@@ -25,7 +25,7 @@ pub(super) struct RecentWrites {
 #[derive(Debug)]
 struct CachedWrite {
     write: PushedWrite,
-    /// Number of gossip rounds until the write is evicted from the cache.
+    /// Number of gossip rounds for which this write stays in the cache of recently sent writes.
     rounds_left: u32,
 }
 
@@ -46,7 +46,9 @@ impl RecentWrites {
         }
     }
 
-    /// Returns the cached writes with the requested ids, and those that have overwritten a requested write.
+    /// Returns the cached writes with the requested ids.
+    ///
+    /// If a cached write has overwritten a requested write, the result contains that newer write.
     pub fn find(&self, requested: &WriteIdSet) -> Vec<PushedWrite> {
         let is_requested =
             |write: &&PushedWrite| own_and_superseded_ids(write).any(|id| requested.contains(id));
@@ -54,7 +56,7 @@ impl RecentWrites {
         writes.filter(is_requested).cloned().collect()
     }
 
-    /// Returns the ids of the cached writes that must still be announced to other members.
+    /// Returns the ids of the recent writes that this replica should still advertise to its peers.
     pub fn ids_to_announce(&self) -> WriteIdSet {
         // In its final rounds, a write is cached only to serve late requests.
         let to_announce =
@@ -82,7 +84,7 @@ fn own_and_superseded_ids(write: &PushedWrite) -> impl Iterator<Item = WriteId> 
     write.superseded.iter().copied().chain([write.entry.write_id()])
 }
 
-/// Returns for how many gossip rounds a write must be announced to reach almost every member.
+/// Returns the number of gossip rounds needed for a write's id to reach almost every member.
 pub(super) fn announcement_rounds(other_members: usize) -> u32 {
     let receivers_per_round = other_members.clamp(1, FANOUT);
     let receivers_per_round = u32::try_from(receivers_per_round).expect("the fanout is small");
@@ -91,7 +93,7 @@ pub(super) fn announcement_rounds(other_members: usize) -> u32 {
     total_rounds - 1
 }
 
-/// Returns to how many members each member must gossip a write, so that it very likely reaches all.
+/// Returns how many peers each member must inform, so that a write very likely reaches everyone.
 fn receivers_needed(cluster_size: usize) -> u32 {
     // If each of n members informs ln(n) + k others, some member is missed with probability e^-k.
     // With k = 7, that is 0.1%.

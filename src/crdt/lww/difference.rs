@@ -38,7 +38,7 @@ impl LwwMap {
         Box::new(matching.take(limit).map(|indexed| self.full_entry(indexed).clone()))
     }
 
-    /// Finds the entries of the given writes through the index by write id, and sorts them by key.
+    /// Looks up the entry of each write id in an index, and returns the entries sorted by key.
     ///
     /// Returns only the first `limit` entries after `after_key`.
     fn look_up_writes(

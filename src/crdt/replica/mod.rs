@@ -39,15 +39,15 @@ pub struct Replica {
     options: Options,
     /// Counter that increases each time the member restarts.
     restart_counter: u64,
-    /// Newest state. A durable replica may not have saved all of it yet.
+    /// Current entries and bookkeeping of this replica, including changes that are not on disk yet.
     state: ReplicaState,
-    /// Sequence number of this replica's latest write. It starts again at 0 when the member loses data.
+    /// Number of writes that this replica has made. It restarts at 0 if the replica loses its data.
     write_counter: u64,
     /// Clock that timestamps this replica's writes.
     clock: HybridClock,
     /// Estimates of the other members' clocks, to detect a wrong local clock.
     peer_clocks: PeerClocks,
-    /// Changes to save on disk, or None for an in-memory replica.
+    /// Journal that tracks which changes are on disk, or None for an in-memory replica.
     journal: Option<Journal>,
     /// Ids of the new writes that wait to be pushed to other members, by key.
     push_queue: OrdMap<QualifiedKey, Vec<WriteId>>,
@@ -55,20 +55,25 @@ pub struct Replica {
     exchange: Option<Exchange>,
     exchanges_started: u64,
     postponed_writes: PostponedWrites,
-    /// Tombstone after which the next garbage collection continues.
+    /// Last tombstone that garbage collection has examined. The next scan resumes after it.
     tombstone_cursor: Option<Entry>,
-    /// Set if a newer process runs with the same member id. Contains that process's incarnation number.
+    /// Set once this replica learns that a newer process has taken over its member id.
+    ///
+    /// To replace that process, the member must restart with a restart counter above this value.
     superseded_by: Option<Incarnation>,
     /// Number of times that this replica rejected a timestamp as too far in the future.
     future_timestamp_count: u64,
-    /// Number of times that another replica had the same writes but different values, which indicates a bug.
+    /// Number of times that this replica found that its values differed from a peer's values,
+    /// although both had received the same writes. More than 0 indicates a bug.
     divergence_count: u64,
 }
 
 /// Writes that a replica has rejected for now, because their timestamps are too far in the future.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct PostponedWrites {
-    /// For each rejected write, the time at which the replica may request it again.
+    /// Time at which each postponed write may be fetched from a peer again.
+    ///
+    /// By then, the local clock is close enough to the write's timestamp.
     retry_times: OrdMap<WriteId, UnixMillis>,
 }
 
@@ -96,8 +101,8 @@ impl Replica {
         let identity =
             Author { member: start_options.member, incarnation: start_options.new_incarnation() };
 
-        // If we reuse the saved data, we have less to copy from the other members. But data from
-        // before the previous incarnation may contain values that were deleted long ago.
+        // Reusing the saved data leaves less to copy from the other members. But we only reuse data
+        // from the previous incarnation. Older data could bring back values deleted long ago.
         let saved = saved.filter(|saved| saved.author().incarnation == previous_incarnation);
         let clock_time = saved.as_ref().map(|saved| saved.clock_time).unwrap_or_default();
         let reusable_data = saved.map(|saved| saved.state);
@@ -124,8 +129,9 @@ impl Replica {
     }
 
     fn from_saved_state(start: &StartOptions, saved: SavedState) -> Self {
-        // New timestamps must be later than all from before the restart. So the clock starts after
-        // both the saved limit on our own timestamps, and the latest timestamp that we had seen.
+        // A new write must get a later timestamp than every write before the restart. Our own
+        // writes were all below the saved timestamp limit, so the clock starts there. It then
+        // advances to the saved clock time, which also covers the writes that we had received.
         let mut clock =
             HybridClock::new(start.options.clock_bound_ms, start.saved_timestamp_limit());
         clock.resume(saved.clock_time);
@@ -164,6 +170,8 @@ impl Replica {
             return;
         }
         assert!(old_list.epoch < list.epoch, "a new member list has a greater epoch");
+
+        // Expire the values that are due, while we can still check our clock against all members.
 
         self.expire_values(now);
 
@@ -361,9 +369,9 @@ impl Replica {
         &self.committed_state().map
     }
 
-    /// Returns the ids of all received writes, even if they were overwritten since.
+    /// Returns the ids of all writes that this replica has received, including overwritten writes.
     ///
-    /// For a durable replica, the set contains only writes that are on disk.
+    /// If the replica saves its data on disk, a write counts only once it is saved.
     #[must_use]
     pub fn received_writes(&self) -> &WriteIdSet {
         &self.committed_state().received_writes
@@ -375,19 +383,21 @@ impl Replica {
         self.state.known_to_all()
     }
 
-    /// Returns the identity under which this replica writes. It changes each time the member loses data.
+    /// Returns this replica's identity as a writer. The identity changes if the replica loses data.
     #[must_use]
     pub fn author(&self) -> Author {
         self.state.author()
     }
 
-    /// Returns true if the replica `author` is known to have since lost data and restarted.
+    /// Returns true if `author` is an old identity of a member.
+    ///
+    /// A member gets a new identity each time it restarts after losing data.
     #[must_use]
     pub fn is_outdated(&self, author: Author) -> bool {
         self.state.is_outdated(author)
     }
 
-    /// Returns the version of the current member list.
+    /// Returns the epoch of the current member list, a number that grows with each change.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         self.state.member_list.epoch
@@ -419,7 +429,9 @@ impl Replica {
         self.state.map.advance(trusted_time);
     }
 
-    /// Returns the time at which a read checks deadlines. It ignores a wall clock that was set back.
+    /// Returns the current time for deciding whether a value has expired.
+    ///
+    /// That is `now`, unless the wall clock was set back: an expired value must stay expired.
     fn read_time(&self, now: UnixMillis) -> UnixMillis {
         now.max(self.state.map.expiry_clock())
     }
@@ -444,7 +456,7 @@ impl PostponedWrites {
         self.remove_if(|write_id, _retry_time| writes.contains(write_id));
     }
 
-    /// Stops postponing the writes that match a predicate, so that the replica may request them again.
+    /// Removes each postponed write for which `should_remove(write_id, retry_time)` is true.
     fn remove_if(&mut self, should_remove: impl Fn(WriteId, UnixMillis) -> bool) {
         let writes = self.retry_times.iter().map(|(id, retry_time)| (*id, *retry_time));
         self.retry_times =

@@ -32,6 +32,8 @@ impl Replica {
         if !self.is_outdated(sender) {
             self.peer_clocks.report(sender.member.0, envelope.sender_wall_clock(), now);
         }
+
+        // Expire the values that are due, so that we handle the message with up-to-date data.
         self.expire_values(now);
 
         let reply_with = |reply| MessageResult { reply, ..MessageResult::default() };
@@ -40,12 +42,12 @@ impl Replica {
                 self.handle_push(sender, pushes, now);
                 MessageResult::default()
             }
-            // Replicas report which writes they have. `Digest` lists all of the write ids, while
-            // `Summary` only carries a hash of that list.
+            // Replicas report which writes they have. A `Digest` message carries the full report,
+            // while a `Summary` message only carries a hash of it.
             Body::Digest(full_report) => self.handle_report(sender, &full_report),
             Body::Summary(summary) => self.handle_summary(sender, summary, now),
             Body::WantDigest => reply_with(self.digest(sender.member, now)),
-            // A replica fetches the entries that it lacks in a series of requests and responses.
+            // A replica fetches missing entries with requests (`Ask`) and responses (`Answer`).
             Body::Ask(request) => reply_with(self.handle_request(sender, request, now)),
             Body::Answer(response) => reply_with(self.handle_response(sender, *response, now)),
         }
@@ -62,14 +64,14 @@ impl Replica {
         }
     }
 
-    /// Merges a pushed write, and forwards it to other members if it changes the map.
+    /// Merges a new write that a peer has sent, and passes it on if it changes this replica's data.
     fn merge_pushed_write(&mut self, push: PushedWrite, now: Now) {
         let PushedWrite { entry, superseded: overwritten_ids } = push;
         let write_id = entry.write_id();
         let is_new = !self.state.received_writes.contains(write_id);
 
-        // Ignore a write that we're already fetching from a peer. The peer may know of a later
-        // delete, in which case the pushed value is stale.
+        // Ignore a write that we're already fetching from a peer. That peer may have deleted the
+        // key since, and merging the pushed write would then bring the deleted value back.
         if is_new && self.is_fetching_write(write_id) {
             return;
         }
@@ -89,7 +91,8 @@ impl Replica {
             newly_received_ids.push(write_id);
         }
 
-        // If the write has changed our map, other members may lack it too, so we push it onwards.
+        // If the write has changed our map, other members may lack it too. So we push it onwards,
+        // along with the ids of the writes that it has overwritten.
         if merged == MergeResult::Changed {
             self.add_to_push_queue(&entry.key(), newly_received_ids);
         }
@@ -102,21 +105,21 @@ impl Replica {
         write_ids
     }
 
-    /// Returns true if this replica is copying entries from a peer that had the write at the start.
+    /// Returns true if a running fetch from a peer already covers this write.
     ///
-    /// A push of such a write is unsafe. Say the peer has received "put x" and "delete x", and has
-    /// dropped the tombstone. If a late push delivered "put x", nothing would delete x again.
+    /// The write must then not be accepted from anywhere else. Say it is "put x", and the peer has
+    /// since deleted x and dropped the tombstone. If we merged the put, x would come back for good.
     fn is_fetching_write(&self, write_id: WriteId) -> bool {
-        self.exchange.as_ref().is_some_and(|exchange| exchange.includes(write_id))
+        self.exchange.as_ref().is_some_and(|exchange| exchange.covers_write(write_id))
     }
 
-    /// Handles a report that lists the writes which another replica has received.
+    /// Handles a report in which another replica lists the writes that it has received.
     fn handle_report(&mut self, sender: Author, report: &ReplicaReport) -> MessageResult {
         if !self.state.accepts_message(sender, MessageKind::Report) || report.from != sender {
             return MessageResult::default();
         }
 
-        // The report may reveal that a newer process has taken over our own member id.
+        // If the sender knows of a newer process with our member id, we must stop serving clients.
         self.reject_clients_if_superseded(report);
 
         // It also shows which members have restarted without their data (each such restart begins
@@ -124,6 +127,7 @@ impl Replica {
         self.state.record_incarnations(report);
         self.state.record_reported_writes(report);
 
+        // Replicas with the same writes must have the same values. We count violations as bugs.
         if self.has_diverged_from(report) {
             self.divergence_count += 1;
         }
@@ -146,9 +150,9 @@ impl Replica {
             && peer_report.permanent_values_hash() != self.state.map.permanent_values_hash()
     }
 
-    /// Returns true if this replica lacks any of the given writes.
+    /// Returns true if this replica lacks any of the given writes and could accept it now.
     ///
-    /// Writes that it has postponed because of a timestamp in the future do not count.
+    /// The replica cannot accept a write whose timestamp is too far ahead of the local clock.
     fn needs_any_of(&self, writes: &WriteIdSet) -> bool {
         let missing = writes.difference(&self.state.received_writes);
         if missing.is_empty() {
@@ -158,7 +162,7 @@ impl Replica {
         !missing.is_subset(&postponed)
     }
 
-    /// Handles the short form of another replica's report.
+    /// Handles a summary, a message in which another replica sends a hash of the writes it has.
     fn handle_summary(&mut self, sender: Author, summary: Summary, now: Now) -> MessageResult {
         // A report lists all writes that its sender has received. A summary is a short report, with
         // only a hash of that list, so we accept it whenever we would accept a report.
@@ -199,8 +203,9 @@ impl Replica {
         // requester had confirmed, since it may have lost them.
         self.state.record_incarnation(requester);
 
-        // We respond from the committed state, which a crash can't take back. The incarnation that
-        // we just recorded may not have reached that state yet. If so, the requester must retry.
+        // We respond from the committed state, that is, from `self.state` as last saved. If the
+        // requester's incarnation isn't saved yet, we send nothing. The requester will time out and
+        // repeat its request.
         let committed = self.committed_state();
         if committed.incarnation_of(requester.member) < requester.incarnation {
             return None;
@@ -212,9 +217,9 @@ impl Replica {
         Some(self.envelope(requester.member, Body::Answer(Box::new(response)), now))
     }
 
-    /// Handles a response to this replica's request for missing entries, and returns the next request.
+    /// Handles a peer's response to a request for missing entries, and returns the next request.
     ///
-    /// Returns None if the copying has ended, or if the response is ignored.
+    /// Returns None if there is nothing more to request, or if the response is ignored.
     fn handle_response(
         &mut self,
         server: Author,
@@ -230,8 +235,9 @@ impl Replica {
         let report = response.server_report();
         self.reject_clients_if_superseded(report);
 
-        // Advance our clock to the latest time in the response. If that is too far in the future,
-        // we postpone the entries from the future, merge the others, and end the exchange.
+        // Advance our clock to the latest timestamp in the response. The clock refuses a timestamp
+        // that is too far in the future. In that case, we leave the entries with such timestamps
+        // for later, merge the others, and end the exchange.
         let clock_update = self.clock.observe(response.latest_time(), now.wall);
         if clock_update.is_err() {
             self.future_timestamp_count += 1;
@@ -240,28 +246,31 @@ impl Replica {
             return None;
         }
 
-        // Our clock has now caught up with all of the server's writes. If we've postponed any of
-        // them earlier, we can accept them now.
+        // The clock update succeeded, so none of the server's writes is too far in the future. If
+        // we postponed any of them earlier for that reason, we can accept them now.
         self.postponed_writes.stop_postponing(report.received_writes());
 
         // Apply the response, and return the next request to send, if any.
         self.continue_exchange(exchange, response, now)
     }
 
-    /// Takes the running exchange out of the replica, or returns None if the response is ignored.
+    /// Takes the state of the running fetch out of `self`, if `response` answers its last request.
+    ///
+    /// Returns None for any other response, such as a delayed or duplicate one.
     fn take_exchange_if_response_matches(
         &mut self,
         sender: Author,
         response: &ExchangeResponse,
     ) -> Option<Exchange> {
         // An exchange is a series of requests and responses with one peer. First, check that we
-        // accept the response's sender, and that the response really describes that sender.
+        // accept messages from the sender, and that the response names the same sender.
         let is_sender_accepted = self.state.accepts_message(sender, MessageKind::ExchangeResponse);
         if !is_sender_accepted || !response.is_from(sender) {
             return None;
         }
 
-        // Ignore a delayed response to a request that we sent before we lost our data.
+        // We get a new identity whenever we lose our data. Ignore a delayed response to a request
+        // that we made under an earlier identity.
         if !self.is_requester_of(response) {
             return None;
         }
@@ -274,16 +283,18 @@ impl Replica {
         response.request_id().requester == self.author()
     }
 
-    /// Applies a valid response with missing data. Returns the next request, or None if the copying is over.
+    /// Applies the entries that a peer has sent in a response, and returns the next request.
+    ///
+    /// Returns None if there is nothing more to fetch from the peer.
     fn continue_exchange(
         &mut self,
         mut exchange: Exchange,
         response: ExchangeResponse,
         now: Now,
     ) -> Option<Envelope> {
-        // This exchange (a series of requests to one server) skips the writes that were too far in
-        // our future when it began. Our clock has since caught up with the server. So if we still
-        // need a skipped write, we start a new exchange, which will request that write.
+        // An exchange is a series of requests with which we copy entries from a server. At its
+        // start, we asked the server to skip writes whose timestamps we couldn't accept yet. If we
+        // need one of those writes now, we must start a new exchange that doesn't skip it.
         let server_writes = response.server_report().received_writes();
         if exchange.skips_needed_write(&self.state.received_writes, server_writes) {
             return Some(self.start_exchange(exchange.server, now));
@@ -303,9 +314,9 @@ impl Replica {
         }
     }
 
-    /// Merges the acceptable entries of a response that has a timestamp too far in the future.
+    /// Merges the entries of a response, except those with timestamps too far in the future.
     ///
-    /// The replica requests the skipped entries again later.
+    /// The replica requests those entries again later.
     fn merge_usable_entries(&mut self, response: &ExchangeResponse, now: Now) {
         // A replica that is still joining the cluster must not merge a partial copy of the data.
         if !self.state.has_joined {
@@ -325,7 +336,7 @@ impl Replica {
         }
     }
 
-    /// Stops requesting, for now, those entries whose timestamps are too far in the future.
+    /// Excludes entries from the next fetches if their timestamps are too far in the future.
     fn postpone_future_entries(&mut self, entries: &[Entry], now: Now) {
         for entry in entries {
             let is_too_far_ahead = self.clock.check(entry.stamp().time, now.wall).is_err();
@@ -335,7 +346,9 @@ impl Replica {
         }
     }
 
-    /// Stops requesting an entry until the local clock is close enough to the entry's timestamp.
+    /// Leaves an entry with a future timestamp out of this replica's requests to its peers.
+    ///
+    /// The entry is requested again once the local clock is close enough to accept the timestamp.
     fn postpone(&mut self, entry: &Entry) {
         let retry_times = &mut self.postponed_writes.retry_times;
         if retry_times.len() >= CRDT_REFUSED_MAX {
@@ -346,9 +359,9 @@ impl Replica {
         retry_times.insert(entry.write_id(), retry_time);
     }
 
-    /// Detects from a peer's report that a newer process runs with this replica's member id.
+    /// Makes this replica reject clients if a peer reports that a newer process has replaced it.
     ///
-    /// From then on, calls fail with [`ReplicaRejection::Superseded`](super::ReplicaRejection::Superseded).
+    /// Calls then fail with [`ReplicaRejection::Superseded`](super::ReplicaRejection::Superseded).
     fn reject_clients_if_superseded(&mut self, report: &ReplicaReport) {
         let Some(&reported) = report.incarnations.get(&self.state.own_id) else { return };
         if reported > self.state.author().incarnation {

@@ -10,33 +10,37 @@ use crate::clock::{Now, UnixMillis};
 use crate::crdt::saved_state::SavedState;
 
 impl Replica {
-    /// Returns true if this replica can compare its clock with another member's, or is the only member.
+    /// Returns true if this replica knows another member's clock, and can check its own against it.
+    ///
+    /// A replica that is the only member needs no check, and also returns true.
     #[must_use]
     pub fn can_check_clock(&self, now: Now) -> bool {
         self.state.is_only_member() || self.peer_clocks.is_any_known(now)
     }
 
-    /// Returns a new upper limit for this replica's timestamps, which the caller should reserve on disk.
+    /// Returns the time up to which this replica wants to reserve timestamps for future writes.
     ///
-    /// The caller saves this time on disk, then passes it to [`Replica::reserve`]. Returns None if enough
-    /// reserved timestamps are left, or if the clock is wrong.
+    /// Reserving prevents the reuse of a timestamp after a restart. The caller saves the time on
+    /// disk, then passes it to [`Replica::reserve`]. Returns None if enough timestamps are still
+    /// reserved, or if the clock is wrong.
     #[must_use]
     pub fn wanted_reservation(&self, now: Now) -> Option<UnixMillis> {
         self.clock.wanted_reservation(now.wall, || self.peer_clocks.median(now))
     }
 
-    /// Allows the replica to use timestamps before `until`.
+    /// Reserves all timestamps before `until`, so that this replica may use them for writes.
     ///
-    /// The caller must have saved `until` on disk. A restarted replica continues from that time, so it never
-    /// uses a timestamp twice.
+    /// The caller must first save `until` on disk. After a restart, the replica's clock starts at
+    /// the saved time, so no timestamp is used twice.
     pub fn reserve(&mut self, until: UnixMillis) {
         self.clock.reserve(until);
     }
 
-    /// Returns an upper bound on the timestamps of all writes that this member has made.
+    /// Returns an upper bound on the timestamps of all writes that this replica has made.
     ///
-    /// After a clean stop, the caller may pass the bound to the next start as
-    /// [`StartOptions::reserved`](super::StartOptions::reserved).
+    /// After a clean stop, the caller may restart the replica with this bound as
+    /// [`StartOptions::reserved`](super::StartOptions::reserved). The clock then need not jump
+    /// ahead over timestamps that were never used.
     #[must_use]
     pub fn timestamp_upper_bound(&self) -> UnixMillis {
         self.clock.first_unused_time()
@@ -44,8 +48,8 @@ impl Replica {
 
     /// Returns the sequence number and the bytes of the next log record to save on disk.
     ///
-    /// Returns None if nothing has changed, if too many records are still being saved, or for an in-memory
-    /// replica.
+    /// Returns None if nothing has changed since the previous record, or if too many records are
+    /// still being saved. An in-memory replica always returns None.
     pub fn poll_record(&mut self) -> Option<(u64, Bytes)> {
         let record_number = self.journal.as_ref()?.next_record_number();
         let current = self.to_saved_state(record_number);
@@ -60,7 +64,9 @@ impl Replica {
         }
     }
 
-    /// Returns a snapshot of the state on disk, as `(number of the last log record in it, bytes)`.
+    /// Encodes the replica's saved state as a snapshot, and returns `(record_number, bytes)`.
+    ///
+    /// The snapshot replaces all log records up to and including `record_number`.
     #[must_use]
     pub fn snapshot(&self) -> (u64, Bytes) {
         let saved = match &self.journal {
@@ -71,10 +77,10 @@ impl Replica {
         (saved.last_record_number, saved.encode_snapshot())
     }
 
-    /// Returns a snapshot that the caller may save in place of a very large log record.
+    /// Encodes a snapshot that includes even the log records that are not on disk yet.
     ///
-    /// The result is `(number of the newest log record, bytes)`, and the snapshot includes that record.
-    /// Returns None for an in-memory replica.
+    /// If the newest record is very large, the caller can save this snapshot instead. Returns that
+    /// record's sequence number and the snapshot, or None for an in-memory replica.
     #[must_use]
     pub fn snapshot_for_record(&self) -> Option<(u64, Bytes)> {
         let newest = self.journal.as_ref()?.newest_state();

@@ -13,12 +13,14 @@ use crate::limits::{CRDT_QUEUE_KEYS_MAX, CRDT_QUEUED_IDS_PER_KEY_MAX};
 const WRITE_ID_BYTES: usize = 12;
 
 impl Replica {
-    /// Takes the next batch of new writes from the push queue, or returns None if no write is ready.
+    /// Takes the next batch of new writes to send to other members, if any are waiting.
+    ///
+    /// A replica that saves its data on disk holds each write back until the write is saved.
     pub fn poll_push(&mut self) -> Option<Vec<PushedWrite>> {
         let committed_state = self.committed_state();
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
-        let mut handled_keys = Vec::new();
+        let mut ids_left_by_key = Vec::new();
 
         // For each key, the push queue lists the ids of the writes that we have yet to send.
         for (key, write_ids) in &self.push_queue {
@@ -31,13 +33,13 @@ impl Replica {
             if committed_ids.is_empty() {
                 continue;
             }
-            handled_keys.push((key.clone(), uncommitted_ids));
+            ids_left_by_key.push((key.clone(), uncommitted_ids));
 
             // A missing entry was deleted and then garbage-collected, so there is nothing to push.
             let Some(entry) = committed_state.map.entry(key) else { continue };
 
-            // One push covers all committed writes of the key. It carries the newest entry, and
-            // just names the other ids as superseded, since their values no longer matter.
+            // One push covers all committed writes of the key. Only the newest value matters, so
+            // the push carries that entry, and lists the older writes' ids in `superseded`.
             let push = PushedWrite::new(entry, committed_ids);
             let superseded_id_bytes = push.superseded.len() * WRITE_ID_BYTES;
             batch_bytes += key.as_bytes().len() + entry.size() + superseded_id_bytes;
@@ -45,7 +47,7 @@ impl Replica {
         }
 
         // Only the uncommitted writes stay in the queue.
-        for (key, uncommitted_ids) in handled_keys {
+        for (key, uncommitted_ids) in ids_left_by_key {
             self.set_queued_ids(key, uncommitted_ids);
         }
         if batch.is_empty() { None } else { Some(batch) }
@@ -73,7 +75,7 @@ impl Replica {
 
     /// Returns a digest message, which lists the ids of all writes that this replica has received.
     ///
-    /// Returns None if this replica has not joined the cluster yet, or was removed.
+    /// Returns None if this replica has not joined the cluster yet, or is no longer a member.
     #[must_use]
     pub fn digest(&self, to: MemberId, now: Now) -> Option<Envelope> {
         if !self.may_send_reports() {
@@ -83,10 +85,10 @@ impl Replica {
         Some(self.envelope(to, Body::Digest(Box::new(report)), now))
     }
 
-    /// Returns a summary message, which contains a hash of the writes that this replica has received.
+    /// Returns a message with a hash of this replica's write ids, for a peer to compare.
     ///
-    /// A receiver with a different hash requests the full list of writes. Returns None if this replica has
-    /// not joined the cluster yet, or was removed.
+    /// If the hashes differ, the peer asks for the ids themselves. Returns None if this replica has
+    /// not joined the cluster yet, or is no longer a member.
     #[must_use]
     pub fn summary(&self, to: MemberId, now: Now) -> Option<Envelope> {
         // Replicas regularly report to each other which writes they have. A summary is the short
@@ -100,13 +102,17 @@ impl Replica {
         Some(self.envelope(to, Body::Summary(summary), now))
     }
 
-    /// Returns true if this replica may report its received writes to other members.
+    /// Returns true if this replica has joined the cluster and is still a member.
+    ///
+    /// Only then may it report to other members which writes it has.
     fn may_send_reports(&self) -> bool {
         let state = self.committed_state();
         state.has_joined && state.is_member()
     }
 
-    /// Starts an exchange with `server`, abandons any running one, and returns the first request.
+    /// Starts to fetch missing entries from the member `server`, and returns the first request.
+    ///
+    /// Such a fetch is called an exchange. Any earlier exchange is abandoned.
     pub fn start_exchange(&mut self, server: MemberId, now: Now) -> Envelope {
         // In an exchange, we copy all entries that we lack from another member, the server. We
         // count exchanges from 1 after each restart, so a unique id also needs our restart counter.
@@ -126,9 +132,9 @@ impl Replica {
         request
     }
 
-    /// Returns the unanswered request for missing entries again, so that the caller can retransmit it.
+    /// Returns this replica's latest request for entries, so that the caller can resend it.
     ///
-    /// Returns None if the replica is not copying entries from another replica.
+    /// Returns None if the replica is not fetching entries from a peer.
     #[must_use]
     pub fn repeat_request(&self, now: Now) -> Option<Envelope> {
         let exchange = self.exchange.as_ref()?;
@@ -146,12 +152,14 @@ impl Replica {
         self.exchange.as_ref().map(|exchange| exchange.server)
     }
 
-    /// Returns the members whose data this replica must still copy after its start.
+    /// Returns the members that this replica must still ask for their data.
+    ///
+    /// A replica that is new or has lost data catches up by fetching from every other member.
     pub fn members_to_ask(&self) -> impl Iterator<Item = MemberId> {
         self.state.members_to_ask()
     }
 
-    /// Queues writes of a key to be pushed to other members.
+    /// Queues new writes for sending to other members. All of the writes must be to `key`.
     pub(super) fn add_to_push_queue(
         &mut self,
         key: &QualifiedKey,
@@ -179,7 +187,9 @@ impl Replica {
 }
 
 impl PushedWrite {
-    /// Creates a write to push from a key's newest entry. The other ids in `queued_ids` count as superseded.
+    /// Builds the update that sends a key's newest entry to other replicas.
+    ///
+    /// The update also lists the key's other queued writes, which that entry has overwritten.
     fn new(newest: &Entry, queued_ids: Vec<WriteId>) -> Self {
         let newest_id = newest.write_id();
         let superseded = queued_ids.into_iter().filter(|id| *id != newest_id).collect();

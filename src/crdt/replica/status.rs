@@ -10,9 +10,11 @@ pub struct Status {
     pub author: Author,
     /// Version of the current member list.
     pub epoch: u64,
-    /// True if the replica has joined the cluster, and serves clients.
+    /// True once the replica has copied the cluster's data and may serve clients.
     pub has_joined: bool,
-    /// True if the replica's data is whole: it has copied the missing entries from every other member.
+    /// True if the replica has caught up with every other member since it last lost its data.
+    ///
+    /// Until then, another member may hold old writes that this replica has never seen.
     pub is_whole: bool,
     /// Members that block the garbage collection of tombstones, because they may not have received them.
     pub blocking: Vec<MemberId>,
@@ -22,11 +24,12 @@ pub struct Status {
     pub tombstones: usize,
     /// Number of tombstones that this replica has garbage-collected so far.
     pub dropped: u64,
-    /// Number of times that two different values had the same timestamp, which indicates a bug.
+    /// Number of faults in which two different values had the same timestamp. Should be 0.
     pub faults: u64,
     /// Number of times that this replica rejected a timestamp as too far in the future.
     pub from_future: u64,
-    /// Number of times that another replica's values differed, although it had received the same writes.
+    /// Number of times that this replica and a peer had received the same writes, but stored
+    /// different values.
     ///
     /// More than 0 indicates a bug or faulty memory.
     pub divergences: u64,
@@ -43,15 +46,17 @@ impl Replica {
             has_joined: state.has_joined,
             is_whole: state.has_exchanged_with_all(),
 
-            // Each key in the map is one last-writer-wins register.
+            // The map stores each key as one last-writer-wins register.
             registers: state.map.len(),
 
-            // Progress of the garbage collection of tombstones.
+            // Garbage collection: how many tombstones remain, how many were dropped, and which
+            // members block the dropping of more.
             tombstones: state.map.tombstones_len(),
             dropped: state.dropped_tombstones.count,
             blocking: state.members_blocking_tombstone_removal(),
 
-            // Counts of anomalies, which all stay at 0 in a healthy cluster.
+            // Three anomalies, which never occur in a healthy cluster: two values with the same
+            // timestamp, replicas whose values differ, and timestamps too far in the future.
             faults: state.map.conflict_count(),
             divergences: self.divergence_count,
             from_future: self.future_timestamp_count,

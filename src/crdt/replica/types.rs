@@ -14,7 +14,9 @@ use crate::limits::{CRDT_CHUNK_BYTES, CRDT_CLOCK_BOUND_MS_DEFAULT, CRDT_TOMBSTON
 pub struct Options {
     /// Maximum difference between the clocks of two members, in milliseconds.
     pub clock_bound_ms: u64,
-    /// Maximum number of tombstones. At this limit, writes to new keys are rejected, as they could add more.
+    /// Maximum number of tombstones (markers of deleted or expired keys).
+    ///
+    /// Any new key can later become a tombstone, so writes to new keys are rejected at this limit.
     pub tombstones_max: usize,
     /// Maximum size of the entries in one message. A larger entry gets a message of its own.
     pub chunk_bytes: usize,
@@ -25,18 +27,19 @@ pub struct Options {
 pub struct StartOptions {
     /// Id of the member that starts.
     pub member: MemberId,
-    /// Restart counter of the member. It must increase each time the member starts.
+    /// Number of this start. The caller must pass a greater number each time it starts the member.
     pub number: u64,
-    /// Newest member list that this member has received.
+    /// Latest known list of the cluster's members.
     pub members: MemberList,
     /// Upper bound on the timestamps that the member used before this restart, or 0 for the first start.
     ///
-    /// Pass the last value given to [`Replica::reserve`](super::Replica::reserve). New writes get later
-    /// timestamps, so no timestamp is used twice.
+    /// Pass the last time that was saved on disk for [`Replica::reserve`](super::Replica::reserve).
+    /// New writes get later timestamps, so no timestamp is used twice.
     pub reserved: UnixMillis,
-    /// True if the replica persists each write before it serves or replicates the write.
+    /// True if each write must be on disk before the replica serves or replicates it.
     ///
-    /// The caller then saves the log records from [`Replica::poll_record`](super::Replica::poll_record).
+    /// The replica does no IO itself: the caller saves the log records that
+    /// [`Replica::poll_record`](super::Replica::poll_record) returns.
     pub is_durable: bool,
     /// Settings of the replica.
     pub options: Options,
@@ -45,17 +48,17 @@ pub struct StartOptions {
 /// Result of a successful put or delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteResult {
-    /// Timestamp of the write. It is also the version of the entry.
+    /// Timestamp of the write. Clients see this timestamp as the key's version.
     pub stamp: Stamp,
     /// Unique id of the write (a "dot" in the CRDT literature).
     pub dot: WriteId,
     /// Time at which the value expires, or None if it never does.
     pub deadline: Option<UnixMillis>,
-    /// True if this replica had a live value for the key before the write.
+    /// True if a read on this replica would have shown a value for the key just before the write.
     pub was_shown: bool,
-    /// Sequence number of the log record with this write, or None for an in-memory replica.
+    /// Identifies the log record that will persist this write, or None for an in-memory replica.
     ///
-    /// The caller acknowledges the write once the record is on disk.
+    /// The caller acknowledges the write once the record with this number is on disk.
     pub record: Option<u64>,
 }
 
@@ -66,11 +69,16 @@ pub enum ReplicaRejection {
     Removed,
     /// The replica has not joined the cluster yet: it must first copy the data of another member.
     NotJoined,
-    /// A newer process runs with the same member id. Contains that process's incarnation number.
+    /// A newer process has taken over this replica's member id.
+    ///
+    /// To replace that process, start the replica again with a start number above this value.
     Superseded(Incarnation),
-    /// The replica cannot timestamp the write: a clock is wrong, or the reserved timestamps are used up.
+    /// The replica cannot timestamp the write. Either a clock is wrong, or the replica's clock has
+    /// reached the timestamp limit that is saved on disk.
     Clock(ClockRejection),
-    /// The replica has too many tombstones to accept a write to a new key.
+    /// The replica is at its limit of tombstones (markers of deleted or expired keys).
+    ///
+    /// It rejects writes to new keys, because each new key can become another tombstone.
     Tombstones,
 }
 
@@ -81,9 +89,11 @@ pub struct MessageResult {
     pub reply: Option<Envelope>,
     /// True if the sender has writes that this replica lacks.
     ///
-    /// If these writes do not arrive soon, the caller makes the replica request them from the sender.
+    /// If these writes do not arrive soon, the caller should start to fetch them.
     pub is_behind: bool,
-    /// Ids of all writes that the sender has received, or None if the message does not report them.
+    /// Write ids that the sender listed in its message, or None if the message has no such list.
+    ///
+    /// The list contains every write that the sender has received.
     pub told: Option<WriteIdSet>,
 }
 
@@ -92,7 +102,9 @@ impl StartOptions {
         self.number
     }
 
-    /// Returns the number that distinguishes the member's new writes from those before it lost data.
+    /// Returns the incarnation number for a member that starts after losing its data.
+    ///
+    /// The number is part of each write id, so new writes cannot reuse the ids of lost writes.
     pub(super) const fn new_incarnation(&self) -> Incarnation {
         Incarnation(self.restart_counter())
     }
@@ -104,13 +116,14 @@ impl StartOptions {
 
 impl WriteResult {
     pub(super) fn new(written: &Entry, had_value: bool, log_record_number: Option<u64>) -> Self {
-        // Describe a successful put or delete to the caller that made it.
+        // Describe a successful put or delete to the caller that made it: when it was written, and
+        // when the value expires (its deadline). The field names are public API and can't change.
         Self {
             stamp: written.stamp(),
             // "Dot" is the CRDT literature's term for a write id.
             dot: written.write_id(),
             deadline: written.deadline(),
-            // If the key had a value before this write, that value was shown to readers.
+            // Callers can learn from this whether they have replaced or deleted an existing value.
             was_shown: had_value,
             record: log_record_number,
         }
@@ -118,7 +131,7 @@ impl WriteResult {
 }
 
 impl MessageResult {
-    /// Creates the result for a message in which the sender lists the writes that it has received.
+    /// Creates the result of `Replica::handle` for a message that lists the sender's writes.
     pub(super) const fn with_sender_writes(
         sender_writes: WriteIdSet,
         is_behind_sender: bool,
@@ -126,7 +139,7 @@ impl MessageResult {
         Self { reply: None, is_behind: is_behind_sender, told: Some(sender_writes) }
     }
 
-    /// Returns the ids of all writes that the sender has, or None if the message did not list them.
+    /// Returns the write ids that the sender listed in its message, or None if it listed none.
     #[cfg(feature = "gossip")]
     pub(crate) fn into_sender_writes(self) -> Option<WriteIdSet> {
         self.told

@@ -14,15 +14,19 @@ use super::ReplicaState;
 use crate::crdt::message::ReplicaReport;
 use crate::crdt::stamp::{Author, Incarnation, MemberId};
 
-/// Members that have responded that they are still waiting for the cluster's data.
+/// Tracks which other members have not joined the cluster either, while this replica is joining.
 ///
-/// A starting replica asks all members in two rounds. If all are waiting in both rounds, the whole cluster
-/// is starting, and no member has more data to wait for.
+/// The replica asks all members for their data in two rounds. If no member has joined in either
+/// round, the whole cluster is starting, and the replica joins with the data that it has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(in crate::crdt) struct UnjoinedMembers {
-    /// Members that have responded at least once, each with its incarnation number, to detect data loss.
+    /// Members that have answered "not joined yet" at least once, with their incarnation numbers.
+    ///
+    /// If a member's number changes between two answers, the member has restarted without its data.
     first_round: OrdMap<MemberId, Incarnation>,
-    /// Members that have responded after every other member had responded at least once.
+    /// Members that have answered "not joined yet" in the second round of asking.
+    ///
+    /// That round begins once every member has answered. It catches members that joined meanwhile.
     second_round: OrdSet<MemberId>,
 }
 
@@ -38,7 +42,9 @@ impl UnjoinedMembers {
 }
 
 impl ReplicaState {
-    /// Marks this replica as joined if it has enough data. Called after it has copied another replica's data.
+    /// Lets this replica join the cluster and serve clients, if it now has the cluster's data.
+    ///
+    /// It is called each time the replica has copied the entries of a peer (the server).
     pub(super) fn try_to_join(&mut self, server_report: &ReplicaReport) {
         if !server_report.has_joined {
             self.record_unjoined_member(server_report.from);
@@ -49,9 +55,10 @@ impl ReplicaState {
         }
     }
 
-    /// Returns true if this replica has enough data to join the cluster.
+    /// Returns true if this replica has the cluster's data after copying from a peer, the server.
     fn may_join(&self, server_report: &ReplicaReport) -> bool {
-        // A joined server has the cluster's data. If no member has joined, there is no more data to get.
+        // If the server has joined the cluster, it had the data. If no member has joined, the whole
+        // cluster is starting, and there is no more data to get.
         server_report.has_joined || self.are_all_others_confirmed_unjoined()
     }
 
@@ -59,7 +66,7 @@ impl ReplicaState {
         self.other_members().all(|member| self.unjoined_members.second_round.contains(&member))
     }
 
-    /// Records a member's response that it, too, is still waiting for the cluster's data.
+    /// Records that another member has answered that it has not joined the cluster yet.
     fn record_unjoined_member(&mut self, Author { member, incarnation }: Author) {
         // To learn that no member has joined the cluster yet, this replica asks all members in two
         // rounds. One round is not enough, because a member may join right after it has responded.
@@ -75,9 +82,10 @@ impl ReplicaState {
         self.other_members().all(|member| self.unjoined_members.first_round.contains_key(&member))
     }
 
-    /// Returns the members whose data this replica must still copy after its start.
+    /// Returns the members that this replica must still ask for their data in order to catch up.
     pub fn members_to_ask(&self) -> impl Iterator<Item = MemberId> {
-        // A joined replica asks each member once. Before joining, it asks in two rounds.
+        // Once we've joined the cluster, we ask each member once. Until then, we ask in two rounds,
+        // because a member may join right after its first response.
         let finished_members = if self.has_joined {
             &self.exchanged_with
         } else {
