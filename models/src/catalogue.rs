@@ -5,20 +5,22 @@ use crate::{exchange, lww_map};
 
 pub use crate::old_names::catalogue::*;
 
-/// A model that the user can select by name on the command line.
+/// A protocol model for the model checker, which the user selects by name on the command line.
 #[derive(Clone, Copy, Debug)]
 pub struct NamedModel<B: 'static> {
     /// Name of the model on the command line.
     pub name: &'static str,
     /// One-line description, shown by `cargo models --list`.
     pub about: &'static str,
-    /// Bounds and expected state count for a normal run of the model checker.
+    /// Size of a normal model check: the limits for writes and faults, and the expected number of
+    /// states.
     pub standard: SearchScope<B>,
-    /// Bounds and expected state count for a longer run of the model checker, with `--deep`.
+    /// Size of the longer model check that the option `--deep` selects. It allows more writes or
+    /// faults.
     pub deep: SearchScope<B>,
 }
 
-/// The size of a run of the model checker: its bounds, and the resulting number of states.
+/// The size of a model check: how many writes and faults may happen, and how many states result.
 #[derive(Clone, Copy, Debug)]
 pub struct SearchScope<B> {
     /// Limits for the number of writes and faults.
@@ -27,7 +29,8 @@ pub struct SearchScope<B> {
     pub unique_states: usize,
 }
 
-/// Models that check when a replica may garbage-collect the tombstone of a deleted key.
+/// Protocol models for tombstone garbage collection. The model checker uses them to verify that no
+/// replica forgets a delete too early.
 pub const TOMBSTONE_COLLECTION: &[NamedModel<Bounds>] = &[
     NamedModel {
         name: "collection",
@@ -219,7 +222,8 @@ pub const TOMBSTONE_COLLECTION: &[NamedModel<Bounds>] = &[
     },
 ];
 
-/// Models that check how one replica copies the state of another one in many messages.
+/// Protocol models for the state transfer, in which one replica copies the data of another replica.
+/// The transfer takes many messages.
 pub const EXCHANGE: &[NamedModel<exchange::bounds::Bounds>] = &[
     NamedModel {
         name: "exchange",
@@ -255,7 +259,8 @@ pub const EXCHANGE: &[NamedModel<exchange::bounds::Bounds>] = &[
     },
 ];
 
-/// Models that check the production code of the last-writer-wins map.
+/// Models of the last-writer-wins map. The model checker runs Plimsoll's real map code in each of
+/// them.
 pub const LWW_MAP: &[NamedModel<lww_map::bounds::Bounds>] = &[
     NamedModel {
         name: "lww-map",
@@ -304,10 +309,11 @@ pub const LWW_MAP: &[NamedModel<lww_map::bounds::Bounds>] = &[
     },
 ];
 
-/// Default bounds for the tombstone models: one put and one delete.
+/// Default limits for model checking tombstone garbage collection: at most one put and one delete.
 const TOMBSTONE_BOUNDS: Bounds = Bounds { puts: 1, deletes: 1, ..Bounds::NO_EVENTS };
 
-/// Default bounds for the exchange models: two puts, one delete and one restart from a snapshot.
+/// Default limits for model checking a state transfer between two replicas: at most two puts, one
+/// delete and one restart from a snapshot.
 const EXCHANGE_BOUNDS: exchange::bounds::Bounds = exchange::bounds::Bounds {
     puts: 2,
     deletes: 1,
@@ -315,7 +321,8 @@ const EXCHANGE_BOUNDS: exchange::bounds::Bounds = exchange::bounds::Bounds {
     ..exchange::bounds::Bounds::NO_EVENTS
 };
 
-/// Default bounds for the last-writer-wins models: two puts, one expiring put and one delete.
+/// Default workload for model checking the last-writer-wins map: exactly two puts, one expiring put
+/// and one delete.
 const LWW_MAP_BOUNDS: lww_map::bounds::Bounds = lww_map::bounds::Bounds {
     puts: 2,
     expiring_puts: 1,

@@ -77,9 +77,10 @@ enum Verdict {
     Failed,
 }
 
-/// Runs `cargo models` with the arguments of this process.
+/// Runs the model checker's command-line program, `cargo models`, with the arguments of this
+/// process.
 ///
-/// The exit code is 0 if all checks passed, 1 if a check failed, and 2 if the arguments are invalid.
+/// The exit code is 0 on success, 1 if a model check failed, and 2 if the arguments are invalid.
 #[must_use]
 pub fn main() -> ExitCode {
     let args = Args::parse();
@@ -139,7 +140,10 @@ fn run_model_by_name(args: &Args, name: &str) -> Result<Verdict, String> {
     }
 }
 
-/// Checks a model, or starts the interactive explorer with `--explore`. Fails if an argument is invalid.
+/// Runs the model checker on one protocol model. With `--explore`, serves the model's states to a
+/// web browser instead.
+///
+/// Fails if a command-line argument is invalid.
 fn run_model<G: ModelGroup>(
     args: &Args,
     model: &'static NamedModel<G::Bounds>,
@@ -235,7 +239,8 @@ fn check_mutant<G: ModelGroup>(
         None => compare_with_expected(test, violation.invariant, result.depth),
     };
 
-    // Even with an unexpected counterexample, the checker has detected the bug.
+    // The output answers one question: did the checker detect the bug? It did, so we print that. If
+    // the counterexample was not the expected one, the test still fails.
     println!("{summary} {BUG_DETECTED}");
     if verdict == Verdict::Failed {
         print_rerun_command(model_name, &mutant_option);
@@ -312,7 +317,8 @@ fn find_mutant_test<G: ModelGroup>(
     test.ok_or_else(|| format!("unknown mutant {name:?}; --list shows all mutants"))
 }
 
-/// Returns the tests that inject a deliberate bug into the given model.
+/// Returns the mutation tests of a protocol model. Each test injects one deliberate bug (a mutant),
+/// which the model checker must find.
 fn mutant_tests<G: ModelGroup>(
     model: &'static NamedModel<G::Bounds>,
 ) -> impl Iterator<Item = &'static MutantTest<G::Mutant, G::Bounds>> {

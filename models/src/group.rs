@@ -8,7 +8,10 @@ use stateright::Model;
 
 use crate::catalogue::NamedModel;
 
-/// The models of one protocol, which the model checker runs with different numbers of writes and faults.
+/// A protocol model that the model checker can run.
+///
+/// Each implementation provides a group of named variants, which allow different numbers of writes
+/// and faults.
 pub trait ModelGroup: Clone + Send + Sync + 'static
 where
     Self: Model<
@@ -25,7 +28,8 @@ where
     const MODELS: &'static [NamedModel<Self::Bounds>];
     /// The conditions that must hold in every reachable state.
     const INVARIANTS: &'static [Invariant];
-    /// One test for each deliberate bug, with the violation that the model checker must find.
+    /// The mutation tests. Each injects one deliberate bug (a mutant), and names the invariant that
+    /// the model checker must then report as violated.
     const MUTANTS: &'static [MutantTest<Self::Mutant, Self::Bounds>];
 
     /// Creates a model for the model checker, with a deliberate bug if `mutant` is given.
@@ -63,13 +67,16 @@ pub struct MutantTest<M, B> {
     pub mutant: M,
     /// Name that selects this bug on the command line, with the option `--mutant`.
     pub name: &'static str,
-    /// Name of the model into which the bug is injected.
+    /// Name of the protocol model that this test checks, after it has injected its deliberate bug.
     pub model: &'static str,
-    /// The protocol rule that the bug weakens, for example "rule 3".
+    /// The rule or guarantee that the deliberate bug breaks, as `cargo models --list` prints it.
+    ///
+    /// For example, "rule 3" refers to a numbered rule in `docs/design/crdt.md`.
     pub weakens: &'static str,
-    /// Limits for writes and faults that are just large enough to expose the bug.
+    /// How many writes and faults the model checker may try in this test. The limits are just large
+    /// enough to expose the injected bug.
     pub bounds: B,
-    /// Expected number of events in the shortest counterexample.
+    /// Exact number of events that the shortest counterexample must have for this test to pass.
     pub events: usize,
     /// Name of the invariant that the deliberate bug violates.
     pub violates: &'static str,
@@ -94,12 +101,14 @@ pub fn violation_line(invariants: &[Invariant], violated: &str) -> String {
     format!("      not {violated}: {meaning}")
 }
 
-/// Parses assignments such as `puts=1,deletes=1` into the fields of `bounds`.
+/// Parses the model checker's limits from text such as `puts=1,deletes=1`, and stores them in
+/// `bounds`.
 ///
-/// `field_by_name` returns the field for a name. `valid_names` lists all names for the error message.
+/// `field_by_name` returns the field for a name. `valid_names` lists all names for the error
+/// message.
 ///
 /// # Errors
-/// If an assignment is malformed, its name is unknown, or its number exceeds the maximum of 5.
+/// Fails if an assignment is malformed, has an unknown name, or sets a limit above 5.
 pub fn parse_bounds<B>(
     text: &str,
     valid_names: &str,
@@ -122,8 +131,9 @@ pub fn parse_bounds<B>(
     Ok(())
 }
 
-/// A function that returns the field with the given name in the bounds `B`, if there is one.
+/// A function that looks up a field of the struct `B` by its command-line name. `B` holds the
+/// limits of a model check.
 type FieldLookup<B> = for<'a> fn(&'a mut B, &str) -> Option<&'a mut u8>;
 
-/// Largest number that the option `--bounds` accepts.
+/// Largest value that the user may give to a limit of the model checker, as in `--bounds puts=5`.
 const BOUND_MAX: u8 = 5;

@@ -58,7 +58,7 @@ pub mod lww_map_events {
     use crate::lww_map::operations::MapImplementation;
     use crate::lww_map::state::State;
 
-    /// Former name of [`state_after_event`].
+    /// Returns the state of all replicas after an event. Deprecated alias of [`state_after_event`].
     #[deprecated(note = "renamed to `state_after_event`")]
     #[must_use]
     pub fn after(state: &State, map_impl: MapImplementation, event: Event) -> State {
@@ -75,13 +75,15 @@ pub mod lww_map_operations {
 }
 
 impl collection::bounds::Bounds {
-    /// Former name of [`Self::NO_EVENTS`].
+    /// Model checker limits that allow no writes and no faults. Deprecated alias of
+    /// [`Self::NO_EVENTS`].
     #[deprecated(note = "renamed to `NO_EVENTS`")]
     pub const NONE: Self = Self::NO_EVENTS;
 }
 
 impl exchange::bounds::Bounds {
-    /// Former name of [`Self::NO_EVENTS`].
+    /// Model checker limits that allow no writes and no restarts. Deprecated alias of
+    /// [`Self::NO_EVENTS`].
     #[deprecated(note = "renamed to `NO_EVENTS`")]
     pub const NONE: Self = Self::NO_EVENTS;
 }
@@ -125,7 +127,8 @@ impl MemberSet {
 }
 
 impl EpochSet {
-    /// Former name of [`Self::single`].
+    /// Creates a set with one version number of the member list. Deprecated alias of
+    /// [`Self::single`].
     #[deprecated(note = "renamed to `single`")]
     #[must_use]
     pub fn of(epoch: u8) -> Self {
@@ -134,7 +137,8 @@ impl EpochSet {
 }
 
 impl collection::state::State {
-    /// Former name of [`Self::canonical`].
+    /// Returns this state with its members renumbered in a standard order. Deprecated alias of
+    /// [`Self::canonical`].
     #[deprecated(note = "renamed to `canonical`")]
     #[must_use]
     pub fn representative(&self) -> Self {
@@ -143,7 +147,8 @@ impl collection::state::State {
 }
 
 impl collection::weakened_rules::Rules {
-    /// Former name of [`Self::record_requester_data_losses`].
+    /// Lets `server` record how many times a joining member has lost its data. Deprecated alias of
+    /// [`Self::record_requester_data_losses`].
     #[deprecated(note = "renamed to `record_requester_data_losses`")]
     pub fn record_joiner(self, server: &mut Replica, joiner: usize, incarnation: Incarnation) {
         self.record_requester_data_losses(server, joiner, incarnation);
@@ -151,7 +156,8 @@ impl collection::weakened_rules::Rules {
 }
 
 impl exchange::state::History {
-    /// Former name of [`Self::write_and_overwritten_writes`].
+    /// Returns `write` and all older writes to the same key. Deprecated alias of
+    /// [`Self::write_and_overwritten_writes`].
     #[deprecated(note = "renamed to `write_and_overwritten_writes`")]
     #[must_use]
     pub fn up_to(&self, write: Stamp) -> WriteSet {
@@ -160,7 +166,8 @@ impl exchange::state::History {
 }
 
 impl lww_map::history::Write {
-    /// Former name of [`Self::is_visible`].
+    /// Returns true if this write is a put that has not expired at `now`. Deprecated alias of
+    /// [`Self::is_visible`].
     #[deprecated(note = "renamed to `is_visible`")]
     #[must_use]
     pub fn is_shown(&self, now: UnixMillis) -> bool {
@@ -169,7 +176,7 @@ impl lww_map::history::Write {
 }
 
 impl lww_map::state::State {
-    /// Former name of [`Self::write_ids`].
+    /// Returns the ids of the given writes. Deprecated alias of [`Self::write_ids`].
     #[deprecated(note = "renamed to `write_ids`")]
     #[must_use]
     pub fn coverage(&self, writes: Writes) -> WriteIdSet {
@@ -178,7 +185,7 @@ impl lww_map::state::State {
 }
 
 impl lww_map::state::ReplicaCache {
-    /// Former name of [`Self::intern`].
+    /// Lets equal replicas share one allocation. Deprecated alias of [`Self::intern`].
     #[deprecated(note = "renamed to `intern`")]
     pub fn share(&self, replicas: &mut [Arc<lww_map::state::Replica>]) {
         self.intern(replicas);

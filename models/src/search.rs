@@ -27,7 +27,8 @@ const ERASE_LINE: &str = "\r\x1b[K";
 /// Options for a run of the model checker.
 #[derive(Clone, Copy, Debug)]
 pub struct SearchOptions {
-    /// Number of threads. Only a single thread is guaranteed to find the shortest counterexample.
+    /// Number of threads of the model checker. With more than one, a counterexample may be longer
+    /// than necessary.
     pub threads: usize,
     /// True if the model checker prints its progress to stderr.
     pub shows_progress: bool,
@@ -38,17 +39,20 @@ pub struct SearchOptions {
 pub struct SearchResult<S> {
     /// Number of distinct states that the model checker has visited.
     pub unique_states: usize,
-    /// Number of events in the counterexample, or the maximum search depth if all invariants hold.
+    /// How many events deep the search went. After a violation, this is the length of the
+    /// counterexample.
     ///
-    /// With several threads, the depth is an estimate.
+    /// With several threads, the search is not strictly breadth-first, so the depth can vary
+    /// between runs.
     pub depth: usize,
     /// Duration of the run.
     pub duration: Duration,
     /// The violation with the shortest counterexample, or None if all invariants hold.
     pub violation: Option<Violation<S>>,
-    /// Names of the situations that the model expects to be reachable, but that the checker never reached.
+    /// Names of the conditions that should be true in at least one state of the model, but never
+    /// were.
     ///
-    /// Empty after a violation, because the checker then stops early.
+    /// Empty after a violated invariant, because the model checker then stops early.
     pub unreached_situations: Vec<&'static str>,
 }
 
@@ -71,25 +75,31 @@ impl<S> Violation<S> {
 /// How a model is run: checked automatically, or explored by hand.
 #[derive(Clone, Debug)]
 pub enum RunMode {
-    /// An automatic search that reports only its first violation, which has the shortest counterexample.
+    /// The model checker visits all states by itself, and reports only the first violated
+    /// invariant.
     ///
-    /// The shared boolean becomes true when any thread finds a violation.
+    /// The search is breadth-first, so the first violation has the shortest counterexample. The
+    /// shared boolean becomes true when any thread finds a violation.
     Search(Arc<AtomicBool>),
-    /// Interactive exploration of the model's states in a web browser, which shows every violation.
+    /// A person explores the model's states in a web browser. This mode shows every violated
+    /// invariant.
     Browser,
 }
 
 impl RunMode {
-    /// Returns the mode for a new automatic search.
+    /// Returns the run mode in which the model checker searches all states for a violated
+    /// invariant.
     #[must_use]
     pub fn new_search() -> Self {
         Self::Search(Arc::default())
     }
 
-    /// Returns the result of an invariant check as the model checker should see it: false for a violation.
+    /// Filters the result of an invariant check, so that the model checker sees only the first
+    /// violation.
     ///
-    /// A search hides all violations after the first. The checker runs on briefly, and would otherwise
-    /// overwrite the first counterexample with a longer one.
+    /// In a search, returns false for the first violation and true for everything else. The checker
+    /// does not stop at once, so a later violation would replace the first counterexample with a
+    /// longer one. In the browser, returns `invariant_holds` unchanged.
     #[must_use]
     pub fn hide_later_violations(&self, invariant_holds: bool) -> bool {
         if invariant_holds {
@@ -103,7 +113,8 @@ impl RunMode {
     }
 }
 
-/// The path that the checker has found for each property, by the name of the property.
+/// The model checker's findings, by the name of the checked condition (a property). Each finding is
+/// the sequence of steps to a state that violates an invariant, or that shows a required condition.
 type PathsByProperty<M> = HashMap<&'static str, Path<<M as Model>::State, <M as Model>::Action>>;
 
 /// Visits all reachable states of a model, and stops early if an invariant is violated.
@@ -167,7 +178,8 @@ fn shortest_violation<M: Model<State: Clone, Action: Clone>>(
     violations.into_iter().min_by_key(|violation| violation.states.len())
 }
 
-/// Returns the names of the situations that must be reachable, but to which the checker found no path.
+/// Returns the names of the conditions that should be true in at least one state, but that the
+/// model checker never reached.
 fn unreached_situations<M: Model>(
     properties: &[Property<M>],
     paths: &PathsByProperty<M>,

@@ -14,11 +14,14 @@ pub fn format_set(names: impl Iterator<Item = String>) -> String {
 /// Step number of the first line of a trace, which describes the initial state.
 pub const INITIAL_STEP: usize = 0;
 
-/// First letter in the printed name of a put.
+/// Letter that marks a put in a printed counterexample. For example, `X1` is write number 1, a put.
+/// The letter is arbitrary.
 pub const PUT_LETTER: char = 'X';
 
-/// First letter in the printed name of a put that expires (L for lease).
+/// Letter that marks an expiring put in a printed counterexample. For example, `L1` is write number
+/// 1, a put that expires.
 pub const EXPIRING_PUT_LETTER: char = 'L';
 
-/// First letter in the printed name of a delete (T for tombstone).
+/// Letter that marks a delete in a printed counterexample (T for tombstone). For example, `T2` is
+/// write number 2, a delete.
 pub const DELETE_LETTER: char = 'T';

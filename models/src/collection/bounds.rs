@@ -5,40 +5,48 @@ use std::str::FromStr;
 use super::types::MEMBERS_MAX;
 use crate::group::parse_bounds;
 
-/// Limits for the size of the model: its members, and the maximum number of events of each kind.
+/// Limits for a run of the model checker: the size of the cluster, and how many writes and faults
+/// may happen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Bounds {
-    /// Initial number of members, from 1 to 4.
+    /// Number of members with which the modelled cluster starts, from 1 to 4.
     pub members: u8,
-    /// 1 if the modelled cluster starts for the first time, or 0 if it is already running.
-    pub starts_as_new_cluster: u8,
-    /// How many kinds of messages the model omits to shrink the state space, as a level from 0 to 2.
+    /// Whether the cluster is new (1) or already running (0) when the model check begins.
     ///
-    /// Level 0 omits nothing. Level 1 omits forwarded writes, partial transfers and reports of received
-    /// writes. Level 2 also omits the pushes of new writes, which leaves only transfers of the full state.
+    /// The flag is a number because the command line gives all limits as numbers.
+    pub starts_as_new_cluster: u8,
+    /// Selects which kinds of messages the model checker leaves out, so that it has fewer states to
+    /// explore.
+    ///
+    /// At level 0, members send every kind of message. At level 1, they send only their own new
+    /// writes and complete copies of their state. At level 2, they send only complete copies of
+    /// their state.
     pub message_omission_level: u8,
-    /// Maximum number of puts without a deadline.
+    /// Maximum number of non-expiring puts that clients make in one modelled execution.
     pub puts: u8,
-    /// Maximum number of puts with a deadline (0 or 1).
+    /// Maximum number of expiring puts that clients make in one modelled execution. Must be 0 or 1.
     pub expiring_puts: u8,
     /// Maximum number of deletes.
     pub deletes: u8,
-    /// Maximum number of restarts in which a member keeps all its data.
+    /// Maximum number of member restarts without data loss in one modelled execution.
     pub durable_restarts: u8,
     /// Maximum number of restarts in which a member loses all its data.
     pub empty_restarts: u8,
-    /// Maximum number of restarts in which a member falls back to an older snapshot.
+    /// Maximum number of times in one modelled execution that a member restarts from an outdated
+    /// snapshot.
     pub snapshot_restarts: u8,
-    /// Maximum number of delayed messages. Each can arrive at any later time, repeatedly or never.
+    /// Maximum number of messages that the network delays in one modelled execution.
+    ///
+    /// A delayed message can arrive at any later time. It can also arrive repeatedly, or never.
     pub delayed_messages: u8,
-    /// Maximum number of members that are removed from the cluster.
+    /// Maximum number of members that the cluster removes in one modelled execution.
     pub removals: u8,
-    /// Maximum number of members that are added to the cluster.
+    /// Maximum number of members that the cluster adds in one modelled execution.
     pub additions: u8,
 }
 
 impl Bounds {
-    /// Bounds for three members without any writes or faults.
+    /// Model checker limits that allow no writes and no faults, in a cluster of three members.
     pub const NO_EVENTS: Self = Self {
         members: 3,
         starts_as_new_cluster: 0,
@@ -54,19 +62,24 @@ impl Bounds {
         additions: 0,
     };
 
-    /// Returns true if the model begins with the first start of the cluster.
+    /// Returns true if the modelled cluster starts out new, and false if it is already running.
     #[must_use]
     pub fn is_new_cluster(&self) -> bool {
         self.starts_as_new_cluster != 0
     }
 
-    /// Returns true if members push each new write to their peers.
+    /// Returns true if the modelled members push each new write to their peers.
+    ///
+    /// The highest omission level leaves these messages out, so that there are fewer states to
+    /// check.
     #[must_use]
     pub fn includes_pushes(&self) -> bool {
         self.message_omission_level < OMIT_ALL_BUT_FULL_STATES
     }
 
-    /// Returns true if the model includes all kinds of messages.
+    /// Returns true if the modelled members send every kind of message.
+    ///
+    /// A model check can omit some kinds, so that it has fewer states to explore.
     #[must_use]
     pub fn includes_all_messages(&self) -> bool {
         self.message_omission_level == OMIT_NOTHING
@@ -82,7 +95,8 @@ impl Bounds {
         self.removals + self.additions > 0
     }
 
-    /// Returns the field that `name` stands for in the command-line option `--bounds`, if any.
+    /// Looks up one of these limits by its command-line name, such as `puts` in `--bounds puts=2`.
+    /// Returns None for an unknown name.
     fn field_by_option_name(&mut self, name: &str) -> Option<&mut u8> {
         Some(match name {
             "members" => &mut self.members,
@@ -101,10 +115,10 @@ impl Bounds {
         })
     }
 
-    /// Checks that the writes and the delayed messages fit into the model's state.
+    /// Checks that these limits allow no more writes and delayed messages than the model can store.
     fn validate_capacity(&self) -> Result<(), String> {
-        // These bounds limit the size of the cluster model that we check. The model's state has
-        // room for only one expiry deadline, so at most one put can expire.
+        // The user chooses how many writes and delayed messages the model checker tries. The model
+        // stores only one expiry deadline, so at most one put can expire.
         if self.expiring_puts > 1 {
             return Err(format!(
                 "too many expiring puts; set their option `{EXPIRING_PUTS_OPTION}` to 0 or 1"
@@ -158,13 +172,18 @@ impl FromStr for Bounds {
     }
 }
 
-/// Value of [`Bounds::message_omission_level`] with which members send every kind of message.
+/// Lowest level of message omission: the modelled members send every kind of message.
 pub(crate) const OMIT_NOTHING: u8 = 0;
 
-/// Value of [`Bounds::message_omission_level`] that keeps only full states and pushes of new writes.
+/// Middle level of message omission: the modelled members send only their own new writes and
+/// complete copies of their state.
+///
+/// The model checker omits the rarer messages: forwarded writes, interrupted copies, and reports of
+/// received writes.
 pub(crate) const OMIT_RARE_MESSAGES: u8 = 1;
 
-/// Value of [`Bounds::message_omission_level`] with which members send only full states.
+/// Highest level of message omission: the modelled members send only complete copies of their
+/// state.
 pub(crate) const OMIT_ALL_BUT_FULL_STATES: u8 = 2;
 
 /// Maximum number of writes in the model.
@@ -173,7 +192,8 @@ pub const WRITES_MAX: usize = 5;
 /// Maximum number of delayed messages.
 pub const DELAYED_MAX: usize = 2;
 
-/// Maximum number of versions of the member list: the initial version, and one for each membership change.
+/// Maximum number of member lists in the model: the initial list, plus one for each membership
+/// change.
 pub const LISTS_MAX: usize = 1 + MEMBERSHIP_CHANGES_MAX;
 
 const MEMBERSHIP_CHANGES_MAX: usize = 2;

@@ -77,7 +77,7 @@ fn apply_event(state: &mut State, rules: Rules, event: Event) {
     }
 }
 
-/// Creates a new write and stores it at its author. The peers receive the write in later events.
+/// Lets the member `author` accept a new write from a client. Its peers receive the write later.
 fn accept_write(state: &mut State, author: usize, kind: WriteKind, stamp: Stamp) {
     // Add the write to the history of all writes. Its stamp is its position in timestamp order,
     // and also serves as its id.
@@ -101,7 +101,9 @@ fn accept_write(state: &mut State, author: usize, kind: WriteKind, stamp: Stamp)
     }
 }
 
-/// Drops a member's tombstone. From then on, no member may serve a value that is older than the tombstone.
+/// Garbage-collects the tombstone that a member stores, and records the delete as fully replicated.
+///
+/// The model checker reports a violation if any member later serves a value from before the delete.
 pub fn drop_tombstone(state: &mut State, member: usize) {
     let tombstone = state.replicas[member].entry.take();
     state.replicated_delete_stamp = state.replicated_delete_stamp.max(tombstone);
@@ -113,7 +115,7 @@ pub fn exchange(state: &mut State, rules: Rules, from: usize, to: usize) {
     receive_message(state, rules, to, Payload::Sync, answer);
 }
 
-/// Lets the server handle a request for its full state, and returns the server's answer.
+/// Returns the answer that the member `server` sends when `requester` asks for a copy of its state.
 fn answer_state_request(
     state: &mut State,
     rules: Rules,
@@ -122,19 +124,19 @@ fn answer_state_request(
 ) -> Message {
     let request = Request::new(&state.replicas[requester], requester);
 
-    // The requester may have restarted and lost its data. The server records any such loss first,
-    // so that it stops assuming that the requester still has its earlier writes.
-    let data_loss_count = state.replicas[requester].data_loss_count(requester);
+    // The requester's incarnation counts how often it has lost its data. The server records this
+    // count first, so that it stops assuming that the requester still has its earlier writes.
+    let data_loss_count = state.current_incarnation(requester);
     rules.record_requester_data_losses(&mut state.replicas[server], requester, data_loss_count);
 
     // The answer carries the server's state, labelled with an epoch (a version number of the member
-    // list). The requester will only accept an answer from its own epoch.
+    // list). The requester rejects the answer unless the requester is in the same epoch.
     let mut server_state = copy_sender_state(state, rules, server);
     server_state.epoch = epoch_of_answer(state, rules, server, requester);
     Message { sender_state: server_state, answered_request: Some(request) }
 }
 
-/// Builds a message that a member sends on its own initiative, not as an answer.
+/// Builds a message with the state of the member `from`. The message does not answer any request.
 fn unrequested_message(state: &State, rules: Rules, from: usize) -> Message {
     Message { sender_state: copy_sender_state(state, rules, from), answered_request: None }
 }
@@ -147,16 +149,17 @@ fn copy_sender_state(state: &State, rules: Rules, sender_index: usize) -> Sender
         member: index_as_u8(sender_index),
         epoch: sender.membership_epoch(),
 
-        // The sender's data. We model a single key, so the sender stores a single entry. Its
-        // coverage is the set of all writes that it has received, including overwritten ones.
+        // We model a single key, so the sender stores a single entry. `coverage` holds all writes
+        // that the sender has received, including overwritten ones.
         entry: sender.stored_write(),
         coverage: sender.received_writes(),
 
-        // The writes that the sender claims to have received. Peers rely on this claim when they
-        // drop tombstones. It equals the received writes, unless a test has injected a bug.
+        // The sender also reports these received writes, so that its peers know when they may drop
+        // a tombstone. The report is a separate field so that an injected bug can falsify it.
         reported_writes: writes_to_report(state, rules, sender),
 
-        // How often each member has lost its data, and how far the sender has caught up.
+        // An incarnation number counts how often a member has lost its data. The sender passes on
+        // the numbers of all members, and how far it has caught up itself.
         incarnations: sender.incarnations,
         has_joined: sender.has_joined,
         has_exchanged_with_all: has_exchanged_with_all(sender, sender_index),
@@ -172,7 +175,8 @@ fn writes_to_report(state: &State, rules: Rules, replica: &Replica) -> WriteSet 
     replica.received_writes()
 }
 
-/// Returns the received writes, except those that follow a missing write of the same author.
+/// Cuts off each author's writes at the first one that has not been received, and returns the
+/// writes before the cut.
 fn writes_before_each_authors_first_gap(state: &State, received_writes: WriteSet) -> WriteSet {
     // We visit all writes from the oldest to the newest, and keep each author's writes up to the
     // first one that is missing. For example, if we have received A1, A3 and B1, we keep A1 and B1,
@@ -244,7 +248,7 @@ fn receive_write_from_author(state: &mut State, rules: Rules, to: usize, stamp: 
 fn merge_write(state: &mut State, rules: Rules, to: usize, write: Stamp) {
     // Deliberate bug: ignore a write whose author has since lost its data.
     if rules.has_injected_bug(Mutant::LateWritesRejected)
-        && late_writes::missing_writes_of_restarted_authors(state, to).contains(write)
+        && late_writes::find_late_writes(state, to).contains(write)
     {
         return;
     }
@@ -259,8 +263,8 @@ fn take_snapshot(state: &mut State, rules: Rules, member: usize) {
     replica.forget_writes_reported_by_peers();
     replica.list = MemberList::default();
 
-    // One more field lists the peers from which the member has copied data. A restart restores this
-    // field only if a test has injected the bug below. Otherwise, we clear the field too.
+    // A restart also forgets from which peers the member has copied data, so we clear that record
+    // too. The exception is a test with a deliberate bug that restores the record.
     let is_restored = rules.has_injected_bug(Mutant::SnapshotRestartHidesDataLoss);
     if !is_restored {
         replica.set_peers_copied_from(MemberSet::default());
@@ -289,7 +293,9 @@ fn restart(state: &mut State, rules: Rules, member: usize, surviving_data: Resta
 }
 
 fn restart_with_data_loss(state: &mut State, rules: Rules, member: usize, snapshot: &Replica) {
-    // A member keeps its member list even when it loses its data. To verify that the model checker
+    // The member restarts from `snapshot`, which may be empty, and loses all newer data.
+    //
+    // A correct member keeps its member list through the restart. To verify that the model checker
     // notices mistakes, a test can inject a bug that falls back to an old member list instead.
     let before_restart = state.replicas[member];
     let member_list = if rules.has_injected_bug(Mutant::OldListRestored) {
@@ -321,7 +327,8 @@ fn add_member(state: &mut State, member: usize) {
     state.replicas[member].list = state.latest_list();
 }
 
-/// Makes `members` the latest member list. Each member adopts the list in a later event.
+/// Commits a new member list for the cluster. The members keep their old lists until each of them
+/// adopts the new one.
 fn commit_member_list(state: &mut State, members: MemberSet) {
     state.epoch += 1;
     state.lists[usize::from(state.epoch)] = members;
@@ -348,7 +355,6 @@ fn resend_own_writes(state: &mut State, member: usize, epoch: u8) {
     }
 }
 
-/// Advances [`State::replicated_delete_stamp`].
 fn record_fully_replicated_delete(state: &mut State) {
     // Once a delete is fully replicated, no member may serve an older value again. We record the
     // newest such delete, so that the model checker can verify this in all later states.
@@ -365,7 +371,7 @@ fn record_fully_replicated_delete(state: &mut State) {
 
     // Now, a delete is fully replicated if all members have received it.
     let newest_delete = state
-        .all_deletes()
+        .all_tombstones()
         .filter(|delete| state.current_replicas().all(|replica| replica.has_received(*delete)))
         .max();
     state.replicated_delete_stamp = state.replicated_delete_stamp.max(newest_delete);

@@ -17,9 +17,13 @@ use super::weakened_rules::Rules;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the sentences explain the fields")]
 pub enum Event {
-    /// A client writes at a member. `stamp` is the rank of the new write in timestamp order.
+    /// A member accepts a write from a client.
+    ///
+    /// `stamp` places the write among all writes in timestamp order. For example, 1 makes it the
+    /// oldest.
     Write { member: usize, kind: WriteKind, stamp: Stamp },
-    /// A member receives a write directly from the member that accepted it.
+    /// Member `to` receives a write directly from its author, the member to which the client sent
+    /// it.
     Push { stamp: Stamp, to: usize },
     /// Member `from` forwards the write that it currently stores to member `to`.
     Relay { from: usize, to: usize },
@@ -27,19 +31,29 @@ pub enum Event {
     Exchange { from: usize, to: usize },
     /// Member `to` starts to copy the state of member `from`, but the connection fails halfway.
     PartialExchange { from: usize, to: usize },
-    /// Member `from` sends member `to` a digest: the list of the writes that `from` has received.
+    /// One member (`from`) reports to another member (`to`) which writes it has received.
+    ///
+    /// The protocol calls this report a digest, although it is a list and not a hash.
     Digest { from: usize, to: usize },
-    /// A member broadcasts its full state, and the network delays the message.
+    /// A member broadcasts a sync (a message with its full state), and the network delays the
+    /// message.
     DelaySync { from: usize },
-    /// Member `from` answers a state request of member `to`, and the network delays the answer.
+    /// One member (`to`) requests the state of another member (`from`), and the network delays the
+    /// answer.
     DelayAnswer { from: usize, to: usize },
-    /// A delayed message arrives at member `to`. `message` is its index, and `payload` its kind.
+    /// A message that the network has delayed finally arrives at a member (`to`).
+    ///
+    /// `message` is an index into the list of delayed messages. `payload` is the kind of the
+    /// message.
     ReceiveDelayed { message: usize, to: usize, payload: Payload },
-    /// A member garbage-collects its tombstone.
+    /// A member garbage-collects the tombstone of the deleted key. The model has only one key.
     DropTombstone { member: usize },
-    /// A member's clock passes the time at which the key's value expires.
+    /// The key's value expires on one member, because that member's clock passes the deadline.
     PassDeadline { member: usize },
-    /// A member writes a delete for an expired value. Only a deliberate bug causes this event.
+    /// A member deletes an expired value by making a new write.
+    ///
+    /// Correct members never do this. A test injects it as a bug, which the model checker must
+    /// find.
     DeleteExpired { member: usize, stamp: Stamp },
     /// A snapshot of a member is taken.
     TakeSnapshot { member: usize },
@@ -47,7 +61,7 @@ pub enum Event {
     Restart { member: usize, data: RestartData },
     /// The cluster agrees on a member list without this member.
     RemoveMember { member: usize },
-    /// The cluster agrees on a member list with a new member, which then starts.
+    /// The cluster agrees to add a member, and the new member starts.
     AddMember { member: usize },
     /// A member adopts a newer version (`epoch`) of the member list.
     AdoptList { member: usize, epoch: u8 },
@@ -60,13 +74,14 @@ pub enum RestartData {
     Latest,
     /// No data survives the restart.
     Nothing,
-    /// Only an older snapshot survives the restart.
+    /// The member restarts from a snapshot, and loses all changes since it took the snapshot.
     Snapshot,
 }
 
-/// Appends all events that can happen next to `events`. Some of the events may have no effect.
+/// Lists all events that could happen next in the cluster, for the model checker to try.
 ///
-/// Their order decides which of several equally short counterexamples the model checker finds.
+/// The events are appended to `events`, even if they would leave the state unchanged. Their order
+/// decides which of several equally short counterexamples the checker finds.
 pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>) {
     // List everything that could happen next in the cluster. The model checker tries each event.
     let members = state.all_members();
@@ -80,7 +95,7 @@ pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>)
 
         // A peer sends the member a message now, which either arrives at once or is delayed.
         for peer in members.iter().filter(|peer| *peer != member) {
-            add_possible_undelayed_messages(state, rules, peer, member, events);
+            add_possible_immediate_messages(state, rules, peer, member, events);
             add_possible_delayed_answer(state, rules, peer, member, events);
         }
 
@@ -121,7 +136,7 @@ fn add_possible_client_writes(state: &State, member: usize, events: &mut Vec<Eve
     }
 }
 
-/// Appends to `events` each write that could reach the receiver directly from its author.
+/// Adds a push event to `events` for each write that its author could now deliver to `receiver`.
 fn add_possible_pushes(state: &State, rules: Rules, receiver: usize, events: &mut Vec<Event>) {
     // A push is a message in which the author of a write sends that write to a peer. A test can
     // turn pushes off, so that the model checker has fewer states to explore.
@@ -155,9 +170,10 @@ fn add_possible_arrivals_of_delayed_messages(
             continue;
         }
 
-        // The sender could have sent any of three payloads: a single write (push), its full state
-        // (sync), or the ids of its received writes (digest). To save states, we don't choose the
-        // payload until the message arrives. Add an event for each one that the receiver accepts.
+        // A delayed message holds a copy of the sender's whole state, and stands for three messages
+        // that the sender could have sent: a single write (push), its full state (sync), or the ids
+        // of its received writes (digest). This gives the model checker fewer cases to explore. We
+        // add an event for each of the three that the receiver accepts.
         let header = MessageHeader::for_delayed_message(&message.sender_state);
         for payload in [Payload::Push, Payload::Sync, Payload::Digest] {
             if header.is_accepted_by(receiver, rules, payload) {
@@ -167,8 +183,9 @@ fn add_possible_arrivals_of_delayed_messages(
     }
 }
 
-/// Appends to `events` each message that member `from` could deliver to member `to` without delay.
-fn add_possible_undelayed_messages(
+/// Adds an event to `events` for each message that one member (`from`) could send to another
+/// (`to`). These messages arrive at once.
+fn add_possible_immediate_messages(
     state: &State,
     rules: Rules,
     from: usize,
@@ -192,7 +209,8 @@ fn add_possible_undelayed_messages(
         return;
     }
 
-    // Relay: the sender pushes the write that it stores, whichever member made that write.
+    // Relay: the sender forwards the write that it stores, whichever member made that write. A
+    // message with a single write is called a push.
     let header = MessageHeader::for_sender(sender, from);
     if sender.stored_write().is_some() && header.is_accepted_by(receiver, rules, Payload::Push) {
         events.push(Event::Relay { from, to });
@@ -234,7 +252,8 @@ fn would_requester_accept_answer(
     rules.accepts_answer(&state.replicas[requester], server, answer_epoch)
 }
 
-/// Returns the version of the member list with which the server labels its answer.
+/// Returns the epoch that the server puts into its answer. An epoch is a version number of the
+/// member list.
 pub(super) fn epoch_of_answer(state: &State, rules: Rules, server: usize, requester: usize) -> u8 {
     // A correct server labels its answer with its own epoch (its version of the member list). We
     // also pass the requester's epoch, because a test can inject a bug that echoes it instead.
@@ -242,7 +261,8 @@ pub(super) fn epoch_of_answer(state: &State, rules: Rules, server: usize, reques
     rules.answer_epoch(&state.replicas[server], requester, requester_epoch)
 }
 
-/// Appends the event that `server` sends its state to `requester` with a delay, if that can happen.
+/// Adds an event to `events` in which `server` sends its state to `requester`, and the network
+/// delays the message. Adds nothing if that cannot happen now.
 fn add_possible_delayed_answer(
     state: &State,
     rules: Rules,
@@ -257,7 +277,8 @@ fn add_possible_delayed_answer(
     }
 }
 
-/// Appends the event that the key's value expires by the member's clock, if it has not expired there yet.
+/// Adds an expiry event to `events` if a put has a deadline that the member's clock has not passed
+/// yet.
 fn add_possible_value_expiry(state: &State, member: usize, events: &mut Vec<Event>) {
     // Clocks differ, so each member passes the deadline in a separate event.
     let has_expiring_value =
@@ -267,14 +288,16 @@ fn add_possible_value_expiry(state: &State, member: usize, events: &mut Vec<Even
     }
 }
 
-/// Appends the event that a member broadcasts its full state with a delay, if that can happen.
+/// Adds an event to `events` in which the member broadcasts its full state, and the network delays
+/// the message. Adds nothing if that cannot happen now.
 fn add_possible_delayed_broadcast(state: &State, member: usize, events: &mut Vec<Event>) {
     if state.may_delay_another_message() && state.replicas[member].has_joined {
         events.push(Event::DelaySync { from: member });
     }
 }
 
-/// Appends the event that a member garbage-collects its tombstone, if the protocol allows that.
+/// Adds an event to `events` in which the member garbage-collects its tombstone, if it may do so
+/// now.
 fn add_possible_tombstone_drop(
     state: &State,
     rules: Rules,
@@ -309,15 +332,17 @@ fn add_possible_deletes_of_expired_value(
     // clocks of all members.
     let Some(stored_write) = state.replicas[member].stored_write() else { return };
     if state.has_expired_on_all_clocks(stored_write) {
-        // Clocks differ, so the delete may be older or newer than the writes of other members. We
-        // add one event for each stamp (logical timestamp) that the delete could get.
+        // The delete's timestamp may be older or newer than the writes of other members. We add one
+        // event for each position (`stamp`) that the delete could take in timestamp order.
         for stamp in state.next_stamps(member) {
             events.push(Event::DeleteExpired { member, stamp });
         }
     }
 }
 
-/// Appends the events that a member restarts with or without its data, while such restarts remain allowed.
+/// Adds up to two restart events to `events`: the member either keeps its data or loses it.
+///
+/// The model checker allows only a limited number of restarts of each kind.
 fn add_possible_restarts(state: &State, member: usize, events: &mut Vec<Event>) {
     let remaining = &state.remaining_budget;
     if remaining.durable_restarts > 0 {
@@ -328,7 +353,8 @@ fn add_possible_restarts(state: &State, member: usize, events: &mut Vec<Event>) 
     }
 }
 
-/// Appends the event that a member takes a snapshot or restarts from it, if that can happen.
+/// Adds the member's possible snapshot events to `events`: taking a snapshot, or restarting from
+/// one.
 fn add_possible_snapshot_events(state: &State, member: usize, events: &mut Vec<Event>) {
     // `events` collects the steps that the model checker will try next. To keep its search finite,
     // we limit the number of restarts from a snapshot. Once they're used up, snapshots are useless.
@@ -349,7 +375,8 @@ fn add_possible_snapshot_events(state: &State, member: usize, events: &mut Vec<E
     }
 }
 
-/// Appends to `events` each newer member list that the member could adopt.
+/// Adds an event to `events` for each newer version (epoch) of the member list that the member
+/// could adopt.
 fn add_possible_member_list_updates(state: &State, member: usize, events: &mut Vec<Event>) {
     let own_epoch = state.replicas[member].membership_epoch();
     for epoch in own_epoch + 1..=state.epoch {
@@ -360,7 +387,9 @@ fn add_possible_member_list_updates(state: &State, member: usize, events: &mut V
     }
 }
 
-/// Appends to `events` each membership change that the bounds still allow.
+/// Adds an event to `events` for each member that the cluster could remove or add next.
+///
+/// The model checker allows only a limited number of removals and additions.
 fn add_possible_membership_changes(state: &State, events: &mut Vec<Event>) {
     // The last member cannot be removed.
     let members = state.latest_list().members;
@@ -374,11 +403,13 @@ fn add_possible_membership_changes(state: &State, events: &mut Vec<Event>) {
     }
 }
 
-/// The parts of a message by which its receiver decides whether to accept the message.
+/// The header of a message between members. The receiver checks it to accept or reject the message.
 struct MessageHeader {
     sender: usize,
     incarnation: Incarnation,
-    /// Versions of the member list under which the message was sent. A resent write has several.
+    /// The epoch (version number of the member list) that the sender used for this message.
+    ///
+    /// This is a set because a sender can send the same message again after a membership change.
     epochs: EpochSet,
 }
 

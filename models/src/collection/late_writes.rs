@@ -10,35 +10,41 @@ use super::state::State;
 use super::types::{SenderState, WriteSet};
 use super::weakened_rules::Rules;
 
-/// Returns the writes that `member` lacks, and whose authors it knows to have lost their data since.
+/// Returns the writes that would be late if they reached `member` now.
+///
+/// A write is late if its author has lost its data after making it, and `member` has heard of that
+/// loss before receiving the write.
 #[must_use]
-pub fn missing_writes_of_restarted_authors(state: &State, member: usize) -> WriteSet {
+pub fn find_late_writes(state: &State, member: usize) -> WriteSet {
     let replica = &state.replicas[member];
-    let mut missing_writes = WriteSet::default();
+    let mut late_writes = WriteSet::default();
     for (stamp, write) in state.stamped_writes() {
         // An author's incarnation number increases whenever the author restarts with data loss.
         let has_author_restarted = write.incarnation < replica.incarnations[write.author()];
         if has_author_restarted && !replica.has_received(stamp) {
-            missing_writes.insert(stamp);
+            late_writes.insert(stamp);
         }
     }
-    missing_writes
+    late_writes
 }
 
-/// Applies the bug `LateWritesRejected` to the state that arrives in a message.
+/// Removes the late writes from an incoming message, if a test has injected that deliberate bug.
+///
+/// A write is late if it arrives after the receiver has learned that its author has lost its data.
 pub fn strip_late_writes_if_bug_injected(
     state: &State,
     rules: Rules,
     receiver: usize,
     sender_state: &mut SenderState,
 ) {
-    // A write is late in this case: its author makes the write and then loses its data, and the
-    // receiver learns of the loss before the write arrives. A correct receiver merges late writes.
+    // Suppose that member A makes a write and then loses its data. Member B hears of the loss
+    // first, and only then receives the write. We call that write late. A correct B still merges
+    // it.
     //
-    // A test can inject a bug that rejects them, to verify that the model checker notices. We
-    // simulate the bug by removing the late writes from the message before the receiver merges it.
+    // A test can inject a bug that rejects late writes, to verify that the model checker notices.
+    // We simulate the bug by removing them from the message before the receiver merges it.
     if rules.has_injected_bug(Mutant::LateWritesRejected) {
-        let late_writes = missing_writes_of_restarted_authors(state, receiver);
+        let late_writes = find_late_writes(state, receiver);
         sender_state.remove_writes(late_writes);
     }
 }

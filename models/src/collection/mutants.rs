@@ -9,85 +9,134 @@ use crate::group::MutantTest;
 /// A deliberate bug in the rules for dropping tombstones, which the model checker must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mutant {
-    /// Deliberate bug: after a peer has lost its data, a member still trusts the peer's old list of writes.
-    OldDigestsKept,
-    /// Deliberate bug: a member sends its state to a peer that lost its data, but does not record the loss.
-    JoinerNotRecorded,
-    /// Deliberate bug: members do not learn from each other which other members have lost their data.
-    IncarnationsNotShared,
-    /// Deliberate bug: a restarted member drops tombstones before it has exchanged state with all peers.
-    DroppedBeforeAllExchanges,
-    /// Deliberate bug: members trust a peer's list of received writes before the peer has caught up.
+    /// Deliberate bug: a member keeps trusting a peer's digest after the peer has lost its data.
     ///
-    /// A peer has caught up once it has copied the state of all other members.
+    /// A digest is a message that lists the writes that its sender has received.
+    OldDigestsKept,
+    /// Deliberate bug: a member helps a peer to rejoin after a data loss, but does not record that
+    /// the peer has lost its data.
+    JoinerNotRecorded,
+    /// Deliberate bug: members do not pass on the incarnation numbers of other members.
+    ///
+    /// An incarnation number counts how often a member has lost its data.
+    IncarnationsNotShared,
+    /// Deliberate bug: a restarted member garbage-collects a tombstone before it has copied the
+    /// state of every peer. A remaining peer may still hold the deleted value.
+    DroppedBeforeAllExchanges,
+    /// Deliberate bug: a member trusts a peer's report of received writes too early, and may
+    /// garbage-collect a tombstone because of it.
+    ///
+    /// A report should count only after the peer has exchanged state with all other members.
     ReportsBeforeAllExchanges,
     /// Deliberate bug: a member that has lost its data rejoins at once, without copying a peer's data.
     JoinWithoutData,
-    /// Deliberate bug: a member joins the cluster by copying from a peer that has not joined itself.
+    /// Deliberate bug: a member joins the cluster after copying the state of a peer that is still
+    /// joining, and that may therefore lack data.
     JoinWithUnjoined,
-    /// Deliberate bug: a member can only join through an already joined peer, so a new cluster never starts.
+    /// Deliberate bug: a member always waits for a peer that has already joined the cluster. In a
+    /// new cluster, all members then wait for each other forever.
     JoinNeedsJoinedMember,
-    /// Deliberate bug: a member that lost its data rejoins with a stale state, requested before the loss.
+    /// Deliberate bug: a member that has lost its data accepts an old answer, and rejoins the
+    /// cluster with the stale state in it.
+    ///
+    /// The member should accept only an answer to a request that it sent after the loss.
     JoinByOldAnswer,
-    /// Deliberate bug: a restarted member accepts all messages before it has rejoined the cluster.
+    /// Deliberate bug: a restarted member accepts every kind of message while it is still rejoining
+    /// the cluster. It should accept only a peer's full state.
     MessagesBeforeJoin,
-    /// Deliberate bug: members accept a single write that was sent before its sender lost its data.
+    /// Deliberate bug: members accept a stale push (a message that carries one write).
+    ///
+    /// A message is stale if the sender has lost its data since sending it.
     StalePushesAccepted,
-    /// Deliberate bug: members accept a full state that was sent before its sender lost its data.
+    /// Deliberate bug: members accept a stale sync (a message that carries the sender's full
+    /// state).
+    ///
+    /// A message is stale if the sender has lost its data since sending it.
     StaleSyncsAccepted,
-    /// Deliberate bug: members accept a list of received writes sent before its sender lost its data.
+    /// Deliberate bug: members accept a stale digest (a message that lists the sender's received
+    /// writes).
+    ///
+    /// A message is stale if the sender has lost its data since sending it.
     StaleDigestsAccepted,
-    /// Deliberate bug: members reject a write if its author has lost its data since making the write.
+    /// Deliberate bug: members reject a write once they know that the author has lost its data
+    /// since.
+    ///
+    /// Other members may have accepted the same write earlier, so the replicas never converge.
     LateWritesRejected,
-    /// Deliberate bug: when a member lists the writes that it has received, it omits those after a gap.
+    /// Deliberate bug: a member's report of received writes stops at the first missing write of
+    /// each author. For example, a member with writes 1, 2 and 4 reports only 1 and 2.
     ReportsStopAtGaps,
-    /// Deliberate bug: a member marks writes as received before their entries have arrived.
+    /// Deliberate bug: a member that copies a peer's state marks the peer's writes as received
+    /// before the data has arrived.
     CoverageBeforeEntries,
     /// Deliberate bug: a duplicate message brings back a write that was already overwritten or deleted.
     ReplacedWritesReturn,
-    /// Deliberate bug: a member keeps an entry that its peer has deleted and garbage-collected.
+    /// Deliberate bug: a member keeps a deleted value when the peer that deleted it has already
+    /// garbage-collected the tombstone.
     DeletedEntriesKept,
-    /// Deliberate bug: a member drops a tombstone although it lacks writes that a peer has received.
+    /// Deliberate bug: a member garbage-collects a tombstone although it lacks writes that a peer
+    /// has.
     ///
-    /// One of the missing writes may be the deleted value, which can then arrive and reappear.
+    /// A missing write may be an older put. If that put arrives later, it revives the deleted key.
     DroppedDespiteMissingWrites,
     /// Deliberate bug: a member drops a tombstone as soon as one peer reports it, instead of all peers.
     DroppedAfterOneReport,
     /// Deliberate bug: a member drops a tombstone after a timeout, even if peers have not received it.
     DroppedWithoutPeerReports,
-    /// Deliberate bug: a member that restarts from an old snapshot behaves as if it had lost nothing.
+    /// Deliberate bug: a member restarts from an old snapshot and carries on as if it had lost
+    /// nothing. It should announce the data loss, and rejoin the cluster.
     SnapshotRestartHidesDataLoss,
-    /// Deliberate bug: a member that loses its data again restores a snapshot from before the earlier loss.
-    OldSnapshotAccepted,
-    /// Deliberate bug: a member drops an expired value by its own clock, while slower peers still serve it.
-    DroppedAtDeadline,
-    /// Deliberate bug: expiry writes a new delete, which can overwrite a concurrent put.
-    ExpiryWritesDelete,
-    /// Deliberate bug: a member joins a new cluster after one round of state requests instead of two.
+    /// Deliberate bug: a member restores a snapshot that is too old.
     ///
-    /// The second round detects a peer that has joined and accepted writes during the first round.
+    /// For example, the member takes a snapshot, loses its data, and restores that snapshot in a
+    /// later restart.
+    OldSnapshotAccepted,
+    /// Deliberate bug: a member garbage-collects a value as soon as it expires on the member's own
+    /// clock. The member should wait until the value has expired on all clocks.
+    DroppedAtDeadline,
+    /// Deliberate bug: when a value expires, a member deletes it with a new write. That delete can
+    /// overwrite a concurrent put.
+    ExpiryWritesDelete,
+    /// Deliberate bug: a member concludes that the cluster is new after asking each peer only once
+    /// whether it has joined.
+    ///
+    /// The member must ask again, because a peer can join and accept writes right after its first
+    /// answer.
     JoinAfterOneRound,
-    /// Deliberate bug: members accept a single write from a sender with another version of the member list.
+    /// Deliberate bug: members accept a push (a message with one write) from another epoch.
+    ///
+    /// An epoch is a version of the member list. Sender and receiver should use the same one.
     OtherEpochPushes,
-    /// Deliberate bug: members accept a full state from a sender with another version of the member list.
+    /// Deliberate bug: members accept a sync (a message with the sender's full state) from another
+    /// epoch.
+    ///
+    /// An epoch is a version of the member list. Sender and receiver should use the same one.
     OtherEpochSyncs,
-    /// Deliberate bug: members accept a list of received writes from a sender with a different member list.
+    /// Deliberate bug: members accept a digest (a report of received writes) from another epoch.
+    ///
+    /// An epoch is a version of the member list. Sender and receiver should use the same one.
     OtherEpochDigests,
     /// Deliberate bug: members accept messages from members that were removed from the cluster.
     RemovedSendersAccepted,
-    /// Deliberate bug: members send their state to members that were removed from the cluster.
+    /// Deliberate bug: members still answer a request for their state after the requester was
+    /// removed from the cluster.
     RemovedRequestersAnswered,
-    /// Deliberate bug: a member that has lost its data falls back to an old member list.
+    /// Deliberate bug: a member that restarts with data loss uses an outdated member list. It
+    /// should keep the list that it had before the restart.
     OldListRestored,
-    /// Deliberate bug: after a membership change, members still trust their peers' old lists of writes.
+    /// Deliberate bug: after the member list has changed, a member keeps its peers' earlier reports
+    /// of received writes. It should discard them and wait for new reports.
     ReportsOfOldListKept,
-    /// Deliberate bug: a change of the member list lets a restarted member join before it has caught up.
+    /// Deliberate bug: a member that has lost its data rejoins the cluster just because the member
+    /// list has changed. It should first copy the data of a peer that has joined.
     ListChangeLetsMemberJoin,
-    /// Deliberate bug: a member drops a tombstone before newly added members have received it.
+    /// Deliberate bug: a member garbage-collects the tombstone of a deleted key without waiting for
+    /// newly added members to receive the delete.
     NewMembersIgnored,
 }
 
-/// One test for each deliberate bug, with the violation that the model checker must find.
+/// The mutation tests. Each injects one deliberate bug (a mutant), and names the invariant that the
+/// model checker must then report as violated.
 pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
     MutantTest {
         mutant: Mutant::SnapshotRestartHidesDataLoss,
@@ -421,11 +470,13 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
     },
 ];
 
-/// Default bounds for the tests that inject a bug: one put and one delete.
+/// Default limits for the model checker in a mutation test: clients make at most one put and one
+/// delete.
 const DEFAULT_BOUNDS: Bounds =
     Bounds { puts: 1, deletes: 1, message_omission_level: OMIT_RARE_MESSAGES, ..Bounds::NO_EVENTS };
 
-/// Bounds for bugs that need a delayed message to cause harm.
+/// Model checker limits that also let the network delay one message. Some injected bugs cause harm
+/// only then.
 const DELAYED_MESSAGE_BOUNDS: Bounds = Bounds {
     delayed_messages: 1,
     message_omission_level: OMIT_ALL_BUT_FULL_STATES,

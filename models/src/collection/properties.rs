@@ -37,7 +37,8 @@ const REMOVED_MEMBER_COULD_REVIVE: &str =
 const ADDED_MEMBER_DROPS_TOMBSTONE: &str = "an added member is the first to collect";
 const EXPIRED_VALUE_DROPPED: &str = "an expired entry is collected";
 
-/// Maximum number of rounds to wait for the replicas to converge. In a round, each copies every other.
+/// Maximum number of rounds to wait for the replicas to converge. In one round, each replica copies
+/// the state of every other replica.
 ///
 /// Correct replicas need at most three rounds, so the limit has a wide margin.
 const RECOVERY_ROUNDS_MAX: usize = 12;
@@ -76,15 +77,15 @@ pub fn properties(bounds: &Bounds) -> Vec<Property<TombstoneModel>> {
 fn invariants() -> Vec<Property<TombstoneModel>> {
     // The model checker evaluates each of these properties in every state that it reaches.
     //
-    // The search is breadth-first, so the first violation that it finds has the shortest
-    // counterexample. We hide later violations, which would replace that counterexample.
+    // The checker should report only the first violation, which has the shortest counterexample. In
+    // a search, `hide_later_violations` therefore returns true for every later violation.
     vec![
         // These properties examine the state as it is.
         Property::always(NEWEST_WRITE_IS_STORED, |model: &TombstoneModel, state| {
             model.run_mode.hide_later_violations(is_newest_write_stored(state))
         }),
         Property::always(NO_DELETED_VALUE_RETURNS, |model: &TombstoneModel, state| {
-            model.run_mode.hide_later_violations(!has_deleted_value_returned(state))
+            model.run_mode.hide_later_violations(!is_deleted_value_served(state))
         }),
         // These properties check that the cluster can always recover. Starting from the state, we
         // simulate a recovery without further writes or faults, and examine its outcome.
@@ -107,7 +108,10 @@ fn invariants() -> Vec<Property<TombstoneModel>> {
     ]
 }
 
-/// Returns the situations that the model checker must reach, so that the invariants do not hold vacuously.
+/// Returns conditions that must each be true in at least one state of the model.
+///
+/// They show that the model checker really reaches the difficult cases, such as a dropped
+/// tombstone.
 fn reachability_checks(bounds: &Bounds) -> Vec<Property<TombstoneModel>> {
     // A model that never drops a tombstone would pass all invariants without proving anything. So
     // we also list conditions that the model checker must reach in at least one state, which is
@@ -149,9 +153,11 @@ fn reachability_checks(bounds: &Bounds) -> Vec<Property<TombstoneModel>> {
     checks
 }
 
-/// Returns true if every member that serves clients stores the newest write that it has received.
+/// Checks that no member has lost a write: each member must store the newest write that it has
+/// received.
 ///
-/// A member may store nothing if that write was a tombstone, which it has garbage-collected.
+/// There are two exceptions. A member may have garbage-collected that write if it was a delete, and
+/// members that are still joining the cluster are not checked.
 fn is_newest_write_stored(state: &State) -> bool {
     // Skip members that have not joined yet, because they are still catching up.
     let mut joined_replicas = state.replicas.iter().filter(|replica| replica.has_joined);
@@ -163,8 +169,9 @@ fn is_newest_write_stored(state: &State) -> bool {
     })
 }
 
-/// Returns true if any member serves a value that is older than a fully replicated delete.
-fn has_deleted_value_returned(state: &State) -> bool {
+/// Returns true if a deleted value has come back: a member serves the value, although the delete
+/// was already fully replicated.
+fn is_deleted_value_served(state: &State) -> bool {
     state.current_replicas().any(|replica| {
         let serves_value = replica.has_joined && stored_value(state, replica).is_some();
         let is_older_than_delete = replica.entry < state.replicated_delete_stamp;
@@ -172,20 +179,24 @@ fn has_deleted_value_returned(state: &State) -> bool {
     })
 }
 
-/// The outcome of a simulated recovery, in which the members exchange state without further faults.
+/// The result of a test whether the cluster can recover. In the test, all writes and faults stop,
+/// and the members copy each other's state until nothing changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recovery {
     /// True if all members have joined the cluster and serve clients.
     pub have_all_joined: bool,
-    /// True if all members store the same entry and have received the same writes.
+    /// True if the replicas have converged: they agree on the key's content, and have received the
+    /// same writes.
     pub are_all_equal: bool,
-    /// True if the replicas end up with the result of the newest write that any of them had received.
+    /// True if no write was lost in the recovery: the key ends up as the newest write left it.
+    ///
+    /// Only writes that some member still had when the recovery began count.
     pub is_newest_write_kept: bool,
     /// True if all members have dropped their tombstones.
     pub are_tombstones_dropped: bool,
 }
 
-/// A cached result of [`simulate_recovery`], with the arguments of the call.
+/// A cache entry for [`simulate_recovery`]: its two arguments, and the result that it returned.
 struct CachedRecovery {
     rules: Rules,
     state: State,
@@ -211,7 +222,9 @@ fn cached_recovery(rules: Rules, state: &State) -> Recovery {
     })
 }
 
-/// Runs a copy of the cluster without further writes or faults until it is stable, and returns the outcome.
+/// Tests whether the cluster can recover from the state `start` once all writes and faults stop.
+///
+/// Works on a copy, in which the members exchange their state until nothing changes any more.
 fn simulate_recovery(rules: Rules, start: &State) -> Recovery {
     let mut cluster = start.clone();
     adopt_latest_member_list(rules, &mut cluster);
@@ -274,7 +287,8 @@ fn drop_all_droppable_tombstones(rules: Rules, state: &mut State) {
     }
 }
 
-/// Returns the put on which all replicas should converge, or None if the key should end up absent.
+/// Returns the id (`Stamp`) of the write whose value all replicas should end up with. Returns None
+/// if the key should end up absent.
 fn expected_final_value(state: &State) -> Option<Stamp> {
     // The newest client write wins, among the writes that at least one member has received.
     let is_received = |stamp| state.current_replicas().any(|replica| replica.has_received(stamp));
@@ -288,12 +302,14 @@ fn expected_final_value(state: &State) -> Option<Stamp> {
     if state.is_tombstone(winner) { None } else { Some(winner) }
 }
 
-/// Returns the put that a member stores, or None if the member stores a tombstone or nothing.
+/// Returns the id (`Stamp`) of the write whose value the replica stores. Returns None if the
+/// replica stores a tombstone or nothing.
 fn stored_value(state: &State, replica: &Replica) -> Option<Stamp> {
     replica.entry.filter(|entry| !state.is_tombstone(*entry))
 }
 
-/// Returns the newest write of a member, if it is a tombstone that the member has garbage-collected.
+/// Returns the tombstone that a member has garbage-collected, if any. Returns None once the member
+/// has received a newer write.
 fn dropped_tombstone(state: &State, member: usize) -> Option<Stamp> {
     // A joined member stores its newest write, unless that write was a tombstone and has been dropped.
     let replica = &state.replicas[member];
@@ -303,7 +319,7 @@ fn dropped_tombstone(state: &State, member: usize) -> Option<Stamp> {
     None
 }
 
-/// Returns the dropped tombstones of all members.
+/// Returns the tombstones that the members have garbage-collected, at most one for each member.
 fn dropped_tombstones(state: &State) -> impl Iterator<Item = Stamp> {
     state.all_members().iter().filter_map(|member| dropped_tombstone(state, member))
 }
@@ -312,7 +328,10 @@ fn is_any_tombstone_dropped(state: &State) -> bool {
     dropped_tombstones(state).next().is_some()
 }
 
-/// Returns true if a member stores a value while another member has dropped a tombstone.
+/// Returns true if one member stores a value for a key whose tombstone another member has
+/// garbage-collected.
+///
+/// This is the risky case for garbage collection, so the model checker must reach it.
 fn has_value_after_drop(state: &State) -> bool {
     let has_value = state.current_replicas().any(|replica| stored_value(state, replica).is_some());
     has_value && is_any_tombstone_dropped(state)
@@ -322,13 +341,15 @@ fn is_expired_value_dropped(state: &State) -> bool {
     dropped_tombstones(state).any(|stamp| state.is_expiring_put(stamp))
 }
 
-/// Returns true if a member has dropped a tombstone that was written after a membership change.
+/// Returns true if these three things have happened in order: the membership changed, a new write
+/// was made, and a member garbage-collected that write as a tombstone.
 fn is_tombstone_dropped_after_membership_change(state: &State) -> bool {
     dropped_tombstones(state)
         .any(|stamp| !state.write(stamp).epochs_when_sent().contains(INITIAL_EPOCH))
 }
 
-/// Returns true if a member that once lost its data is the first to drop a tombstone.
+/// Returns true if a member has restarted with data loss, and has then garbage-collected a
+/// tombstone before any of its peers.
 fn is_restarted_member_first_to_drop_tombstone(state: &State) -> bool {
     state.all_members().iter().any(|member| {
         let has_lost_data = state.current_incarnation(member) > Incarnation::default();
@@ -336,7 +357,10 @@ fn is_restarted_member_first_to_drop_tombstone(state: &State) -> bool {
     })
 }
 
-/// Returns true if a member that was added to the cluster later is the first to drop a tombstone.
+/// Returns true if a newly added member has garbage-collected a tombstone before any of its peers.
+///
+/// The model checker must reach this case, to show that added members take part in garbage
+/// collection.
 fn is_added_member_first_to_drop_tombstone(state: &State) -> bool {
     let initial_members = state.list_of(INITIAL_EPOCH).members;
     let mut added_members =
@@ -344,14 +368,16 @@ fn is_added_member_first_to_drop_tombstone(state: &State) -> bool {
     added_members.any(|member| is_first_to_drop(state, member))
 }
 
-/// Returns true if the member has dropped a tombstone that all of its peers still store.
+/// Returns true if the member has garbage-collected a tombstone (the record of a delete) that all
+/// of its peers still store.
 fn is_first_to_drop(state: &State, member: usize) -> bool {
     let Some(tombstone) = dropped_tombstone(state, member) else { return false };
     let mut peers = state.all_members().iter().filter(|peer| *peer != member);
     peers.all(|peer| state.replicas[peer].entry == Some(tombstone))
 }
 
-/// Returns true if a message from a removed member could revive a deleted value, if it were accepted.
+/// Returns true if a removed member has made a put that would revive a deleted key, should a
+/// current member accept that put.
 fn could_removed_member_revive_value(state: &State) -> bool {
     let current_members = state.latest_list().members;
     state.stamped_writes().any(|(stamp, write)| {

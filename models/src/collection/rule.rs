@@ -75,8 +75,8 @@ use super::weakened_rules::Rules;
 pub fn set_member_list(replica: &mut Replica, own_index: usize, new_list: MemberList) {
     replica.list = new_list;
 
-    // Our peers report which writes they have received, and whether they have joined the cluster.
-    // Reports from the old member list no longer count, so we forget both kinds.
+    // Our peers send us two kinds of reports: which writes they have received, and that they have
+    // not joined the cluster yet. Reports from the old member list no longer count.
     replica.forget_writes_reported_by_peers();
     replica.forget_not_joined_answers();
 
@@ -84,31 +84,36 @@ pub fn set_member_list(replica: &mut Replica, own_index: usize, new_list: Member
     let remaining_peers = replica.peers_copied_from().intersection(new_list.members);
     replica.set_peers_copied_from(remaining_peers);
 
-    // We normally join the cluster by copying a peer's state. With no peer left, we join at once.
+    // We may still be waiting to join the cluster, which requires a copy of a peer's state. If the
+    // new list leaves us without peers, there is nothing to copy, so we join at once.
     if is_alone(replica, own_index) {
         replica.has_joined = true;
     }
 }
 
-/// Returns true if `server` answers a request for its state.
+/// Returns true if the member `server` is willing to send its state to `requester`.
 ///
-/// The requester must be a member, and must use the same version of the member list as the server.
+/// The requester must be on the server's member list, and both must be in the same epoch (version
+/// of that list).
 #[must_use]
 pub fn answers_request(server: &Replica, requester: usize, request_epoch: u8) -> bool {
     server.has_on_member_list(requester) && server.membership_epoch() == request_epoch
 }
 
-/// Returns true if a message comes from a member that uses the same member list as the receiver.
+/// Returns true if the sender of a message is on the receiver's member list, and was in the same
+/// epoch (version of that list).
 ///
-/// `sender_epochs` has several list versions if the message was resent after a membership change.
+/// A sender sends its writes again after each membership change, so a message can have several
+/// epochs.
 #[must_use]
 pub fn accepts_sender(receiver: &Replica, sender: usize, sender_epochs: EpochSet) -> bool {
     receiver.has_on_member_list(sender) && sender_epochs.contains(receiver.membership_epoch())
 }
 
-/// Returns true if the receiver accepts a message. It rejects any from before its sender's data loss.
+/// Returns true if the receiver accepts a message from `sender`.
 ///
-/// A receiver that has not joined the cluster yet accepts only messages with the sender's full state.
+/// The receiver rejects the message if it knows that the sender has lost its data since sending it.
+/// While the receiver is still joining the cluster, it also rejects everything but a full state.
 #[must_use]
 pub fn accepts_message(
     receiver: &Replica,
@@ -125,9 +130,9 @@ pub fn accepts_message(
     receiver.has_joined || payload.is_full_state()
 }
 
-/// Records how many times a peer has lost its data.
+/// Records how many times a peer has lost its data. This number is called the peer's incarnation.
 ///
-/// After a new data loss, the peer's earlier reports of received writes no longer count.
+/// If the number has grown, the replica forgets which writes it believed the peer to have.
 pub fn record_data_loss_count(replica: &mut Replica, peer: usize, count: Incarnation) {
     if count > replica.incarnations[peer] {
         replica.incarnations[peer] = count;
@@ -136,7 +141,8 @@ pub fn record_data_loss_count(replica: &mut Replica, peer: usize, count: Incarna
     }
 }
 
-/// Learns from an incoming message which peers have lost their data.
+/// Updates the replica's counts of how often each peer has lost its data, from the counts in an
+/// incoming message.
 pub fn merge_data_loss_counts(
     rules: Rules,
     replica: &mut Replica,
@@ -151,22 +157,26 @@ pub fn merge_data_loss_counts(
     }
 }
 
-/// Merges a write into a member's entry, and marks the write as received.
+/// Merges an incoming write into the replica, where the newest write wins, and marks it as
+/// received.
 pub fn merge_entry(replica: &mut Replica, write: Stamp) {
     replica.entry = merged_entry(replica.entry, replica.received_writes(), write);
     replica.mark_received(WriteSet::single(write));
 }
 
-/// Merges a peer's full state, which consists of its stored write and its set of received writes.
+/// Merges a peer's full state into the replica.
+///
+/// The model has a single key, so a full state is one stored write plus the ids of all received
+/// writes.
 pub fn merge_state(
     rules: Rules,
     replica: &mut Replica,
     peer_stored_write: Option<Stamp>,
     peer_received_writes: WriteSet,
 ) {
-    // We model a single key, so we and the peer each store at most one write. If the peer has
-    // deleted our write and already dropped the tombstone, it has no delete to send us. So we
-    // remove our write ourselves.
+    // We model a single key, so we and the peer each store at most one write. Suppose that the peer
+    // received our write, deleted the key, and garbage-collected the tombstone. It then stores
+    // nothing that could overwrite our write, so we must remove our write ourselves.
     if let Some(own_write) = replica.stored_write()
         && has_peer_deleted(own_write, peer_stored_write, peer_received_writes)
     {
@@ -180,7 +190,8 @@ pub fn merge_state(
     replica.mark_received(peer_received_writes);
 }
 
-/// Returns true if a peer has deleted a write, and has already dropped the tombstone.
+/// Returns true if a peer has received `write`, has then deleted the key, and has already
+/// garbage-collected the tombstone.
 fn has_peer_deleted(
     write: Stamp,
     peer_entry: Option<Stamp>,
@@ -192,7 +203,8 @@ fn has_peer_deleted(
     peer_received_writes.contains(write) && !stores_same_or_newer_write
 }
 
-/// Merges the part of a peer's state that arrived before the connection failed.
+/// Handles an interrupted copy of a peer's state: merges the data that arrived before the
+/// connection failed.
 pub fn merge_partial_state(
     rules: Rules,
     replica: &mut Replica,
@@ -200,22 +212,20 @@ pub fn merge_partial_state(
     sender: &SenderState,
 ) {
     // The connection failed while we were copying the sender's state, so we merge only what has
-    // arrived. First, we learn which members have lost their data. That lets us reject the messages
-    // that they sent before the loss.
+    // arrived. First, the sender passes on how often each member has lost its data.
     rules.merge_data_loss_counts(replica, own_index, sender);
 
-    // We model a single key, so the sender stores at most one write. Merge that write.
+    // We model a single key, so the sender stores at most one write, which we merge. We must not
+    // mark the sender's other writes as received, since some of its data may still be missing.
     if let Some(write) = sender.stored_write() {
         rules.merge_entry(replica, write);
     }
-
-    // After a complete copy, we would also mark all of the sender's writes as received. We must not
-    // do that here, since we can't know whether some of its data is still missing.
 }
 
-/// Records on `server` how many times a member that requests its state has lost its data.
+/// Lets the member `server` record how many times `requester` has lost its data.
 ///
-/// The server calls this before it answers, so that it stops trusting that member's outdated reports.
+/// The server calls this before it sends its state to the requester. It then stops assuming that
+/// the requester still has the writes from before a loss.
 pub fn record_requester_data_losses(
     rules: Rules,
     server: &mut Replica,
@@ -225,9 +235,11 @@ pub fn record_requester_data_losses(
     rules.record_data_loss_count(server, requester, data_loss_count);
 }
 
-/// Merges a peer's full state, and lets the receiver join the cluster if it has now caught up.
+/// Handles a sync, which is a message with a peer's full state. A receiver that is still joining
+/// the cluster may finish joining as a result.
 ///
-/// A request only counts as `answered_request` if the receiver sent it after its last data loss.
+/// `answered_request` is the request by which the receiver asked for this state. Pass None if the
+/// receiver did not ask, or has lost its data since asking.
 pub fn receive_sync(
     rules: Rules,
     receiver: &mut Replica,
@@ -258,12 +270,12 @@ fn receive_state_as_joined_member(
     sender: &SenderState,
     was_requested: bool,
 ) {
-    // A peer has sent us its full state. From it, we learn which members have lost their data. That
-    // lets us reject the messages that they sent before the loss.
+    // A peer has sent us its full state. The state includes how often each member has lost its
+    // data, so we update our own counts.
     rules.merge_data_loss_counts(receiver, own_index, sender);
 
-    // Before we drop a tombstone, we need a fresh copy of every peer's state. An answer to our own
-    // request is fresh, whereas an unrequested message may have been delayed for a long time.
+    // We keep track of the peers whose current state we have copied. Only an answer to our own
+    // request counts, because an unrequested message may have been delayed for a long time.
     if was_requested {
         receiver.record_state_copied_from(sender.index());
     }
@@ -279,7 +291,8 @@ fn receive_state_as_joined_member(
     rules.record_reported_writes(receiver, sender);
 }
 
-/// Copies the sender's state, and lets the receiver join the cluster if it has now caught up.
+/// Merges a peer's state into a member that is still joining the cluster. The member finishes
+/// joining if no data can be missing any more.
 fn receive_state_while_joining(
     rules: Rules,
     receiver: &mut Replica,
@@ -287,8 +300,9 @@ fn receive_state_while_joining(
     sender: &SenderState,
     request: &Request,
 ) {
-    // The receiver must catch up before it can join the cluster, so it has requested the sender's
-    // state. It now copies that state: which members have lost their data, and the sender's writes.
+    // The receiver must catch up before it can join the cluster, so it has sent `request` to ask
+    // for the sender's state. This is the answer. The receiver copies the sender's writes, and the
+    // counts of how often each member has lost its data.
     rules.merge_data_loss_counts(receiver, own_index, sender);
     merge_senders_writes(rules, receiver, sender);
     receiver.record_state_copied_from(sender.index());
@@ -311,9 +325,10 @@ fn join_if_caught_up(
     sender: &SenderState,
     request: &Request,
 ) {
-    // We have just copied the sender's state. If the sender has joined the cluster, we may join
-    // too. But in a new cluster, no member has joined yet. So we record each "not joined" answer,
-    // and may also join once these answers prove that the cluster is new.
+    // We sent `request` to ask for the sender's state, and have just copied that state. If the
+    // sender has joined the cluster, we may join too. But in a new cluster, no member has joined
+    // yet. So we record each "not joined" answer, and also join once all peers have confirmed that
+    // answer.
     if !sender.has_joined {
         record_not_joined_answer(replica, own_index, sender, request);
     }
@@ -323,9 +338,10 @@ fn join_if_caught_up(
     }
 }
 
-/// Returns true if a member may join the cluster after it has copied the sender's state.
+/// Returns true if a member may join the cluster, now that it has copied the state of a peer
+/// (`sender`).
 ///
-/// Either the sender must have joined already, or the cluster must be new.
+/// The member may join if that peer has already joined, or if the cluster is new.
 #[must_use]
 pub fn may_join(replica: &Replica, own_index: usize, sender: &SenderState) -> bool {
     // If all peers have confirmed that they have not joined, the cluster is new and has no data to copy.
@@ -334,30 +350,34 @@ pub fn may_join(replica: &Replica, own_index: usize, sender: &SenderState) -> bo
     sender.has_joined || is_new_cluster
 }
 
-/// Records a peer's answer that it has not joined the cluster yet.
+/// Records that a peer (`sender`) has answered a request with "I have not joined the cluster yet".
 fn record_not_joined_answer(
     replica: &mut Replica,
     own_index: usize,
     sender: &SenderState,
     request: &Request,
 ) {
-    // We want to prove that no peer has joined the cluster. One "not joined" answer from each peer
-    // isn't enough: A may answer, and then join while we ask B. So a peer only counts as confirmed
-    // if we asked it after all other peers had answered. For example, we ask A, then B (which
-    // confirms B), and then A again (which confirms A).
+    // We want to prove that the cluster is new: at some moment, no peer had joined. One "not
+    // joined" answer from each peer isn't enough, because A may answer, and then join while we ask
+    // B. So we ask A once more after B. If A still hasn't joined, neither had joined when B
+    // answered.
+    //
+    // A peer thus counts as confirmed if we asked it after all other peers had answered. The
+    // request remembers which answers we had when we sent it, so we check that no new one has
+    // arrived since.
     let was_asked_after_other_answers = !replica.have_unjoined_peers_changed_since(request);
     add_unjoined_peer(replica, sender);
 
     let have_all_peers_answered =
-        peers(replica, own_index).all(|peer| replica.has_not_joined_answer_from(peer));
+        peers(replica, own_index).all(|peer| replica.has_peer_answered_not_joined(peer));
     if have_all_peers_answered && was_asked_after_other_answers {
         replica.confirmed_unjoined_peers.insert(sender.index());
     }
 }
 
-/// Records a peer's report that it has not joined the cluster, without counting it as confirmed.
+/// Adds a peer to the replica's list of peers that have not joined the cluster yet.
 ///
-/// This is the first of the two rounds by which a member detects that the cluster is new.
+/// This alone does not prove that the cluster is new, because the peer may join right afterwards.
 fn add_unjoined_peer(replica: &mut Replica, peer: &SenderState) {
     let recorded_incarnation = &mut replica.unjoined_peer_incarnations[peer.index()];
     let is_new_or_restarted_peer = *recorded_incarnation != Some(peer.incarnation());
@@ -368,7 +388,10 @@ fn add_unjoined_peer(replica: &mut Replica, peer: &SenderState) {
     }
 }
 
-/// Records which writes a peer reports as received, unless the peer is still catching up.
+/// Stores a peer's report of the writes that it has received.
+///
+/// Ignores the report unless the peer has joined the cluster, and has copied the state of all other
+/// members.
 pub fn record_reported_writes(replica: &mut Replica, sender: &SenderState) {
     let has_sender_caught_up = sender.has_joined && sender.has_exchanged_with_all;
     if has_sender_caught_up {
@@ -377,7 +400,8 @@ pub fn record_reported_writes(replica: &mut Replica, sender: &SenderState) {
     }
 }
 
-/// Returns true if a member may drop its tombstone: no peer can bring the deleted value back.
+/// Returns true if a member may garbage-collect its tombstone. That is safe only once no peer can
+/// bring the deleted value back.
 #[must_use]
 pub fn may_drop_tombstone(replica: &Replica, own_index: usize, key_state: KeyState) -> bool {
     // The key must be deleted, and we must have caught up by copying the state of all our peers.
@@ -386,7 +410,7 @@ pub fn may_drop_tombstone(replica: &Replica, own_index: usize, key_state: KeySta
         return false;
     }
 
-    // The key is deleted, so our stored write is its tombstone.
+    // We model a single key. That key is deleted, so our stored write is its tombstone.
     let Some(tombstone_write) = replica.stored_write() else { return false };
 
     // Each peer reports which writes it has received. Every report must pass two checks.
@@ -394,14 +418,14 @@ pub fn may_drop_tombstone(replica: &Replica, own_index: usize, key_state: KeySta
         let peer_writes = replica.writes_reported_by(peer);
         // The peer must have the tombstone. Otherwise, it may still store the deleted value.
         let peer_has_tombstone = peer_writes.contains(tombstone_write);
-        // We must have all of the peer's writes. Otherwise, an older put may still be on its way to
-        // us, and we need the tombstone to reject that put.
+        // We must have all of the peer's writes. A write that we lack could be a put from before
+        // the delete. If that put reached us after the tombstone was gone, it would revive the key.
         let we_have_all_peer_writes = peer_writes.is_subset_of(replica.received_writes());
         peer_has_tombstone && we_have_all_peer_writes
     })
 }
 
-/// Returns a member's state after a restart with data loss, which begins a new incarnation.
+/// Returns a member's state after a restart in which it has lost some or all of its data.
 #[must_use]
 pub fn restart_with_data_loss(
     before_restart: &Replica,
@@ -409,7 +433,8 @@ pub fn restart_with_data_loss(
     own_index: usize,
     member_list: MemberList,
 ) -> Replica {
-    // The member has lost its data. It starts out empty, unless it may restore its snapshot.
+    // The member has lost its latest state, but may still have an older snapshot. It starts out
+    // empty, and restores the snapshot if that is safe.
     let mut replica = Replica { list: member_list, ..Replica::default() };
     if may_restore_snapshot(before_restart, snapshot, own_index) {
         replica.restore_from(snapshot);
@@ -419,7 +444,8 @@ pub fn restart_with_data_loss(
     let earlier_losses = before_restart.data_loss_count(own_index);
     replica.set_data_loss_count(own_index, earlier_losses.next());
 
-    // The member must copy a peer's state before it rejoins the cluster, unless it has no peers.
+    // The member must copy a peer's state before it rejoins the cluster. If it is the only member,
+    // there is nothing to copy, so it rejoins at once.
     replica.has_joined = is_alone(&replica, own_index);
     replica
 }
@@ -442,7 +468,10 @@ pub fn restart_with_latest_state(before_restart: &Replica) -> Replica {
     replica
 }
 
-/// Returns the entry to store after a write arrives: the last writer wins, except for duplicates.
+/// Returns the write that a replica should store after the write `incoming` arrives. Writes are
+/// represented by their timestamps (`Stamp`).
+///
+/// The newer write wins. But if the replica has received `incoming` before, nothing changes.
 #[must_use]
 pub fn merged_entry(
     stored: Option<Stamp>,
@@ -474,7 +503,7 @@ pub fn is_alone(replica: &Replica, own_index: usize) -> bool {
     peers(replica, own_index).next().is_none()
 }
 
-/// Returns the indexes of all other members on a member's list.
+/// Returns the indexes of a replica's peers: everyone on its member list except the replica itself.
 pub(super) fn peers(replica: &Replica, own_index: usize) -> impl Iterator<Item = usize> + use<> {
     replica.list.members.iter().filter(move |member| *member != own_index)
 }

@@ -11,13 +11,13 @@ use super::types::{
     SenderState, Stamp, WriteSet,
 };
 
-/// Version number of the cluster's first member list.
+/// The epoch in which the cluster starts. An epoch is a version number of the member list.
 pub(super) const INITIAL_EPOCH: u8 = 0;
 
 /// The state of the modelled cluster. The model has a single key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct State {
-    /// State of each member, in the order in which the members were added.
+    /// The replica of each cluster member, in the order in which the members were added.
     pub replicas: [Replica; MEMBERS_MAX],
     /// All versions of the member list so far. The index of a version is its *epoch*.
     pub lists: [MemberSet; LISTS_MAX],
@@ -25,47 +25,62 @@ pub struct State {
     pub epoch: u8,
     /// All writes so far, from the oldest to the newest.
     pub writes: [Option<Write>; WRITES_MAX],
-    /// Members by whose clock the key's value has expired. The model has at most one expiring value.
+    /// The members whose clocks have passed the expiry deadline. The model has at most one expiring
+    /// value, and so only one deadline.
     pub members_past_deadline: MemberSet,
-    /// Delayed messages, which can arrive at any time.
+    /// Messages that the modelled network has delayed. The model checker may deliver them at any
+    /// later step.
     pub delayed_messages: [Option<Message>; DELAYED_MAX],
-    /// Snapshot of one member, from which this member can restart.
+    /// The only snapshot in the cluster, if any. The member that took it can restart from it.
     pub snapshot: Option<Snapshot>,
-    /// The newest delete that counts as fully replicated. No member may serve an older value again.
+    /// Id (`Stamp`) of the newest delete that is fully replicated. No member may serve an older
+    /// value again.
     ///
-    /// A delete counts once all members have received it, or once any member drops its tombstone.
+    /// A delete is fully replicated once all members have received it. We also assume so once any
+    /// member has garbage-collected its tombstone.
     pub replicated_delete_stamp: Option<Stamp>,
-    /// Number of writes and faults of each kind that may still happen.
+    /// How many more writes and faults the model checker may try. Starts at the configured limits
+    /// (`Bounds`), and counts down.
     pub remaining_budget: Bounds,
 }
 
 /// A put or a delete, with the member that accepted it from a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Write {
-    /// Index of the member that accepted the write from a client.
+    /// Index of the write's author, which is the member that accepted the write from a client.
     pub member: u8,
-    /// Number of times that the write's author had lost its data before it made the write.
+    /// The author's incarnation when it made the write: the number of times that it had lost its
+    /// data.
     pub incarnation: Incarnation,
-    /// Kind of the write: a value or a delete.
+    /// Whether the write is a put or a delete.
     pub kind: WriteKind,
-    /// Versions of the member list under which the write's author may have sent the write to its peers.
+    /// The epochs (versions of the member list) in which the author may have sent this write to its
+    /// peers.
+    ///
+    /// An author sends its writes again after each membership change.
     pub epochs: EpochSet,
 }
 
-/// The kind of a write: a value or a delete.
+/// The kind of a write: a put or a delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WriteKind {
-    /// A value without a deadline.
+    /// A put of a value that never expires.
     Put,
-    /// A value that expires at a deadline.
+    /// A put of a value that expires at a deadline.
     ExpiringPut,
-    /// A delete by a client.
+    /// A delete that a client has requested.
     Delete,
-    /// A delete that a member writes when a value expires. Only a deliberate bug creates this kind.
+    /// A delete that a member makes by itself when a value expires.
+    ///
+    /// Correct members never do this. A test injects it as a bug, which the model checker must
+    /// find.
     ExpiryDelete,
 }
 
-/// A message from one member to another. A delayed message can arrive at any time, repeatedly or never.
+/// A message from one member of the modelled cluster to another.
+///
+/// If the network delays the message, it can arrive at any later time, more than once, or not at
+/// all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Message {
     /// State of the sender at the time of sending.
@@ -77,9 +92,9 @@ pub struct Message {
 /// A snapshot of one member, from which the member can restart later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Snapshot {
-    /// Index of the member.
+    /// Index of the cluster member that took this snapshot.
     pub member: u8,
-    /// State of the member at the time of the snapshot.
+    /// Copy of the member's replica, made when the member took this snapshot.
     pub replica: Replica,
 }
 
@@ -111,26 +126,33 @@ impl State {
             writes: [None; WRITES_MAX],
             delayed_messages: [None; DELAYED_MAX],
             snapshot: None,
-            // No delete has been replicated to all members yet.
+            // These two fields record progress: the newest delete that all members have received,
+            // and the members whose clocks have passed a put's expiry deadline. Nothing is written
+            // yet, so both are empty.
             replicated_delete_stamp: None,
-            // A put can have an expiry deadline. No member's clock has passed one yet.
             members_past_deadline: MemberSet::default(),
-            // The bounds limit how many writes and faults may happen. We count down from them.
+            // The bounds limit how many writes and faults may happen. The whole budget is still
+            // left.
             remaining_budget: *bounds,
         }
     }
 
-    /// Returns the model's limits: which messages it includes, and how many writes and faults remain.
+    /// Returns the settings of this model check, such as the kinds of messages that members send.
+    ///
+    /// The settings share a struct with the remaining budget, so their counts of writes and faults
+    /// decrease.
     pub(super) fn bounds(&self) -> &Bounds {
         &self.remaining_budget
     }
 
-    /// Returns true if the bounds allow the network to delay one more message.
+    /// Returns true if the modelled network may delay one more message. The model checker allows
+    /// only a few.
     pub(super) fn may_delay_another_message(&self) -> bool {
         self.remaining_budget.delayed_messages > 0
     }
 
-    /// Returns true if the bounds allow one more restart from a snapshot.
+    /// Returns true if a member may restart from a snapshot once more. The model checker allows
+    /// only a few such restarts.
     pub(super) fn may_restart_from_snapshot_again(&self) -> bool {
         self.remaining_budget.snapshot_restarts > 0
     }
@@ -158,7 +180,8 @@ impl State {
         self.latest_list().members.iter().map(|member| &self.replicas[member])
     }
 
-    /// Returns the number of times that a member has restarted with data loss.
+    /// Returns a member's incarnation, which is the number of times that it has restarted with data
+    /// loss.
     pub(super) fn current_incarnation(&self, member: usize) -> Incarnation {
         self.replicas[member].incarnations[member]
     }
@@ -169,7 +192,8 @@ impl State {
         self.writes[stamp.index()].expect("each stamp belongs to a write")
     }
 
-    /// Returns all writes with their stamps, from the oldest to the newest.
+    /// Returns all writes from the oldest to the newest, each with its stamp (its position in this
+    /// order, from 1).
     pub fn stamped_writes(&self) -> impl Iterator<Item = (Stamp, Write)> + '_ {
         let stamps = (1..).map(Stamp);
         stamps.zip(self.writes.iter().flatten().copied())
@@ -179,14 +203,17 @@ impl State {
         self.writes.iter_mut().flatten()
     }
 
-    /// Returns all deletes so far, and any put that has expired on every member's clock.
-    pub(super) fn all_deletes(&self) -> impl Iterator<Item = Stamp> + '_ {
+    /// Returns all writes that act as tombstones: every delete, and any put that has expired on all
+    /// clocks.
+    pub(super) fn all_tombstones(&self) -> impl Iterator<Item = Stamp> + '_ {
         self.stamped_writes().map(|(stamp, _)| stamp).filter(|stamp| self.is_tombstone(*stamp))
     }
 
-    /// Returns every position in the timestamp order of all writes that a member's next write could get.
+    /// Returns every stamp that a member's next write could get. A stamp is a write's position in
+    /// timestamp order.
     ///
-    /// Clocks differ, so the new write may be older than writes that the member has not received yet.
+    /// There can be several, because clocks differ: the new write may be older than writes that the
+    /// member has not received yet.
     pub fn next_stamps(&self, member: usize) -> impl Iterator<Item = Stamp> + use<> {
         let write_count = self.stamped_writes().count();
         let has_room = write_count < WRITES_MAX;
@@ -215,7 +242,8 @@ impl State {
         self.write(stamp).kind == WriteKind::ExpiringPut
     }
 
-    /// Returns true if a write is a put whose deadline has passed on every member's clock.
+    /// Returns true if the write with this id (`Stamp`) is an expiring put that has expired on
+    /// every member's clock.
     pub(super) fn has_expired_on_all_clocks(&self, write: Stamp) -> bool {
         self.is_expiring_put(write) && self.members_past_deadline == self.all_members()
     }
@@ -230,7 +258,10 @@ impl State {
         }
     }
 
-    /// Inserts a write into the timestamp order at the rank `stamp`. All newer writes move up by one rank.
+    /// Inserts a write into the list of all writes, which is sorted by timestamp.
+    ///
+    /// `stamp` is the new write's position in the list, from 1. All newer writes move up by one
+    /// position.
     pub fn insert_write(&mut self, stamp: Stamp, write: Write) {
         // `writes` is ordered from oldest to newest. A stamp is simply a write's position in this
         // array, and serves as the write's id.
@@ -277,9 +308,10 @@ impl State {
 }
 
 impl Write {
-    /// Creates a write that the member `author` accepts now.
+    /// Creates a write that a client has just sent to the member `author`.
     pub(super) fn new(author: &Replica, author_index: usize, kind: WriteKind) -> Self {
-        // Receivers reject a write from an outdated incarnation or membership epoch, so record both.
+        // Receivers reject outdated writes. So we record how often the author has lost its data
+        // (its incarnation), and which version of the member list it uses (its epoch).
         Self {
             member: index_as_u8(author_index),
             incarnation: author.incarnations[author_index],
@@ -294,12 +326,14 @@ impl Write {
         usize::from(self.member)
     }
 
-    /// Returns each version of the member list under which this write may have been sent to peers.
+    /// Returns the epochs in which the author may have sent this write. An epoch is a version of
+    /// the member list.
     pub(super) fn epochs_when_sent(self) -> EpochSet {
         self.epochs
     }
 
-    /// Records that this write may be sent again under version `epoch` of the member list.
+    /// Records that the author sends this write again after a membership change. `epoch` is the
+    /// version number of the new member list.
     pub(super) fn record_resend_in_epoch(&mut self, epoch: u8) {
         self.epochs.insert(epoch);
     }
@@ -336,17 +370,24 @@ impl WriteKind {
 }
 
 impl Stamp {
-    /// Returns this write's rank in timestamp order after a new write is inserted at rank `first_shifted`.
-    fn shifted_from(self, first_shifted: Self) -> Self {
-        if self >= first_shifted { Self(self.0 + 1) } else { self }
+    /// Returns this stamp (a position in the list of all writes) after a new write is inserted into
+    /// the list.
+    ///
+    /// For example, a write inserted at position 2 turns stamp 2 into 3, and leaves stamp 1
+    /// unchanged.
+    fn shifted_from(self, inserted_at: Self) -> Self {
+        if self >= inserted_at { Self(self.0 + 1) } else { self }
     }
 }
 
 impl WriteSet {
-    /// Returns this set with its writes renumbered, to make room for a new write at rank `first_shifted`.
-    fn shifted_from(self, first_shifted: Stamp) -> Self {
+    /// Returns this set of writes after a new write is inserted into the list of all writes.
+    ///
+    /// The set identifies each write by its stamp (its position in that list). For example, a write
+    /// inserted at position 2 turns {1, 2} into {1, 3}.
+    fn shifted_from(self, inserted_at: Stamp) -> Self {
         // The set has one bit for each stamp, with the oldest stamp in the lowest bit.
-        let older_mask = (1 << first_shifted.index()) - 1;
+        let older_mask = (1 << inserted_at.index()) - 1;
         let older_bits = self.0 & older_mask;
         let newer_bits = self.0 & !older_mask;
         Self(older_bits | (newer_bits << 1))
@@ -354,21 +395,28 @@ impl WriteSet {
 }
 
 impl Replica {
-    /// Renumbers the writes known to this replica, to make room for a new write at rank `first_shifted`.
-    fn shift_stamps_from(&mut self, first_shifted: Stamp) {
-        self.entry = self.entry.map(|stamp| stamp.shifted_from(first_shifted));
-        self.coverage = self.received_writes().shifted_from(first_shifted);
-        self.reported_writes =
-            self.reported_writes.map(|writes| writes.shifted_from(first_shifted));
+    /// Updates the stamps in this replica after a new write is inserted into the list of all
+    /// writes.
+    ///
+    /// A stamp is a write's position in that list, so each stamp from `inserted_at` on grows by
+    /// one.
+    fn shift_stamps_from(&mut self, inserted_at: Stamp) {
+        self.entry = self.entry.map(|stamp| stamp.shifted_from(inserted_at));
+        self.coverage = self.received_writes().shifted_from(inserted_at);
+        self.reported_writes = self.reported_writes.map(|writes| writes.shifted_from(inserted_at));
     }
 }
 
 impl SenderState {
-    /// Renumbers the writes in this message, to make room for a new write at rank `first_shifted`.
-    fn shift_stamps_from(&mut self, first_shifted: Stamp) {
-        self.entry = self.entry.map(|stamp| stamp.shifted_from(first_shifted));
-        self.coverage = self.received_writes().shifted_from(first_shifted);
-        self.reported_writes = self.reported_writes.shifted_from(first_shifted);
+    /// Updates the stamps in this message after a new write is inserted into the list of all
+    /// writes.
+    ///
+    /// A stamp is a write's position in that list, so each stamp from `inserted_at` on grows by
+    /// one.
+    fn shift_stamps_from(&mut self, inserted_at: Stamp) {
+        self.entry = self.entry.map(|stamp| stamp.shifted_from(inserted_at));
+        self.coverage = self.received_writes().shifted_from(inserted_at);
+        self.reported_writes = self.reported_writes.shifted_from(inserted_at);
     }
 }
 

@@ -106,7 +106,9 @@ impl MemberSet {
     }
 }
 
-/// Returns a copy of an array in which the value at each index `m` has moved to index `permutation[m]`.
+/// Returns a reordered copy of an array: `values[m]` moves to index `permutation[m]`.
+///
+/// For example, the permutation `[1, 2, 0, 3]` turns `[a, b, c, d]` into `[c, a, b, d]`.
 fn permute_array<T: Copy>(
     values: &[T; MEMBERS_MAX],
     permutation: &Permutation,
@@ -129,7 +131,10 @@ fn non_identity_permutations(member_count: usize) -> &'static [Permutation] {
     &PERMUTATIONS[1..factorial]
 }
 
-/// All permutations of four ids, ordered so that the first n! rows permute only the first n ids.
+/// All permutations of four member ids.
+///
+/// Smaller clusters use only the start of the table: the first 2 rows permute the ids 0 and 1, and
+/// the first 6 rows permute the ids 0 to 2.
 const PERMUTATIONS: &[Permutation] = &[
     [0, 1, 2, 3],
     [1, 0, 2, 3],

@@ -14,7 +14,10 @@ use crate::trace_format::{
     DELETE_LETTER, EXPIRING_PUT_LETTER, INITIAL_STEP, PUT_LETTER, format_set, step_line,
 };
 
-/// First letter in the printed name of a delete that a buggy member writes for an expired value.
+/// Letter that marks an expiry delete in a printed counterexample, as in `S2`. The letter is
+/// arbitrary.
+///
+/// An expiry delete is a write by which a buggy member deletes an expired value.
 const EXPIRY_DELETE_LETTER: char = 'S';
 
 /// Formats a counterexample for printing: one line for each event, then the violated invariant.
@@ -28,8 +31,9 @@ pub fn describe(
     let mut state = counterexample[0].clone();
     let mut lines = vec![step_line(INITIAL_STEP, describe_initial_state(&state))];
 
-    // The model checker renumbers the members after each step, which would make the printed trace
-    // hard to follow. So we replay each recorded step, and let every member keep its number.
+    // States that differ only in how the members are numbered are equivalent, so the model checker
+    // renumbers the members after each step to skip such duplicates. That would make the printed
+    // trace hard to follow. So we replay each recorded step, and let every member keep its number.
     for (step, recorded_state) in counterexample.iter().enumerate().skip(1) {
         let (event, next_state) = replay_step(model, &state, recorded_state);
         let event_text = formatter.describe_event(&state, event);
@@ -82,9 +86,11 @@ fn describe_initial_state(state: &State) -> &'static str {
     }
 }
 
-/// Finds the event that leads from `state` to `target`, even if `target` numbers the members differently.
+/// Replays one step of a counterexample: returns the event that leads from `state` to `target`, and
+/// the state after that event.
 ///
-/// Returns the event and the resulting state, which keeps the member ids of `state`.
+/// The model checker may have renumbered the members in `target`. The returned state is not
+/// renumbered.
 fn replay_step(model: &TombstoneModel, state: &State, target: &State) -> (Event, State) {
     let mut events = Vec::new();
     add_possible_events(state, model.rules, &mut events);
@@ -100,15 +106,18 @@ fn replay_step(model: &TombstoneModel, state: &State, target: &State) -> (Event,
     panic!("no event leads to the next state of the trace")
 }
 
-/// Formats the events and members of a counterexample, and gives each write a short name.
+/// Formats a counterexample of the model checker as text. Gives each write a short name, such as
+/// `X1`.
 #[derive(Default)]
 struct TraceFormatter {
-    /// Names of the writes, in timestamp order.
+    /// Short names such as `X1`, by which the printed counterexample refers to the writes. Oldest
+    /// write first.
     write_names_by_stamp: Vec<String>,
 }
 
 impl TraceFormatter {
-    /// Stores a name for the write that an event creates. Ignores events that create no write.
+    /// Gives a short name such as `X1` to the write that `event` creates, if any. Later lines of
+    /// the printed counterexample refer to the write by this name.
     fn assign_name_to_new_write(&mut self, event: Event) {
         let (kind, stamp) = match event {
             Event::Write { kind, stamp, .. } => (kind, stamp),
@@ -166,7 +175,7 @@ impl TraceFormatter {
     /// Describes an event in which a member sends or receives a message.
     fn describe_message_event(&self, state: &State, event: Event) -> String {
         match event {
-            // Member `to` receives a write from its author. The write's stamp serves as its id.
+            // Member `to` receives a write from its author. `stamp` is the id of the write.
             Event::Push { stamp, to } => self.describe_push(state, stamp, to),
             // Member `from` forwards its stored write to member `to`.
             Event::Relay { from, to } => self.describe_relay(state, from, to),
@@ -183,7 +192,8 @@ impl TraceFormatter {
             // Member `from` answers a request for its state, and the network delays the answer.
             Event::DelayAnswer { from, to } => describe_delayed_answer(state, from, to),
 
-            // A delayed message arrives. The event refers to it by its index in `delayed_messages`.
+            // A delayed message arrives. The event gives its index in `delayed_messages`, and the
+            // kind of the message (`payload`).
             Event::ReceiveDelayed { message: message_index, to, payload } => {
                 let message =
                     state.delayed_messages[message_index].expect("the message is in transit");
@@ -222,7 +232,8 @@ impl TraceFormatter {
         let sender = &message.sender_state;
         let sender_name = member_name(sender.index(), sender.incarnation());
 
-        // The message holds a copy of the sender's state. `payload` selects the part that arrives.
+        // To keep the model small, one delayed message stands for every kind of message that the
+        // sender could have sent at that moment. `payload` is the kind that arrives this time.
         let message_kind = match payload {
             // The one write that the sender stored when it sent the message.
             Payload::Push => format!("push of {}", self.entry_name(sender.stored_write())),
@@ -235,11 +246,13 @@ impl TraceFormatter {
         format!("n{receiver} gets the late {message_kind} of {sender_name}")
     }
 
-    /// Describes the members that an event changed.
+    /// Describes the new state of each member that an event has changed.
     fn describe_changes(&self, event: Event, before: &State, after: &State) -> String {
         // Two events make a new write: a client's write, and the delete of an expired value. Either
-        // one changes only the member that makes the write. We can't compare replicas to find that
-        // member, because a new write also shifts the ids of other writes in unchanged replicas.
+        // one changes only the member that makes the write.
+        //
+        // Comparing replicas would also find false changes here. A write's id is its position in
+        // timestamp order, so a new write renumbers all newer writes in every replica.
         if let Event::Write { member, .. } | Event::DeleteExpired { member, .. } = event {
             return self.describe_member(after, member);
         }
@@ -265,9 +278,9 @@ impl TraceFormatter {
         }
         let mut parts = vec![format!("{name} {}", self.describe_data(replica))];
 
-        // Add which writes each peer has reported to this member. A peer's name consists of its
-        // number and its data loss count. For example, "n1.0: {X1}" means that member 1, which has
-        // lost its data 0 times, has reported receiving the write X1.
+        // Add which writes each peer has reported to this member. For example, "n1.0: {X1}" means
+        // that member 1 has reported receiving the write X1. The ".0" in its name counts how often
+        // that peer has lost its data.
         for peer in 0..MEMBERS_MAX {
             let peer_writes = replica.writes_reported_by(peer);
             if !peer_writes.is_empty() {

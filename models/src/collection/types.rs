@@ -24,7 +24,8 @@ pub struct MemberSet(pub u8);
 pub struct MemberList {
     /// Version of the member list, which increases with each membership change.
     pub epoch: u8,
-    /// Members of the cluster in this version. A removed member never returns.
+    /// The members that belong to the cluster according to this list. A removed member never
+    /// returns.
     pub members: MemberSet,
 }
 
@@ -38,17 +39,23 @@ pub struct EpochSet(pub u8);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u8);
 
-/// For each peer that has not joined the cluster yet, its data loss count when it reported that.
+/// The peers that have answered "I have not joined the cluster yet", indexed by member.
 ///
-/// A peer without such a report has no count.
+/// Each answer is stored as the peer's incarnation (how often it had lost its data). None means
+/// that the peer has given no such answer.
 pub type UnjoinedMembers = [Option<Incarnation>; MEMBERS_MAX];
 
-/// State of a cluster member: its entry for the single modelled key, and what it knows about its peers.
+/// One member of the modelled cluster: its data, and what it knows about its peers.
+///
+/// To keep model checking fast, the cluster stores only one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Replica {
-    /// Newest stored write. None if the key was never written, or if its tombstone was dropped.
+    /// Id (`Stamp`) of the write that this replica stores for the model's only key.
+    ///
+    /// None if the key was never written, or if its tombstone was garbage-collected.
     pub entry: Option<Stamp>,
-    /// All writes that the member has received, including overwritten ones.
+    /// The member's coverage: the ids of all writes that it has received, including overwritten
+    /// ones.
     pub coverage: WriteSet,
     /// Number of times that each member has lost its data, as far as this member knows.
     pub incarnations: [Incarnation; MEMBERS_MAX],
@@ -56,19 +63,26 @@ pub struct Replica {
     ///
     /// After a data loss, a member must copy the state of a peer before it joins again.
     pub has_joined: bool,
-    /// Peers whose full state this member has copied since its last data loss.
+    /// Peers with which this member has completed an exchange, that is, copied their full state.
+    ///
+    /// The set starts over when this member loses its data.
     pub exchanged_with: MemberSet,
-    /// Peers that have reported that they have not joined the cluster, with their data loss counts.
+    /// For each peer that has answered "I have not joined the cluster yet", its incarnation (how
+    /// often it had lost its data).
     ///
     /// Empty once this member has joined.
     pub unjoined_peer_incarnations: UnjoinedMembers,
-    /// Peers that have confirmed, in a second round of requests, that they have not joined the cluster.
+    /// Peers that still had not joined the cluster when this member asked them after all other
+    /// peers.
     ///
-    /// Once all peers have confirmed, the cluster is known to be new, with no data to copy.
+    /// A first answer is not enough, because a peer can join right afterwards. Once all peers are
+    /// in this set, the cluster must be new, and has no data to copy.
     pub confirmed_unjoined_peers: MemberSet,
     /// Latest member list that this member knows.
     pub list: MemberList,
-    /// The writes that each peer has reported as received. Reset when the peer loses its data.
+    /// For each peer, the writes that the peer has reported receiving.
+    ///
+    /// A peer's set is cleared when this member learns that the peer has lost its data.
     pub reported_writes: [WriteSet; MEMBERS_MAX],
 }
 
@@ -77,32 +91,41 @@ pub struct Replica {
 pub struct SenderState {
     /// Index of the sender.
     pub member: u8,
-    /// Version number of the sender's member list.
+    /// The sender's epoch, which is the version number of the member list that it uses.
     pub epoch: u8,
-    /// The sender's newest stored write, or None if the sender stores no entry.
+    /// Id (`Stamp`) of the write that the message's sender stores for the model's only key, if any.
     pub entry: Option<Stamp>,
-    /// All writes that the sender has received, including overwritten ones.
+    /// The sender's coverage: the ids of all writes that it has received, including overwritten
+    /// ones.
     pub coverage: WriteSet,
-    /// The writes that the sender claims to have received.
+    /// The writes that the message's sender reports having received.
     ///
-    /// The claim is exact unless a test has injected a bug.
+    /// A correct sender reports exactly the writes that it has received. Tests can inject a bug
+    /// that omits some.
     pub reported_writes: WriteSet,
-    /// Number of times that each member has lost its data, as far as the sender knows.
+    /// Each member's incarnation (how often it has lost its data), as far as the message's sender
+    /// knows.
     pub incarnations: [Incarnation; MEMBERS_MAX],
     /// True if the sender had joined the cluster at the time of sending.
     pub has_joined: bool,
-    /// True if the sender had copied the full state of all its peers.
+    /// True if the sender had completed an exchange (a copy of the full state) with every peer
+    /// before it sent this message.
     pub has_exchanged_with_all: bool,
 }
 
 /// A member's request for the full state of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Request {
-    /// Index of the member that sent the request.
+    /// Index of the member that asks a peer for its full state.
     pub member: u8,
-    /// Number of times that the requester had lost its data. Used to detect answers to outdated requests.
+    /// The requester's incarnation (how often it had lost its data) when it sent this request.
+    ///
+    /// If the requester loses its data again, this number shows that the answer is outdated.
     pub incarnation: Incarnation,
-    /// Peers that the requester knew had not joined the cluster, when it sent this request.
+    /// The answers "I have not joined the cluster yet" that the requester had collected before this
+    /// request.
+    ///
+    /// Each answer is stored as the peer's incarnation (how often the peer had lost its data).
     pub unjoined_peer_incarnations: UnjoinedMembers,
 }
 
@@ -111,7 +134,8 @@ pub struct Request {
 pub enum KeyState {
     /// The key has a value that clients can read.
     Live,
-    /// The value has expired by the clock of this member, but perhaps not by the clocks of others.
+    /// This member's clock has passed the value's expiry time, but other members' clocks may not
+    /// have.
     Expired,
     /// The key was deleted, or its value has expired by the clocks of all members.
     Tombstone,
@@ -124,7 +148,8 @@ pub enum Payload {
     Push,
     /// A message that contains the sender's full state.
     Sync,
-    /// A message that reports which writes the sender has received, without their values.
+    /// A message that lists the ids of all writes that the sender has received. Despite its name,
+    /// it is not a hash.
     Digest,
 }
 
@@ -144,12 +169,14 @@ impl Replica {
         self.coverage
     }
 
-    /// Returns the newest write that the member stores for the key: a value or a tombstone.
+    /// Returns the id (`Stamp`) of the put or delete that this replica stores. The model has only
+    /// one key.
     pub(super) fn stored_write(&self) -> Option<Stamp> {
         self.entry
     }
 
-    /// Replaces the write that the member stores for the key.
+    /// Sets which write this replica stores for the model's only key. A `Stamp` is the id of a
+    /// write.
     pub(super) fn set_stored_write(&mut self, write: Option<Stamp>) {
         self.entry = write;
     }
@@ -160,7 +187,8 @@ impl Replica {
         self.received_writes().contains(write)
     }
 
-    /// Adds the given writes to the member's set of received writes.
+    /// Marks the given writes as received, by adding them to this replica's set of received writes
+    /// (`coverage`).
     pub fn mark_received(&mut self, writes: WriteSet) {
         self.coverage = self.received_writes().union(writes);
     }
@@ -170,7 +198,8 @@ impl Replica {
         self.list.members.contains(member)
     }
 
-    /// Returns how many times `member` has lost its data, as far as this replica knows.
+    /// Returns how many times `member` has lost its data (its `Incarnation`), as far as this
+    /// replica knows.
     pub(super) fn data_loss_count(&self, member: usize) -> Incarnation {
         self.incarnations[member]
     }
@@ -179,24 +208,29 @@ impl Replica {
         self.incarnations[member] = count;
     }
 
-    /// Makes it look as if `member` had never lost its data. Only a deliberate bug does this.
+    /// Makes this replica forget that `member` has ever lost its data.
+    ///
+    /// Tests use this to inject a bug, which the model checker must find.
     pub(super) fn forget_data_losses_of(&mut self, member: usize) {
         self.set_data_loss_count(member, Incarnation(0));
     }
 
-    /// Copies the key's data from a snapshot, and the data loss counts of all members.
+    /// Restores this replica from a snapshot: the stored write, the ids of all received writes, and
+    /// how often each member has lost its data.
     pub(super) fn restore_from(&mut self, snapshot: &Self) {
         self.set_stored_write(snapshot.stored_write());
         self.mark_received(snapshot.received_writes());
         self.incarnations = snapshot.incarnations;
     }
 
-    /// Returns the peers whose full state this member has copied since its last data loss.
+    /// Returns the peers whose full state this member has copied in an exchange.
+    ///
+    /// The set starts over when this member restarts with data loss.
     pub(super) fn peers_copied_from(&self) -> MemberSet {
         self.exchanged_with
     }
 
-    /// Replaces the record of the peers whose full state this member has copied.
+    /// Sets from which peers this member has copied the full state.
     pub(super) fn set_peers_copied_from(&mut self, peers: MemberSet) {
         self.exchanged_with = peers;
     }
@@ -206,7 +240,7 @@ impl Replica {
         self.exchanged_with.insert(peer);
     }
 
-    /// Returns the writes that `peer` has reported to this member as received.
+    /// Returns the writes that `peer` has received, according to its reports to this member.
     pub(super) fn writes_reported_by(&self, peer: usize) -> WriteSet {
         self.reported_writes[peer]
     }
@@ -216,17 +250,19 @@ impl Replica {
         self.reported_writes = Default::default();
     }
 
-    /// Returns true if `peer` has answered a request of this member with "not joined".
-    pub(super) fn has_not_joined_answer_from(&self, peer: usize) -> bool {
+    /// Returns true if `peer` has answered this member with "I have not joined the cluster yet".
+    pub(super) fn has_peer_answered_not_joined(&self, peer: usize) -> bool {
         self.unjoined_peer_incarnations[peer].is_some()
     }
 
-    /// Returns true if this member's list of peers that have not joined has changed since it sent `request`.
+    /// Returns true if this member's record of peers has changed since it sent `request`. The
+    /// record lists each peer that has answered "I have not joined the cluster yet".
     pub(super) fn have_unjoined_peers_changed_since(&self, request: &Request) -> bool {
         self.unjoined_peer_incarnations != request.unjoined_peer_incarnations
     }
 
-    /// Forgets which peers have reported that they have not joined the cluster yet.
+    /// Forgets all answers of the form "I have not joined the cluster yet" that peers have sent to
+    /// this member.
     pub(super) fn forget_not_joined_answers(&mut self) {
         self.unjoined_peer_incarnations = Default::default();
         self.confirmed_unjoined_peers = MemberSet::default();
@@ -234,35 +270,41 @@ impl Replica {
 }
 
 impl SenderState {
-    /// Returns the index of the sender.
+    /// Returns the sender's member id, which is its index in the list of all replicas.
     #[must_use]
     pub fn index(&self) -> usize {
         usize::from(self.member)
     }
 
-    /// Returns how many times the sender had lost its data when it sent the message.
+    /// Returns the sender's incarnation: how many times it had lost its data when it sent this
+    /// message.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.incarnations[self.index()]
     }
 
-    /// Returns how many times `member` has lost its data, as far as the sender knows.
+    /// Returns how many times `member` has lost its data (its `Incarnation`), according to this
+    /// message.
     pub(super) fn data_loss_count(&self, member: usize) -> Incarnation {
         self.incarnations[member]
     }
 
-    /// Returns all writes that the sender has received, including overwritten ones.
+    /// Returns the writes that had reached the sender before it sent this message (its `coverage`).
+    /// This includes overwritten writes.
     #[must_use]
     pub fn received_writes(&self) -> WriteSet {
         self.coverage
     }
 
-    /// Returns the newest write that the sender stores for the key: a value or a tombstone.
+    /// Returns the id (`Stamp`) of the put or delete that this message carries. The model has only
+    /// one key.
     pub(super) fn stored_write(&self) -> Option<Stamp> {
         self.entry
     }
 
-    /// Makes the sender look as if it had neither stored nor received the given writes.
+    /// Removes the given writes from this message, as if its sender had never received them.
+    ///
+    /// Tests use this to inject a bug in which the receiver rejects these writes.
     pub(super) fn remove_writes(&mut self, writes: WriteSet) {
         self.entry = self.stored_write().filter(|write| !writes.contains(*write));
         self.coverage = self.received_writes().difference(writes);
@@ -277,20 +319,21 @@ impl Payload {
 }
 
 impl Stamp {
-    /// Returns the zero-based index of the write in timestamp order. Stamps start at 1.
+    /// Converts this stamp (a write's position in timestamp order, from 1) to a zero-based index.
     #[must_use]
     pub fn index(self) -> usize {
         usize::from(self.0) - 1
     }
 
-    /// Returns a mask with only the bit that represents this stamp in a [`WriteSet`].
+    /// Returns the bit that stands for this write in a [`WriteSet`]. For example, the third oldest
+    /// write has the mask `0b100`.
     fn bit_mask(self) -> u8 {
         1 << self.index()
     }
 }
 
 impl WriteSet {
-    /// Maximum number of writes in a set, which stores one bit for each write in a byte.
+    /// Maximum number of writes in a set. The set is a single byte, with one bit for each write.
     const CAPACITY: u8 = 8;
 
     /// Creates a set with all writes from the oldest one up to and including `newest`.
@@ -352,17 +395,17 @@ impl WriteSet {
         (1..=Self::CAPACITY).map(Stamp).filter(move |stamp| self.contains(*stamp))
     }
 
-    /// Returns the newest write in the set, or None if the set is empty.
+    /// Returns the id (`Stamp`) of the newest write in the set, or None if the set is empty.
     #[must_use]
     pub fn newest(self) -> Option<Stamp> {
-        // Stamps start at 1, and bit positions at 0.
+        // The set is a bit mask in which bit 0 stands for stamp 1, the oldest write.
         let highest_bit = self.0.checked_ilog2()?;
         Some(Stamp(u8::try_from(highest_bit + 1).expect("a set has at most eight bits")))
     }
 }
 
 impl MemberSet {
-    /// Creates a set with the first `count` members.
+    /// Creates a set of the cluster members with the indexes `0..count`.
     #[must_use]
     pub fn with_first_members(count: u8) -> Self {
         Self((1 << count) - 1)
@@ -397,7 +440,7 @@ impl MemberSet {
 }
 
 impl EpochSet {
-    /// Creates a set with a single epoch.
+    /// Creates a set that contains only `epoch`, a version number of the cluster's member list.
     #[must_use]
     pub fn single(epoch: u8) -> Self {
         Self(1 << epoch)
@@ -416,7 +459,8 @@ impl EpochSet {
 }
 
 impl Incarnation {
-    /// Returns this count of data losses, increased by one.
+    /// Returns the incarnation that follows this one. A member begins a new incarnation each time
+    /// it loses its data.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0 + 1)

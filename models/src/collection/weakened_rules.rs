@@ -11,7 +11,9 @@ use super::types::{
     SenderState, Stamp, WriteSet,
 };
 
-/// The rules for dropping tombstones, into which a test can inject one deliberate bug.
+/// The protocol rules that decide when a member may garbage-collect a tombstone.
+///
+/// A test can inject one deliberate bug into the rules, which the model checker must then find.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
     /// The injected bug, or None for the correct rules.
@@ -19,19 +21,21 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// The correct rules, without a deliberate bug.
+    /// The rules for garbage-collecting tombstones, without any injected bug.
     pub const CORRECT: Self = Self { mutant: None };
 
-    /// Returns true if a test has injected the given bug into the rules.
+    /// Returns true if a test has injected the given deliberate bug (a mutant) into the modelled
+    /// protocol.
     #[must_use]
     pub fn has_injected_bug(self, mutant: Mutant) -> bool {
         self.mutant == Some(mutant)
     }
 
-    /// Calls [`rule::set_member_list`] and applies any injected bug.
+    /// Switches a member to a newer version of the member list.
     pub fn set_member_list(self, replica: &mut Replica, own_index: usize, list: MemberList) {
-        // This method wraps the correct rule in the module `rule`, so that a test can inject a bug.
-        // One bug needs the writes that the peers have reported so far, so we save them first.
+        // We run the correct `rule::set_member_list`, and then apply any bug that a test has
+        // injected. Each peer reports which writes it has received. One bug needs these reports, so
+        // we save them.
         let old_reported_writes = replica.reported_writes;
         rule::set_member_list(replica, own_index, list);
 
@@ -49,7 +53,7 @@ impl Rules {
         }
     }
 
-    /// Calls [`rule::answers_request`] and applies any injected bug.
+    /// Returns true if the member `server` is willing to send its state to `requester`.
     #[must_use]
     pub fn answers_request(self, server: &Replica, requester: usize, request_epoch: u8) -> bool {
         // A correct server only syncs its state to a requester that is on its member list, and in
@@ -69,9 +73,10 @@ impl Rules {
         rule::answers_request(server, requester, request_epoch)
     }
 
-    /// Returns the version of the member list that the server names in its answer to a state request.
+    /// Returns the epoch (version number of the member list) that a server puts into its answer
+    /// when a peer requests its state.
     ///
-    /// Without an injected bug, this is the version that the server uses.
+    /// A correct server uses its own epoch.
     #[must_use]
     pub fn answer_epoch(self, server: &Replica, requester: usize, request_epoch: u8) -> u8 {
         // Deliberate bug: echo the epoch of a removed requester, so that the requester accepts the answer.
@@ -82,7 +87,8 @@ impl Rules {
         server.membership_epoch()
     }
 
-    /// Calls [`rule::accepts_sender`] and applies any injected bug.
+    /// Returns true if the sender of a message is on the receiver's member list, and uses the same
+    /// version of that list.
     #[must_use]
     pub fn accepts_sender(
         self,
@@ -91,8 +97,8 @@ impl Rules {
         message_epochs: EpochSet,
         payload: Payload,
     ) -> bool {
-        // An epoch is a version of the member list. A message can have several epochs, because it
-        // may be resent after the list changes.
+        // An epoch is a version of the member list. A sender sends its writes again after the list
+        // changes. We model all these copies as one message, which therefore has a set of epochs.
         //
         // A correct receiver makes two checks: the sender must be on its member list, and the
         // message must have the receiver's epoch. A test may inject a bug that skips either check.
@@ -118,26 +124,34 @@ impl Rules {
         rule::accepts_sender(receiver, sender, message_epochs)
     }
 
-    /// Returns true if a requester accepts the answer in which `server` sends its full state.
+    /// Returns true if `requester`, which has asked the member `server` for a copy of its state,
+    /// accepts the answer.
+    ///
+    /// `epoch` is the version number of the member list that the answer carries.
     pub(super) fn accepts_answer(self, requester: &Replica, server: usize, epoch: u8) -> bool {
         self.accepts_sender(requester, server, EpochSet::single(epoch), Payload::Sync)
     }
 
-    /// Calls [`rule::accepts_message`] and applies any injected bug.
+    /// Returns true if the receiver accepts a message from `sender`.
+    ///
+    /// A correct receiver rejects the message if it knows that the sender has lost its data since
+    /// sending it. While it is still joining the cluster, it also rejects everything but a full
+    /// state.
     #[must_use]
     pub fn accepts_message(
         self,
         receiver: &Replica,
         sender: usize,
-        sender_data_loss_count: Incarnation,
+        sender_incarnation: Incarnation,
         payload: Payload,
     ) -> bool {
         // A test can inject a bug into these rules, to prove that the model checker finds it. We
         // simulate such a bug by showing the correct rule a falsified copy of the receiver.
         let mut receiver = *receiver;
 
-        // Deliberate bug: the receiver forgets that the sender has lost its data, and so accepts
-        // stale messages from before the loss. Each kind of payload has its own variant of the bug.
+        // The sender's incarnation counts how often it has lost its data. With this deliberate bug,
+        // the receiver forgets these losses, and so accepts stale messages from before a loss. Each
+        // kind of payload has its own variant of the bug.
         let accepts_stale_messages = match payload {
             Payload::Push => self.has_injected_bug(Mutant::StalePushesAccepted),
             Payload::Sync => self.has_injected_bug(Mutant::StaleSyncsAccepted),
@@ -152,12 +166,11 @@ impl Rules {
             receiver.has_joined = true;
         }
 
-        rule::accepts_message(&receiver, sender, sender_data_loss_count, payload)
+        rule::accepts_message(&receiver, sender, sender_incarnation, payload)
     }
 
-    /// Records how many times a peer has lost its data.
-    ///
-    /// Calls [`rule::record_data_loss_count`] and applies any injected bug.
+    /// Records how many times a peer has lost its data. This number is called the peer's
+    /// incarnation.
     pub fn record_data_loss_count(self, replica: &mut Replica, peer: usize, count: Incarnation) {
         // Deliberate bug: keep trusting the writes that the peer reported before it lost its data.
         if self.has_injected_bug(Mutant::OldDigestsKept) {
@@ -169,17 +182,16 @@ impl Rules {
         rule::record_data_loss_count(replica, peer, count);
     }
 
-    /// Learns from an incoming message which peers have lost their data.
-    ///
-    /// Calls [`rule::merge_data_loss_counts`] and applies any injected bug.
+    /// Updates the replica's counts of how often each peer has lost its data, from the counts in an
+    /// incoming message.
     pub fn merge_data_loss_counts(
         self,
         replica: &mut Replica,
         own_index: usize,
         sender: &SenderState,
     ) {
-        // This method wraps the correct rule in the module `rule`, so that a test can inject a bug.
-        // The correct rule learns from the sender how often each member has lost its data.
+        // Each member counts how often it has lost its data. This count is called its incarnation.
+        // Unless a test has injected a bug, we learn the counts of all members from the sender.
         if !self.has_injected_bug(Mutant::IncarnationsNotShared) {
             rule::merge_data_loss_counts(self, replica, own_index, sender);
             return;
@@ -190,7 +202,8 @@ impl Rules {
         self.record_data_loss_count(replica, sender.index(), senders_own_count);
     }
 
-    /// Merges a write into a member's entry. Calls [`rule::merge_entry`] and applies any injected bug.
+    /// Merges an incoming write into the replica, where the newest write wins, and marks it as
+    /// received.
     pub fn merge_entry(self, replica: &mut Replica, write: Stamp) {
         // Deliberate bug: remove the write from the received writes, so that a duplicate looks new.
         if self.has_injected_bug(Mutant::ReplacedWritesReturn) {
@@ -199,15 +212,16 @@ impl Rules {
         rule::merge_entry(replica, write);
     }
 
-    /// Calls [`rule::merge_state`] and applies any injected bug.
+    /// Merges a peer's full state into the replica: the peer's stored write, and the ids of all its
+    /// received writes.
     pub fn merge_state(
         self,
         replica: &mut Replica,
         peer_entry: Option<Stamp>,
         peer_received_writes: WriteSet,
     ) {
-        // This method wraps the correct rule in the module `rule`, so that a test can inject a bug.
-        // The rule calls other rules, so we pass it `self`, the set of rules under test.
+        // We run the correct merge, and then apply a bug if a test has injected one. The merge
+        // takes `self`, so that injected bugs also affect its inner steps.
         let entry_before_merge = replica.entry;
         rule::merge_state(self, replica, peer_entry, peer_received_writes);
 
@@ -217,32 +231,33 @@ impl Rules {
         }
     }
 
-    /// Calls [`rule::merge_partial_state`] and applies any injected bug.
+    /// Handles an interrupted copy of a peer's state: merges the data that arrived before the
+    /// connection failed.
     pub fn merge_partial_state(
         self,
         replica: &mut Replica,
         own_index: usize,
         sender: &SenderState,
     ) {
-        // This method wraps the correct rule in the module `rule`, so that a test can inject a bug.
-        // The rule merges the part of the sender's state that arrived before the connection failed.
+        // The connection failed while we were copying the sender's state. A correct member merges
+        // the entries that have arrived. A test can inject a bug that instead copies only the
+        // sender's coverage (the ids of all writes that the sender has received).
         if !self.has_injected_bug(Mutant::CoverageBeforeEntries) {
             rule::merge_partial_state(self, replica, own_index, sender);
             return;
         }
 
-        // The buggy version begins like the correct rule: it learns which members have lost their
-        // data, so that it can reject their outdated messages.
+        // The buggy version begins like the correct one: it learns how often each member has lost
+        // its data.
         self.merge_data_loss_counts(replica, own_index, sender);
 
-        // But then it marks the sender's writes as received (it adds them to our "coverage"),
-        // although the entries with their data never arrived.
+        // But then it marks the sender's writes as received, although their data never arrived.
         replica.mark_received(sender.received_writes());
     }
 
-    /// Records on `server` how many times a member that requests its state has lost its data.
+    /// Lets the member `server` record how many times `requester` has lost its data.
     ///
-    /// Calls [`rule::record_requester_data_losses`] and applies any injected bug.
+    /// The server calls this before it sends its state to the requester.
     pub fn record_requester_data_losses(
         self,
         server: &mut Replica,
@@ -250,15 +265,16 @@ impl Rules {
         data_loss_count: Incarnation,
     ) {
         // When a joining member requests the server's state, the server must record how often that
-        // requester has lost its data. The correct rule in the module `rule` does so. To verify
-        // that the model checker notices mistakes, a test can inject a bug that skips this step.
+        // member has lost its data (its `Incarnation`). To verify that the model checker notices
+        // mistakes, a test can inject a bug that skips this step.
         if self.has_injected_bug(Mutant::JoinerNotRecorded) {
             return;
         }
         rule::record_requester_data_losses(self, server, requester, data_loss_count);
     }
 
-    /// Calls [`rule::receive_sync`] and applies any injected bug.
+    /// Handles a sync, which is a message with a peer's full state. A receiver that is still
+    /// joining the cluster may finish joining as a result.
     pub fn receive_sync(
         self,
         receiver: &mut Replica,
@@ -269,11 +285,12 @@ impl Rules {
         // A sync message carries the sender's full state. `answered_request` is the receiver's
         // request for that state, or None if the sync arrives unrequested. An unrequested sync may
         // be old, so a receiver that is still joining the cluster must ignore it.
-        let should_be_ignored = !receiver.has_joined && answered_request.is_none();
+        let is_unrequested_sync_to_joining_member =
+            !receiver.has_joined && answered_request.is_none();
 
-        // A test can inject a bug with which the receiver accepts the sync instead. We simulate the
-        // bug by making up a request, so that the correct rule takes the sync for an answer.
-        if should_be_ignored && self.has_injected_bug(Mutant::JoinByOldAnswer) {
+        // A test can inject a bug with which the receiver accepts the sync anyway. We simulate the
+        // bug by making up a request, so that the sync looks like a requested one.
+        if is_unrequested_sync_to_joining_member && self.has_injected_bug(Mutant::JoinByOldAnswer) {
             let made_up_request = Request::new(receiver, own_index);
             answered_request = Some(made_up_request);
         }
@@ -281,12 +298,14 @@ impl Rules {
         rule::receive_sync(self, receiver, own_index, sender, answered_request);
     }
 
-    /// Calls [`rule::may_join`] and applies any injected bug.
+    /// Returns true if a member may join the cluster, now that it has copied the state of a peer
+    /// (`sender`).
     #[must_use]
     pub fn may_join(self, replica: &Replica, own_index: usize, sender: &SenderState) -> bool {
-        // The member has just copied the sender's state. By the correct rule, it may now join the
-        // cluster if the sender has joined. It may also join if the cluster is new. To prove that,
-        // it asks every peer whether it has joined, and then repeats this round of requests.
+        // The member has just copied the sender's state. By the correct rule, the member may now
+        // join the cluster if the sender has joined, or if no peer has joined because the cluster
+        // is new. A peer can join right after it has answered, so proving the latter takes two
+        // rounds of requests.
         //
         // A test may inject one of these bugs, which replace the correct rule.
 
@@ -308,9 +327,7 @@ impl Rules {
         rule::may_join(replica, own_index, sender)
     }
 
-    /// Records which writes a peer reports as received.
-    ///
-    /// Calls [`rule::record_reported_writes`] and applies any injected bug.
+    /// Stores a peer's report of the writes that it has received.
     pub fn record_reported_writes(self, replica: &mut Replica, sender: &SenderState) {
         // Deliberate bug: trust the report even if the sender has not yet copied the state of all its peers.
         let mut sender = *sender;
@@ -320,7 +337,8 @@ impl Rules {
         rule::record_reported_writes(replica, &sender);
     }
 
-    /// Calls [`rule::may_drop_tombstone`] and applies any injected bug.
+    /// Returns true if a member may garbage-collect its tombstone. That is safe only once no peer
+    /// can bring the deleted value back.
     #[must_use]
     pub fn may_drop_tombstone(
         self,
@@ -328,23 +346,23 @@ impl Rules {
         own_index: usize,
         mut key_state: KeyState,
     ) -> bool {
-        // A test can inject a bug that drops tombstones too early, to prove that the model checker
-        // notices. We simulate such a bug by showing the correct rule a falsified copy of its
-        // inputs. Without an injected bug, the inputs stay as they are.
+        // `self` holds the bug that a test has injected, if any. Several bugs drop tombstones too
+        // early. We simulate them by showing the correct rule a falsified copy of its inputs.
+        // Without an injected bug, the inputs stay as they are.
         let mut replica = *replica;
         self.falsify_peer_reports_if_bug_injected(&mut replica, own_index);
 
-        // The replicas' clocks differ, so an expired value may still be live on a peer. With this
-        // bug, the replica treats the value as a tombstone anyway.
+        // Deliberate bug: treat a value as a tombstone as soon as it expires on our own clock. This
+        // is too early, because the value may still be live on a peer with a slower clock.
         if self.has_injected_bug(Mutant::DroppedAtDeadline) && key_state == KeyState::Expired {
             key_state = KeyState::Tombstone;
         }
-        // A replica must copy the state of every peer before it drops a tombstone, since any peer
-        // may still hold the deleted value. With this bug, it only pretends to have done so.
+        // Deliberate bug: pretend that we have copied the state of every peer. We really must copy
+        // it before we drop a tombstone, since any peer may still hold the deleted value.
         if self.has_injected_bug(Mutant::DroppedBeforeAllExchanges) {
             replica.set_peers_copied_from(replica.list.members);
         }
-        // With this bug, the replica ignores new peers, whose state it has not copied yet.
+        // Deliberate bug: ignore new peers, whose state we have not copied yet.
         if self.has_injected_bug(Mutant::NewMembersIgnored) {
             replica.list.members = replica.list.members.intersection(replica.peers_copied_from());
         }
@@ -353,19 +371,20 @@ impl Rules {
     }
 
     fn falsify_peer_reports_if_bug_injected(self, replica: &mut Replica, own_index: usize) {
-        // Each peer reports which writes it has received. We must keep a tombstone until every peer
-        // reports it. We must also keep it while we're missing a reported write, which could be an
-        // older put. A test can inject bugs that falsify the reports, so that we drop it too early.
-        let own_writes = replica.received_writes();
+        // Each peer reports which writes it has received. We may drop a tombstone under two
+        // conditions: every report contains the tombstone, and we have received every reported
+        // write ourselves. A test can inject bugs that falsify the reports, so that the conditions
+        // hold too early.
+        let received_writes = replica.received_writes();
 
         // Deliberate bug: we need no reports at all, and pretend that every peer has our writes.
         if self.has_injected_bug(Mutant::DroppedWithoutPeerReports) {
-            replica.reported_writes = [own_writes; MEMBERS_MAX];
+            replica.reported_writes = [received_writes; MEMBERS_MAX];
         }
         // Deliberate bug: we erase the writes that we're missing from each report.
         if self.has_injected_bug(Mutant::DroppedDespiteMissingWrites) {
             for report in &mut replica.reported_writes {
-                *report = report.intersection(own_writes);
+                *report = report.intersection(received_writes);
             }
         }
         // Deliberate bug: once one peer reports a write, we pretend that every peer has done so.
@@ -374,7 +393,7 @@ impl Rules {
         }
     }
 
-    /// Calls [`rule::restart_with_data_loss`] and applies any injected bug.
+    /// Returns a member's state after a restart in which it has lost some or all of its data.
     #[must_use]
     pub fn restart_with_data_loss(
         self,
@@ -383,13 +402,14 @@ impl Rules {
         own_index: usize,
         member_list: MemberList,
     ) -> Replica {
-        // The correct rule restores the snapshot, counts the data loss, and makes the member rejoin
-        // the cluster. A test may inject a bug into each step.
+        // A correct restart has three steps: restore the snapshot if it is recent enough, count the
+        // data loss, and make the member rejoin the cluster. A test may inject a bug into each
+        // step.
         let earlier_losses = before_restart.data_loss_count(own_index);
         let mut snapshot = *snapshot;
 
-        // The correct rule rejects a snapshot whose data loss count is out of date. This bug
-        // updates the snapshot's count, so that the rule accepts any snapshot.
+        // A snapshot is too old if the member has already lost its data once since taking it. This
+        // bug updates the snapshot's count of losses, so that every snapshot looks recent enough.
         if self.has_injected_bug(Mutant::OldSnapshotAccepted) {
             snapshot.set_data_loss_count(own_index, earlier_losses);
         }
@@ -402,7 +422,7 @@ impl Rules {
             replica.has_joined = true;
         }
         // With this bug, the member acts as if it had lost nothing. It doesn't count the loss, and
-        // it takes from the snapshot whether it has joined and which peers it has copied data from.
+        // it resumes its role in the cluster as the snapshot recorded it.
         if self.has_injected_bug(Mutant::SnapshotRestartHidesDataLoss) {
             replica.set_data_loss_count(own_index, earlier_losses);
             replica.has_joined = snapshot.has_joined;
@@ -412,11 +432,13 @@ impl Rules {
     }
 }
 
-/// Returns the union of the peers' reports that this member can use to drop a tombstone.
+/// Merges the peers' reports into one set. Each report lists the writes that a peer has received.
+///
+/// Skips any report with a write that this member lacks.
 fn union_of_usable_reports(replica: &Replica, own_index: usize) -> WriteSet {
-    // Each peer reports which writes it has received. We can use a report to drop a tombstone only
-    // if we have all of its writes, because a missing write could be an older put that revives the
-    // key. For example, if we have {A, B}, the reports {A} and {B} are usable, but {B, C} is not.
+    // Each peer reports which writes it has received. A report is usable only if we have received
+    // every write in that report ourselves. For example, if we have {A, B}, the reports {A} and {B}
+    // are usable, but {B, C} is not. The union then holds each write that some usable report lists.
     let mut combined_report = WriteSet::default();
     for peer in peers(replica, own_index) {
         let report = replica.writes_reported_by(peer);

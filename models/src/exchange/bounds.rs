@@ -11,20 +11,24 @@ pub struct Bounds {
     pub puts: u8,
     /// Maximum number of deletes.
     pub deletes: u8,
-    /// Number of replicas that accept writes from clients, 1 or 2.
+    /// Number of authors, which are the replicas that accept writes from clients. The model
+    /// supports 1 or 2.
     pub authors: u8,
-    /// Maximum number of times that the requesting replica restarts from a snapshot.
+    /// Maximum number of restarts from a snapshot for the replica that copies another replica's
+    /// state.
     pub snapshot_restarts: u8,
     /// Maximum number of times that the server restarts without its data.
     pub server_data_losses: u8,
-    /// 1 if the server keeps each tombstone until the replica that copies its state has received it, else 0.
+    /// Whether the server must wait (1) or not (0) before it garbage-collects a tombstone.
     ///
-    /// The server does not wait for a replica that has not joined the cluster.
+    /// The server is the replica that sends its state, and the requester is the replica that copies
+    /// it. With 1, the server waits until the requester has received the tombstone, unless the
+    /// requester has not joined the cluster.
     pub drops_wait_for_requester: u8,
 }
 
 impl Bounds {
-    /// Bounds without any writes or restarts.
+    /// Model checker limits that allow no writes and no restarts.
     pub const NO_EVENTS: Self = Self {
         puts: 0,
         deletes: 0,
@@ -34,7 +38,8 @@ impl Bounds {
         drops_wait_for_requester: 0,
     };
 
-    /// Returns the field that `name` stands for in the command-line option `--bounds`, if any.
+    /// Looks up one of these limits by its command-line name, such as `puts` in `--bounds puts=2`.
+    /// Returns None for an unknown name.
     fn field_by_option_name(&mut self, name: &str) -> Option<&mut u8> {
         Some(match name {
             "puts" => &mut self.puts,

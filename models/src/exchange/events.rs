@@ -11,29 +11,42 @@ use crate::collection::types::{Stamp, WriteSet};
 
 pub use crate::old_names::exchange_events::*;
 
-/// An event in a state transfer, either at the requesting replica or at the serving replica.
+/// An event in a model of two replicas, in which one replica (the requester) copies the state of
+/// the other (the server).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the sentences explain the fields")]
 pub enum Event {
-    /// A write arrives at the replica that copies the server's state.
+    /// A write arrives at the requester, the replica that copies another replica's state.
     ///
-    /// If `marks_older_writes_received` is true, all older writes to the same key also count as received.
+    /// If `marks_older_writes_received` is true, the message also lists the older writes to the
+    /// same key. The requester marks them as received, because it no longer needs their values.
     RequesterReceivesWrite { write: Stamp, marks_older_writes_received: bool },
-    /// A write arrives at the replica that serves a copy of its state.
+    /// A write arrives at the server, the replica that sends its state to another replica.
     ServerReceivesWrite { write: Stamp },
-    /// The server garbage-collects the tombstone `write`, or learns that another replica has done so.
+    /// The sending replica (the server) garbage-collects a tombstone. `write` is the id of the
+    /// delete.
+    ///
+    /// If the server never stored the tombstone, it learns here that another replica has dropped
+    /// it.
     ServerDropsTombstone { write: Stamp },
-    /// The requester drops the tombstone of a key.
+    /// The replica that copies another replica's state (the requester) garbage-collects the
+    /// tombstone of a key.
     RequesterDropsTombstone { key: usize },
-    /// The requester starts a new exchange (state transfer), and abandons any running one.
+    /// One replica (the requester) begins to copy the state of the other. It abandons any
+    /// unfinished copy.
     StartExchange,
-    /// The server answers the latest request of the state transfer.
+    /// The replica whose state is being copied (the server) answers the other replica's latest
+    /// request.
     Answer { answer: Answer },
-    /// The answer to the latest request arrives at the requester.
+    /// The replica that copies another replica's state receives the answer to its latest request.
     ReceiveAnswer,
-    /// A stale answer arrives at the requester. Only a deliberate bug causes this event.
+    /// The replica that copies another replica's state receives an answer to an earlier request.
+    ///
+    /// A correct replica ignores such answers, so this event happens only if a test has injected a
+    /// bug.
     ReceiveStaleAnswer,
-    /// The requester restarts from a snapshot, and must join the cluster again.
+    /// The replica that copies another replica's state (the requester) restarts from a snapshot. It
+    /// must then join the cluster again.
     RestartRequesterFromSnapshot,
     /// The server restarts without its data.
     RestartServerWithoutData,
@@ -46,8 +59,8 @@ pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>)
     // at any time, even if it must abandon a running one.
     events.push(Event::StartExchange);
 
-    // If the server's answer is in transit, it can arrive. Only otherwise do we let the server act.
-    // This saves states, and the server can still take the same steps after the answer has arrived.
+    // While the server's answer is in transit, we pause the server. This gives the model checker
+    // fewer states to explore. No case is lost, since the server can still act after the arrival.
     let is_answer_in_transit = state.answer.is_some();
     if is_answer_in_transit {
         events.push(Event::ReceiveAnswer);
@@ -79,8 +92,8 @@ fn add_possible_requester_events(state: &State, events: &mut Vec<Event>) {
 }
 
 fn add_possible_pushes_to_requester(state: &State, events: &mut Vec<Event>) {
-    // A peer can push any client's write to the requester (one of the model's two replicas) at any
-    // time. We list each push that would bring something new, for the model checker to try.
+    // The requester is the replica that copies the server's state. Meanwhile, any write can reach
+    // it in a message called a push. We list each push that would bring it something new.
     let requester_map = &state.requester().map;
     for write in state.history.writes() {
         // A plain push carries only the write itself.
@@ -106,7 +119,10 @@ fn add_possible_tombstone_drops_at_requester(state: &State, events: &mut Vec<Eve
     }
 }
 
-/// Appends to `events` each possible step of the server: an answer, a write, a tombstone drop or a restart.
+/// Adds an event to `events` for each thing that the sending replica (the server) could do next.
+///
+/// It can answer a request, receive a write, garbage-collect a tombstone, or restart without its
+/// data.
 fn add_possible_server_events(state: &State, rules: Rules, events: &mut Vec<Event>) {
     // List every step that the server could take next. The model checker tries each one.
     let State { server, history, remaining_budget, .. } = state;
@@ -151,12 +167,16 @@ fn can_server_drop_tombstone(state: &State, tombstone: Stamp) -> bool {
         return true;
     }
 
-    // The server never waits for a requester that is still joining the cluster after a restart.
+    // The server waits only for a requester that has joined the cluster. A requester that is still
+    // joining serves no clients, and must copy the server's state before it does.
     let requester = state.requester();
     !requester.has_joined || requester.map.has_received(tombstone)
 }
 
-/// Returns true if the requester stores a tombstone for the key, and has received all older writes to the key.
+/// Returns true if the requester (the replica that copies another's state) may garbage-collect a
+/// key's tombstone.
+///
+/// The requester must store that tombstone, and must have received all older writes to the key.
 fn can_requester_drop_tombstone(state: &State, key: usize) -> bool {
     let requester = state.requester();
     let history = &state.history;
@@ -165,7 +185,7 @@ fn can_requester_drop_tombstone(state: &State, key: usize) -> bool {
     is_tombstone && requester.map.has_received_all(history.write_and_overwritten_writes(entry))
 }
 
-/// Returns the state of both replicas after an event.
+/// Returns the next state of the model, after `event` has happened.
 #[must_use]
 pub fn state_after_event(state: &State, rules: Rules, event: Event) -> State {
     let mut next = *state;
@@ -216,10 +236,12 @@ pub fn state_after_event(state: &State, rules: Rules, event: Event) -> State {
     next
 }
 
-/// Delivers the server's answer, and sets `has_missed_write` if it ends an incomplete exchange.
+/// Delivers the server's answer to the replica that copies the server's state.
+///
+/// Sets `has_missed_write` if the copy finishes without a write that the server had at the start.
 fn deliver_answer(state: &mut State, rules: Rules, answer: &Answer) {
     // In an exchange, the requester copies the server's state through a series of requests and
-    // answers. If no exchange is running, the answer has no effect.
+    // answers. If no exchange is running, we leave the state as it is.
     let requester = state.requester_mut();
     let Some(exchange) = requester.exchange else { return };
 
@@ -230,7 +252,7 @@ fn deliver_answer(state: &mut State, rules: Rules, answer: &Answer) {
     };
     let expected_writes = status_in_first_answer.received_writes();
 
-    // Let the requester handle the answer according to the rules of the protocol.
+    // Let the requester handle the answer. If this is the last answer, it clears its `exchange`.
     rules.receive_answer(requester, answer);
     let has_exchange_ended = requester.exchange.is_none();
 
@@ -242,12 +264,14 @@ fn deliver_answer(state: &mut State, rules: Rules, answer: &Answer) {
     clear_answer_in_transit(state, rules);
 }
 
-/// Garbage-collects a tombstone at the server.
+/// Garbage-collects a tombstone at the server, the replica that sends its state.
 ///
-/// The server need not have received the tombstone: it can also learn that another replica has dropped it.
+/// This also covers a server that never received the tombstone, and now learns that another replica
+/// has garbage-collected it.
 fn drop_tombstone_at_server(state: &mut State, tombstone: Stamp) {
-    // The model represents each write, including a tombstone, by its timestamp (`Stamp`). We remove
-    // the key's entry if it is the tombstone or an older write. A newer write stays.
+    // The model represents each write, including a tombstone, by its timestamp (`Stamp`). The
+    // server may never have received this tombstone, and may still store the deleted value. So we
+    // remove the key's entry if it is the tombstone or an older write, and count the removal.
     let key = state.history.key_of(tombstone);
     let server = &mut state.server;
     if server.map.stored_write(key).is_some_and(|stored_write| stored_write <= tombstone) {
@@ -260,14 +284,15 @@ fn drop_tombstone_at_server(state: &mut State, tombstone: Stamp) {
     let tombstone_and_older_writes = state.history.write_and_overwritten_writes(tombstone);
     server.map.mark_received(tombstone_and_older_writes);
 
-    // The server records the drop, but will forget it if it loses its data.
+    // The server remembers which tombstones it has dropped, until it loses its data.
     server.dropped_tombstones.insert(tombstone);
 
-    // So we also keep a permanent record. Without it, the missing entry would look like lost data.
+    // The model checker needs a permanent record, to distinguish a dropped entry from a lost one.
     state.tombstones_dropped_anywhere.insert(tombstone);
 }
 
-/// Removes the answer in transit, because the requester no longer waits for it.
+/// Removes the server's pending answer from the modelled network, because the replica that asked no
+/// longer waits for it.
 fn clear_answer_in_transit(state: &mut State, rules: Rules) {
     // Deliberate bug: keep the answer as a stale one, so that the requester can accept it later.
     if rules.accepts_stale_answers() {

@@ -41,7 +41,8 @@ use mutants::Mutant;
 use state::{History, State};
 use weakened_rules::Rules;
 
-/// A model of two replicas, of which one copies the state of the other while both receive writes.
+/// A model of a state transfer: one replica copies the state of another. Both replicas keep
+/// receiving writes meanwhile.
 ///
 /// The model checker visits every state that the replicas can reach, and checks the invariants in each of them.
 #[derive(Clone, Debug)]

@@ -9,39 +9,62 @@ use crate::group::MutantTest;
 /// A deliberate bug in the state transfer between two replicas, which the model checker must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mutant {
-    /// Deliberate bug: the server sends chunks in write order instead of key order, so pagination skips keys.
+    /// Deliberate bug: a replica sends its entries oldest first, instead of in key order. The
+    /// receiver always asks for the entries after the last key, so it misses some.
     ChunksUnordered,
-    /// Deliberate bug: the requester accepts late answers to requests that it has abandoned.
+    /// Deliberate bug: a replica that copies a peer's state accepts late answers to requests that
+    /// it has abandoned.
     StaleAnswersAccepted,
-    /// Deliberate bug: writes that reach the server during a state transfer count as copied.
+    /// Deliberate bug: after copying a peer's state, a replica marks all of the peer's current
+    /// writes as received.
     ///
-    /// Only the writes that the server had at its first answer are guaranteed to be transferred.
+    /// It should mark only the writes that the peer had when the copy began. The copy may have
+    /// missed later ones.
     LaterWritesCountAsReceived,
-    /// Deliberate bug: a state transfer does not copy the server's list of received writes.
+    /// Deliberate bug: a replica copies a peer's entries, but ignores the peer's coverage (the ids
+    /// of all writes that the peer has received).
     ///
-    /// Writes that the server had already overwritten then never count as received.
+    /// As a result, the replica never marks the peer's overwritten writes as received.
     ServerCoverageIgnored,
-    /// Deliberate bug: during a state transfer, a replica accepts the server's writes from other peers too.
+    /// Deliberate bug: a replica merges every write that is pushed to it while it copies a peer's
+    /// state.
     ///
-    /// The server may have deleted such a write, which then reappears.
+    /// It should ignore the writes that the peer already had. The peer may have deleted their
+    /// values, and merging them would bring the values back.
     PushesMerged,
-    /// Deliberate bug: the requester does not compare its keys with the server's, so it misses deleted keys.
+    /// Deliberate bug: a replica that copies a peer's state never asks which of its own keys the
+    /// peer still has. It therefore misses deletes.
     KeysNotCompared,
-    /// Deliberate bug: the requester drops deleted keys before the end of the state transfer.
+    /// Deliberate bug: a replica that copies a peer's state removes a key as soon as it finds that
+    /// the peer has deleted the key.
+    ///
+    /// It should wait until the copy is complete, because only then does it mark the delete as
+    /// received.
     DroppedBeforeEnd,
-    /// Deliberate bug: the requester deletes every key that the server lacks, even one too new to be there.
+    /// Deliberate bug: a replica that copies a peer's state deletes every key that the peer lacks.
+    ///
+    /// It should keep a key if the peer has simply not received (covered) the write yet.
     UncoveredDropped,
-    /// Deliberate bug: the requester does not fetch writes that reached the server during the state transfer.
+    /// Deliberate bug: a replica that copies a peer's state does not fetch the writes that reach
+    /// the peer during the copy.
     NewWritesNotRequested,
-    /// Deliberate bug: a state transfer never restarts, even if the server drops tombstones during it.
+    /// Deliberate bug: a replica never restarts its copy of a peer's state.
+    ///
+    /// It should start over if the peer garbage-collects a tombstone meanwhile, because it could
+    /// miss that delete.
     NeverRestarted,
-    /// Deliberate bug: a state transfer restarts endlessly because of tombstones dropped before it began.
+    /// Deliberate bug: a replica restarts its copy of a peer's state even if the peer
+    /// garbage-collected a tombstone before the copy began.
+    ///
+    /// Every new attempt finds the same reason to restart, so the copy never finishes.
     RestartedForEarlierDrops,
-    /// Deliberate bug: a state transfer continues although the server has restarted without its data.
+    /// Deliberate bug: a replica keeps copying a peer's state although the peer has lost its data
+    /// meanwhile, and so has begun a new incarnation.
     OtherIncarnationsAccepted,
 }
 
-/// One test for each deliberate bug, with the violation that the model checker must find.
+/// The mutation tests. Each injects one deliberate bug (a mutant), and names the invariant that the
+/// model checker must then report as violated.
 pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
     MutantTest {
         mutant: Mutant::ChunksUnordered,
@@ -153,5 +176,6 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
     },
 ];
 
-/// Default bounds for the tests that inject a bug: two puts and one delete.
+/// Default limits for the model checker in a mutation test: clients make at most two puts and one
+/// delete.
 const DEFAULT_BOUNDS: Bounds = Bounds { puts: 2, deletes: 1, ..Bounds::NO_EVENTS };

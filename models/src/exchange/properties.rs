@@ -37,16 +37,17 @@ const DELETED_KEY_FOUND: &str = "something is held that the server has dropped";
 const NEW_WRITES_REQUESTED: &str = "more is asked for after the walk";
 const NEEDED_TOMBSTONE_DROPPED: &str = "the server drops what the asker lacks during the exchange";
 
-/// Number of requests after which the model concludes that a state transfer never ends.
+/// Maximum number of requests that a replica may need to copy a peer's state. Beyond that, the
+/// model checker reports that the copy never ends.
 const REQUESTS_MAX: usize = 16;
 
 /// Returns all properties for the model checker: the invariants, and the situations that must be reachable.
 #[must_use]
 pub fn properties() -> Vec<Property<ExchangeModel>> {
     vec![
-        // These invariants must hold in every state. The search is breadth-first, so the first
-        // violation that it finds has the shortest counterexample. We hide later violations, which
-        // would replace that counterexample.
+        // These invariants must hold in every state. The checker should report only the first
+        // violation, which has the shortest counterexample. In a search, `hide_later_violations`
+        // therefore returns true for every later violation.
         Property::always(NEWEST_WRITE_IS_STORED, |model: &ExchangeModel, state| {
             model.run_mode.hide_later_violations(is_newest_write_stored(state))
         }),
@@ -66,9 +67,10 @@ pub fn properties() -> Vec<Property<ExchangeModel>> {
     ]
 }
 
-/// Returns true if, for each key, the copying replica stores the newest write that it has received.
+/// Checks that a replica loses no write while it copies a peer's state. For each key, the replica
+/// must store the newest write that it has received.
 ///
-/// The replica may store nothing if that write is a garbage-collected tombstone.
+/// It may store nothing if that write is a garbage-collected tombstone.
 fn is_newest_write_stored(state: &State) -> bool {
     let requester = state.requester();
     (0..KEYS).all(|key| {
@@ -80,7 +82,8 @@ fn is_newest_write_stored(state: &State) -> bool {
     })
 }
 
-/// Returns true if the running state transfer finishes, provided that no further writes or faults happen.
+/// Returns true if the current exchange (one replica copying another's state) finishes once all
+/// writes and faults stop.
 fn exchange_terminates(rules: Rules, state: &State) -> bool {
     // In an exchange, the requester copies the server's state through a series of requests. We play
     // the rest of the exchange on a copy of the requester, without any new writes or faults.
@@ -101,7 +104,8 @@ fn exchange_terminates(rules: Rules, state: &State) -> bool {
     false
 }
 
-/// Returns true if the requester has found one of its keys to be deleted on the server.
+/// Returns true if the replica that copies the server's state has discovered that the server has
+/// deleted one of its keys.
 fn has_found_deleted_key(state: &State) -> bool {
     let requester = state.requester();
     let Some(exchange) = &requester.exchange else { return false };
@@ -113,7 +117,8 @@ fn is_requesting_new_writes(state: &State) -> bool {
     requester.exchange.is_some_and(|exchange| exchange.requests_new_writes)
 }
 
-/// Returns true if, during a state transfer, the server has dropped a tombstone that the requester may lack.
+/// Returns true if the replica that is copying the server's state may miss a delete, because the
+/// server has garbage-collected a tombstone during the copy.
 fn has_server_dropped_needed_tombstone(state: &State) -> bool {
     let requester = state.requester();
     let Some(exchange) = &requester.exchange else { return false };

@@ -25,55 +25,71 @@ pub use crate::old_names::exchange_rule::*;
 /// Number of keys in the model.
 pub const KEYS: usize = 2;
 
-/// The model identifies a key by a number below [`KEYS`].
+/// Identifies a key by its position among all keys, from 0 to `KEYS - 1`.
 pub(super) type KeyIndex = usize;
 
-/// The entries of a replica, and the writes that it has received.
+/// The key-value data of a replica: the newest write to each key, plus the ids of all writes that
+/// it has received.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Map {
     /// Newest stored write for each key. None if the key was never written, or if its tombstone was dropped.
     pub entries: [Option<Stamp>; KEYS],
-    /// All writes that the replica has received, including overwritten ones.
+    /// The replica's coverage: the ids of all writes that it has received, including overwritten
+    /// ones.
     pub coverage: WriteSet,
 }
 
-/// The replica that requests a copy of the server's state.
+/// A replica that requests a copy of the state of another replica, which is called the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Requester {
-    /// Entries of this replica, and the writes that it has received.
+    /// This replica's key-value data.
     pub map: Map,
-    /// True if this replica has joined the cluster. After a restart, it must finish a state transfer first.
+    /// True if this replica has joined the cluster. After a restart, it must first copy the full
+    /// state of another replica.
     pub has_joined: bool,
-    /// The running exchange (state transfer) with the server, if any.
+    /// Progress of this replica in copying another replica's state, or None if it is not copying.
     pub exchange: Option<Exchange>,
 }
 
 /// Progress of a replica that copies the state of another replica (the server) in many messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Exchange {
-    /// Writes that the requester had before the transfer began. The server does not send them again.
+    /// Writes that this replica already had when it began to copy a peer's state. The peer does not
+    /// send them again.
     received_at_start: WriteSet,
-    /// Status that the server sent with its first answer. Lists the writes that the transfer must deliver.
+    /// The status that the sending replica (the server) attached to its first answer, or None
+    /// before that answer.
+    ///
+    /// It records which writes the server had at that time. The finished copy must include all of
+    /// them.
     pub initial_server_status: Option<ServerStatus>,
     /// Pagination cursor: the key of the last received entry.
     last_key: Option<usize>,
-    /// Entries held back until the transfer completes, if the receiving replica has not joined the cluster.
+    /// Copied entries that are held back until the copy is complete.
+    ///
+    /// Used only by a replica that has not joined the cluster, because it must not use a partial
+    /// copy.
     buffered: Map,
-    /// Whether the requester is fetching entries or comparing keys.
+    /// What this replica currently asks of the peer whose state it copies: to send entries, or to
+    /// compare keys.
     phase: Phase,
-    /// True in the final phase, which fetches the writes that reached the server during the transfer.
+    /// True once this replica requests the new writes, which reached the peer while this replica
+    /// was copying the peer's state.
     pub requests_new_writes: bool,
-    /// The requester's entries that the server has deleted. They are removed when the transfer completes.
+    /// For each key, the local write to remove because the peer (the server) has deleted that key.
+    ///
+    /// The removal happens once the copy of the server's state is complete.
     pub deleted_on_server: [Option<Stamp>; KEYS],
 }
 
-/// The kind of requests that the requester currently sends to the server.
+/// The current step of a replica that copies the state of another replica (the server).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Phase {
-    /// The requester fetches the entries that it lacks.
+    /// The replica fetches the entries that it lacks from the peer whose state it copies.
     #[default]
     FetchingEntries,
-    /// The requester asks for each key whether the server still has it.
+    /// The replica looks for deletes that it has missed. It asks its peer, one key at a time,
+    /// whether the key still exists.
     ComparingKeys { remaining_keys: KeySet },
 }
 
@@ -81,36 +97,42 @@ enum Phase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct KeySet([bool; KEYS]);
 
-/// Status of the serving replica, which it attaches to every answer during a state transfer.
+/// Status of a replica (the server) whose state another replica is copying. The server attaches it
+/// to every answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServerStatus {
-    /// Number of times that the server has lost its data.
+    /// The sending replica's incarnation, which is the number of times that it has lost its data.
     pub incarnation: Incarnation,
-    /// All writes that the server has received, including overwritten ones.
+    /// The sending replica's coverage: the ids of all writes that it has received, including
+    /// overwritten ones.
     pub coverage: WriteSet,
-    /// Writes that may be tombstones which the server has garbage-collected, and can no longer send.
+    /// A superset of the tombstones that the server has garbage-collected, and can therefore no
+    /// longer send.
     ///
-    /// The set contains each such tombstone and all older writes by the same author.
+    /// The set is imprecise: with each such tombstone, it also contains all older writes by the
+    /// same author.
     pub maybe_dropped: WriteSet,
-    /// Number of entries that the server has garbage-collected.
+    /// Number of entries that the sending replica has dropped through garbage collection.
     pub drop_count: u8,
 }
 
-/// A request to the server during a state transfer.
+/// A request by which one replica (the requester) copies a part of the state of another (the
+/// server).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Requests the next entry that the requester lacks, in key order.
+    /// Asks a peer for its next entry in key order. The peer skips the writes that are already
+    /// known.
     NextEntry {
-        /// Writes that the requester already has, and that the server therefore skips.
+        /// Writes that the asking replica already has. The answering replica skips them.
         known: WriteSet,
         /// Key of the last received entry. The server continues after this key.
         last_key: Option<usize>,
     },
     /// Asks whether the server has an entry for a key.
     CompareKey {
-        /// Index of the key.
+        /// The key to look up. Keys are numbered from 0.
         key: usize,
-        /// The requester's own entry for the key, if any.
+        /// Id (`Stamp`) of the write that the asking replica itself stores for this key, if any.
         requester_entry: Option<Stamp>,
     },
 }
@@ -118,23 +140,25 @@ pub enum Request {
 /// The server's answer to a request during a state transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Answer {
-    /// The server's status at the time of the answer.
+    /// Status of the answering replica (the server) at the time of this answer.
     pub server_status: ServerStatus,
-    /// The requested data: a key-value entry, or whether the server lacks a key.
+    /// The content of the answer, which depends on the kind of the request.
     pub reply: Reply,
 }
 
-/// Data that a replica returns during a state transfer: its next entry, or whether it lacks a given key.
+/// The reply that a replica (the server) sends to a peer that copies its state. There is one
+/// variant for each kind of request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Reply {
-    /// The server's next entry, in key order, that the requesting replica does not have.
+    /// The next entry that the asking replica lacks. Entries are sent in key order.
     NextEntry {
-        /// The key index and its newest write, or None if the requester lacks nothing.
+        /// The entry as a pair of key number and write id, or None if there is no entry left to
+        /// send.
         entry: Option<(usize, Stamp)>,
         /// True if no further entries follow.
         is_last: bool,
     },
-    /// The result of comparing one key between the requester and the server.
+    /// The answer to a replica that has asked its peer whether a key still exists there.
     ComparedKey {
         /// Index of the key.
         key: usize,
@@ -143,33 +167,39 @@ pub enum Reply {
     },
 }
 
-/// How a state transfer proceeds after an answer.
+/// What a replica does next while it copies a peer's state, after it has handled an answer from
+/// that peer.
 enum Progress {
-    /// The requester sends the next request.
+    /// The copy of the peer's state is not finished, so the replica sends its next request.
     Continue,
-    /// The state transfer starts over, because the partial copy may be inconsistent.
+    /// The replica discards its progress, and starts the copy over.
     ///
-    /// The server has lost its data, or has garbage-collected a tombstone that the requester may lack.
+    /// This happens if the peer has lost its data. It also happens if the peer has
+    /// garbage-collected a tombstone during the copy, because the replica could then miss that
+    /// delete.
     Restart,
     /// The requester has copied the server's full state.
     Complete,
 }
 
-/// Merges a write that a peer has pushed, possibly in the middle of a state transfer.
+/// Merges a single write that a peer has sent unasked (a push).
+///
+/// The receiving replica, `requester`, may be copying another replica's state at the same time.
 pub fn receive_push(
     requester: &mut Requester,
     key: KeyIndex,
     write: Stamp,
     overwritten_writes: WriteSet,
 ) {
-    // A push is a message in which a peer sends a single write. Merge the write, if that is safe.
+    // The requester is the replica that copies the server's state. Meanwhile, a peer can send it a
+    // single write (a push), which we identify by its timestamp. Merge the write, if that is safe.
     if could_push_revive_deleted_value(requester, write) {
         return;
     }
     requester.map.merge(key, write);
 
-    // A push can also list the older writes that its write has overwritten. We no longer need their
-    // values, so we count them as received.
+    // A push of x=2 can also list the overwritten x=1. We no longer need that value, so we count
+    // the older write as received.
     requester.map.mark_received(overwritten_writes);
 }
 
@@ -180,9 +210,9 @@ fn could_push_revive_deleted_value(requester: &Requester, pushed_write: Stamp) -
     }
 
     // Suppose that the server received x=1, deleted x, and dropped the tombstone. The requester is
-    // now copying the server's state, which has no entry for x. If a push of x=1 arrives meanwhile,
-    // nothing would delete x again. So a push is unsafe if the server had already received its
-    // write.
+    // now copying the server's state, which has no entry for x. If a third replica pushes x=1 to
+    // the requester meanwhile, nothing would delete x again. So a push is unsafe if the state that
+    // is being copied already includes the write, even as an overwritten or deleted one.
     requester.is_copying_state_that_includes(pushed_write)
 }
 
@@ -198,9 +228,9 @@ pub fn reply(server_map: &Map, request: Request) -> Reply {
             let is_last = remaining.next().is_none();
             Reply::NextEntry { entry, is_last }
         }
-        // The requester is looking for deletes that it has missed. It asks about each key, and
-        // `requester_entry` shows whether it stores that key itself. If only the requester has the
-        // key, the server may have deleted it, so we report the key as missing.
+        // The requester is looking for deletes that it has missed. It asks about every key of the
+        // model, and sends along its own entry, if any. If only the requester has the key, the
+        // server may have deleted it, so we report the key as missing.
         Request::CompareKey { key, requester_entry } => {
             let requester_has_key = requester_entry.is_some();
             let server_has_key = server_map.stored_write(key).is_some();
@@ -209,9 +239,11 @@ pub fn reply(server_map: &Map, request: Request) -> Reply {
     }
 }
 
-/// Returns the server's entries after `last_sent_key` that the requester lacks, in key order.
+/// Returns the entries that the server still has to send to the requester, which is copying its
+/// state.
 ///
-/// Concurrent writes cannot disturb this order, so pagination skips no key.
+/// They are sorted by key, and start after `last_sent_key`. A concurrent write never changes a
+/// key's place in this order, so no key is skipped.
 pub(super) fn entries_to_send(
     server_map: &Map,
     requester_writes: WriteSet,
@@ -227,7 +259,8 @@ pub(super) fn entries_to_send(
         .filter(move |(_key, write)| !requester_writes.contains(*write))
 }
 
-/// Handles the server's answer, and then continues, restarts or completes the state transfer.
+/// Handles one answer from the peer whose state the requester is copying. The copy (`exchange`)
+/// then continues, starts over, or is complete.
 pub fn receive_answer(rules: Rules, requester: &mut Requester, answer: &Answer) {
     let Some(mut exchange) = requester.exchange.take() else { return };
     match process_answer(rules, requester, &mut exchange, answer) {
@@ -237,15 +270,17 @@ pub fn receive_answer(rules: Rules, requester: &mut Requester, answer: &Answer) 
     }
 }
 
-/// Applies the server's answer, and returns how the state transfer proceeds.
+/// Applies one answer from the peer whose state the requester is copying. Returns whether the copy
+/// continues, starts over, or is complete.
 fn process_answer(
     rules: Rules,
     requester: &mut Requester,
     exchange: &mut Exchange,
     answer: &Answer,
 ) -> Progress {
-    // In an exchange, the requester copies the server's state over many answers. We remember the
-    // server's status from its first answer, so that we notice when the server changes.
+    // In an exchange, the requester copies the server's state over many answers. Each answer holds
+    // the server's status and a reply: either an entry, or whether a key still exists. We remember
+    // the status from the first answer, so that we notice when the server changes.
     let current_server_status = &answer.server_status;
     if exchange.initial_server_status.is_none() {
         exchange.initial_server_status = Some(*current_server_status);
@@ -271,16 +306,16 @@ fn process_answer(
         ),
     };
 
-    // We also start over if the server has meanwhile garbage-collected a tombstone that we may
-    // lack, because we could miss that delete. We check this last, as the reply may have brought a
-    // write that we lacked.
+    // We also start over if the server has meanwhile garbage-collected a tombstone, unless we have
+    // received all writes that it may have dropped. Otherwise, we could miss a delete. The reply
+    // may have just brought one of these writes, so we check this only now.
     if rules.must_restart(requester, &server_at_start, current_server_status) {
         return Progress::Restart;
     }
     progress
 }
 
-/// Stores an entry that the server has sent during a state transfer.
+/// Stores one entry that the requester has received while it copies the state of another replica.
 fn receive_entry(
     rules: Rules,
     requester: &mut Requester,
@@ -288,9 +323,9 @@ fn receive_entry(
     entry: Option<(KeyIndex, Stamp)>,
     is_last: bool,
 ) -> Progress {
-    // The requester copies the server's state one entry at a time. An entry is a key and its write,
-    // which the model represents only by a timestamp (`Stamp`). We store the entry, and remember
-    // its key so that the next request continues after it.
+    // We are the requester, and copy the server's state one entry at a time. An entry is a key and
+    // the timestamp of its write. We store the entry, and remember its key so that our next request
+    // continues after it.
     if let Some((key, write)) = entry {
         exchange.last_key = Some(key);
         if requester.has_joined {
@@ -314,17 +349,23 @@ fn receive_entry(
     Progress::Complete
 }
 
-/// Returns true if the requester must compare its keys with the server's, to find deletes that it missed.
+/// Returns true if a replica that copies a peer's state must also ask which of its own keys the
+/// peer still has.
+///
+/// This finds deletes whose tombstones the peer has already garbage-collected.
 #[must_use]
 pub fn must_compare_keys(requester: &Requester, exchange: &Exchange) -> bool {
-    // New writes are requested only after the comparison, which runs at most once.
+    // We compare the keys at most once. The phase that requests new writes comes after that.
     let has_already_compared = exchange.requests_new_writes;
     let has_entries = requester.map.entries.iter().any(Option::is_some);
     let may_have_missed_delete = requester.map.may_have_missed_delete(&exchange.server_at_start());
     !has_already_compared && has_entries && may_have_missed_delete
 }
 
-/// Handles the server's answer to a key comparison, and ends the comparison phase after the last key.
+/// Handles a peer's answer to the question whether it still has `key`.
+///
+/// The requester asks this for every key, to find deletes that it has missed while copying the
+/// peer's state.
 fn receive_key_comparison(
     rules: Rules,
     requester: &mut Requester,
@@ -350,17 +391,22 @@ fn receive_key_comparison(
     Progress::Continue
 }
 
-/// Ends the comparison of keys with the server, and goes on to fetch the server's new writes, if any.
+/// Decides what follows once a replica has asked the server about every key, to find missed
+/// deletes.
+///
+/// The replica fetches any writes that the server has received meanwhile. Otherwise, its copy is
+/// complete.
 fn finish_key_comparison(
     rules: Rules,
     exchange: &mut Exchange,
     current_server_status: &ServerStatus,
 ) -> Progress {
-    // We've asked the server which of our keys still exist, so that we can remove the deleted ones.
+    // We are copying the server's state. We've asked the server which of our keys still exist, so
+    // that we can remove the deleted ones.
     //
-    // That isn't enough if the server has received new writes since its first answer. For example,
-    // we store x=1. The server deletes x, and then receives x=2. It reports that x exists, so we
-    // keep x=1. To replace x=1 with x=2, we must fetch the server's new writes.
+    // That isn't enough if the server has received new writes since the copy began. For example, we
+    // store x=1. The server deletes x, and then receives x=2. It reports that x exists, so we keep
+    // x=1. To replace x=1 with x=2, we must fetch the server's new writes.
     if rules.must_fetch_new_writes(&exchange.server_at_start(), current_server_status) {
         exchange.start_requesting_new_writes();
         return Progress::Continue;
@@ -370,7 +416,8 @@ fn finish_key_comparison(
     Progress::Complete
 }
 
-/// Marks the requester's entry for removal if the server has deleted the key.
+/// Marks a key for removal from the requester, if the peer whose state it copies (the server) has
+/// deleted that key.
 pub fn mark_if_deleted(
     requester: &Requester,
     exchange: &mut Exchange,
@@ -386,12 +433,13 @@ pub fn mark_if_deleted(
     {
         exchange.mark_for_removal(key, write);
     } else {
-        // The latest answer about a key decides, so undo any mark from an earlier answer.
+        // The server has not deleted our write, so the key must not be marked for removal.
         exchange.clear_removal_mark(key);
     }
 }
 
-/// Returns true if the server has received writes since the state transfer began.
+/// Returns true if a replica that copies the server's state must fetch more writes, because the
+/// server has received new ones since the copy began.
 #[must_use]
 pub fn must_fetch_new_writes(
     server_at_start: &ServerStatus,
@@ -400,9 +448,11 @@ pub fn must_fetch_new_writes(
     !current_server_status.received_writes().is_subset_of(server_at_start.received_writes())
 }
 
-/// Returns true if the state transfer must start over, because the requester may have missed a delete.
+/// Returns true if a replica (the requester) must start over with copying the state of a peer (the
+/// server).
 ///
-/// This happens when the server garbage-collects a tombstone during the transfer.
+/// If the server garbage-collects a tombstone during the copy, the requester could miss that
+/// delete.
 #[must_use]
 pub fn must_restart(
     requester: &Requester,
@@ -414,14 +464,18 @@ pub fn must_restart(
     has_dropped_during_transfer && requester.map.may_have_missed_delete(current_server_status)
 }
 
-/// Completes a state transfer: applies the buffered changes, and lets the requester join the cluster.
+/// Finishes an exchange, in which the requester has copied the state of another replica.
+///
+/// Applies the changes that were held back during the copy, and lets the requester join the
+/// cluster.
 pub fn complete_exchange(requester: &mut Requester, exchange: &Exchange) {
-    // In an exchange, the requester copies the server's state. The copy is now complete.
+    // In an exchange, the requester copies the server's state. The copy is now complete, so we
+    // apply the writes and removals that we have held back until now.
     apply_deferred_changes(&mut requester.map, exchange);
 
     // The server sends only the newest write to each key: if it had x=1 and then x=2, we got only
-    // x=2. We'll never need x=1, so we mark all writes that the server had at the start as
-    // received.
+    // x=2. We'll never need x=1. So we mark as received all writes that the server had when the
+    // exchange began.
     requester.map.mark_received(exchange.server_at_start().received_writes());
 
     // With a complete copy, the requester can take part in the cluster.
@@ -429,13 +483,14 @@ pub fn complete_exchange(requester: &mut Requester, exchange: &Exchange) {
 }
 
 fn apply_deferred_changes(map: &mut Map, exchange: &Exchange) {
-    // While we copied the server's state, we buffered writes and marked deleted ones for removal.
-    // Apply both to each key of the model. The keys are numbered from 0.
+    // In an exchange, we copy the state of another replica, the server. We hold back two kinds of
+    // changes until the copy is complete, and now apply them to each key.
     for key in 0..KEYS {
+        // First, merge the write that we have copied into the buffer.
         if let Some(write) = exchange.buffered.stored_write(key) {
             map.merge(key, write);
         }
-        // Remove a write that the server has deleted, unless a newer write has replaced it since.
+        // Second, remove a write that the server has deleted, unless a newer write has replaced it.
         if let Some(deleted_write) = exchange.write_marked_for_removal(key)
             && map.stored_write(key) == Some(deleted_write)
         {
@@ -443,7 +498,7 @@ fn apply_deferred_changes(map: &mut Map, exchange: &Exchange) {
         }
     }
 
-    // The buffer stores only the newest write to each key. Mark its older writes as received too.
+    // The buffer may have received x=1 and then x=2, but we merged only x=2. Mark both as received.
     map.mark_received(exchange.buffered.received_writes());
 }
 
@@ -453,20 +508,22 @@ impl Requester {
         Self { map: Map::default(), has_joined: true, exchange: None }
     }
 
-    /// Returns true if an exchange is running, and the server had `write` at its first answer.
+    /// Returns true if this replica is copying a peer's state, and the peer had already received
+    /// `write` when the copy began.
     fn is_copying_state_that_includes(&self, write: Stamp) -> bool {
         self.exchange.is_some_and(|exchange| exchange.server_had_write_at_start(write))
     }
 }
 
 impl Exchange {
-    /// Starts a new state transfer for a requester with the given data.
+    /// Begins an exchange, in which a replica copies the state of a peer. `requester_map` is the
+    /// data that the replica already has.
     #[must_use]
     pub fn new(requester_map: &Map) -> Self {
         Self { received_at_start: requester_map.received_writes(), ..Self::default() }
     }
 
-    /// Returns every request that the requester could send next.
+    /// Returns every request that this replica could send next to the peer whose state it copies.
     #[must_use]
     pub fn possible_requests(&self, requester_map: &Map) -> Vec<Request> {
         match self.phase {
@@ -492,19 +549,24 @@ impl Exchange {
         Request::NextEntry { known, last_key: self.last_key }
     }
 
-    /// Begins the phase in which the requester compares each of its keys with the server.
+    /// Begins the phase in which this replica asks its peer which keys still exist, to find missed
+    /// deletes.
     fn start_comparing_keys(&mut self) {
         self.phase = Phase::ComparingKeys { remaining_keys: KeySet::ALL };
     }
 
-    /// Begins a second pass over all keys, for the writes that reached the server during the transfer.
+    /// Goes back to the first key, to fetch the writes that the peer has received while this
+    /// replica was copying its state.
     fn start_requesting_new_writes(&mut self) {
         self.phase = Phase::FetchingEntries;
         self.requests_new_writes = true;
         self.last_key = None;
     }
 
-    /// Returns the server's status from its first answer, or an empty status before any answer.
+    /// Returns the status that the sending replica (the server) had when this copy of its state
+    /// began.
+    ///
+    /// The status arrives with the server's first answer, and is empty until then.
     fn server_at_start(&self) -> ServerStatus {
         self.initial_server_status.unwrap_or_default()
     }
@@ -513,7 +575,10 @@ impl Exchange {
         self.server_at_start().has_received(write)
     }
 
-    /// Marks the requester's write to a key for removal at the end of the exchange.
+    /// Records that the peer (the server) has deleted `key`, for which this replica still stores
+    /// `write`.
+    ///
+    /// The replica removes the write once it has finished copying the server's state.
     pub(super) fn mark_for_removal(&mut self, key: KeyIndex, write: Stamp) {
         self.deleted_on_server[key] = Some(write);
     }
@@ -546,7 +611,7 @@ impl KeySet {
 }
 
 impl Map {
-    /// Returns the write that the replica stores for a key, which can be a tombstone.
+    /// Returns the id (`Stamp`) of the put or delete that this replica stores for a key.
     pub(super) fn stored_write(&self, key: KeyIndex) -> Option<Stamp> {
         self.entries[key]
     }
@@ -556,7 +621,7 @@ impl Map {
         self.entries[key] = None;
     }
 
-    /// Merges a write into a key, where the last writer wins, and marks the write as received.
+    /// Merges a write to `key`, and marks the write as received. The newest write to the key wins.
     pub fn merge(&mut self, key: usize, write: Stamp) {
         self.entries[key] = merged_entry(self.entries[key], self.received_writes(), write);
         self.mark_received(WriteSet::single(write));
@@ -580,12 +645,14 @@ impl Map {
         writes.is_subset_of(self.received_writes())
     }
 
-    /// Adds the given writes to the replica's set of received writes.
+    /// Marks the given writes as received, by adding them to this replica's set of received writes
+    /// (`coverage`).
     pub fn mark_received(&mut self, writes: WriteSet) {
         self.coverage = self.received_writes().union(writes);
     }
 
-    /// Returns true if the server may have dropped a tombstone that this replica has never received.
+    /// Returns true if this replica may have missed a delete whose tombstone a peer (`server`) has
+    /// already garbage-collected.
     #[must_use]
     pub fn may_have_missed_delete(&self, server: &ServerStatus) -> bool {
         let maybe_dropped = server.maybe_dropped.intersection(server.received_writes());
@@ -594,7 +661,9 @@ impl Map {
 }
 
 impl ServerStatus {
-    /// Replaces the set of writes that the server has received. Only a deliberate bug does this.
+    /// Overwrites the set of received writes (`coverage`) in this status.
+    ///
+    /// Tests use this to inject a bug, which the model checker must find.
     pub(super) fn set_received_writes(&mut self, writes: WriteSet) {
         self.coverage = writes;
     }

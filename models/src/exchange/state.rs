@@ -9,68 +9,83 @@ use super::rule::{Answer, KEYS, KeyIndex, Map, Request, Requester, ServerStatus}
 use super::weakened_rules::Rules;
 use crate::collection::types::{Incarnation, Stamp, WriteSet};
 
-/// The state of the two replicas, and of the messages between them.
+/// One state of a model in which a replica copies the state of another replica. Holds both
+/// replicas, and the messages between them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct State {
-    /// All writes that clients have made in the cluster. Each can arrive at either replica at any time.
+    /// The history of all client writes in the cluster. Each write can arrive at any replica at any
+    /// time.
     pub history: History,
-    /// The replica that asks the server for a copy of its state.
+    /// The requester, which is the replica that copies the other replica's data. Printed traces
+    /// call it the asker.
     pub asker: Requester,
-    /// The replica that serves a copy of its state.
+    /// The server, which is the replica that sends its data to the other replica on request.
     pub server: Server,
-    /// The server's answer that is currently in transit, if any.
+    /// The server's answer to the latest request for its data, while that answer is in transit.
     pub answer: Option<Answer>,
-    /// A stale answer that is still in transit. Only a requester with a deliberate bug accepts it.
+    /// An answer to an earlier request for the server's data, which the network may still deliver.
+    ///
+    /// A correct replica ignores such answers, so the model keeps one only if a test has injected
+    /// that bug.
     pub stale_answer: Option<Answer>,
-    /// Tombstones that either replica has garbage-collected. Recorded only to check the model's invariants.
+    /// All tombstones that any replica has garbage-collected. Only the model checker's invariants
+    /// read this set.
     pub tombstones_dropped_anywhere: WriteSet,
-    /// True if a finished state transfer has skipped a write that the server had when the transfer began.
+    /// True if a replica has finished copying a peer's state, but lacks a write that the peer had
+    /// when the copy began.
     pub has_missed_write: bool,
-    /// Number of events of each kind that can still happen.
+    /// How many more restarts the model checker may try. Starts at the configured limits
+    /// (`Bounds`), and counts down.
     pub remaining_budget: Bounds,
 }
 
-/// The replica that serves a copy of its state. It keeps no state about individual requests.
+/// The replica that sends its data to another replica on request. It remembers nothing about
+/// earlier requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Server {
     /// The server's key-value data.
     pub map: Map,
     /// Number of times that the server has lost its data.
     pub incarnation: Incarnation,
-    /// Tombstones that the server has dropped, and can therefore no longer send.
+    /// Tombstones that this replica has garbage-collected. It can no longer send these deletes to a
+    /// peer that copies its state.
     pub dropped_tombstones: WriteSet,
-    /// Number of entries that the server has garbage-collected.
+    /// Number of entries that this replica has dropped through garbage collection.
     pub drop_count: u8,
 }
 
-/// All writes that clients have made in the cluster, grouped by key, by kind and by author.
+/// All writes that clients have made in the cluster. Records each write's key, whether it is a
+/// delete, and which replica accepted it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct History {
-    /// For each key, the set of writes to that key.
+    /// The writes grouped by key: `keys[k]` holds all writes to the key `k`.
     pub keys: [WriteSet; KEYS],
-    /// The writes that are deletes.
+    /// All deletes among the clients' writes. Every other write is a put.
     pub deletes: WriteSet,
-    /// For each of two replicas, the set of writes that it accepted from clients.
+    /// The writes grouped by author, which is the replica that accepted them from a client. The
+    /// model has at most two authors.
     writes_by_author: [WriteSet; 2],
 }
 
 impl State {
-    /// Creates the initial state: two empty replicas, at which no write of `history` has arrived yet.
+    /// Creates the initial state with two empty replicas. The writes in `history` reach them in
+    /// later events.
     #[must_use]
     pub fn new(history: History, bounds: &Bounds) -> Self {
         // This is the state from which the model checker starts. It has two empty replicas, and the
         // clients' writes in `history` have not reached either of them yet.
         Self {
             history,
-            // One replica will ask for a copy of the state, and the other will serve it.
+            // The requester (`asker`) will copy the state of the server.
             asker: Requester::empty_cluster_member(),
             server: Server::default(),
             // The network holds neither an answer to the latest request, nor a stale answer to an
             // earlier one.
             answer: None,
             stale_answer: None,
-            // The invariants check these two records of the past. So far, no replica has dropped a
-            // tombstone, and no copy of the server's state has missed a write.
+            // So far, no replica has dropped a tombstone, and the requester has not finished a copy
+            // that lacks one of the server's writes. The model checker's invariants read both
+            // fields.
             tombstones_dropped_anywhere: WriteSet::default(),
             has_missed_write: false,
             // The bounds limit how many restarts may happen. We count down from them.
@@ -78,7 +93,8 @@ impl State {
         }
     }
 
-    /// Returns the replica that requests a copy of the server's state.
+    /// Returns the requester, the replica that copies the other replica's state. Its field is named
+    /// `asker`.
     pub(super) fn requester(&self) -> &Requester {
         &self.asker
     }
@@ -87,9 +103,11 @@ impl State {
         &mut self.asker
     }
 
-    /// Returns true if the server keeps each tombstone until the copying replica has received it.
+    /// Returns true if the sending replica (the server) must keep each tombstone until the other
+    /// replica (the requester) has received it.
     ///
-    /// The server waits only for a replica that has joined the cluster.
+    /// This is a fixed setting of the model check, although it is stored with the remaining budget.
+    /// The server does not wait for a requester that has not joined the cluster.
     pub(super) fn drops_only_tombstones_known_to_requester(&self) -> bool {
         self.remaining_budget.drops_wait_for_requester != 0
     }
@@ -101,7 +119,9 @@ impl Server {
         Answer { server_status: self.status(history), reply: rules.reply(&self.map, request) }
     }
 
-    /// Returns the status that the server attaches to every answer during a state transfer.
+    /// Returns a summary of what this replica has received and garbage-collected.
+    ///
+    /// The replica attaches the summary to every answer while a peer copies its state.
     #[must_use]
     pub fn status(&self, history: &History) -> ServerStatus {
         ServerStatus {
@@ -114,16 +134,19 @@ impl Server {
 }
 
 impl History {
-    /// Returns every history of writes that the bounds allow, with any kinds, keys and authors.
+    /// Returns every history of client writes that the model checker must try.
+    ///
+    /// `bounds` gives the number of puts and deletes. The histories differ in the order of these
+    /// writes, in their keys, and in the replicas that accept them.
     #[must_use]
     pub fn all(bounds: &Bounds) -> Vec<Self> {
         // A history describes the writes that clients make. Each write is a put or a delete, goes
         // to one of two keys, and has one of two authors (the replicas that accept writes).
-        let all_writes = set_of_writes(bounds.puts + bounds.deletes);
+        let all_writes = oldest_writes(bounds.puts + bounds.deletes);
 
-        // Build one history for each combination of these three choices. We store each choice as
-        // sets of writes. With three writes, for example, the deletes may be {3}, and the writes to
-        // the two keys may be {1, 3} and {2}.
+        // Build one history for each combination of these three choices. For example, with the
+        // writes 1 to 3, one history makes write 3 the delete. It sends writes 1 and 3 to the first
+        // key and write 2 to the second key, so its `keys` are [{1, 3}, {2}].
         let mut histories = Vec::new();
         for deletes in subsets_of_size(all_writes, bounds.deletes) {
             for writes_by_key in ways_to_assign_keys(all_writes) {
@@ -145,7 +168,7 @@ impl History {
         self.keys[key]
     }
 
-    /// Returns the index of the key that a write changes.
+    /// Returns the number of the key that a write changes. The write is given by its id (`Stamp`).
     #[must_use]
     pub fn key_of(&self, write: Stamp) -> usize {
         self.keys.iter().position(|writes| writes.contains(write)).expect("every write has a key")
@@ -158,14 +181,15 @@ impl History {
         writes_to_key.intersection(candidates).newest()
     }
 
-    /// Returns the given write and all older writes to the same key.
+    /// Returns a set of write ids: the id `write` itself, and the ids of all older writes to the
+    /// same key.
     #[must_use]
     pub fn write_and_overwritten_writes(&self, write: Stamp) -> WriteSet {
         let writes_to_key = self.keys[self.key_of(write)];
         writes_to_key.intersection(WriteSet::up_to(write))
     }
 
-    /// Returns the older writes to the same key, which the given write overwrites.
+    /// Returns the writes that `write` overwrites. These are all older writes to the same key.
     pub(super) fn writes_overwritten_by(&self, write: Stamp) -> WriteSet {
         self.write_and_overwritten_writes(write).difference(WriteSet::single(write))
     }
@@ -183,8 +207,8 @@ impl History {
     }
 }
 
-/// Returns a set of `count` writes.
-fn set_of_writes(count: u8) -> WriteSet {
+/// Returns the set of the `count` oldest writes, whose ids are 1 to `count`.
+fn oldest_writes(count: u8) -> WriteSet {
     // The model identifies a write by its rank in timestamp order, starting at 1.
     let mut writes = WriteSet::default();
     for rank in 1..=count {
@@ -193,7 +217,7 @@ fn set_of_writes(count: u8) -> WriteSet {
     writes
 }
 
-/// Returns every way to divide the writes between the two keys.
+/// Returns every way to assign each write to a key. The model has exactly two keys.
 fn ways_to_assign_keys(all_writes: WriteSet) -> impl Iterator<Item = [WriteSet; KEYS]> {
     // The model has two keys. The second key can get any subset, and the first key gets the rest.
     subsets(all_writes).map(move |second_key_writes| {
@@ -202,7 +226,10 @@ fn ways_to_assign_keys(all_writes: WriteSet) -> impl Iterator<Item = [WriteSet; 
     })
 }
 
-/// Returns every way to divide the writes between the authors that the bounds allow.
+/// Returns every way to assign each write to an author, which is the replica that accepts it from a
+/// client.
+///
+/// `bounds` sets whether the model has one author or two.
 fn ways_to_assign_authors(
     all_writes: WriteSet,
     bounds: Bounds,
@@ -216,7 +243,10 @@ fn ways_to_assign_authors(
     })
 }
 
-/// Returns the writes that the second of two authors could have made.
+/// Returns the writes that may be assigned to the second author. An author is a replica that
+/// accepts writes from clients.
+///
+/// These are all writes but the oldest, or none if the model has only one author.
 fn possible_writes_of_second_author(all_writes: WriteSet, bounds: Bounds) -> WriteSet {
     if bounds.authors == 1 {
         return WriteSet::default();

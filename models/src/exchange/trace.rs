@@ -42,11 +42,11 @@ pub fn describe_counterexample(
     lines
 }
 
-/// Describes the start of a counterexample, and lists the key of each write that appears in it.
+/// Formats the first line of a printed counterexample, which lists the writes to each key.
 fn describe_initial_state(states: &[State]) -> String {
-    // This is the first line of a printed counterexample. The model has two keys, a and b. The
-    // other lines name a write without its key, as in "X1". So this line lists the upcoming writes
-    // to each key, as in "later writes to a: {X1}, to b: {X2}".
+    // This is the first line of a printed counterexample. The later lines refer to writes by short
+    // names, such as "X1" for a put, and don't show their keys. So we add a legend here for the
+    // model's two keys, a and b: "later writes to a: {X1}, to b: {X2}".
     let history = &states[0].history;
 
     // Leave out the writes that never reach a replica in this counterexample.
@@ -83,8 +83,8 @@ fn describe_event(state: &State, event: Event) -> String {
             format!("the {REQUESTER} gets {}, and what it has superseded", name(write))
         }
         Event::ServerReceivesWrite { write } => format!("the {SERVER} gets {}", name(write)),
-        // This event covers two cases. Either the server drops a tombstone that it stores, or it
-        // doesn't store the tombstone and only learns that another replica has dropped it.
+        // The server forgets a tombstone. If it stores the tombstone, it drops the tombstone
+        // itself. Otherwise, it only learns that another replica has dropped the tombstone.
         Event::ServerDropsTombstone { write: tombstone } => {
             let server_stores_tombstone = state.server.map.entries.contains(&Some(tombstone));
             if server_stores_tombstone {
@@ -111,7 +111,8 @@ fn describe_event(state: &State, event: Event) -> String {
     }
 }
 
-/// Describes the data in the server's answer: the next entry, or the result of a key comparison.
+/// Formats the server's reply for a printed counterexample, such as `X1, the last` for an entry, or
+/// `a is missing` for a key that the server lacks.
 fn describe_reply(history: &History, reply: Reply) -> String {
     match reply {
         // A replica has requested the server's next entry. We print the entry's write, or "nothing"
@@ -131,7 +132,8 @@ fn describe_reply(history: &History, reply: Reply) -> String {
     }
 }
 
-/// Describes the effects of an event: the changed replicas, and the end of a state transfer.
+/// Describes what an event has changed: the new data of each changed replica. If one replica has
+/// just stopped copying the other's state, adds that too.
 fn describe_changes(before: &State, after: &State) -> String {
     let mut changes = Vec::new();
     if before.requester().map != after.requester().map {
@@ -147,7 +149,8 @@ fn describe_changes(before: &State, after: &State) -> String {
     changes.join("; ")
 }
 
-/// Describes the entries of a replica, followed by all writes that it has received.
+/// Formats a replica's data, such as `holds T2 {X1 T2}`: first the writes that it stores, then all
+/// writes that it has received.
 fn describe_map(history: &History, map: &Map) -> String {
     let stored_writes = map.entries.iter().flatten();
     let names: Vec<_> = stored_writes.map(|write| format_write(history, *write)).collect();
@@ -159,7 +162,8 @@ fn format_writes(history: &History, writes: WriteSet) -> String {
     format_set(writes.iter().map(|write| format_write(history, write)))
 }
 
-/// Builds the printed name of a write: a letter for its kind, followed by its rank in timestamp order.
+/// Returns the short name of a write in a printed counterexample. For example, `X1` is the oldest
+/// write, a put, and `T2` is the second oldest, a delete.
 fn format_write(history: &History, write: Stamp) -> String {
     let letter = if history.deletes.contains(write) { DELETE_LETTER } else { PUT_LETTER };
     let Stamp(rank) = write;

@@ -9,7 +9,9 @@ use super::mutants::Mutant;
 use super::rule::{self, Answer, Exchange, KeyIndex, Map, Reply, Request, Requester, ServerStatus};
 use crate::collection::types::{Stamp, WriteSet};
 
-/// The rules of the state transfer, into which a test can inject one deliberate bug.
+/// The protocol rules by which one replica copies the state of another.
+///
+/// A test can inject one deliberate bug into the rules, which the model checker must then find.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
     /// The injected bug, or None for the correct rules.
@@ -21,13 +23,16 @@ impl Rules {
         self.mutant == Some(mutant)
     }
 
-    /// Returns true if an injected bug makes the requester accept stale answers.
+    /// Returns true if a replica accepts late answers to requests that it has abandoned.
+    ///
+    /// A correct replica never does. A test injects this as a bug, which the model checker must
+    /// find.
     #[must_use]
     pub fn accepts_stale_answers(self) -> bool {
         self.has_injected_bug(Mutant::StaleAnswersAccepted)
     }
 
-    /// Merges a write that a peer has pushed. Calls [`rule::receive_push`] and applies any injected bug.
+    /// Merges a single write that a peer has sent unasked (a push).
     pub fn receive_push(
         self,
         requester: &mut Requester,
@@ -35,9 +40,10 @@ impl Rules {
         write: Stamp,
         overwritten_writes: WriteSet,
     ) {
-        // While the requester copies the server's state (an exchange), the correct rule ignores
-        // some of the writes that peers push. A test can inject a bug that merges all pushes
-        // instead. We simulate the bug by hiding the running exchange from the rule.
+        // While the requester copies the server's state (an exchange), it must ignore a pushed
+        // write that the server already had, because the server may have deleted that value. A test
+        // can inject a bug that merges all pushes. We simulate it by hiding the exchange during the
+        // call.
         if self.has_injected_bug(Mutant::PushesMerged) {
             let hidden_exchange = requester.exchange.take();
             rule::receive_push(requester, key, write, overwritten_writes);
@@ -47,14 +53,13 @@ impl Rules {
         rule::receive_push(requester, key, write, overwritten_writes);
     }
 
-    /// Computes the server's reply to a request. Calls [`rule::reply`] and applies any injected bug.
+    /// Computes the reply that a replica (the server) sends to a peer that copies its state.
     #[must_use]
     pub fn reply(self, server_map: &Map, request: Request) -> Reply {
-        // The server sends its entries one at a time, and skips the writes that the requester
-        // already knows. It must go in key order, because each request continues after `last_key`.
-        //
-        // A test can inject a bug that sends the oldest entry first. For example, if key b is older
-        // than key a, the server sends b, continues after b, and never sends a.
+        // A test can inject a bug with which the server sends its entries oldest first, instead of
+        // in key order. This loses entries, because each request continues after `last_key`. For
+        // example, if key b is older than key a, the server sends b, continues after b, and never
+        // sends a.
         if self.has_injected_bug(Mutant::ChunksUnordered)
             && let Request::NextEntry { known: known_writes, last_key } = request
         {
@@ -63,27 +68,31 @@ impl Rules {
             let oldest = remaining.iter().copied().min_by_key(|(_key, timestamp)| *timestamp);
             return Reply::NextEntry { entry: oldest, is_last: remaining.len() <= 1 };
         }
+
+        // Without the bug, the server replies correctly.
         rule::reply(server_map, request)
     }
 
-    /// Handles the server's answer. Calls [`rule::receive_answer`] and applies any injected bug.
+    /// Handles one answer from the peer whose state the requester is copying.
     pub fn receive_answer(self, requester: &mut Requester, answer: &Answer) {
-        // While it copies the server's state, the requester compares the server's status in each
-        // answer with the initial status. Two deliberate bugs (mutants) falsify one of these
-        // statuses, so that the requester overlooks a change on the server.
+        // The requester is copying the server's state. Each answer carries the server's status:
+        // which writes it has received, and how often it has lost its data. The requester stores
+        // the first status, and compares later ones with it. A test can inject a bug that hides a
+        // difference.
         let mut answer = *answer;
         if let Some(exchange) = &mut requester.exchange
             && let Some(initial_status) = &mut exchange.initial_server_status
         {
             let current_status = &mut answer.server_status;
             match self.mutant {
-                // Pretend that the server had all of its current writes from the start. The
-                // requester then counts them as received, even if it never got them.
+                // Overwrite the stored first status, as if the server had had all its current
+                // writes from the start. The requester then counts them as received, even if it
+                // never got them.
                 Some(Mutant::LaterWritesCountAsReceived) => {
                     initial_status.set_received_writes(current_status.received_writes());
                 }
                 // The server's incarnation number grows whenever it loses its data. Hide such a
-                // loss by resetting the number.
+                // loss by resetting the number in our copy of the answer.
                 Some(Mutant::OtherIncarnationsAccepted) => {
                     current_status.incarnation = initial_status.incarnation;
                 }
@@ -95,9 +104,10 @@ impl Rules {
         rule::receive_answer(self, requester, &answer);
     }
 
-    /// Returns true if the requester must compare its keys with the server's, to find deletes that it missed.
+    /// Returns true if a replica that copies a peer's state must also ask which of its own keys the
+    /// peer still has.
     ///
-    /// Calls [`rule::must_compare_keys`] and applies any injected bug.
+    /// This finds deletes whose tombstones the peer has already garbage-collected.
     #[must_use]
     pub fn must_compare_keys(self, requester: &Requester, exchange: &Exchange) -> bool {
         // Deliberate bug: never compare the keys.
@@ -107,9 +117,8 @@ impl Rules {
         rule::must_compare_keys(requester, exchange)
     }
 
-    /// Marks the requester's entry for removal if the server has deleted the key.
-    ///
-    /// Calls [`rule::mark_if_deleted`] and applies any injected bug.
+    /// Marks a key for removal from the requester, if the peer whose state it copies (the server)
+    /// has deleted that key.
     pub fn mark_if_deleted(
         self,
         requester: &mut Requester,
@@ -118,12 +127,12 @@ impl Rules {
         is_missing_on_server: bool,
     ) {
         // The requester is copying the server's state. If the server has deleted the key, the
-        // correct rule marks the requester's write. Marked writes are removed once the copy is
-        // complete.
+        // requester must remove its own write to that key once the copy is complete. The correct
+        // rule marks the write for that removal.
         rule::mark_if_deleted(requester, exchange, key, is_missing_on_server);
 
-        // A key can also be missing because the requester's write has never reached the server. A
-        // test can inject a bug that marks the write in that case too.
+        // A key can also be missing because the server has never received the requester's write.
+        // Such a write is called uncovered. A test can inject a bug that marks it for removal too.
         let marks_every_missing_key = self.has_injected_bug(Mutant::UncoveredDropped);
         if marks_every_missing_key
             && is_missing_on_server
@@ -139,9 +148,8 @@ impl Rules {
         }
     }
 
-    /// Returns true if the server has received writes since the state transfer began.
-    ///
-    /// Calls [`rule::must_fetch_new_writes`] and applies any injected bug.
+    /// Returns true if a replica that copies the server's state must fetch more writes, because the
+    /// server has received new ones since the copy began.
     #[must_use]
     pub fn must_fetch_new_writes(
         self,
@@ -157,9 +165,8 @@ impl Rules {
         rule::must_fetch_new_writes(server_at_start, current_server_status)
     }
 
-    /// Returns true if the state transfer must start over.
-    ///
-    /// Calls [`rule::must_restart`] and applies any injected bug.
+    /// Returns true if a replica must start over with copying a peer's state, because it could
+    /// otherwise miss a delete.
     #[must_use]
     pub fn must_restart(
         self,
@@ -173,16 +180,18 @@ impl Rules {
         match self.mutant {
             // This bug never restarts, so the requester can keep a deleted value.
             Some(Mutant::NeverRestarted) => false,
-            // This bug restarts even if the tombstone was dropped before the copy began. Every new
-            // attempt sees the same dropped tombstone, so the copy never finishes.
+            // This bug ignores `server_at_start`, and so also restarts for a tombstone that was
+            // dropped before the copy began. Every new attempt sees that drop again, so the copy
+            // never ends.
             Some(Mutant::RestartedForEarlierDrops) => {
                 requester.map.may_have_missed_delete(current_server_status)
             }
+            // Without either bug, apply the correct rule.
             _ => rule::must_restart(requester, server_at_start, current_server_status),
         }
     }
 
-    /// Completes a state transfer. Calls [`rule::complete_exchange`] and applies any injected bug.
+    /// Finishes an exchange, in which the requester has copied the state of another replica.
     pub fn complete_exchange(self, requester: &mut Requester, exchange: &Exchange) {
         // Deliberate bug: discard the server's initial status, which lists the writes to mark as received.
         let mut exchange = *exchange;

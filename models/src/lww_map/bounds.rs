@@ -4,28 +4,32 @@ use std::str::FromStr;
 
 use crate::group::parse_bounds;
 
-/// The size of the modelled cluster, and the number of writes of each kind. Other events can happen any
-/// number of times.
+/// The size of a model check: the number of replicas and keys, and how many puts and deletes
+/// clients make.
+///
+/// Merges and restarts have no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Bounds {
     /// Number of replicas, from 1 to 3.
     pub replicas: u8,
     /// Number of keys, 1 or 2.
     pub keys: u8,
-    /// Number of puts without a deadline.
+    /// Number of non-expiring puts that clients make in one modelled execution.
     pub puts: u8,
-    /// Number of puts with a deadline.
+    /// Number of expiring puts that clients make in one modelled execution.
     pub expiring_puts: u8,
-    /// Number of deletes.
+    /// Number of deletes that clients make in one modelled execution.
     pub deletes: u8,
-    /// 1 if replicas can restart from a snapshot, any number of times, or 0 if they cannot.
+    /// Whether replicas can restart from a snapshot (1) or not (0). This is a switch, not a count:
+    /// the number of such restarts has no limit.
     pub snapshot_restarts: u8,
-    /// 1 to simulate a faulty node that gives the two newest writes the same timestamp, otherwise 0.
+    /// Whether the model simulates a faulty node (1) or not (0). The faulty node gives two writes
+    /// the same timestamp.
     pub equal_stamps: u8,
 }
 
 impl Bounds {
-    /// Bounds for two replicas and one key, without any writes.
+    /// The base settings for a model check: two replicas, one key, and no writes.
     pub const NO_WRITES: Self = Self {
         replicas: 2,
         keys: 1,
@@ -47,12 +51,14 @@ impl Bounds {
         self.snapshot_restarts != 0
     }
 
-    /// Returns true if the two newest writes have the same timestamp and author.
+    /// Returns true if the model simulates a faulty node, which gives the same timestamp to the
+    /// last two client writes.
     pub(super) const fn has_equal_stamps(self) -> bool {
         self.equal_stamps != 0
     }
 
-    /// Returns the field that `name` stands for in the command-line option `--bounds`, if any.
+    /// Looks up one of these limits by its command-line name, such as `puts` in `--bounds puts=2`.
+    /// Returns None for an unknown name.
     fn field_by_option_name(&mut self, name: &str) -> Option<&mut u8> {
         Some(match name {
             "replicas" => &mut self.replicas,
@@ -97,7 +103,8 @@ impl Bounds {
 impl FromStr for Bounds {
     type Err = String;
 
-    /// Parses bounds such as `puts=1,deletes=1`. Omitted fields default to [`Bounds::NO_WRITES`].
+    /// Parses the size of a model check from text such as `puts=1,deletes=1`. Omitted fields
+    /// default to [`Bounds::NO_WRITES`].
     fn from_str(text: &str) -> Result<Self, String> {
         let mut bounds = Self::NO_WRITES;
         parse_bounds(text, OPTION_NAMES, &mut bounds, Self::field_by_option_name)?;

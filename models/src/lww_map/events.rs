@@ -23,7 +23,10 @@ pub struct Event {
     pub kind: EventKind,
 }
 
-/// The kind of an event at a replica. Writes and other replicas are identified by their index.
+/// The kind of an event at a replica.
+///
+/// `write` is an index into the history of all writes, and `other` is an index into the list of
+/// replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the sentences explain the fields")]
 pub enum EventKind {
@@ -41,7 +44,9 @@ pub enum EventKind {
     RestartEmpty,
 }
 
-/// Appends all events that can happen next to `events`. Some of the events may have no effect.
+/// Lists all events that could happen next at any replica, for the model checker to try.
+///
+/// The events are appended to `events`, even if they would leave the state unchanged.
 pub fn add_possible_events(state: &State, bounds: &Bounds, events: &mut Vec<Event>) {
     // List everything that could happen next at each replica. The model checker tries each event.
     for replica in 0..state.replicas.len() {
@@ -73,9 +78,11 @@ pub fn add_possible_events(state: &State, bounds: &Bounds, events: &mut Vec<Even
     }
 }
 
-/// Returns the next time in [`CLOCK_TIMES`] to which a replica's clock can advance.
+/// Returns the time to which a replica's clock can jump next. The modelled clocks step through the
+/// fixed values in [`CLOCK_TIMES`].
 ///
-/// Returns None after the last entry, or if the step would exceed the maximum clock skew.
+/// Returns None if the clock shows the last value, or if the jump would put it too far ahead of
+/// another clock.
 fn next_clock_time(state: &State, replica: usize) -> Option<UnixMillis> {
     let now = state.replicas[replica].now();
     let next_time = CLOCK_TIMES.into_iter().find(|time| *time > now)?;

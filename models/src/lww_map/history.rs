@@ -27,20 +27,22 @@ pub struct Write {
     pub key: usize,
     /// Kind of the write: a delete, or a value with or without a deadline.
     pub kind: WriteKind,
-    /// The write as an entry that the production map can merge.
+    /// This write in the form that Plimsoll's real last-writer-wins map (`LwwMap`) stores and
+    /// merges.
     pub entry: Entry,
 }
 
 /// The kind of a write: a delete, a put, or a put that expires.
 ///
-/// If two writes have the same timestamp and author, the kind that is listed later wins.
+/// If two writes have the same timestamp and author, the greater kind wins:
+/// `Delete < Put < ExpiringPut`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WriteKind {
-    /// A delete.
+    /// A write that deletes its key, and leaves a tombstone.
     Delete,
-    /// A value without a deadline.
+    /// A put of a value that never expires.
     Put,
-    /// A value that expires at [`DEADLINE`].
+    /// A put of a value that expires. All such values expire at the same fixed time, [`DEADLINE`].
     ExpiringPut,
 }
 
@@ -48,7 +50,8 @@ pub enum WriteKind {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Writes(pub u8);
 
-/// The key and the kind of a write, before the write gets a timestamp and a value.
+/// A write that has no timestamp and no value yet: only its key, and whether it is a put, an
+/// expiring put or a delete.
 #[derive(Clone, Copy)]
 struct PlannedWrite {
     key: usize,
@@ -56,7 +59,8 @@ struct PlannedWrite {
 }
 
 impl History {
-    /// Returns every sequence of writes that the bounds allow.
+    /// Returns every sequence of client writes that the model checker must try. `bounds` gives the
+    /// number of puts and deletes.
     #[must_use]
     pub fn all(bounds: &Bounds) -> Vec<History> {
         // A history is a sequence of client writes, from the oldest to the newest. `bounds` gives
@@ -68,8 +72,9 @@ impl History {
         // The keys are interchangeable, so keep only the sequences that start with the first key.
         sequences.retain(|sequence| sequence.first().is_none_or(|write| write.key == 0));
 
-        // The bounds can also give the final two writes equal timestamps. A history must still end
-        // with the write that wins, so keep only the sequences in which the tie-break favors it.
+        // The bounds can also give the final two writes equal timestamps. A tie-break then decides
+        // which of the two is newer. We list writes from the oldest to the newest, so we keep only
+        // the sequences in which the final write wins the tie-break.
         if bounds.has_equal_stamps() {
             sequences.retain(|sequence| tie_break_favors_final_write(sequence));
         }
@@ -78,7 +83,7 @@ impl History {
         sequences.iter().map(|sequence| History::from_sequence(sequence, *bounds)).collect()
     }
 
-    /// Gives each planned write a timestamp and a value.
+    /// Builds a history from a sequence of writes, by giving each write a timestamp and a value.
     fn from_sequence(sequence: &[PlannedWrite], bounds: Bounds) -> Self {
         let mut writes = Vec::new();
         for (index, &PlannedWrite { key, kind }) in sequence.iter().enumerate() {
@@ -178,7 +183,8 @@ fn all_write_sequences(bounds: Bounds) -> Vec<Vec<PlannedWrite>> {
     sequences
 }
 
-/// Returns true if a sequence has exactly as many writes of each kind as the bounds demand.
+/// Returns true if a sequence of writes has exactly the numbers of puts, expiring puts and deletes
+/// that `bounds` specifies.
 fn has_specified_puts_and_deletes(sequence: &[PlannedWrite], bounds: Bounds) -> bool {
     let count = |kind| sequence.iter().filter(|write| write.kind == kind).count();
     count(WriteKind::Put) == usize::from(bounds.puts)
@@ -186,14 +192,16 @@ fn has_specified_puts_and_deletes(sequence: &[PlannedWrite], bounds: Bounds) -> 
         && count(WriteKind::Delete) == usize::from(bounds.deletes)
 }
 
-/// Returns true if the last write would overwrite the one before it, even if their timestamps were equal.
+/// Returns true if the last two writes go to the same key, and the last one wins the tie-break that
+/// decides between equal timestamps.
 fn tie_break_favors_final_write(sequence: &[PlannedWrite]) -> bool {
     let [.., previous, last] = sequence else { return false };
     // With equal stamps, the greater kind wins. The sequence must still end with the winner.
     previous.key == last.key && previous.kind < last.kind
 }
 
-/// Builds the map entry for a write. `stamp_index` selects a row of [`STAMPS`].
+/// Builds the map entry for a write. Its timestamp and author come from row `stamp_index` of the
+/// fixed table [`STAMPS`].
 fn build_entry(stamp_index: usize, key_index: usize, kind: WriteKind) -> Entry {
     // The model's writes take their timestamps and sequence numbers from a fixed table.
     let stamp = STAMPS[stamp_index].to_stamp();
@@ -212,13 +220,15 @@ fn build_entry(stamp_index: usize, key_index: usize, kind: WriteKind) -> Entry {
     }
 }
 
-/// The logical time and the author of a write.
+/// The parts of a write's timestamp: a logical clock value, and the cluster member that made the
+/// write.
 #[derive(Clone, Copy)]
 struct StampParts {
     logical_time: u32,
     member: u64,
     incarnation: u64,
-    /// Position of the write among all writes of the same member and incarnation, from 1.
+    /// Counts the writes of one member, from 1. The count starts over each time the member loses
+    /// its data.
     sequence_number: u64,
 }
 
@@ -234,7 +244,10 @@ impl StampParts {
     }
 }
 
-/// Timestamps and authors of the model's writes, oldest first. Three share a time, to test tie-breaking.
+/// Fixed timestamps for the writes that the model checker tries, oldest first.
+///
+/// The middle three rows have the same time and differ in their author, which tests how the map
+/// breaks ties.
 const STAMPS: [StampParts; WRITES_MAX as usize] = [
     StampParts { logical_time: 0, member: 2, incarnation: 1, sequence_number: 1 },
     StampParts { logical_time: 1, member: 1, incarnation: 1, sequence_number: 1 },
@@ -243,14 +256,16 @@ const STAMPS: [StampParts; WRITES_MAX as usize] = [
     StampParts { logical_time: 2, member: 1, incarnation: 1, sequence_number: 2 },
 ];
 
-/// Wall-clock time of all writes.
+/// Fixed wall-clock time that the model gives to every write. Logical times and authors decide
+/// their order.
 const WRITE_TIME: UnixMillis = UnixMillis(1);
 
-/// The keys of the model, `a` and `b`.
+/// The two map keys, `a` and `b`, to which clients write in the model of the last-writer-wins map.
 pub static KEYS: LazyLock<[QualifiedKey; 2]> = LazyLock::new(|| {
     let keyspace = Keyspace::new("model").expect("a valid name");
     ["a", "b"].map(|key| QualifiedKey::new(&keyspace, &Key::new(key).expect("a valid key")))
 });
 
-/// Time at which all values with a deadline expire.
+/// Expiry time of every expiring put. The model uses one fixed deadline, so that there are few
+/// states to check.
 pub const DEADLINE: UnixMillis = UnixMillis(10);

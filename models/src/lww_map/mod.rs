@@ -37,14 +37,15 @@ use mutants::Mutant;
 use operations::MapImplementation;
 use state::{ReplicaCache, State};
 
-/// A model of a few replicas that store the engine's last-writer-wins map.
+/// A model of a few replicas, each of which runs Plimsoll's real last-writer-wins map.
 ///
 /// The model checker visits every state that the replicas can reach, and checks the invariants in each of them.
 #[derive(Clone, Debug)]
 pub struct LwwMapModel {
     /// The implementation of the map, into which a test can inject one deliberate bug.
     pub map_impl: MapImplementation,
-    /// Number of replicas, and of writes of each kind.
+    /// The size of this model check: how many replicas there are, and how many puts and deletes
+    /// clients make.
     pub bounds: Bounds,
     run_mode: RunMode,
     replica_cache: ReplicaCache,

@@ -12,15 +12,21 @@ pub enum Mutant {
     TiesByArrival,
     /// Deliberate bug: a delete leaves no tombstone in the map.
     DeletesNotStored,
-    /// Deliberate bug: an expired value leaves no tombstone, so an older value can return.
+    /// Deliberate bug: an expired value leaves no tombstone. If an older write to the key arrives
+    /// later, nothing rejects it, and its value comes back.
     ExpiredValuesForgotten,
-    /// Deliberate bug: a replica frees a value as it expires, while peers with slower clocks need it.
+    /// Deliberate bug: a replica frees a value's memory right at the expiry deadline. It should
+    /// wait, because peers with slower clocks still need the value.
     FreedAtDeadline,
     /// Deliberate bug: replicas do not send the deadline of a value.
     DeadlineNotSent,
-    /// Deliberate bug: a merge treats two writes as equal although they expire at different times.
+    /// Deliberate bug, which the model checker must find: a merge treats two writes as equal
+    /// although their expiry deadlines differ.
     DeadlineNotCompared,
-    /// Deliberate bug: map equality depends on whether the memory of expired values has been freed yet.
+    /// Deliberate bug: two replicas with the same writes compare as unequal if only one has freed
+    /// the memory of an expired value.
+    ///
+    /// Each replica frees memory by its own clock, so the comparison should ignore this.
     FreedValuesCompared,
     /// Deliberate bug: when a replica merges a peer's map, its own write wins every timestamp tie.
     TiesKeepOwnWrite,
@@ -28,7 +34,8 @@ pub enum Mutant {
     DeletesNotSaved,
 }
 
-/// One test for each deliberate bug, with the violation that the model checker must find.
+/// The mutation tests. Each injects one deliberate bug (a mutant), and names the invariant that the
+/// model checker must then report as violated.
 pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
     MutantTest {
         mutant: Mutant::LastArrivalWins,
@@ -122,6 +129,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
     },
 ];
 
-/// Default bounds for the tests that inject a bug: one write of each kind, and restarts from snapshots.
+/// Default size of the model check in a mutation test: one put, one expiring put and one delete.
+/// Replicas may also restart from a snapshot.
 const DEFAULT_BOUNDS: Bounds =
     Bounds { puts: 1, expiring_puts: 1, deletes: 1, snapshot_restarts: 1, ..Bounds::NO_WRITES };

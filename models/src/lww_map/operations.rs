@@ -16,7 +16,10 @@ pub const CLOCK_SKEW_MAX_MS: u64 = 10;
 /// A time before all writes and deadlines.
 const START_OF_TIME: UnixMillis = UnixMillis(0);
 
-/// The implementation of the map: the methods of [`LwwMap`], into which a test can inject one deliberate bug.
+/// A wrapper around the operations of [`LwwMap`], the last-writer-wins map. It holds no data of a
+/// map.
+///
+/// A test can inject one deliberate bug into the wrapper, which the model checker must then find.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MapImplementation {
     /// The injected bug, or None for the correct behavior.
@@ -24,7 +27,7 @@ pub struct MapImplementation {
 }
 
 impl MapImplementation {
-    /// Creates an empty map whose current time is `now`.
+    /// Creates an empty map, and sets its clock to `now`. The map uses this clock to expire values.
     #[must_use]
     pub fn new_map(self, now: UnixMillis) -> LwwMap {
         // Deliberate bug: assume perfect clocks. The map then frees expired values too early.
@@ -86,7 +89,7 @@ impl MapImplementation {
         }
     }
 
-    /// Merges the map of another replica into a map.
+    /// Merges all entries of `other`, the map of another replica, into `map`.
     pub fn merge_map(self, map: &mut LwwMap, other: &LwwMap) {
         // This method wraps the real merge, so that a test can inject a deliberate bug (a mutant)
         // through `self`. Without that bug, we simply call the real merge.
@@ -121,9 +124,8 @@ impl MapImplementation {
     /// Encodes the entries of a map for a snapshot.
     #[must_use]
     pub fn save(self, map: &LwwMap) -> Bytes {
-        // `self` is the map implementation under test. To verify that the model checker notices
-        // mistakes, a test can inject a bug that leaves the deletes out of the snapshot. We remove
-        // them from a copy, so that the original map stays intact.
+        // To verify that the model checker notices mistakes, a test can inject a bug that leaves
+        // the deletes out of the snapshot. We remove them from a copy, so that `map` stays intact.
         let mut saved_map = map.clone();
         if self.has_injected_bug(Mutant::DeletesNotSaved) {
             for entry in map.iter().filter(|entry| entry.is_delete()) {
@@ -147,7 +149,10 @@ impl MapImplementation {
         map
     }
 
-    /// Returns true if two maps have the same entries, whether or not their expired values are still in memory.
+    /// Returns true if two maps have the same entries.
+    ///
+    /// A correct comparison ignores whether an expired value is still in memory. A test can inject
+    /// a bug that does not.
     #[must_use]
     pub fn is_equal(self, left: &LwwMap, right: &LwwMap) -> bool {
         // Deliberate bug: also compare which values are still in memory.
@@ -160,7 +165,9 @@ impl MapImplementation {
         have_same_entries(left, right)
     }
 
-    /// Removes the first deleted entry. The test for this bug uses a single key.
+    /// Simulates a bug that loses tombstones, by removing the first tombstone from the map.
+    ///
+    /// One removal is enough, because the test for this bug uses a single key.
     fn forget_deleted_entry(self, map: &mut LwwMap) {
         let deleted_key = map.iter().find(|entry| entry.is_delete()).map(Entry::key);
         if let Some(key) = deleted_key {
@@ -168,7 +175,10 @@ impl MapImplementation {
         }
     }
 
-    /// Removes the first expired entry. The test for this bug uses a single key.
+    /// Simulates a bug that forgets expired values, by removing the first expired entry from the
+    /// map.
+    ///
+    /// One removal is enough, because the test for this bug uses a single key.
     fn forget_expired_entry(self, map: &mut LwwMap) {
         let is_expired = |entry: &&Entry| map.key_state(entry) == Some(KeyState::Expired);
         let expired_key = map.iter().find(is_expired).map(Entry::key);
@@ -177,7 +187,7 @@ impl MapImplementation {
         }
     }
 
-    /// Removes a key without leaving a tombstone. Only deliberate bugs do this.
+    /// Removes a key without leaving a tombstone. Tests use this to simulate bugs in the map.
     fn remove_without_tombstone(self, map: &mut LwwMap, key: &QualifiedKey) {
         // The map has no such method, so rebuild the map from all other entries.
         let mut rebuilt = self.new_map(map.expiry_clock());
@@ -192,10 +202,11 @@ impl MapImplementation {
     }
 }
 
-/// Returns true if an entry still has its value in memory, even if the value has expired.
+/// Returns true if an entry's value is in memory. An expired value stays in memory until the map
+/// frees it.
 #[must_use]
 pub fn has_value(entry: &Entry) -> bool {
-    // Nothing has expired at the start of time, so every value that is still in memory counts as shown.
+    // No value has expired at the start of time, so every value in memory is visible then.
     entry.is_visible(START_OF_TIME)
 }
 
@@ -214,7 +225,8 @@ fn have_same_entries(left: &LwwMap, right: &LwwMap) -> bool {
         && left.dump() == right.dump()
 }
 
-/// Returns true if the map stores an entry with the same stamp and value as `incoming`, ignoring deadlines.
+/// Returns true if the map stores an entry with the same timestamp, author and value as `incoming`.
+/// Their expiry deadlines may differ.
 fn stores_same_stamp_and_value(map: &LwwMap, incoming: &Entry) -> bool {
     let Some(stored) = map.entry(&incoming.key()) else { return false };
     let value_hash = |entry: &Entry| entry.register().val.digest;

@@ -63,9 +63,9 @@ pub fn properties(bounds: &Bounds) -> Vec<Property<LwwMapModel>> {
 }
 
 fn invariants() -> Vec<Property<LwwMapModel>> {
-    // These invariants must hold in every state. The search is breadth-first, so the first
-    // violation that it finds has the shortest counterexample. We hide later violations, which
-    // would replace that counterexample.
+    // These invariants must hold in every state. The checker should report only the first
+    // violation, which has the shortest counterexample. In a search, `hide_later_violations`
+    // therefore returns true for every later violation.
     vec![
         Property::always(NO_STALE_VALUE_IS_VISIBLE, |model: &LwwMapModel, state| {
             let holds = for_all_replicas_and_keys(state, no_stale_value_is_visible);
@@ -91,9 +91,13 @@ fn invariants() -> Vec<Property<LwwMapModel>> {
     ]
 }
 
-/// Returns the situations that the model checker must reach, so that the invariants do not hold vacuously.
+/// Returns conditions that must each be true in at least one state of the model.
+///
+/// They show that the model checker really reaches the difficult cases, such as an outdated
+/// snapshot.
 fn reachability_checks(bounds: Bounds) -> Vec<Property<LwwMapModel>> {
-    // Each situation below must occur in at least one state. Otherwise, the model would test too little.
+    // A model that avoids the difficult cases would pass without proving anything. So we list
+    // conditions that must hold in at least one state, which is what `Property::sometimes` demands.
     let mut checks = Vec::new();
     let mut must_reach = |name, condition: fn(&LwwMapModel, &State) -> bool| {
         checks.push(Property::sometimes(name, condition));
@@ -104,8 +108,8 @@ fn reachability_checks(bounds: Bounds) -> Vec<Property<LwwMapModel>> {
         stores_different_writes_with_same_time(state)
     });
     if bounds.expiring_puts > 0 {
-        // An expired value is hidden at once, but its memory is freed only later. Each replica does
-        // both by its own clock, so one replica can be ahead of another.
+        // A replica hides a value when it expires, and frees its memory some time later. Clocks
+        // differ, so one replica can take either step before another replica does.
         must_reach(EXPIRED_ON_ONE_REPLICA, |_, state| is_expired_on_only_one_replica(state));
         must_reach(FREED_ON_ONE_REPLICA, |_, state| is_freed_on_only_one_replica(state));
     }
@@ -128,7 +132,8 @@ fn for_all_replicas_and_keys(
     state.replicas.iter().all(|replica| (0..KEYS.len()).all(|key| condition(state, replica, key)))
 }
 
-/// Returns true unless the replica serves a deleted, overwritten or expired value for the key.
+/// Checks that any value that the replica serves for the key is current: it comes from the newest
+/// received write, and has not expired.
 fn no_stale_value_is_visible(state: &State, replica: &Replica, key: usize) -> bool {
     let now = replica.now();
     let Some(visible_entry) = replica.map().get(&KEYS[key], now) else { return true };
@@ -139,14 +144,16 @@ fn no_stale_value_is_visible(state: &State, replica: &Replica, key: usize) -> bo
         .is_some_and(|write| write.entry.stamp() == visible_entry.stamp() && write.is_visible(now))
 }
 
-/// Returns false if the replica serves no value for the key, although its newest write is an unexpired put.
+/// Checks that the replica serves a value for the key whenever the newest write that it has
+/// received is an unexpired put.
 fn newest_value_is_visible(state: &State, replica: &Replica, key: usize) -> bool {
     let newest = state.history.newest(key, replica.received_writes());
     let must_be_visible = newest.is_some_and(|write| write.is_visible(replica.now()));
     !must_be_visible || has_visible_value(replica, key)
 }
 
-/// Returns true if the replica's entry for the key, if any, is the newest write that the replica has received.
+/// Returns true if the replica stores the newest write that it has received for the key. Also
+/// returns true if it stores nothing for the key.
 fn stored_entry_is_newest_write(state: &State, replica: &Replica, key: usize) -> bool {
     let Some(stored) = replica.map().entry(&KEYS[key]) else { return true };
     let newest = state.history.newest(key, replica.received_writes());
@@ -169,18 +176,18 @@ fn same_writes_give_same_map(map_impl: MapImplementation, state: &State) -> bool
     true
 }
 
-/// Returns true if merging any two or three maps is commutative, associative and idempotent.
+/// Returns true if merging is commutative, associative and idempotent for the maps in this state.
 fn merge_laws_hold(map_impl: MapImplementation, state: &State) -> bool {
     // Replicas are interchangeable: if the model checker visits a state with the replicas [A, B],
-    // it also visits one with [B, A]. Both states contain the same maps. To save time, we check
-    // only the state whose replicas are sorted, and let the other one pass unchecked.
+    // it also visits one with [B, A]. Both states contain the same maps, so one check is enough. To
+    // save time, we check only the state whose replicas are sorted, and return true for the other.
     let are_replicas_sorted = state.replicas.is_sorted_by_key(|replica| replica.received_writes());
     if !are_replicas_sorted {
         return true;
     }
 
-    // Test the merge of the map implementation on all maps in this state: one for each replica, and
-    // one for the saved snapshot, if any. We don't need to know which writes each map has received.
+    // Test the merge on all maps in this state: one for each replica, and one for the snapshot, if
+    // any.
     let all_maps = replica_and_snapshot_maps(map_impl, state);
     let maps: Vec<_> = all_maps.into_iter().map(|(map, _received_writes)| map).collect();
     is_merge_idempotent_commutative_and_associative(map_impl, &maps)
@@ -223,7 +230,8 @@ fn merged_map(map_impl: MapImplementation, left: &LwwMap, right: &LwwMap) -> Lww
     merged
 }
 
-/// Returns the maps of all replicas and of the saved snapshot, if any, each with its received writes.
+/// Returns the map of each replica, plus the map in the snapshot if there is one. Each map is
+/// paired with the writes that went into it.
 fn replica_and_snapshot_maps(map_impl: MapImplementation, state: &State) -> Vec<(LwwMap, Writes)> {
     // Collect the map of each replica, together with the writes that went into it.
     let mut maps = Vec::new();
@@ -252,7 +260,8 @@ fn snapshots_round_trip(map_impl: MapImplementation, state: &State) -> bool {
     })
 }
 
-/// Returns true if a replica still serves a value that a more up-to-date replica has deleted.
+/// Returns true if one replica lags behind another and lacks a delete, so that it still serves the
+/// deleted value.
 fn replica_lacks_delete(state: &State) -> bool {
     for_any_replica_pair_and_key(state, |lagging, leading, key| {
         let has_all_writes = leading.received_writes().contains_all(lagging.received_writes());
@@ -262,7 +271,8 @@ fn replica_lacks_delete(state: &State) -> bool {
     })
 }
 
-/// Returns true if two replicas store different writes to a key with the same time.
+/// Returns true if two replicas store different writes for the same key, and these writes have the
+/// same time.
 fn stores_different_writes_with_same_time(state: &State) -> bool {
     for_any_replica_pair_and_key(state, |left, right, key| {
         let Some(left_entry) = left.map().entry(&KEYS[key]) else { return false };
@@ -272,7 +282,8 @@ fn stores_different_writes_with_same_time(state: &State) -> bool {
     })
 }
 
-/// Returns true if two replicas have the same writes, but a value has expired on only one of their clocks.
+/// Returns true if a value has expired on one replica, while a replica with the same writes but a
+/// slower clock still serves it.
 fn is_expired_on_only_one_replica(state: &State) -> bool {
     for_any_replica_pair_and_key(state, |slow, fast, key| {
         let have_same_writes = slow.received_writes() == fast.received_writes();
@@ -280,7 +291,10 @@ fn is_expired_on_only_one_replica(state: &State) -> bool {
     })
 }
 
-/// Returns true if two replicas have the same writes, but only one has freed the memory of an expired value.
+/// Returns true if one replica has freed an expired value, while a replica with the same writes but
+/// a slower clock still has it in memory.
+///
+/// The model checker must reach this case, to test that the two maps still compare as equal.
 fn is_freed_on_only_one_replica(state: &State) -> bool {
     for_any_replica_pair_and_key(state, |slow, fast, key| {
         let has_value_in_memory =
@@ -290,7 +304,10 @@ fn is_freed_on_only_one_replica(state: &State) -> bool {
     })
 }
 
-/// Returns true if a non-empty snapshot exists, and every replica has received more writes than it holds.
+/// Returns true if the snapshot is outdated: every replica has all of the snapshot's writes, and
+/// more.
+///
+/// Returns false if there is no snapshot, or if the snapshot is empty.
 fn is_snapshot_outdated(state: &State) -> bool {
     let Some(snapshot) = &state.snapshot else { return false };
     let is_empty = snapshot.received == Writes::default();
@@ -310,7 +327,8 @@ fn has_visible_value(replica: &Replica, key: usize) -> bool {
     replica.map().get(&KEYS[key], replica.now()).is_some()
 }
 
-/// Returns true if a condition holds for any pair of replicas and any key. A replica also pairs with itself.
+/// Returns true if `condition` holds for at least one pair of replicas and one key. A replica also
+/// pairs with itself.
 fn for_any_replica_pair_and_key(
     state: &State,
     condition: impl Fn(&Replica, &Replica, usize) -> bool,

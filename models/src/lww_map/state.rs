@@ -12,20 +12,24 @@ use super::bounds::Bounds;
 use super::history::{History, KEYS, Writes};
 use super::operations::{MapImplementation, has_value};
 
-/// The state of all replicas of the map.
+/// One state of a modelled cluster whose replicas each store a last-writer-wins map.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
     /// All writes that clients have made in the cluster. They arrive at the replicas in any order.
     pub history: History,
-    /// State of each replica.
+    /// The replicas of the modelled cluster. Each has its own map and its own clock.
     pub replicas: Vec<Arc<Replica>>,
-    /// The most recent snapshot in the cluster. Every replica can restart from it, not only its creator.
+    /// The latest snapshot that any replica has taken.
+    ///
+    /// To keep the model small, all replicas share this one snapshot, and any of them can restart
+    /// from it.
     pub snapshot: Option<Snapshot>,
 }
 
 /// A replica of the last-writer-wins map, with the set of writes that it has received.
 ///
-/// Equal replicas must also agree on the current time, and on which expired values are still in memory.
+/// Comparing two replicas with `==` checks their entries, their received writes, their clocks, and
+/// which expired values are still in memory.
 #[derive(Clone, Debug)]
 pub struct Replica {
     map: LwwMap,
@@ -33,7 +37,10 @@ pub struct Replica {
     fingerprint: Fingerprint,
 }
 
-/// Interns replicas to save memory, because millions of states contain only a few distinct replicas.
+/// A cache that lets equal replicas share one allocation.
+///
+/// The model checker keeps millions of cluster states in memory, but they contain only a few
+/// distinct replicas.
 #[derive(Clone, Debug, Default)]
 pub struct ReplicaCache(Arc<Mutex<HashSet<Arc<Replica>>>>);
 
@@ -46,17 +53,19 @@ pub struct Snapshot {
     pub received: Writes,
 }
 
-/// Everything that can distinguish two maps. The model compares and hashes replicas by this fingerprint.
+/// A summary of a last-writer-wins map that can be compared and hashed. Two maps count as equal if
+/// their fingerprints are equal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Fingerprint {
-    /// The encoded entries, with each value replaced by its hash.
+    /// All entries of the map, encoded as bytes. Each value appears only as its hash, which is
+    /// enough to compare maps.
     encoded_entries: Bytes,
-    /// Root of the hash trie over all entries.
+    /// Hash over all entries of the map, taken from the root of its hash trie.
     root_hash: u128,
-    /// Combined hash of all values without a deadline.
+    /// Combined hash of all values in the map that never expire.
     permanent_values_hash: u128,
     tombstone_count: usize,
-    /// For each key, true if its value is in memory.
+    /// For each of the model's two keys, true if the map has the key's value in memory.
     has_value_in_memory: [bool; 2],
     now: UnixMillis,
 }
@@ -70,7 +79,8 @@ impl State {
         Self { history, replicas: vec![replica; bounds.replicas.into()], snapshot: None }
     }
 
-    /// Returns the map of a replica that restarts from a snapshot at the time `now`.
+    /// Rebuilds a last-writer-wins map from a snapshot, for a replica that restarts at the time
+    /// `now`.
     #[must_use]
     pub fn restore(
         &self,
@@ -81,7 +91,8 @@ impl State {
         map_impl.restore(&snapshot.entries, &self.write_ids(snapshot.received), now)
     }
 
-    /// Returns the ids by which the production map identifies the given writes.
+    /// Converts a set of writes from the model's compact form into the write ids that the real
+    /// `LwwMap` uses.
     #[must_use]
     pub fn write_ids(&self, writes: Writes) -> WriteIdSet {
         self.history.writes_in(writes).map(|write| write.entry.write_id()).collect()
@@ -96,13 +107,14 @@ impl Replica {
         Self { map, received_writes, fingerprint }
     }
 
-    /// Returns the map of this replica.
+    /// Returns this replica's key-value data, which is a last-writer-wins map.
     #[must_use]
     pub const fn map(&self) -> &LwwMap {
         &self.map
     }
 
-    /// Returns the time on this replica's clock.
+    /// Returns this replica's current time. Its only clock is the one by which its map expires
+    /// values.
     pub(super) fn now(&self) -> UnixMillis {
         self.map.expiry_clock()
     }
@@ -118,7 +130,8 @@ impl Fingerprint {
     fn from_map(map: &LwwMap) -> Fingerprint {
         // The model checker compares maps by their fingerprints, to recognize states that it has
         // already visited. A fingerprint must therefore hold everything in which two maps can
-        // differ.
+        // differ. This includes the map's clock for expiring values, and its hashes over the
+        // entries.
         //
         // A map frees an expired value only after a while, so we also note for each key whether its
         // value is still in memory.
@@ -173,14 +186,18 @@ impl Hash for Replica {
     }
 }
 
-/// The only times that a replica's clock can show in the model, in ascending order.
+/// The values that a replica's clock can take, in ascending order. The model allows only these
+/// three.
 pub const CLOCK_TIMES: [UnixMillis; 3] = [BEFORE_DEADLINE, AFTER_DEADLINE, AFTER_DEADLINE_AND_SKEW];
 
-/// A time at which no value has expired yet.
+/// First value of a modelled clock. It lies before the deadline (time 10) at which all expiring
+/// puts expire.
 const BEFORE_DEADLINE: UnixMillis = UnixMillis(1);
 
-/// A time at which values have expired on the local clock, but perhaps not on slower clocks.
+/// Second value of a modelled clock, just after the deadline (time 10) of all expiring puts. A
+/// replica with a slower clock may still serve their values.
 pub(super) const AFTER_DEADLINE: UnixMillis = UnixMillis(11);
 
-/// A time at which values have expired on all clocks, even with the maximum clock skew.
+/// Last value of a modelled clock: just after the deadline of all expiring puts (time 10) plus the
+/// maximum clock skew (10 ms). The puts have then expired on every clock.
 const AFTER_DEADLINE_AND_SKEW: UnixMillis = UnixMillis(21);

@@ -43,11 +43,11 @@ pub fn describe_counterexample(
     lines
 }
 
-/// Describes the start of a counterexample, and lists the key of each write that appears in it.
+/// Formats the first line of a printed counterexample, which lists the writes to each key.
 fn describe_initial_state(states: &[State]) -> String {
-    // This is the first line of a printed counterexample. The model has two keys, a and b. The
-    // other lines name a write without its key, as in "X1". So this line lists the upcoming writes
-    // to each key, as in "later writes to a: {X1}, to b: {X2}".
+    // This is the first line of a printed counterexample. The later lines refer to writes by short
+    // names, such as "X1" for a put, and don't show their keys. So we add a legend here for the
+    // model's two keys, a and b: "later writes to a: {X1}, to b: {X2}".
     let history = &states[0].history;
 
     // Leave out the writes that never reach a replica in this counterexample.
@@ -101,7 +101,8 @@ fn describe_changes(before: &State, after: &State) -> String {
     changes.join("; ")
 }
 
-/// Describes the entries of a map. Expired values whose memory was freed are marked.
+/// Formats the entries of a map for a printed counterexample. Appends ", freed" to an expired entry
+/// whose value is no longer in memory.
 fn describe_map(history: &History, map: &LwwMap) -> String {
     let mut entries = Vec::new();
     for entry in KEYS.iter().filter_map(|key| map.entry(key)) {
@@ -127,7 +128,8 @@ fn format_writes(history: &History, writes: Writes) -> String {
     format_set(indexes.map(|index| format_write(history, index)))
 }
 
-/// Builds the printed name of a write: a letter for its kind, followed by its rank in timestamp order.
+/// Returns the short name of a write in a printed counterexample. For example, `X1` is the oldest
+/// write, a put, and `T2` is the second oldest, a delete.
 fn format_write(history: &History, index: usize) -> String {
     let letter = match history.all_writes()[index].kind {
         WriteKind::Delete => DELETE_LETTER,
