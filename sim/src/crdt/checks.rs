@@ -23,14 +23,17 @@ impl CrdtWorld {
             }
         }
 
-        // A newly joined replica must have every write that any host considers fully replicated.
+        // Each host tracks which writes it believes all members have. A newly joined replica must
+        // have these writes too, so we check the belief of every host again.
         for replica_kind in newly_joined {
-            for each_host in self.hosts.indexes() {
-                self.check_fully_replicated_writes(each_host, replica_kind)?;
+            for believing_host in self.hosts.indexes() {
+                self.check_fully_replicated_writes(believing_host, replica_kind)?;
             }
         }
 
-        self.count_peer_recovery_for_test_coverage(host_index);
+        // For the test coverage report, count whether the node sees a failed peer alive again.
+        // Finally, check that the node has not expired any value too early.
+        self.count_peer_recovery(host_index);
         self.check_no_early_expiry(host_index)
     }
 
@@ -57,7 +60,9 @@ impl CrdtWorld {
         Ok(changes)
     }
 
-    /// Compares a running replica with the writes of all clients. Returns how it has changed.
+    /// Checks a running replica's data against all client writes.
+    ///
+    /// Returns how the replica has changed since the previous check.
     fn check_against_client_writes(
         &mut self,
         host_index: u8,
@@ -70,10 +75,12 @@ impl CrdtWorld {
             // The nodes on the newest member list, and the version (epoch) of that list.
             listed_nodes: &self.member_hosts,
             epoch: self.member_list.epoch,
-            // The current time. A fault may have set a clock back after the replica acted on a
-            // later time, so we also pass the highest past readings.
+            // The current time on this host's wall clock.
             wall: host.now(self.run.now_us).wall,
-            highest_since_write_arrival: host.highest_reading_since_write_arrival[replica_kind],
+            // A fault may have set a clock back after the replica acted on a later time. We
+            // therefore also pass the highest past readings: since this replica was last idle, on
+            // this host, and on any host.
+            highest_since_write_arrival: host.highest_clock_reading_since_idle[replica_kind],
             highest_on_node: host.highest_clock_reading,
             highest_on_any_node: self.highest_clock_reading,
         };
@@ -81,15 +88,18 @@ impl CrdtWorld {
         let write_checker = &mut self.write_checkers[replica_kind];
         let changes = write_checker.check_replica(host_index, replica, &members_and_clocks)?;
 
-        // Two runs with the same seed must produce the same data, so we add it to the run's hash.
+        // Once the data has passed the check, we add it to the run's hash. The hash later shows
+        // whether two runs with the same seed have produced the same data.
         if changes.has_changed {
             self.run.hash = mix(self.run.hash ^ contents_hash(replica));
         }
-        self.forget_clock_readings_of_finished_writes(host_index, replica_kind);
+
+        // An idle replica has no writes left to which its past clock readings could apply.
+        self.reset_highest_clock_reading_if_idle(host_index, replica_kind);
         Ok(changes)
     }
 
-    /// Checks that a replica does not overestimate which writes have reached all members.
+    /// Checks that all members really have each write that a replica considers fully replicated.
     pub(super) fn check_fully_replicated_writes(
         &self,
         host_index: u8,
@@ -104,7 +114,10 @@ impl CrdtWorld {
     }
 }
 
-/// Checks that a node's own counters show no internal error, divergence or malformed message.
+/// Checks that a node reports no internal errors and no malformed messages.
+///
+/// The node must also report no divergence, in which two replicas have received the same writes but
+/// hold different values.
 fn check_error_counters(
     host_index: u8,
     node: &Node,

@@ -26,19 +26,19 @@ use crate::scenario::Plan;
 use crate::trace::{Payload, Seconds};
 use crate::world::Summary;
 
-/// Largest number of unanswered operations that an error message lists.
+/// Maximum number of unanswered operations that the report of a failed simulation lists.
 const LISTED_OPERATIONS_MAX: usize = 5;
-/// First id of the random number streams that decide when and how many operations a client sends.
+/// Base id of the random number generators that decide when a client sends a batch of operations.
 ///
-/// The ids far below this one, from 1, belong to the streams of single operations.
+/// The base is large to avoid the ids 1, 2, 3 and so on, which seed the individual operations.
 const FIRST_BURST_RNG_STREAM: u32 = 1 << 30;
-/// Id of the random number stream from which a client picks another node after a failed connection.
+/// Id of the random number generator that a simulated client uses to reconnect to a random node.
 const RECONNECT_RNG_STREAM: u32 = FIRST_BURST_RNG_STREAM - 1;
 /// Chance per million that a client switches to a random node before it sends its next operations.
 const RECONNECT_CHANCE_PER_MILLION: u32 = 50_000;
-/// Time that a request needs from a client to its node, in microseconds.
+/// Network delay from a simulated client to its node, in microseconds.
 const REQUEST_DELAY_US: u64 = 50;
-/// Time for which a client waits beyond the timeout of its operation, in milliseconds.
+/// Extra time that a client waits for a response after the node's own timeout, in milliseconds.
 const TIMEOUT_GRACE_MS: u64 = 600;
 
 /// Simulated clients of a CRDT cluster, with their unanswered operations.
@@ -47,7 +47,8 @@ pub(super) struct Clients {
     clients: Vec<Client>,
     /// Operations without a response, by their number.
     pending: BTreeMap<u64, PendingOperation>,
-    /// Keys that the clients use: one list for each kind of replica.
+    /// Keys that the clients use: one list for the in-memory replicas, and one for the on-disk
+    /// ones.
     keys: [Vec<QualifiedKey>; 2],
     /// Text of each operation by its number, for example `put volatile/k3 (client 2)`.
     descriptions: BTreeMap<u64, String>,
@@ -68,10 +69,10 @@ struct Client {
     /// Index of the node to which the client sends its operations.
     host_index: u8,
     sent_count: u32,
-    /// Newest timestamp of each key that the client has seen. A later read must not return an older
-    /// one.
+    /// For each key, the newest timestamp that this client has seen at its current replica.
     ///
-    /// The pair of host index and author identifies the replica at which the client saw the writes.
+    /// A later read must not return an older timestamp. `(u8, Author)` is the replica's host index
+    /// and id.
     seen_stamps: PerReplica<SeenStamps<(u8, Author)>>,
 }
 
@@ -129,8 +130,9 @@ impl Clients {
         self.pending.len()
     }
 
-    /// Returns the timestamp of the newest write of each key that a client has seen at a replica.
-    pub fn newest_seen_stamps(
+    /// Returns a client's record of what it has seen at a replica: the newest timestamp for each
+    /// key.
+    pub fn seen_stamps_mut(
         &mut self,
         operation: Operation,
         host_index: u8,
@@ -145,7 +147,7 @@ impl Clients {
         Summary { operations: self.operation_count, definite: self.known_outcome_count }
     }
 
-    /// Describes a client request for the trace, for example as `put volatile/k3 (client 2)`.
+    /// Describes a client request for the trace, in the form `put <keyspace>/<key> (client 2)`.
     pub fn describe_payload(&self, payload: Payload) -> Option<String> {
         match payload {
             Payload::Request(number) => self.descriptions.get(&number).cloned(),
@@ -325,8 +327,9 @@ impl CrdtWorld {
         Ok(())
     }
 
-    /// Ends an operation that was sent to a stopped node, and connects its client to a random
-    /// member.
+    /// Handles a client request that cannot reach its node because the node is down.
+    ///
+    /// The request fails, and the client reconnects to a random member.
     fn handle_failed_connection(&mut self, operation: Operation) {
         self.clients.finish(operation.number);
         let client_seed = self.client_rng(operation.client_index, RECONNECT_RNG_STREAM).next();

@@ -22,35 +22,39 @@ use crate::invariants::{NO_EARLY_CRDT_EXPIRY, REJECTION_IS_JUSTIFIED, Violation}
 use crate::names::NodeName;
 use crate::world::WALL_START_MS;
 
-/// Longest transit time of a message that does not count as delayed, in microseconds.
+/// A message counts as delayed if it travels for longer than this many microseconds.
 const TIMELY_TRANSIT_US_MAX: u64 = 200_000;
-/// Greatest drift of a simulated clock that the checks allow for, in percent.
+/// Maximum rate at which the simulator expects a clock to run fast or slow, in percent.
 const DRIFT_PERCENT_MAX: u64 = 4;
-/// Greatest error that a drifting clock gains within [`CLOCK_REPORT_MS_MAX`], in milliseconds.
+/// Maximum drift of a clock, in milliseconds, while a peer's report of its time remains valid.
 const DRIFT_MS_MAX: u64 = CLOCK_REPORT_MS_MAX * DRIFT_PERCENT_MAX / 100;
 
-/// Record of when a replica last learned the time of each other member's clock from a message.
+/// Tracks the clock reports that one replica has received from its peers.
+///
+/// Every message between replicas is a clock report, because it carries the sender's current time.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClockReports {
-    /// Arrival of each member's last message that was not delayed, in microseconds.
+    /// For each peer, the time at which its last punctual message reached us, in microseconds.
     ///
-    /// Messages that the replica may have ignored are left out.
+    /// Messages that may be outdated don't count, because the receiving replica may ignore them.
     timely_arrivals_us: BTreeMap<MemberId, u64>,
-    /// Arrival of each member's last delayed message, in microseconds.
+    /// For each peer, the time at which its last delayed message reached us, in microseconds.
     ///
-    /// Messages that the replica may have ignored are included.
+    /// Every delayed message counts, even an outdated one.
     delayed_arrivals_us: BTreeMap<MemberId, u64>,
     /// Largest amount by which a sender's clock was ahead of the true time, in milliseconds.
     largest_clock_lead_ms: u64,
 }
 
 impl ClockReports {
-    /// Returns the time on the fastest clock that has been reported.
-    fn fastest_peer_clock(&self, true_time: UnixMillis) -> UnixMillis {
+    /// Returns the current time on the peer clock that is furthest ahead of the true time.
+    fn latest_peer_time(&self, true_time: UnixMillis) -> UnixMillis {
         true_time.after(self.largest_clock_lead_ms)
     }
 
-    /// Returns true if the old time in a delayed message may make the sender's clock seem slow.
+    /// Returns true if the clock of some peer may seem slow to this replica.
+    ///
+    /// That happens when a message from the peer is delayed, and so reports an old time.
     fn may_make_clock_seem_slow(&self, now_us: u64) -> bool {
         let is_recent = |arrival_us: &u64| now_us < arrival_us + CLOCK_REPORT_MS_MAX * 1_000;
 
@@ -61,8 +65,9 @@ impl ClockReports {
         })
     }
 
-    /// Returns true if one of `members` has recently sent its clock time in a message without
-    /// delay.
+    /// Returns true if one of `members` has recently reported the time on its clock.
+    ///
+    /// Reports that were delayed in the network don't count.
     fn has_recent_report_from_any(&self, members: &BTreeSet<MemberId>, now_us: u64) -> bool {
         // A replica with a fast clock discards a report a little earlier.
         let lifetime_us = (CLOCK_REPORT_MS_MAX - DRIFT_MS_MAX) * 1_000;
@@ -78,46 +83,47 @@ impl CrdtWorld {
         UnixMillis(WALL_START_MS + self.run.now_us / 1_000)
     }
 
-    /// Returns the time that a node's clocks show, and records the reading for the checks.
+    /// Reads a simulated node's clock, and keeps track of the highest readings so far.
     pub(super) fn read_clock(&mut self, host_index: u8) -> Now {
         let host = &mut self.hosts[host_index];
         let now = host.now(self.run.now_us);
 
-        // Faults can set a clock back. To judge later whether a node was right to expire a value or
-        // to accept a timestamp, we remember the highest reading on any host and on this host.
+        // Faults can set a clock back, but the node may already have acted on the later time. We
+        // therefore remember the highest reading, both across all hosts and on this host.
         self.highest_clock_reading = self.highest_clock_reading.max(now.wall);
         host.highest_clock_reading = host.highest_clock_reading.max(now.wall);
 
-        // A replica may accept a write some time after the write has arrived, so we also remember
-        // the highest reading between these two moments.
+        // The host has two replicas, one in memory and one on disk. For each, we also remember the
+        // highest reading since the replica was last idle.
         for replica_kind in REPLICA_KINDS {
-            let highest = &mut host.highest_reading_since_write_arrival[replica_kind];
+            let highest = &mut host.highest_clock_reading_since_idle[replica_kind];
             *highest = now.wall.max(*highest);
         }
         now
     }
 
-    /// Resets the highest clock reading that is tracked for a replica, if no write is in progress
-    /// there.
-    pub(super) fn forget_clock_readings_of_finished_writes(
+    /// Forgets the highest clock reading of a replica once the replica has no write in progress.
+    ///
+    /// The reading serves only to check the timestamps of writes in progress.
+    pub(super) fn reset_highest_clock_reading_if_idle(
         &mut self,
         host_index: u8,
         replica_kind: ReplicaKind,
     ) {
         let host = &mut self.hosts[host_index];
         if host.is_replica_idle(replica_kind) {
-            host.highest_reading_since_write_arrival[replica_kind] = UnixMillis(0);
+            host.highest_clock_reading_since_idle[replica_kind] = UnixMillis(0);
         }
     }
 
-    /// Records that a replica has learned the sender's clock time from an arriving message.
+    /// Records the arrival of a message that reports the time on its sender's clock.
     pub(super) fn record_clock_report(&mut self, packet: &Packet) {
-        // Each message from a replica reports the time on the sender's clock. The receiver uses
-        // these reports to check its own clock, so we track which reports it has received.
-        let Some(sender) = packet.author else { return };
+        // A replica reports the time on its clock in each message, and the receiver compares that
+        // time with its own clock. Messages that don't come from a replica report no time.
+        let Some(sender) = packet.sending_replica else { return };
         let now_us = self.run.now_us;
         let is_delayed = now_us > packet.sent_us + TIMELY_TRANSIT_US_MAX;
-        let may_be_ignored = self.may_be_ignored_as_outdated(packet);
+        let may_be_outdated = self.may_be_ignored_as_outdated(packet);
         let receiver = &mut self.hosts[packet.receiver()];
         let reports = &mut receiver.observed.clock_reports[packet.replica_kind()];
 
@@ -129,21 +135,22 @@ impl CrdtWorld {
             // The reported time is stale, so the receiver may now think that the sender's clock is
             // slow.
             reports.delayed_arrivals_us.insert(sender.member, now_us);
-        } else if !may_be_ignored {
-            // The message is on time and the receiver will use it, so the receiver now knows the
-            // sender's clock.
+        } else if !may_be_outdated {
+            // The message is on time, so the receiver now knows the sender's clock. We skip a
+            // message that may be outdated, for example because its sender has crashed, since the
+            // receiver may ignore it.
             reports.timely_arrivals_us.insert(sender.member, now_us);
         }
     }
 
     /// Returns true if the receiver may ignore a message as outdated.
     ///
-    /// That is the case if the sending replica has stopped or lost its data since, or used another
-    /// member list than the receiver.
+    /// A message is outdated if the sending replica has stopped or lost its data after sending it,
+    /// or if the sender and the receiver use different member lists.
     fn may_be_ignored_as_outdated(&self, packet: &Packet) -> bool {
         let running_sender = self.hosts[packet.sender()].replica(packet.replica_kind());
         let is_sender_still_running =
-            running_sender.is_some_and(|replica| Some(replica.author()) == packet.author);
+            running_sender.is_some_and(|replica| Some(replica.author()) == packet.sending_replica);
 
         let sender_epoch = packet.header.member_list_epoch;
         let receiver_epoch = self.hosts[packet.receiver()].disk.metadata.member_list.epoch;
@@ -152,15 +159,18 @@ impl CrdtWorld {
 
     /// Returns true if a node has no reason to doubt its clock.
     ///
-    /// Possible reasons are a clock that the simulator has changed, and an old time in a delayed
-    /// message.
+    /// This requires that the simulator has changed no clock, and that no delayed message makes a
+    /// peer's clock seem slow.
     pub(super) fn trusts_own_clock(&self, host_index: u8) -> bool {
         let may_seem_wrong =
             |replica_kind| self.has_reason_to_doubt_clock(host_index, replica_kind);
         !REPLICA_KINDS.into_iter().any(may_seem_wrong)
     }
 
-    /// Returns true if a changed clock or a delayed message may make a replica doubt the time.
+    /// Returns true if a replica may believe that some clock is wrong.
+    ///
+    /// Either the simulator has really changed a clock, or a message has arrived so late that its
+    /// sender's clock seems slow.
     fn has_reason_to_doubt_clock(&self, host_index: u8, replica_kind: ReplicaKind) -> bool {
         let reports = &self.hosts[host_index].observed.clock_reports[replica_kind];
         self.has_changed_clocks || reports.may_make_clock_seem_slow(self.run.now_us)
@@ -177,12 +187,13 @@ impl CrdtWorld {
         // that the replica's reason is plausible.
         let now = self.read_clock(host_index);
         let is_justified = match rejection {
-            // The replica claims that the timestamp would be too far in the future. This can only
-            // happen if some clock seems wrong to the replica.
+            // The replica claims that the timestamp would be too far in the future. That is
+            // plausible if a clock is wrong, or if a delayed message makes a clock seem wrong.
             ClockRejection::Ahead { .. } => {
                 self.has_reason_to_doubt_clock(host_index, replica_kind)
             }
-            // The replica claims that it has used up the range of timestamps reserved for it.
+            // A replica must reserve timestamps on disk before it uses them. This replica claims
+            // that it has no reserved timestamps left.
             ClockRejection::Unreserved => {
                 self.may_lack_reserved_timestamps(host_index, replica_kind, now)
             }
@@ -198,33 +209,34 @@ impl CrdtWorld {
         )))
     }
 
-    /// Returns true if a replica may have run out of timestamps for new writes.
+    /// Returns true if a replica may have used up the timestamps that it has reserved on disk.
     fn may_lack_reserved_timestamps(
         &self,
         host_index: u8,
         replica_kind: ReplicaKind,
         now: Now,
     ) -> bool {
-        // A node saves a range of timestamps on disk before it uses them, so that a restart never
-        // repeats one. This reservation can run out in three ways.
+        // A node reserves a range of timestamps on disk before it uses them, so that a restart
+        // never repeats one. The node can use up its range if the next reservation is late, which
+        // has three possible causes.
         let host = &self.hosts[host_index];
         let node = host.running_node();
 
-        // First, the node wants a new reservation, but has not got it yet.
+        // The node wants a new reservation, but has not got it yet.
         let wants_reservation = node.wanted_reservation(now).is_some();
 
-        // Second, the reservation is part of the node's metadata, which the disk has yet to save or
-        // can no longer save.
+        // The disk has yet to save the metadata that contains the reservation, or the disk has
+        // failed.
         let is_held_up_by_disk = host.disk.has_queued_metadata() || host.disk.has_failed();
 
-        // Third, the node may be unsure of the time, and a wrong clock must not decide which
-        // timestamps are reserved.
+        // The node is unsure of the time, so it can't tell which timestamps to reserve.
         let is_unsure_of_time = self.is_unsure_of_time(host_index, replica_kind, now);
 
         wants_reservation || is_held_up_by_disk || is_unsure_of_time
     }
 
-    /// Returns true if a replica's clock may be wrong, and no peer's clock is known for comparison.
+    /// Returns true if a replica's clock may be wrong, and it can't compare the clock with a
+    /// peer's.
     fn is_unsure_of_time(&self, host_index: u8, replica_kind: ReplicaKind, now: Now) -> bool {
         let Some(replica) = self.hosts[host_index].replica(replica_kind) else { return false };
         !self.trusts_own_clock(host_index) && !replica.can_check_clock(now)
@@ -232,18 +244,19 @@ impl CrdtWorld {
 
     /// Checks that a node with a fast clock does not expire values too early.
     ///
-    /// Only the volatile replica is checked. The durable replica expires values after a disk sync,
-    /// and may have received other clock reports in the meantime.
+    /// We check only the in-memory replica, which expires values at once. The on-disk replica waits
+    /// for a disk sync, and by then we no longer know which peer clocks it had relied on.
     pub(super) fn check_no_early_expiry(&mut self, host_index: u8) -> Result<(), Violation> {
         let host = &self.hosts[host_index];
         let Some(replica) = host.replica(ReplicaKind::Volatile) else { return Ok(()) };
 
-        // The replica has expired all values whose deadlines are at or before `expired_until`.
+        // The in-memory (volatile) replica has expired all values with deadlines up to
+        // `expired_until`. If that time hasn't advanced since our last check, there is nothing new
+        // to check.
         let expired_until = replica.map().expiry_clock();
         let has_advanced = expired_until > host.observed.last_checked_expiry;
 
-        // The replica's clock may be fast. The replica therefore compares it with the clocks of its
-        // peers, and must not expire values far ahead of those clocks.
+        // The replica's own clock may be fast, so its peers' clocks limit how far it may advance.
         if has_advanced
             && let Some(latest_allowed) =
                 self.latest_expiry_allowed_by_peers(host_index, ReplicaKind::Volatile)
@@ -259,14 +272,18 @@ impl CrdtWorld {
         Ok(())
     }
 
-    /// Returns the time up to which a replica may expire values, or None without a limit.
+    /// Returns the latest deadline that a replica may treat as passed, judging by its peers'
+    /// clocks.
+    ///
+    /// Returns None if no peer has recently reported its clock.
     fn latest_expiry_allowed_by_peers(
         &self,
         host_index: u8,
         replica_kind: ReplicaKind,
     ) -> Option<UnixMillis> {
-        // A replica must not expire values far ahead of its peers' clocks, which the peers report
-        // in their messages. Without a recent report, there is no such limit.
+        // Peers report the time on their clocks in their messages. These reports keep a replica
+        // with a fast clock from expiring values too early. Without a recent report, there is no
+        // limit.
         let host = &self.hosts[host_index];
         let reports = &host.observed.clock_reports[replica_kind];
         let members = &host.disk.metadata.member_list.members;
@@ -274,10 +291,10 @@ impl CrdtWorld {
             return None;
         }
 
-        // The replica may expire values up to the time on the fastest peer's clock, plus a margin
-        // for clock skew and drift.
-        let fastest_peer_clock = reports.fastest_peer_clock(self.true_wall_time());
+        // The limit is the time on the peer clock that is furthest ahead, plus a margin for clock
+        // skew and drift.
+        let latest_peer_time = reports.latest_peer_time(self.true_wall_time());
         let tolerated_skew_ms = self.run.plan.clock_bound_ms;
-        Some(fastest_peer_clock.after(tolerated_skew_ms + DRIFT_MS_MAX))
+        Some(latest_peer_time.after(tolerated_skew_ms + DRIFT_MS_MAX))
     }
 }

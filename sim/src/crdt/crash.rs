@@ -30,7 +30,8 @@ impl CrdtWorld {
             return;
         }
 
-        // End the process, and drop everything that it was still going to do.
+        // End the process. Drop its scheduled events, and any events that were waiting for it to
+        // resume from a pause.
         host.node = None;
         host.cancel_process_events();
         host.events_postponed_by_pause = None;
@@ -45,7 +46,8 @@ impl CrdtWorld {
             self.clients.finish_with_unknown_outcome(operation_number);
         }
 
-        // The volatile replica lived only in memory, so all of its data is gone.
+        // A node has a durable replica on disk and a volatile one in memory. The volatile replica
+        // loses all of its data.
         self.record_data_loss(host_index, ReplicaKind::Volatile);
 
         // Record the crash, both for the check that reruns are identical and for failure reports.
@@ -56,7 +58,7 @@ impl CrdtWorld {
         self.hosts[host_index].disk.queue = DiskQueue::default();
     }
 
-    /// Adds a node's crash to the event trace, with the last log index that has survived on disk.
+    /// Adds a node's crash to the event trace, and shows how much of its log the crash has lost.
     fn trace_crash(&mut self, host_index: u8, is_power_lost: bool) {
         // To show what the crash has lost, we trace three log indexes. The first is the last index
         // that the disk has kept.
@@ -85,7 +87,8 @@ impl CrdtWorld {
         Some(disk_contents.entries.last().map_or(snapshot_index, |entry| entry.index))
     }
 
-    /// Records that a replica has lost its data, so that the checks no longer expect its writes.
+    /// Records that a replica has lost its data. The simulator then stops expecting that data
+    /// there.
     pub(super) fn record_data_loss(&mut self, host_index: u8, replica_kind: ReplicaKind) {
         self.write_checkers[replica_kind].record_lost_state(host_index, &self.member_hosts);
     }

@@ -27,23 +27,26 @@ use crate::world::{
     DOWN_MIN_MS, RARE_OPERATION_FAULT_FACTOR, SNAPSHOT_DURATION_FACTOR, write_delay_us,
 };
 
-/// Multiplier that leaves the fault rates of a disk operation unchanged.
-const NORMAL_FAULT_RATE: u32 = 1;
-/// Multiplier for the fault rates of a snapshot. Snapshots are rare, and would otherwise seldom
-/// fail.
+/// Multiplier for the chance of an injected fault during an ordinary disk write.
+const WRITE_FAULT_RATE_FACTOR: u32 = 1;
+/// Multiplier for the chance of an injected disk fault while a node saves a snapshot.
+///
+/// Snapshots are rare, and would otherwise seldom fail.
 const SNAPSHOT_FAULT_RATE_FACTOR: u32 = RARE_OPERATION_FAULT_FACTOR;
-/// Placeholder for the term of a log entry, if the durable replica is not running.
+/// Placeholder for the Raft term of a log entry.
+///
+/// A running CRDT replica supplies its own number for this field, so the placeholder is a fallback.
 const NO_TERM: u64 = 0;
-/// Placeholder for the `kind` field of a stored log entry, which only Raft uses.
+/// Filler for the `kind` field of a log entry. CRDT nodes reuse Raft's log, but not this field.
 const UNUSED_ENTRY_KIND: u8 = 0;
 /// Chance per million that the simulator keeps a snapshot as a backup.
 const BACKUP_CHANCE_PER_MILLION: u32 = 300_000;
 
 impl CrdtWorld {
-    /// Queues a disk write that raises a node's timestamp limit, if the node is about to reach the
-    /// limit.
+    /// Reserves more timestamps for a node's future writes, if the node is running out of them.
     ///
-    /// A node uses only timestamps below the limit on its disk, so that a restart never reuses one.
+    /// The node uses only timestamps below a limit that it has saved on disk. It resumes at that
+    /// limit after a restart, and so never reuses a timestamp.
     pub(super) fn queue_higher_timestamp_limit(&mut self, host_index: u8) {
         let now = self.read_clock(host_index);
         let host = &mut self.hosts[host_index];
@@ -52,7 +55,7 @@ impl CrdtWorld {
 
         let metadata = host.disk.queue_metadata();
         metadata.timestamp_limit = metadata.timestamp_limit.max(wanted_until);
-        self.highest_reserved_timestamp = self.highest_reserved_timestamp.max(wanted_until);
+        self.highest_timestamp_limit = self.highest_timestamp_limit.max(wanted_until);
     }
 
     /// Schedules the next disk write if data is queued and the disk is idle.
@@ -68,11 +71,12 @@ impl CrdtWorld {
         self.schedule_for_process(host_index, delay_us, ProcessEvent::DiskWrite);
     }
 
-    /// Writes a node's queued metadata to its disk, or else its queued log records.
+    /// Performs a node's next queued disk write. Metadata takes priority over log records.
     pub(super) fn write_to_disk(&mut self, host_index: u8) -> Result<(), Violation> {
-        // Each attempt to write is a disk operation, for which the simulator may draw a fault.
+        // Decide at random whether this write will fail. We decide for every attempt, even one that
+        // we skip below, because the faults of a seed must stay the same.
         let operation_id = self.run.next_disk_operation(host_index);
-        let fault = self.run.draw_disk_fault(host_index, operation_id, NORMAL_FAULT_RATE);
+        let fault = self.run.draw_disk_fault(host_index, operation_id, WRITE_FAULT_RATE_FACTOR);
 
         // If the disk has failed since this write was scheduled, we can no longer write to it.
         let disk = &mut self.hosts[host_index].disk;
@@ -81,8 +85,8 @@ impl CrdtWorld {
         }
         disk.inject_fault(fault);
 
-        // The disk does one thing at a time. Queued metadata goes first, and any queued log records
-        // then wait for the next write.
+        // The disk does one thing at a time, and queued metadata goes before queued log records. If
+        // the write fails, the fault also determines how the node reacts, so we pass it on.
         match disk.queue.metadata.take() {
             Some(metadata) => self.save_metadata(host_index, metadata, fault),
             None => {
@@ -92,18 +96,18 @@ impl CrdtWorld {
         }
     }
 
-    /// Saves a node's metadata, and then lets the node use it.
+    /// Saves a node's timestamp limit and member list to disk, and then passes them to the node.
     fn save_metadata(
         &mut self,
         host_index: u8,
         metadata: ReplicaMetadata,
         injected_fault: Option<Fault>,
     ) -> Result<(), Violation> {
-        // The metadata is written and synced in one step, so the next write need not wait. If
-        // saving fails, the injected fault determines what happens to the node.
+        // Saving the metadata writes and syncs it in a single step, so the disk is idle again right
+        // away.
         let disk = &mut self.hosts[host_index].disk;
-        disk.allow_next_write();
-        if let Err(error) = metadata.save(disk.open_storage()) {
+        disk.mark_idle();
+        if let Err(error) = metadata.save(disk.storage_mut()) {
             return self.handle_storage_error(host_index, &error, injected_fault);
         }
         let has_member_list_changed = disk.metadata.member_list != metadata.member_list;
@@ -118,8 +122,9 @@ impl CrdtWorld {
         self.apply_saved_metadata(host_index, &metadata)
     }
 
-    /// Reacts to a node's new member list by delivering old messages that were held back for the
-    /// node.
+    /// Delivers old messages to a node whose member list has just changed.
+    ///
+    /// The simulator has held these messages back to test that they don't confuse the node.
     fn handle_new_member_list(&mut self, host_index: u8, epoch: u64) {
         // Note for the coverage report that a replica has received a newer member list.
         self.run.coverage.count_situation(Situation::ListTaken);
@@ -136,39 +141,41 @@ impl CrdtWorld {
         metadata: &ReplicaMetadata,
     ) -> Result<(), Violation> {
         self.call_node(host_index, |node, now| {
-            // The node may now use the timestamps below the saved limit. A restart continues above
-            // the limit, and so never repeats them.
+            // Allow the node to use all timestamps below the saved limit. This is safe because a
+            // restarted node resumes at the limit, and so never repeats a timestamp.
             node.reserve(metadata.timestamp_limit);
             // Replace the node's list of members with the saved list.
             node.set_list(&metadata.member_list, now);
         })?;
 
-        // With a new member list, the node may consider different writes fully replicated. Check
-        // that all members really have these writes.
+        // A write is fully replicated once all members have it. If the list has lost a member, the
+        // node may consider more writes fully replicated. Check that the node is right.
         for replica_kind in REPLICA_KINDS {
             self.check_fully_replicated_writes(host_index, replica_kind)?;
         }
         Ok(())
     }
 
-    /// Appends all queued records of the durable replica to the log, and schedules their sync.
+    /// Appends a node's queued changes to its log on disk, and schedules a disk sync.
     fn write_records(
         &mut self,
         host_index: u8,
         sync_duration_us: u64,
         injected_fault: Option<Fault>,
     ) -> Result<(), Violation> {
-        // Each queued record has a number, and describes a change to the durable replica.
+        // Each queued record has a number, and describes a change to the replica's data. If no
+        // record is queued, the disk has nothing to do.
         let host = &mut self.hosts[host_index];
         let Some(&(last_record_number, _)) = host.disk.queue.records.back() else {
-            host.disk.allow_next_write();
+            host.disk.mark_idle();
             return Ok(());
         };
         if let Err(error) = host.append_queued_records_to_log() {
             return self.handle_storage_error(host_index, &error, injected_fault);
         }
 
-        // Schedule the sync. An injected fault may strike only then, so we keep it with the batch.
+        // The append has succeeded, but the injected fault can still make the sync fail. We
+        // therefore keep the fault with the batch, and schedule the sync.
         host.disk.queue.unsynced = Some(UnsyncedBatch { last_record_number, injected_fault });
         let sync_delay_us = sync_duration_us + host.disk.extra_delay_us;
         self.schedule_for_process(host_index, sync_delay_us, ProcessEvent::DiskSync);
@@ -177,19 +184,20 @@ impl CrdtWorld {
         Ok(())
     }
 
-    /// Syncs the written records and reports them to the node as durable.
+    /// Syncs a node's simulated disk, and notifies the node that its written records are durable.
     pub(super) fn sync_disk(&mut self, host_index: u8) -> Result<(), Violation> {
         // Take the batch of records that awaits its sync. There is no batch if a disk failure has
         // discarded it since it was written.
         let disk = &mut self.hosts[host_index].disk;
         let Some(batch) = disk.queue.unsynced.take() else { return Ok(()) };
 
-        // Sync the batch. Then preallocate the next log file (the spare), if the log needs it soon.
-        let storage = disk.open_storage();
+        // Sync the batch. `make_spare` then preallocates the next log file, unless none is needed
+        // yet.
+        let storage = disk.storage_mut();
         if let Err(error) = storage.sync().and_then(|()| storage.make_spare()) {
             return self.handle_storage_error(host_index, &error, batch.injected_fault);
         }
-        disk.allow_next_write();
+        disk.mark_idle();
         let last_synced_record = batch.last_record_number;
         self.trace_disk_sync(host_index, last_synced_record);
 
@@ -222,9 +230,10 @@ impl CrdtWorld {
         self.run.plan.record_bytes_max
     }
 
-    /// Saves a snapshot of the durable replica, and compacts the log.
+    /// Saves a snapshot of a node's on-disk data, and compacts its log.
     pub(super) fn save_snapshot(&mut self, host_index: u8) -> Result<(), Violation> {
-        // Each attempt to save is a disk operation, for which the simulator may draw a fault.
+        // Decide at random whether saving will fail. We decide for every attempt, even one that we
+        // skip below, because the faults of a seed must stay the same.
         let operation_id = self.run.next_disk_operation(host_index);
         let fault = self.run.draw_disk_fault(host_index, operation_id, SNAPSHOT_FAULT_RATE_FACTOR);
 
@@ -240,7 +249,7 @@ impl CrdtWorld {
             return self.handle_storage_error(host_index, &error, fault);
         }
 
-        // Some snapshots become backups, from which a later fault can restore the node.
+        // Keep some snapshots as backups, so that the simulator can later roll the node back.
         self.maybe_keep_as_backup(host_index, operation_id, bytes);
         self.run.coverage.count_situation(Situation::SnapshotTaken);
         self.trace_snapshot(host_index, meta.index);
@@ -255,8 +264,10 @@ impl CrdtWorld {
         }
     }
 
-    /// Handles a failed disk operation: the node crashes, or continues with only its in-memory
-    /// replica.
+    /// Handles a failed disk operation. The injected fault decides whether the node crashes at
+    /// once.
+    ///
+    /// If the node doesn't crash, it continues for a while with only its in-memory data.
     fn handle_storage_error(
         &mut self,
         host_index: u8,
@@ -278,8 +289,9 @@ impl CrdtWorld {
         self.run.coverage.count_situation(Situation::StorageStopped);
         self.close_storage_and_mark_failure(host_index);
 
-        // We test both possible reactions: the node exits at once, or it limps on without its disk.
-        // In the final, fault-free phase of the run, it always exits, so that it gets to recover.
+        // The node either exits at once, or runs without its disk for a while. The fault picks one
+        // at random. In the final, fault-free phase of the run, the node always exits, so that it
+        // can recover.
         if makes_node_exit(fault) || self.have_faults_ended() {
             self.restart_after_disk_error(host_index, fault);
             return Ok(());
@@ -299,7 +311,9 @@ impl CrdtWorld {
         // The durable replica needs the disk, so the node continues with its in-memory replica.
         self.stop_durable_replica(host_index);
 
-        // Only a restart brings the durable replica back, so we crash the node after the outage.
+        // Only a restart brings the durable replica back, so we schedule a crash. An injected fault
+        // sets the time and the random seed of the crash. Without one (for example on a full disk),
+        // we use defaults.
         let crash = ProcessEvent::Crash { crash_seed: crash_seed_of(fault), down_ms: DOWN_MIN_MS };
         self.schedule_for_process(host_index, outage_duration_us(fault), crash);
 
@@ -307,8 +321,7 @@ impl CrdtWorld {
         self.handle_node_outputs(host_index)
     }
 
-    /// Closes a node's storage after a disk error, and tries to save a flag that data may be
-    /// missing.
+    /// Closes a node's storage after a disk error, and tries to record the failure on the disk.
     fn close_storage_and_mark_failure(&mut self, host_index: u8) {
         // Closing the storage gives us back the simulated files that it was using.
         let disk = &mut self.hosts[host_index].disk;
@@ -346,20 +359,20 @@ impl Host {
         // number that stands in for the term.
         let term = self.replica(ReplicaKind::Durable).map_or(NO_TERM, log_term);
         let entries = self.disk.take_records_as_log_entries(term);
-        self.disk.open_storage().write(&Batch { entries, ..Batch::default() })
+        self.disk.storage_mut().write(&Batch { entries, ..Batch::default() })
     }
 }
 
 impl HostDisk {
-    /// Empties the queue of records, and returns one log entry for each.
+    /// Removes all queued changes (records) of the replica, and wraps each in a log entry.
     fn take_records_as_log_entries(&mut self, term: u64) -> Vec<StoredEntry> {
         let records = std::mem::take(&mut self.queue.records);
         let mut entries = Vec::with_capacity(records.len());
         for (record_number, data) in records {
             self.queue.bytes_since_snapshot += data.len() as u64;
 
-            // The entry format was built for Raft. A CRDT record has no use for its `kind` and
-            // `context` fields, so both stay blank.
+            // The entry format was built for Raft. It requires a term, so the caller passes a
+            // substitute. We have no use for the `kind` and `context` fields, and leave them blank.
             entries.push(StoredEntry {
                 index: self.log_index(record_number),
                 term,
@@ -371,7 +384,7 @@ impl HostDisk {
         entries
     }
 
-    /// Encodes a replica as a snapshot that continues the log on this disk.
+    /// Encodes a replica as a snapshot, and determines the snapshot's position in this disk's log.
     fn encode_snapshot(&self, replica: &Replica) -> (SnapshotMeta, Bytes) {
         encode_snapshot(replica, self.log_index_offset)
     }
@@ -381,7 +394,7 @@ impl HostDisk {
         meta: SnapshotMeta,
         bytes: &Bytes,
     ) -> Result<(), StorageError> {
-        let storage = self.open_storage();
+        let storage = self.storage_mut();
         storage.save_snapshot(meta, bytes)?;
         storage.compact(meta.index)?;
 
@@ -392,21 +405,23 @@ impl HostDisk {
     }
 }
 
-/// Encodes a replica as a snapshot, and returns the snapshot's log position and bytes.
+/// Encodes a CRDT replica as a snapshot. Returns the snapshot's metadata and its bytes.
+///
+/// The snapshot's log index is the number of the replica's last change plus `log_index_offset`.
 pub(super) fn encode_snapshot(replica: &Replica, log_index_offset: u64) -> (SnapshotMeta, Bytes) {
     let (last_record_number, bytes) = replica.snapshot();
     let index = log_index_offset + last_record_number;
     (SnapshotMeta { index, term: log_term(replica) }, bytes)
 }
 
-/// Returns the number that the log stores in place of a Raft term.
+/// Returns a CRDT replica's substitute for the Raft term, which the log format requires.
 fn log_term(replica: &Replica) -> u64 {
     // A replica's incarnation number grows whenever the replica loses data. Like a Raft term, it
     // never decreases.
     replica.author().incarnation.0
 }
 
-/// Saves a flag in the metadata that the disk has failed, if the disk still allows that.
+/// Tries to set the `had_disk_failure` flag in the metadata on disk. Ignores any errors.
 fn try_to_mark_failure(files: &mut MemDisk, metadata: &ReplicaMetadata, options: StorageOptions) {
     // A storage rejects all writes after its first error, so we have to open a new one. The disk
     // may well fail again, and there is nothing more that we can do then.
@@ -415,7 +430,7 @@ fn try_to_mark_failure(files: &mut MemDisk, metadata: &ReplicaMetadata, options:
     _ = marked_metadata.save(&mut storage);
 }
 
-/// Returns true if a node exits at once after a disk error, instead of running without its disk.
+/// Returns true if a disk fault makes the node exit. Otherwise, the node keeps running in memory.
 fn makes_node_exit(injected_fault: Option<Fault>) -> bool {
     // An injected fault has a random seed, whose lowest bit serves as a coin toss. Any other error,
     // such as a full disk, leaves the node running.
@@ -428,7 +443,9 @@ fn outage_duration_us(injected_fault: Option<Fault>) -> u64 {
     fault_duration_us.max(DOWN_MIN_MS * 1_000)
 }
 
-/// Returns the seed that decides which unsynced data survives a disk fault, or 0 without a fault.
+/// Returns the random seed that decides which unsynced data survives a disk fault.
+///
+/// Returns 0 if there is no fault.
 pub(super) const fn crash_seed_of(disk_fault: Option<Fault>) -> u64 {
     match disk_fault {
         Some(fault) => fault.crash_seed(),

@@ -16,15 +16,15 @@ use super::events::{Event, ProcessEvent};
 use crate::invariants::Violation;
 
 impl CrdtWorld {
-    /// Calls `input` on a running node, then sends the node's messages and saves its records.
+    /// Runs `action` on a node if the node is up, and then performs the IO that the node requests.
     pub(super) fn call_node(
         &mut self,
         host_index: u8,
-        input: impl FnOnce(&mut Node, Now),
+        action: impl FnOnce(&mut Node, Now),
     ) -> Result<(), Violation> {
         let now = self.read_clock(host_index);
         let Some(node) = &mut self.hosts[host_index].node else { return Ok(()) };
-        input(node, now);
+        action(node, now);
         self.handle_node_outputs(host_index)
     }
 
@@ -57,8 +57,7 @@ impl CrdtWorld {
         self.queue_higher_timestamp_limit(host_index);
     }
 
-    /// Takes a node's next outgoing message or log record. Returns None if the node is idle or
-    /// down.
+    /// Calls `poll` on a node to take its next output. Returns None if it has none or is down.
     fn poll_node<T>(
         &mut self,
         host_index: u8,
@@ -90,7 +89,7 @@ impl CrdtWorld {
         self.queue.push(due_us, Event::Process(host.process_id, tick));
     }
 
-    /// Runs the timers of a node that are due.
+    /// Fires a node's expired timers.
     pub(super) fn tick(&mut self, host_index: u8, tick_number: u64) -> Result<(), Violation> {
         // Skip the tick if a newer one has replaced it. Skip it during a pause as well: the node
         // runs its overdue timers when the pause ends.
@@ -118,7 +117,7 @@ impl CrdtWorld {
         self.schedule_for_process(host_index, duration_us, ProcessEvent::Resume);
     }
 
-    /// Ends the pause of a node, and handles its postponed events. Does nothing without a pause.
+    /// Resumes a paused node, and handles its postponed events. Ignores a node that isn't paused.
     pub(super) fn resume(&mut self, host_index: u8) -> Result<(), Violation> {
         // Only a paused node has a queue of postponed events, and taking the queue ends the pause.
         let host = &mut self.hosts[host_index];

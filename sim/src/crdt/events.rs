@@ -26,7 +26,7 @@ pub(super) enum Event {
     ReceiveMemberList { host_index: u8 },
     /// The process of a removed member ends for good.
     StopRemovedMember { host_index: u8 },
-    /// The next 100 ms time slot begins. The simulator injects at most one fault in each slot.
+    /// Occurs every 100 ms, and gives the simulator a chance to inject one fault.
     NextFaultSlot,
     /// A fault with a limited duration ends.
     EndFault(Fault),
@@ -40,7 +40,7 @@ pub(super) enum Event {
     End,
 }
 
-/// Event in the process of one node.
+/// Event that belongs to one node's process, such as a timer tick or a disk write.
 #[derive(Debug)]
 pub(super) enum ProcessEvent {
     Start,
@@ -77,12 +77,12 @@ pub(super) struct ProcessId {
 }
 
 impl ProcessId {
-    /// Returns the id of a host on which no process has run yet.
-    pub const fn first(host_index: u8) -> Self {
+    /// Returns the process id that a simulated computer has before its node first starts.
+    pub const fn initial(host_index: u8) -> Self {
         Self { host_index, generation: 0 }
     }
 
-    /// Returns the id that the node's next process will have.
+    /// Returns the process id that follows this one. Each start or crash of a node advances the id.
     pub const fn next(self) -> Self {
         Self { generation: self.generation + 1, ..self }
     }

@@ -19,7 +19,9 @@ use crate::invariants::{
 };
 use crate::names::{MemberName, NodeName};
 
-/// Seed for a crash that is not a random fault, and so has no random seed of its own.
+/// Random seed for a crash with which the simulator stops a node on purpose.
+///
+/// The seed of a crash decides which unsynced data survives.
 const FIXED_CRASH_SEED: u64 = 0;
 /// Time from the end of all faults until each node receives the newest member list, in
 /// microseconds.
@@ -52,7 +54,9 @@ impl CrdtWorld {
         Ok(())
     }
 
-    /// Ends a node's faults: a member runs again with a working disk, and a removed node stops.
+    /// Repairs one simulated computer at the end of the fault phase.
+    ///
+    /// If its node is a cluster member, the node runs afterwards. Any other node is stopped.
     fn heal_host(&mut self, host_index: u8) -> Result<(), Violation> {
         // Repair the disk, and end any pause of the node.
         let disk = &mut self.hosts[host_index].disk;
@@ -60,14 +64,14 @@ impl CrdtWorld {
         disk.extra_delay_us = 0;
         self.resume(host_index)?;
 
-        // A node uses a failed disk again only after a restart. We stop the node here, and start it
-        // again below if it is still a member.
+        // A node uses a failed disk again only after a restart, so we stop such a node first.
         if self.hosts[host_index].disk.has_failed() {
             self.stop_node(host_index);
         }
 
+        // Every member must be running from now on, and every removed node must be down.
         if self.member_hosts.contains(&host_index) {
-            self.start_and_update_member(host_index);
+            self.start_if_down_and_send_member_list(host_index);
         } else {
             self.stop_removed_member(host_index);
         }
@@ -79,7 +83,7 @@ impl CrdtWorld {
         self.crash(host_index, FIXED_CRASH_SEED);
     }
 
-    fn start_and_update_member(&mut self, host_index: u8) {
+    fn start_if_down_and_send_member_list(&mut self, host_index: u8) {
         if !self.hosts[host_index].is_up() {
             self.schedule_start(host_index, IMMEDIATELY_US);
         }
@@ -88,14 +92,16 @@ impl CrdtWorld {
         self.schedule(MEMBER_LIST_DELAY_AFTER_HEALING_US, Event::ReceiveMemberList { host_index });
     }
 
-    /// Sets all clocks to the same time, late enough that no timestamp or deadline is in the
-    /// future.
+    /// Sets all clocks to the same time. That time is at or after every timestamp and expiry
+    /// deadline.
     fn synchronize_clocks(&mut self) {
         // A node with a fast clock may have created timestamps far in the future. Replicas reject
-        // these timestamps until their own clocks catch up. Instead of waiting, we skip ahead to
-        // the latest time in any write, or to the highest timestamp that a node has set aside for
-        // its next writes.
-        let mut target_time = self.true_wall_time().max(self.highest_reserved_timestamp);
+        // these timestamps until their own clocks catch up. Instead of waiting, we skip ahead.
+        //
+        // The target time must cover the timestamps that nodes may still use, which end at their
+        // timestamp limits. It must also cover the latest timestamp or expiry deadline of any
+        // write.
+        let mut target_time = self.true_wall_time().max(self.highest_timestamp_limit);
         for replica_kind in REPLICA_KINDS {
             target_time = target_time.max(self.write_checkers[replica_kind].latest_instant());
         }
@@ -113,7 +119,8 @@ impl CrdtWorld {
         self.trace_clock_synchronization(target_time);
     }
 
-    /// Checks that every member runs, sees all other members alive, and accepts writes.
+    /// Checks that the cluster has recovered from all faults, and schedules the end of the
+    /// simulation.
     pub(super) fn check_recovery_and_schedule_end(&mut self) -> Result<(), Violation> {
         for host_index in &self.member_hosts {
             self.check_member_is_ready(*host_index)?;
@@ -125,9 +132,9 @@ impl CrdtWorld {
         }
 
         // Give the replicas time to converge before the run ends. Two clocks may be off in opposite
-        // directions, so we extend that time by twice the tolerated clock skew.
-        let clock_skew_us = 2 * self.run.plan.clock_bound_ms * 1_000;
-        self.schedule(CONVERGENCE_TIME_US + clock_skew_us, Event::End);
+        // directions, so we add twice the tolerated clock skew.
+        let tolerated_skew_us = self.run.plan.clock_bound_ms * 1_000;
+        self.schedule(CONVERGENCE_TIME_US + 2 * tolerated_skew_us, Event::End);
         Ok(())
     }
 
@@ -136,7 +143,7 @@ impl CrdtWorld {
         // All faults ended a while ago, so the member must be up and see all other members alive.
         let host = &self.hosts[host_index];
         let Some(node) = &host.node else {
-            return Err(failed_to_recover(host.describe(self.run.now_us)));
+            return Err(recovery_violation(host.describe(self.run.now_us)));
         };
         self.check_sees_other_members(host_index, node)?;
 
@@ -144,7 +151,7 @@ impl CrdtWorld {
         for replica_kind in REPLICA_KINDS {
             let has_joined = node.replica(replica_kind).is_some_and(Replica::has_joined);
             if !has_joined {
-                return Err(failed_to_recover(host.describe(self.run.now_us)));
+                return Err(recovery_violation(host.describe(self.run.now_us)));
             }
         }
         Ok(())
@@ -176,7 +183,7 @@ impl CrdtWorld {
         let kind_name = replica_kind.as_str();
         if self.hosts[host_index].replica(replica_kind).is_none() {
             let details = format!("{node_name} has no {kind_name} replica");
-            return Err(failed_to_recover(details));
+            return Err(recovery_violation(details));
         }
 
         // Put a small value under the first key, on behalf of the first client.
@@ -194,7 +201,7 @@ impl CrdtWorld {
             WriteDecision::Rejected(ReplicaRejection::Tombstones) if has_tiny_tombstone_limit => {
                 Ok(())
             }
-            WriteDecision::Rejected(reason) => Err(failed_to_recover(format!(
+            WriteDecision::Rejected(reason) => Err(recovery_violation(format!(
                 "the {kind_name} replica of {node_name} rejects a write: {reason:?}"
             ))),
         }
@@ -226,13 +233,12 @@ impl CrdtWorld {
         Err(OPERATION_ENDS.broken(format!("{count} operations have no outcome{descriptions}")))
     }
 
-    /// Checks that all members have the same entries in their volatile, or in their durable,
-    /// replicas.
+    /// Checks that the replicas of the given kind hold the same entries on all members.
     fn check_convergence(&self, replica_kind: ReplicaKind) -> Result<(), Violation> {
         let mut replicas = Vec::new();
         for host_index in &self.member_hosts {
             let Some(replica) = self.hosts[*host_index].replica(replica_kind) else {
-                return Err(failed_to_recover("a replica is missing"));
+                return Err(recovery_violation("a replica is missing"));
             };
             replicas.push((*host_index, replica));
         }
@@ -252,8 +258,8 @@ impl CrdtWorld {
     }
 }
 
-/// Reports that a member is not serving clients, although all faults have ended.
+/// Builds the error for a member that still can't serve clients after all simulated faults ended.
 #[track_caller]
-fn failed_to_recover(details: impl Into<String>) -> Violation {
+fn recovery_violation(details: impl Into<String>) -> Violation {
     AVAILABLE_AFTER_HEALING.broken(details)
 }

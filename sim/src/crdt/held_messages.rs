@@ -12,19 +12,21 @@ use crate::rng::Rng;
 const HOSTS_MAX: usize = 8;
 /// Largest number of messages that the simulator holds back. Further messages are sent normally.
 const HELD_MESSAGES_MAX: usize = 2_000;
-/// Chance per million that a held-back message is delivered when its receiver restarts.
+/// Chance per million that the simulator releases a message that it has been holding back.
 ///
-/// The same chance applies when the receiver saves a new member list.
+/// Each message gets this chance whenever its receiver restarts or saves a new member list.
 const RELEASE_PER_MILLION: u32 = 500_000;
-/// Possible delays between the release of a held-back message and its arrival, in microseconds.
+/// Possible delays for a message that the simulator stops holding back, in microseconds.
 ///
-/// With a short delay, the message reaches a restarted node before the node has fetched its data.
+/// The short delays test a restarted node that has not yet copied the data of its peers.
 const RELEASE_DELAYS_US: [u64; 5] = [100, 500, 2_000, 100_000, 1_500_000];
 
 /// Messages that the simulator holds back, to test that a restarted node ignores old messages.
 #[derive(Debug, Default)]
 pub(super) struct HeldMessages {
-    /// For each node, the period in which the simulator holds back the node's outgoing messages.
+    /// For each node, the period during which the simulator withholds the messages that it sends.
+    ///
+    /// None means that the node's messages travel normally.
     periods: [Option<HoldPeriod>; HOSTS_MAX],
     packets: Vec<Packet>,
 }
@@ -32,9 +34,11 @@ pub(super) struct HeldMessages {
 /// Period in which the simulator holds back all messages that one node sends.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct HoldPeriod {
-    /// End of the period in microseconds.
+    /// Time at which the simulator stops withholding the node's messages, in microseconds.
     pub until_us: u64,
-    /// True if each message is also delivered normally, so that only a copy is held back.
+    /// If true, the simulator delivers each message now, and keeps a copy to deliver again later.
+    ///
+    /// If false, the simulator keeps the message itself.
     pub holds_copies: bool,
 }
 
@@ -44,14 +48,15 @@ impl HeldMessages {
         self.periods[sender as usize] = Some(period);
     }
 
-    /// Stops holding back new messages of a sender. Messages that are already held back stay so.
+    /// Lets a sender's future messages pass normally. Does not release messages that we already
+    /// hold.
     pub const fn stop_holding(&mut self, sender: u8) {
         self.periods[sender as usize] = None;
     }
 
-    /// Holds back a packet, or a copy of it, if the messages of its sender are being delayed.
+    /// Returns the packet if it may be sent now, or None if we hold it back for later delivery.
     ///
-    /// Returns the packet to send now, or None if nothing remains to be sent.
+    /// If the sender's `holds_copies` flag is set, we both keep a copy and return the packet.
     pub fn pass_unless_held(&mut self, packet: Packet) -> Option<Packet> {
         let Some(period) = self.periods[usize::from(packet.sender())] else { return Some(packet) };
         let has_period_ended = packet.sent_us >= period.until_us;
@@ -77,9 +82,10 @@ impl HeldMessages {
 }
 
 impl CrdtWorld {
-    /// Delivers some of the old messages that the simulator has held back for a node.
+    /// Delivers a random subset of the messages that the simulator has withheld from a node.
     ///
-    /// Call this when the node has restarted or received a new member list.
+    /// Call this after the node has restarted or changed its member list, to test that outdated
+    /// messages don't confuse it.
     pub(super) fn deliver_held_messages(&mut self, receiver: u8, seed: u64) {
         let mut rng = Rng::new(seed);
         for packet in self.held_messages.release_some(receiver, &mut rng) {

@@ -28,7 +28,7 @@ use crate::faults::Fault;
 use crate::names::{MemberName, member_names};
 use crate::world::{HostClock, arm_disk_fault, crash_and_maybe_lose_power, raft_id};
 
-/// Number of events that can wait for a paused node. Further messages are lost.
+/// Queue length at which a paused node starts to drop incoming network messages.
 const POSTPONED_EVENTS_MAX: usize = 2_000;
 const FIRST_MEMBER_NUMBER: u64 = 1;
 
@@ -71,7 +71,8 @@ impl IndexMut<u8> for Hosts {
 /// Simulated computer with its node, its clock and its disk.
 #[derive(Debug)]
 pub(super) struct Host {
-    /// Position of the current member among all cluster members that have run on this computer.
+    /// Counts the cluster members that have used this computer: 1 for the first, 2 for its
+    /// successor.
     member_number: u64,
     /// Running node, or None while the node is down.
     pub node: Option<Node>,
@@ -85,35 +86,41 @@ pub(super) struct Host {
     pub last_interrupted_us: u64,
     pub next_tick: NextTick,
     pub disk: HostDisk,
-    /// Writes of clients that are not durable yet, by the number of the operation.
+    /// Client writes that are waiting for a disk sync, keyed by operation number.
     pub pending_writes: BTreeMap<u64, AcceptedWrite>,
-    /// Member list with which the node first started. Only a deliberate bug reads it.
+    /// Member list with which the node first started.
+    ///
+    /// To test the simulator, a special build has a deliberate bug that restores this list on
+    /// restart.
     pub first_member_list: Option<MemberList>,
     pub clock: HostClock,
     /// Latest time that the wall clock has shown.
     pub highest_clock_reading: UnixMillis,
-    /// For each replica, the highest wall clock reading since it last had no write in progress.
+    /// For each replica, the highest wall clock reading since the replica was last idle.
     ///
-    /// A replica compares the timestamp of a write with the clock on arrival, but may accept the
-    /// write later. The simulator checks that the timestamp is not far ahead of this reading.
-    pub highest_reading_since_write_arrival: PerReplica<UnixMillis>,
+    /// A replica checks a write's timestamp against this host's clock, but may apply the write
+    /// later. A fault may set the clock back in between, so the simulator judges the timestamp by
+    /// this reading.
+    pub highest_clock_reading_since_idle: PerReplica<UnixMillis>,
     pub observed: ObservedNode,
 }
 
-/// Most recently scheduled timer tick of a node. It replaces all ticks that were scheduled before.
+/// Next timer tick of a node. Only the newest scheduled tick runs, and `number` identifies it.
 #[derive(Debug, Default)]
 pub(super) struct NextTick {
     pub number: u64,
-    /// Time of the tick in microseconds, or None if no tick is pending.
+    /// Time at which the node's timers fire next, in microseconds, or None if nothing is scheduled.
     pub due_us: Option<u64>,
 }
 
 /// Facts that the simulator has observed about a node since the node started.
 #[derive(Debug, Default)]
 pub(super) struct ObservedNode {
-    /// Record of when each replica last received the clock times of other members.
+    /// For each of the node's replicas, what its peers have reported about their clocks.
     pub clock_reports: PerReplica<ClockReports>,
-    /// Time up to which the volatile replica had expired values at the last check.
+    /// Expiry progress of the in-memory replica, as of the simulator's last check.
+    ///
+    /// The replica had removed all values with deadlines up to this time.
     pub last_checked_expiry: UnixMillis,
     pub counters: PerReplica<ReplicaCounters>,
     /// Peers that the node considers failed.
@@ -126,18 +133,18 @@ pub(super) struct HostDisk {
     /// Storage through which the node uses the disk, or None if the node is down or the disk has
     /// failed.
     pub storage: Option<Storage<MemDisk>>,
-    /// Simulated files of the disk, or None while the open `storage` owns them.
+    /// Simulated files of the disk, or None while a running node's storage engine owns them.
     pub files: Option<MemDisk>,
     /// Metadata that the node has saved.
     pub metadata: ReplicaMetadata,
-    /// Difference between the log index of a saved record and the number of that record.
+    /// Offset that converts the number of a replica's change (record) to its index in the log.
     ///
     /// A replica that has lost data numbers its records from the start again, but the indexes of a
     /// log must always grow.
     pub log_index_offset: u64,
     pub queue: DiskQueue,
     pub is_full: bool,
-    /// Time by which faults prolong each disk operation, in microseconds.
+    /// Extra latency that injected faults add to each disk operation, in microseconds.
     pub extra_delay_us: u64,
     /// Copy of an earlier snapshot, from which the simulator can restore the node.
     pub backup: Option<Bytes>,
@@ -150,7 +157,7 @@ pub(super) struct HostDisk {
 pub(super) struct DiskQueue {
     /// Metadata that the node saves next, or None.
     pub metadata: Option<ReplicaMetadata>,
-    /// Records of the durable replica that are not written yet, each with its number.
+    /// Changes that are waiting to be written to the log, as (sequence number, encoded change).
     pub records: VecDeque<(u64, Bytes)>,
     /// True if a write or a sync is scheduled.
     pub is_busy: bool,
@@ -163,12 +170,12 @@ pub(super) struct DiskQueue {
     pub is_stopped_by_error: bool,
 }
 
-/// Records of a durable replica that are written but not synced.
+/// Batch of log records that a node has written to disk, but not yet synced.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct UnsyncedBatch {
     /// Number of the newest unsynced record.
     pub last_record_number: u64,
-    /// Injected fault that makes the write or the sync of the records fail, or None.
+    /// Injected disk fault that makes this batch fail to be written or synced, if any.
     pub injected_fault: Option<Fault>,
 }
 
@@ -176,14 +183,16 @@ impl Host {
     /// Creates a host with an empty disk, a correct clock and no running node.
     fn new(host_index: u8) -> Self {
         Self {
-            // A host can run several cluster members over time, and it begins with the first.
+            // A host can run several cluster members over time, and it begins with the first. Its
+            // disk is empty.
             member_number: FIRST_MEMBER_NUMBER,
-            first_member_list: None,
             disk: HostDisk::empty(),
 
-            // The node has never run, so it is not paused and has no pending work.
+            // The node has never run, so it has no member list, is not paused and has no pending
+            // work.
             node: None,
-            process_id: ProcessId::first(host_index),
+            first_member_list: None,
+            process_id: ProcessId::initial(host_index),
             start_count: 0,
             events_postponed_by_pause: None,
             last_interrupted_us: 0,
@@ -191,10 +200,11 @@ impl Host {
             pending_writes: BTreeMap::new(),
             observed: ObservedNode::default(),
 
-            // The clock is correct, and has not been read yet.
+            // The clock is correct. It has not been read yet, so all of its highest readings are
+            // zero.
             clock: HostClock::accurate(),
             highest_clock_reading: UnixMillis(0),
-            highest_reading_since_write_arrival: PerReplica::default(),
+            highest_clock_reading_since_idle: PerReplica::default(),
         }
     }
 
@@ -227,17 +237,18 @@ impl Host {
         self.replica(kind).expect("the replica is running")
     }
 
-    /// Returns the id of a running replica, which also marks it as the author of its writes.
+    /// Returns the id of a running replica. Its writes carry this id as their author.
     pub fn running_replica_id(&self, kind: ReplicaKind) -> Author {
         self.running_replica(kind).author()
     }
 
-    /// Returns the counters that a replica had when the simulator last checked it.
+    /// Gives mutable access to the simulator's copy of a replica's statistics.
     pub fn counters_mut(&mut self, kind: ReplicaKind) -> &mut ReplicaCounters {
         &mut self.observed.counters[kind]
     }
 
-    /// Returns the simulated time at which the node's next timer expires, or None if it is down.
+    /// Returns the simulated time at which the node's next timer expires, or None if the node is
+    /// down.
     pub fn next_timer_expiry_us(&self, now_us: u64) -> Option<u64> {
         // The node sets its timers by its own monotonic clock. We wait for at least 1 ms, so that
         // simulated time always advances.
@@ -258,23 +269,26 @@ impl Host {
         postponed.push_back(event);
     }
 
-    /// Cancels all events that are scheduled for the current process, by changing the process id.
+    /// Cancels all events that are scheduled for the node's current process.
+    ///
+    /// Each event carries a process id, and the simulator ignores events with an outdated id.
     pub const fn cancel_process_events(&mut self) {
         self.process_id = self.process_id.next();
     }
 
-    /// Returns the time that the host's clocks show at the simulated time `true_us`.
+    /// Returns what this host's clock shows when the true simulated time is `true_us` microseconds.
     pub fn now(&self, true_us: u64) -> Now {
         self.clock.now(true_us)
     }
 
-    /// Returns one replica of the node, or None if the node is down or has stopped the replica.
+    /// Returns the node's in-memory or on-disk replica, or None if that replica is not running.
     pub fn replica(&self, kind: ReplicaKind) -> Option<&Replica> {
         self.node.as_ref()?.replica(kind)
     }
 
-    /// Returns true if a replica runs, and is neither fetching writes from a peer nor waiting for
-    /// the disk.
+    /// Returns true if the given replica is running and has no writes in progress.
+    ///
+    /// A write is in progress while the replica fetches it from a peer or waits for the disk.
     pub fn is_replica_idle(&self, kind: ReplicaKind) -> bool {
         let Some(replica) = self.replica(kind) else { return false };
         let is_fetching_writes = replica.exchange_server().is_some();
@@ -282,7 +296,9 @@ impl Host {
         !is_fetching_writes && !is_waiting_for_disk
     }
 
-    /// Gives this simulated computer a new member id. The caller must have erased the disk.
+    /// Gives this simulated computer a new member id.
+    ///
+    /// The caller must erase the disk first, because its data belongs to the previous member.
     pub fn become_new_member(&mut self) {
         self.member_number += 1;
         // The new member must never be restored from the data of its predecessor.
@@ -327,17 +343,17 @@ impl HostDisk {
         self.queue.metadata.is_some()
     }
 
-    /// Returns the storage of a running node whose disk has not failed.
-    pub const fn open_storage(&mut self) -> &mut Storage<MemDisk> {
+    /// Returns the node's storage. Panics if the node is down or its disk has failed.
+    pub const fn storage_mut(&mut self) -> &mut Storage<MemDisk> {
         self.storage.as_mut().expect("the storage is open")
     }
 
-    /// Ends the current write. The disk performs only one write at a time.
-    pub const fn allow_next_write(&mut self) {
+    /// Marks the disk as idle, so that the next write can begin.
+    pub const fn mark_idle(&mut self) {
         self.queue.is_busy = false;
     }
 
-    /// Makes one of the next accesses of the open storage fail, if a fault is given.
+    /// Arms the given fault, if any, so that an upcoming disk operation fails.
     pub fn inject_fault(&mut self, fault: Option<Fault>) {
         if let Some(fault) = fault
             && let Some(storage) = &mut self.storage
@@ -346,7 +362,9 @@ impl HostDisk {
         }
     }
 
-    /// Closes the storage without a sync. Returns true if the power fails too.
+    /// Simulates a crash, which closes the storage without a sync.
+    ///
+    /// `crash_seed` decides whether the crash is a power failure. Returns true if it is.
     pub fn crash(&mut self, crash_seed: u64) -> bool {
         // An open storage owns the simulated files, so we take them back first.
         if let Some(storage) = self.storage.take() {
@@ -358,7 +376,7 @@ impl HostDisk {
         }
     }
 
-    /// Returns the log index under which the record with this number is saved.
+    /// Converts the replica's own number for a change (record) to that change's index in the log.
     pub const fn log_index(&self, record_number: u64) -> u64 {
         self.log_index_offset + record_number
     }
@@ -371,8 +389,9 @@ impl HostDisk {
         self.queue.unsynced.map(|batch| self.log_index(batch.last_record_number))
     }
 
-    /// Queues a disk write of the node's metadata, and returns the queued copy for the caller to
-    /// change.
+    /// Returns the metadata that the node will save next, so that the caller can update it.
+    ///
+    /// If no metadata is queued yet, this queues a copy of the saved metadata.
     pub fn queue_metadata(&mut self) -> &mut ReplicaMetadata {
         self.queue.metadata.get_or_insert_with(|| self.metadata.clone())
     }
@@ -391,7 +410,7 @@ impl HostDisk {
         }
     }
 
-    /// Deletes all files of the simulated disk, but keeps the backup snapshot.
+    /// Deletes all files of the simulated disk. A backup is stored separately, and survives.
     pub fn erase(&mut self) {
         self.files = Some(MemDisk::new());
         self.metadata = ReplicaMetadata::default();

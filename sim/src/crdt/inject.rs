@@ -20,12 +20,12 @@ use crate::faults::{Fault, FaultKind};
 use crate::rng::Rng;
 use crate::world::SLOT_US;
 
-/// A clock's initial error is at most the tolerated clock skew divided by this number.
+/// Keeps the initial error of each clock small: at most 1/16 of the tolerated clock skew.
 const INITIAL_CLOCK_ERROR_DIVISOR: u64 = 16;
-/// Greatest time between the restarts of two nodes after a crash of all nodes, in microseconds.
+/// Maximum random extra downtime of each node when all nodes crash at once, in microseconds.
 const RESTART_JITTER_US: u64 = 500_000;
 
-/// Id of one 100 ms time slot, under which the run records the fault that begins in the slot.
+/// Identifies one 100 ms slot of simulated time. At most one fault begins in each slot.
 pub(super) type SlotId = Subject;
 
 impl CrdtWorld {
@@ -51,7 +51,8 @@ impl CrdtWorld {
             self.run.coverage.count_fault(fault.kind);
             self.trace_injected_fault(fault);
         } else {
-            // Choosing the fault has added it to the run's list of faults, so we remove it again.
+            // The run keeps a list of all chosen faults, so that it can be replayed. This fault
+            // never happened, so `skip` takes it off the list.
             self.run.choices.skip(slot_id);
         }
     }
@@ -141,7 +142,8 @@ impl CrdtWorld {
         }
     }
 
-    /// Starts to delay the messages of a node until their receivers restart.
+    /// Starts to hold back the messages that a node sends. They arrive after their receivers
+    /// restart.
     fn hold_back_messages(&mut self, fault: Fault) {
         let sender = fault.node;
         let until_us = self.run.now_us + fault.duration_us();
@@ -182,13 +184,14 @@ impl CrdtWorld {
         self.crash_and_restart(host_index, fault.crash_seed(), fault.duration_us());
     }
 
-    /// Restarts a node with an empty disk, as the same member or as a new one.
+    /// Restarts a node with an empty disk. The fault decides whether the node keeps its member id.
     fn lose_disk(&mut self, fault: Fault) {
         let host_index = fault.node;
         let host = &mut self.hosts[host_index];
         let old_id = host.member_id();
 
-        // Sometimes we take a backup first, from which a later fault can restore the node.
+        // The fault carries two random choices. The first is whether we take a backup, to which the
+        // simulator can later roll the node back.
         if takes_backup(fault)
             && let Some(replica) = host.replica(ReplicaKind::Durable)
         {
@@ -196,19 +199,20 @@ impl CrdtWorld {
             host.disk.backup = Some(snapshot);
         }
 
-        // Crash the node and erase its disk. The checkers must no longer expect it to have its
-        // data.
+        // Crash the node and erase its disk. The write checkers verify the data of each replica, so
+        // they need to know that this data is gone.
         self.crash(host_index, fault.crash_seed());
         self.hosts[host_index].disk.erase();
         self.record_data_loss(host_index, ReplicaKind::Durable);
 
-        // The checkers require a member's timestamps to keep growing. Without its disk, the member
-        // may start again at a lower timestamp, so the checkers must forget its last one.
+        // The write checkers also require a member's timestamps to keep growing. Without its disk,
+        // the member may start again at a lower timestamp, so they must forget its last one.
         for replica_kind in REPLICA_KINDS {
             self.write_checkers[replica_kind].forget_last_stamp(old_id);
         }
 
-        // The node comes back later, either as a new member or under its old id.
+        // Restart the node later. The fault's second choice is whether the node gets a new member
+        // id.
         let host = &mut self.hosts[host_index];
         let is_member = self.member_hosts.contains(&host_index);
         if is_member && returns_as_new_member(fault) {
@@ -230,7 +234,8 @@ impl CrdtWorld {
         }
     }
 
-    /// Undoes the jump of a wall clock.
+    /// Moves a node's wall clock by `by_ms` milliseconds, to undo a jump that a fault caused
+    /// earlier.
     pub(super) fn correct_clock(&mut self, host_index: u8, by_ms: i64) {
         // Healing the cluster has already corrected all clocks.
         if !self.have_faults_ended() {
@@ -250,7 +255,7 @@ impl CrdtWorld {
     }
 }
 
-/// Returns the delays after which the nodes learn that a fault has removed a member.
+/// Returns how long each node takes to learn that the simulator has removed a cluster member.
 const fn notification_delays(removal: Fault) -> MemberListDelays {
     let late_ms = removal.for_ms;
     if late_ms == 0 {

@@ -25,21 +25,23 @@ const SHORTEST_LIST_DELAY_US: u64 = 1_000;
 /// Possible delays until a node receives a new member list, in microseconds. Each node gets a
 /// random one.
 const LIST_DELAYS_US: [u64; 5] = [SHORTEST_LIST_DELAY_US, 30_000, 500_000, 3_000_000, 10_000_000];
-/// Delay before the next attempt to send the new member list to a paused node, in microseconds.
+/// Retry interval for delivering a member list to a node that is paused, in microseconds.
 const LIST_RETRY_US: u64 = 500_000;
 /// Delay between the addition of a member and its start, in microseconds.
 const NEW_MEMBER_START_DELAY_US: u64 = 200_000;
-/// Possible times for which a removed member keeps running, in microseconds.
+/// Possible delays between the removal of a member and the end of its process, in microseconds.
 const STOP_DELAYS_US: [u64; 3] = [1_000_000, 6_000_000, 20_000_000];
-/// Salt that makes the random stop delay of a removed member independent of other random choices.
+/// Value mixed into the random seed when we pick how long a removed member keeps running.
+///
+/// It makes this choice independent of other random choices.
 const STOP_DELAY_SALT: u64 = 1;
 
-/// Delays after which the nodes receive a new member list.
+/// Determines how long each node has to wait for a new member list.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum MemberListDelays {
-    /// Each node has a random delay.
+    /// Each node receives the new member list after a random delay.
     Random,
-    /// The `early_nodes` receive the list immediately, and the remaining nodes after `late_ms`.
+    /// The `early_nodes` receive the new member list immediately, and all others after `late_ms`.
     Fixed { early_nodes: NodeSet, late_ms: u64 },
 }
 
@@ -90,8 +92,9 @@ impl CrdtWorld {
         }
     }
 
-    /// Returns the random number generator for one membership change, given the new list's version
-    /// `epoch`.
+    /// Returns the random number generator for one membership change.
+    ///
+    /// `epoch` is the version number of the member list that the change creates.
     pub(super) fn rng_for_member_list(&self, epoch: u64) -> Rng {
         let membership_change_id = Subject::Joint { n: u32::try_from(epoch).expect("fits in u32") };
         self.run.rng_for(membership_change_id)
@@ -118,8 +121,8 @@ impl CrdtWorld {
         self.schedule_disk_write(host_index);
     }
 
-    /// Returns true if a simulated computer is free for a new member: it has no member and runs no
-    /// process.
+    /// Returns true if a simulated computer is unused, so that a new cluster member can start on
+    /// it.
     pub(super) fn can_add_member(&self, host_index: u8) -> bool {
         // The process of a removed member keeps running for a while.
         !self.member_hosts.contains(&host_index) && !self.hosts[host_index].is_up()
@@ -159,8 +162,9 @@ impl CrdtWorld {
         self.change_members(members, MemberListDelays::Random);
     }
 
-    /// Changes the members of a running cluster. Notes for the coverage report if the network is
-    /// partitioned.
+    /// Changes the members of a running cluster.
+    ///
+    /// A change during a network partition is counted in the test coverage report.
     fn change_members(&mut self, members: BTreeSet<MemberId>, delays: MemberListDelays) {
         let is_partitioned = self.network.has_cuts();
         if is_partitioned {

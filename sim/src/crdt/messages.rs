@@ -17,25 +17,27 @@ use crate::invariants::{NO_INTERNAL_ERRORS, UNJOINED_REPLICA_IGNORES_PUSHES, Vio
 use crate::names::NodeName;
 use crate::trace::CrdtMessage;
 
-/// Time after the end of all faults within which every delayed message arrives, in microseconds.
+/// Limit on how late a delayed message may arrive, in microseconds after all faults have ended.
 const ARRIVAL_AFTER_HEALING_US_MAX: u64 = 24_000_000;
 /// Delay of an event that occurs right after the current one, in microseconds.
 pub(super) const IMMEDIATELY_US: u64 = 1;
 
-/// Id of one message, from which the random choices for that message are derived.
+/// Identifies one network message. The simulator uses the id to seed the message's delay and
+/// faults.
 type MessageId = Subject;
 
 impl CrdtWorld {
-    /// Sends a message of the node `from`. Faults may drop, duplicate or delay the message.
+    /// Sends a message over the simulated network. Faults may drop, duplicate or delay the message.
     pub(super) fn send(&mut self, from: u8, outgoing: Transmit) {
         let Some(packet) = self.create_packet(from, outgoing) else { return };
         let to = packet.receiver();
         let message_id = self.next_message_id(from, to);
         let is_link_cut = self.network.is_cut(from, to);
 
-        // Record the message, both to measure test coverage and for the trace.
+        // A request for missing writes (an exchange request) counts towards our test coverage.
+        // Every message goes into the trace.
         if packet.is_exchange_request() {
-            self.track_fetch_of_missing_writes(&packet);
+            self.record_exchange_request(&packet);
         }
         self.trace_sent_message(packet.trace_summary, is_link_cut);
 
@@ -124,20 +126,22 @@ impl CrdtWorld {
             return Ok(());
         }
 
-        // A message from a replica reports the time on the sender's clock. Record that the receiver
-        // has got this report, add the message to the trace, and deliver it.
+        // A message from a replica reports the time on the sender's clock. We record the report, so
+        // that we can later check the receiver's decisions about time. Then we trace and deliver
+        // the message.
         self.record_clock_report(&packet);
         self.trace_received_message(packet.trace_summary);
         self.deliver_and_measure_coverage(&packet)
     }
 
     fn deliver_and_measure_coverage(&mut self, packet: &Packet) -> Result<(), Violation> {
-        // To measure test coverage, we count rare situations. One is a message whose sender and
-        // receiver use different member lists.
+        // To measure test coverage, count the message if its sender and receiver use different
+        // member lists.
         self.count_member_list_mismatch(packet);
 
-        // Others arise when a peer responds to a request for missing writes. We detect them by
-        // comparing the receiver's counters before and after the delivery.
+        // In an exchange, a replica fetches missing writes from a peer. A response can cause rare
+        // situations, which we detect by comparing the receiver's counters before and after the
+        // delivery.
         let receiver = &self.hosts[packet.receiver()];
         let counters_before = receiver.observed.counters[packet.replica_kind()];
         self.deliver_and_check(packet)?;
@@ -147,29 +151,32 @@ impl CrdtWorld {
         Ok(())
     }
 
-    /// Passes a message to its running receiver, and checks the invariants that a message can
-    /// break.
+    /// Delivers a message to a node that is up, and checks that the node handles it correctly.
     fn deliver_and_check(&mut self, packet: &Packet) -> Result<(), Violation> {
         let receiver = packet.receiver();
         let replica_kind = packet.replica_kind();
 
-        // A push carries new writes that the receiver didn't ask for. A volatile (in-memory)
-        // replica applies writes at once, so we can check the effect of a push right away.
+        // A push carries new writes that the receiver didn't ask for. A replica must ignore pushes
+        // while it is joining the cluster. We check this rule for the volatile (in-memory) replica,
+        // which applies writes at once.
         if packet.is_push() && replica_kind == ReplicaKind::Volatile {
             self.deliver_and_check_push(packet)?;
         } else {
             self.deliver_to_receiver(packet)?;
         }
 
-        // If the sender has reported which writes it has, the receiver may conclude that some
-        // writes are now fully replicated. Check that all members really have these writes.
+        // Some messages list the writes that their sender has. From such a list, the receiver may
+        // conclude that all members have a write (it is fully replicated). Check that the receiver
+        // is right.
         if packet.reports_senders_writes() {
             self.check_fully_replicated_writes(receiver, replica_kind)?;
         }
         Ok(())
     }
 
-    /// Delivers a push to a volatile replica, and checks that a joining replica ignores it.
+    /// Delivers unrequested writes (a push) to a node's in-memory replica.
+    ///
+    /// If that replica is still joining the cluster, checks that it ignores the writes.
     fn deliver_and_check_push(&mut self, push: &Packet) -> Result<(), Violation> {
         // A push carries new writes that a peer sends without being asked. This push is for the
         // receiver's volatile (in-memory) replica, which must ignore pushes while it is joining the
@@ -197,7 +204,7 @@ impl CrdtWorld {
         Err(UNJOINED_REPLICA_IGNORES_PUSHES.broken(details))
     }
 
-    /// Returns a node's in-memory replica if it runs but has not finished joining the cluster.
+    /// Returns a node's in-memory replica, but only while that replica is joining the cluster.
     fn joining_volatile_replica(&self, host_index: u8) -> Option<&Replica> {
         let replica = self.hosts[host_index].replica(ReplicaKind::Volatile);
         replica.filter(|replica| !replica.has_joined())

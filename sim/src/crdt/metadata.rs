@@ -11,9 +11,10 @@ use plimsoll::storage::{Disk, Recovered, Storage, StorageError};
 /// Everything that a node must remember across a restart, apart from its keys and values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ReplicaMetadata {
-    /// Upper limit for the timestamps of the node's writes.
+    /// Time that separates the timestamps of a node's writes before and after a restart.
     ///
-    /// A restarted node uses only timestamps above this limit, so that no timestamp is used twice.
+    /// The running node stays below this limit. After a restart, it resumes at the limit, and so
+    /// never uses a timestamp twice.
     pub timestamp_limit: UnixMillis,
     /// True if a disk operation has failed, so that the disk may lack some writes.
     pub had_disk_failure: bool,
@@ -22,13 +23,16 @@ pub(super) struct ReplicaMetadata {
 }
 
 impl ReplicaMetadata {
-    /// Saves the metadata to disk. It takes the place of the node identity in the reused Raft
-    /// storage.
+    /// Saves the metadata to disk.
+    ///
+    /// The storage was built for Raft. We use the record in which Raft keeps a node's identity.
     pub fn save<D: Disk>(&self, storage: &mut Storage<D>) -> Result<(), StorageError> {
         storage.save_identity(&self.encode())
     }
 
-    /// Takes the saved metadata out of a disk's contents. Returns the default for an empty disk.
+    /// Removes this node's encoded metadata from `disk_contents`, and decodes it.
+    ///
+    /// Returns the default metadata if the disk is empty.
     pub fn load(disk_contents: &mut Recovered) -> Result<Self, DecodeError> {
         // The storage was built for Raft, and we use its identity record for our metadata.
         let Some(bytes) = disk_contents.identity.take() else { return Ok(Self::default()) };
@@ -54,13 +58,15 @@ impl ReplicaMetadata {
     }
 
     fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
-        // Each read takes a label, which names the field if it cannot be decoded.
+        // Each read takes a label for its error message. The timestamp limit comes first: it marks
+        // the end of the time that the node has reserved for its writes.
         let mut reader = Reader::new(bytes);
         let timestamp_limit = UnixMillis(reader.unsigned("the end of the reserved time")?);
         let had_disk_failure = reader.byte("the disk failure flag")? == 1;
 
-        // The member list follows. `count` takes the size of a member, so that it can reject a
-        // count that exceeds the remaining bytes.
+        // The member list follows: its epoch (version), the number of members, and each member's id
+        // as a fixed-width integer. Given the size of a member, `count` rejects a number that can't
+        // fit in the input.
         let epoch = reader.unsigned("the epoch of the member list")?;
         let mut member_list = MemberList { epoch, members: BTreeSet::new() };
         let bytes_per_member = size_of::<u64>();

@@ -83,11 +83,11 @@ use scripted_faults::Script;
 /// The two replicas of each node: one in memory and one on disk.
 pub(crate) const REPLICA_KINDS: [ReplicaKind; 2] = [ReplicaKind::Volatile, ReplicaKind::Durable];
 
-/// Time between the first starts of two successive nodes, in microseconds.
+/// The nodes start one after another, this many microseconds apart.
 const NODE_START_INTERVAL_US: u64 = 7_919;
 /// Time at which the first client sends its first operations, in microseconds.
 const FIRST_CLIENT_START_US: u64 = 1_500_000;
-/// Time between the first operations of two successive clients, in microseconds.
+/// The clients start one after another, this many microseconds apart.
 const CLIENT_START_INTERVAL_US: u64 = 37_000;
 
 /// Simulated cluster of CRDT nodes with its clients, network and faults.
@@ -101,15 +101,17 @@ pub struct CrdtWorld {
     fault_script: Option<Script>,
     /// Newest member list. Some nodes may still use an older one.
     member_list: MemberList,
-    /// Indexes of the simulated nodes that are on the newest member list.
+    /// Indexes of the hosts (simulated computers) whose nodes are on the newest member list.
     member_hosts: BTreeSet<u8>,
     clients: Clients,
-    /// Checkers that record the writes of clients, and compare the replicas with these writes.
+    /// Logs of all client writes. Each log also checks that the replicas' data matches its writes.
     write_checkers: PerReplica<WriteLog>,
     /// Latest time that any wall clock has shown.
     highest_clock_reading: UnixMillis,
-    /// Highest timestamp that any node has tried to reserve on disk for its future writes.
-    highest_reserved_timestamp: UnixMillis,
+    /// Highest timestamp limit that any node has asked to save.
+    ///
+    /// A node gives its writes only timestamps below the limit that it has saved on disk.
+    highest_timestamp_limit: UnixMillis,
     /// True once the simulator has changed the time or the speed of any clock.
     ///
     /// Correcting the clock does not reset this flag, because other nodes remember the wrong time.
@@ -122,9 +124,12 @@ impl CrdtWorld {
     /// `print_filter` selects the events that are printed as they occur.
     #[must_use]
     pub fn new(plan: Plan, fault_source: FaultSource, print_filter: Option<Filter>) -> Self {
-        // A spare host has no node until a fault adds a member.
+        // We create some spare hosts, on which new members can start later in the run.
         let host_count = u8::try_from(plan.nodes + plan.spares).expect("at most 255 hosts");
-        let new_checker = || WriteLog::new(usize::from(host_count), plan.clock_bound_ms);
+
+        // A write log records the writes of clients, and checks the replicas against them. We need
+        // one for the in-memory (volatile) replicas, and one for the on-disk (durable) replicas.
+        let new_write_log = || WriteLog::new(usize::from(host_count), plan.clock_bound_ms);
 
         let mut world = Self {
             queue: Queue::default(),
@@ -135,10 +140,10 @@ impl CrdtWorld {
             member_list: MemberList::default(),
             member_hosts: BTreeSet::new(),
             clients: Clients::new(&plan),
-            write_checkers: PerReplica { volatile: new_checker(), durable: new_checker() },
+            write_checkers: PerReplica { volatile: new_write_log(), durable: new_write_log() },
             run: Run::new(plan, fault_source, print_filter),
             highest_clock_reading: UnixMillis(0),
-            highest_reserved_timestamp: UnixMillis(0),
+            highest_timestamp_limit: UnixMillis(0),
             has_changed_clocks: false,
         };
 
@@ -149,7 +154,7 @@ impl CrdtWorld {
         world
     }
 
-    /// Creates the first member list, and schedules the start of each member.
+    /// Creates the cluster's initial members, and schedules the start of each.
     fn schedule_first_members(&mut self) {
         let Plan { nodes: node_count, .. } = self.run.plan;
         let member_count = u8::try_from(node_count).expect("at most 255 nodes");

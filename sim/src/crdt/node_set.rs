@@ -22,7 +22,9 @@ impl NodeSet {
         Self { bits: self.bits & !other.bits }
     }
 
-    /// Returns the network links from these nodes to the `receivers`, with one bit for each link.
+    /// Returns all network links from a node in this set to a node in `receivers`.
+    ///
+    /// The result is a bit matrix, with one row for each sender and one column for each receiver.
     pub const fn links_to(self, receivers: Self) -> u64 {
         links_between(self.bits, receivers.bits)
     }

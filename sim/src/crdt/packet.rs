@@ -19,15 +19,15 @@ use crate::world::host_of;
 const FAILURE_DETECTOR_TYPE: u8 = 0;
 /// First byte of a message that contains an encoded [`Envelope`] from one replica to another.
 const ENVELOPE_TYPE: u8 = 1;
-/// First byte of a hint message, in which a node announces its recent writes.
+/// Type tag (first byte) of a hint. A node sends a hint to announce its recent writes.
 const HINT_TYPE: u8 = 2;
-/// Second byte of a message for the durable replica.
+/// Tag that addresses a message to a node's on-disk replica. It is stored in the second byte.
 const DURABLE_REPLICA: u8 = 1;
-/// Number of bytes before the contents of a message between two replicas.
+/// Length of a message's prefix: one byte for the message type, and one for the target replica.
 const PREFIX_BYTES: usize = 2;
 /// Placeholder for the member id of a receiver, if the sender knows only the receiver's address.
 const UNKNOWN_MEMBER: MemberId = MemberId(0);
-/// Header fields in the trace summary of a message that has no header.
+/// Zeros that the trace shows in place of header fields, if a message has no decoded header.
 const BLANK_HEADER_NUMBERS: [u64; 4] = [0; 4];
 
 // Kinds of messages, as traces show them.
@@ -41,25 +41,28 @@ const EXCHANGE_RESPONSE: &str = "answer";
 #[derive(Clone, Debug)]
 pub(super) struct Packet {
     pub trace_summary: CrdtMessage,
-    /// Header of a message between two replicas; all zero for other messages.
+    /// Header of a message between two replicas.
+    ///
+    /// All zero for messages without this header, such as those of the failure detector.
     pub header: ReplicaHeader,
     receiver_id: MemberId,
     pub bytes: Bytes,
     /// Time at which the message was sent, in microseconds.
     pub sent_us: u64,
-    /// Time by which the sender's wall clock was ahead of the true time, in milliseconds.
+    /// How far the sender's wall clock was ahead of the true time, in milliseconds.
     pub sender_clock_ahead_by_ms: u64,
-    /// Replica that sent the message, or None if the message does not name a replica.
-    pub author: Option<Author>,
+    /// Id of the replica that sent the message, or None if the message carries no such id.
+    pub sending_replica: Option<Author>,
     pub coverage_flags: CoverageFlags,
 }
 
-/// Special cases of a message, which the simulator counts to measure its test coverage.
+/// Rare properties of a message, which the simulator counts to measure its test coverage.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CoverageFlags {
-    /// True if the message answers a request for data, and its sender has joined the cluster.
+    /// True if the message responds to a request for missing writes, and comes from a replica that
+    /// already serves clients.
     pub is_response_from_joined_replica: bool,
-    /// True if the message requests hashes from the receiver's hash trie, to find the entries that
+    /// True if the sender asks for hashes of the receiver's entries, to find the entries that
     /// differ.
     pub requests_key_hashes: bool,
     /// True if the message contains an entry so large that nodes send it only on request.
@@ -68,13 +71,13 @@ pub(super) struct CoverageFlags {
 
 impl CoverageFlags {
     fn from_body(body: &Body) -> Self {
-        // A replica that lacks writes asks a peer, and the peer answers. Only these two kinds of
-        // message have special cases.
+        // The flags mark rare kinds of messages, which we count to measure test coverage. They
+        // apply only when a replica asks a peer for missing writes, or when the peer answers.
         let mut flags = Self::default();
         match body {
             Body::Ask(ask) => flags.requests_key_hashes = asks_for_key_hashes(&ask.question),
             Body::Answer(answer) => {
-                // An answer includes an image, which describes the state of its sender.
+                // The answer's `image` is a summary of the peer's state.
                 flags.is_response_from_joined_replica = answer.image.has_joined;
                 flags.has_large_entry = contains_large_entry(&answer.reply);
             }
@@ -85,7 +88,7 @@ impl CoverageFlags {
 }
 
 impl Packet {
-    /// Wraps an outgoing message. Returns None if the address of the receiver is invalid.
+    /// Wraps an outgoing message in a packet. Returns None if the receiver's address is invalid.
     pub fn new(
         sender: u8,
         transmit: Transmit,
@@ -103,7 +106,7 @@ impl Packet {
             bytes,
             sent_us,
             sender_clock_ahead_by_ms,
-            author: None,
+            sending_replica: None,
             header: ReplicaHeader::default(),
             coverage_flags: CoverageFlags::default(),
         };
@@ -115,11 +118,12 @@ impl Packet {
         Some(packet)
     }
 
-    /// Sets the fields of the packet that depend on the decoded message.
+    /// Fills in this packet's sender id, header and statistics from the decoded message that it
+    /// carries.
     fn copy_details_from_envelope(&mut self, envelope: &Envelope) {
-        // An envelope is a decoded message between two replicas. Copy the details that the
-        // simulator needs into this packet.
-        self.author = Some(envelope.from);
+        // An envelope is the decoded form of the message in this packet. Copy its sender and its
+        // header, and flag any rare properties that we count to measure test coverage.
+        self.sending_replica = Some(envelope.from);
         self.header = ReplicaHeader::from_envelope(envelope);
         self.coverage_flags = CoverageFlags::from_body(&envelope.body);
 
@@ -128,7 +132,7 @@ impl Packet {
         self.header.copy_to_trace_summary(&mut self.trace_summary);
     }
 
-    /// Returns the index of the sending node.
+    /// Returns the index of the simulated computer that sent this message.
     pub const fn sender(&self) -> u8 {
         self.trace_summary.link.0
     }
@@ -138,8 +142,8 @@ impl Packet {
         self.trace_summary.link.1
     }
 
-    /// Returns true if the message is addressed to `member`, or to a network address without a
-    /// member id.
+    /// Returns true if `member` may receive this message. A message without a receiver id is for
+    /// anyone.
     pub fn is_addressed_to(&self, member: MemberId) -> bool {
         self.receiver_id == member || self.receiver_id == UNKNOWN_MEMBER
     }
@@ -154,12 +158,14 @@ impl Packet {
         self.trace_summary.kind == PUSHED_WRITES
     }
 
-    /// Returns true if the sender is fetching missing writes from the receiver.
+    /// Returns true if this is a request in an exchange, in which the sender fetches missing
+    /// writes.
     pub fn is_exchange_request(&self) -> bool {
         self.trace_summary.kind == EXCHANGE_REQUEST
     }
 
-    /// Returns true if the message responds to a replica that is fetching missing writes.
+    /// Returns true if this is a response in an exchange, in which the receiver fetches missing
+    /// writes.
     pub fn is_exchange_response(&self) -> bool {
         self.trace_summary.kind == EXCHANGE_RESPONSE
     }
@@ -193,7 +199,8 @@ fn summarize_for_trace(sender: u8, receiver: u8, bytes: &[u8]) -> CrdtMessage {
         link: (sender, receiver),
         kind: message_type_name(message_type),
         is_durable: is_for_durable_replica,
-        // These numbers come from the message's header, which we have not decoded yet.
+        // The header fields, such as the version of the sender's member list. The caller fills them
+        // in if it can decode the rest of the message.
         numbers: BLANK_HEADER_NUMBERS,
         bytes: bytes.len(),
     }
@@ -240,9 +247,11 @@ const fn body_name(body: &Body) -> &'static str {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ReplicaHeader {
     pub sender_incarnation: u64,
-    /// Version of the sender's member list.
+    /// Epoch (version number) of the sender's member list.
     pub member_list_epoch: u64,
-    /// Id of the data transfer (exchange) between two replicas that the message belongs to, or 0.
+    /// Id of the exchange that the message belongs to, or 0 if it belongs to none.
+    ///
+    /// In an exchange, one replica fetches missing writes from another.
     pub exchange_number: u64,
     step_in_exchange: u64,
 }

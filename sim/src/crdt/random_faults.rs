@@ -7,27 +7,34 @@ use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::Rng;
 use crate::world;
 
-/// Faults that restart a node. A plain crash is listed twice, so that it is picked twice as often.
+/// Faults that restart a node: a plain crash, a lost disk, or a rollback to a backup (`SetBack`).
+///
+/// The plain crash is listed twice, so that it is picked twice as often.
 pub(super) const RESTART_KINDS: [FaultKind; 4] =
     [FaultKind::Crash, FaultKind::Crash, FaultKind::LostDisk, FaultKind::SetBack];
-/// Bit in the random seed of a disk loss. If it is set, the node returns with a new member id.
+/// Mask for a coin toss that decides whether a node gets a new member id after losing its disk.
+///
+/// The mask selects one bit of the fault's random seed.
 const NEW_MEMBER_FLAG: u64 = 0b01;
-/// Bit in the random seed of a disk loss. If it is set, the simulator takes a backup before the
-/// loss.
+/// Mask for a coin toss that decides whether the simulator backs up a disk before erasing it.
+///
+/// The mask selects one bit of the fault's random seed.
 const KEEP_BACKUP_FLAG: u64 = 0b10;
 
-/// Multiplier that leaves the fault rates of a run unchanged.
-const NORMAL_RATE_FACTOR: u32 = 1;
-/// Faults that interrupt the communication of nodes: partitions, clogged links and pauses.
+/// Argument for functions that can scale the chance of a fault. 1 keeps the configured chance.
+const UNSCALED_RATES: u32 = 1;
+/// Faults that stop nodes from communicating: partitions, pauses, and links that stall (clog).
 const OUTAGE_KINDS: [FaultKind; 5] =
     [FaultKind::Partition, FaultKind::OneWay, FaultKind::Bridge, FaultKind::Clog, FaultKind::Pause];
-/// Chance per million that a partition or a pause lasts longer than usual.
-const LONG_OUTAGE_PER_MILLION: u32 = 300_000;
+/// Chance that the simulator prolongs a network partition or a process pause, in parts per million.
+const LONG_OUTAGE_CHANCE_PER_MILLION: u32 = 300_000;
 /// Smallest factor by which a partition or a pause lasts longer than usual.
 const LONG_OUTAGE_FACTOR_MIN: u64 = 3;
-/// Greatest factor by which a partition or a pause lasts longer than usual.
+/// A prolonged network partition or process pause lasts at most this many times its usual duration.
 const LONG_OUTAGE_FACTOR_MAX: u64 = 10;
-/// Multipliers for the size of a clock jump. One in three jumps is enlarged, to up to half a day.
+/// Factors for the size of a simulated clock jump. Each jump is multiplied by a random one.
+///
+/// Two in three jumps keep their size. The others grow twelvefold, to half a day at most.
 const CLOCK_JUMP_FACTORS: [i64; 3] = [1, 1, 12];
 /// Chance per million that a clock that has jumped is corrected later.
 const CLOCK_CORRECTION_PER_MILLION: u32 = 800_000;
@@ -37,16 +44,18 @@ const CLOCK_CORRECTION_MS_MIN: u64 = 200;
 const CLOCK_CORRECTION_MS_MAX: u64 = 8_000;
 /// Chance per million that a delayed or duplicated message arrives especially late.
 const LONG_DELAY_PER_MILLION: u32 = 100_000;
-/// Multipliers that turn the usual delay of a late message into a very long delay.
+/// Factors by which the simulator multiplies a message's delay to make the message very late.
 const LONG_DELAY_FACTORS: [u64; 3] = [20, 60, 600];
-/// Chance per million that the sender of a delayed message crashes right after sending.
+/// Chance per million that a node crashes right after it has sent a message that will arrive late.
+///
+/// This tests messages that arrive after their sender has restarted.
 const SENDER_CRASH_PER_MILLION: u32 = 20_000;
 /// Possible downtimes of a node that crashes right after sending a message, in milliseconds.
 const SENDER_DOWNTIMES_MS: [u64; 3] = [10, 20, 50];
 
 /// Picks a random fault for a CRDT cluster, or None.
 ///
-/// Partitions, pauses and clock jumps can be larger than for a Raft cluster.
+/// Partitions and pauses may last longer than in a Raft cluster, and clocks may jump further.
 pub(super) fn draw_crdt_cluster_fault(
     rates: &Rates,
     host_count: u8,
@@ -61,27 +70,32 @@ pub(super) fn draw_crdt_cluster_fault(
         return Some(randomize_clock_step(fault, rng));
     }
 
-    // An outage, such as a partition or a pause, sometimes lasts several times as long.
-    let is_long_outage = OUTAGE_KINDS.contains(&fault.kind) && rng.chance(LONG_OUTAGE_PER_MILLION);
+    // With a certain chance, we make an outage (a partition or a pause) last several times as long.
+    let is_long_outage =
+        OUTAGE_KINDS.contains(&fault.kind) && rng.chance(LONG_OUTAGE_CHANCE_PER_MILLION);
     if is_long_outage {
-        let usual_duration_ms = fault.for_ms;
+        let Fault { for_ms: usual_duration_ms, .. } = fault;
         let factor = rng.between(LONG_OUTAGE_FACTOR_MIN, LONG_OUTAGE_FACTOR_MAX);
         return Some(fault.lasting(usual_duration_ms * factor));
     }
     Some(fault)
 }
 
-/// Picks a random fault, or None, with the same rates and sizes as for a Raft cluster.
+/// Picks a random fault in the way that the Raft simulation does, or None.
+///
+/// The CRDT simulation builds its own faults on the result.
 pub(super) fn draw_raft_cluster_fault(
     rates: &Rates,
     host_count: u8,
     rng: &mut Rng,
 ) -> Option<Fault> {
     let no_leader = None;
-    world::draw_slot_fault(rates, NORMAL_RATE_FACTOR, u64::from(host_count), no_leader, rng)
+    world::draw_slot_fault(rates, UNSCALED_RATES, u64::from(host_count), no_leader, rng)
 }
 
-/// Enlarges a clock jump at random, and in most cases adds a correction after a few seconds.
+/// Varies a fault that makes a clock jump (step).
+///
+/// Sometimes the jump becomes larger. In most cases, the clock jumps back after a few seconds.
 pub(super) fn randomize_clock_step(jump: Fault, rng: &mut Rng) -> Fault {
     let factor = rng.pick(&CLOCK_JUMP_FACTORS);
     let jump = jump.with_clock_jump_ms(jump.clock_jump_ms() * factor);
@@ -94,19 +108,19 @@ pub(super) fn randomize_clock_step(jump: Fault, rng: &mut Rng) -> Fault {
 
 /// Picks a random fault that drops, duplicates or delays one message, or None.
 ///
-/// In rare cases, the fault also asks for a crash of the sender, so that the message arrives after
-/// the sender has restarted.
-///
-/// The delay factor is drawn even if it stays unused, to keep the runs of existing seeds.
+/// In rare cases, the fault also crashes the sender, so that the message arrives after the sender
+/// has restarted.
 pub(super) fn draw_crdt_message_fault(
     rates: &Rates,
     delay_max_us: u64,
     rng: &mut Rng,
 ) -> Option<Fault> {
-    // The basic fault drops the message, duplicates it, or reorders it behind later messages.
-    let mut fault = world::draw_message_fault(rates, NORMAL_RATE_FACTOR, rng)?;
+    // Pick a basic fault with the run's configured chances, unscaled. The fault drops the message,
+    // duplicates it, or reorders it behind later messages.
+    let mut fault = world::draw_message_fault(rates, UNSCALED_RATES, rng)?;
 
     // A duplicate or a reordered message arrives with a delay, which we sometimes make very long.
+    // We always draw the factor, because skipping a draw would change what existing seeds do.
     let has_delay = fault.kind != FaultKind::Drop;
     let is_very_late = has_delay && rng.chance(LONG_DELAY_PER_MILLION);
     let delay_factor = rng.pick(&LONG_DELAY_FACTORS);
@@ -124,20 +138,20 @@ pub(super) fn draw_crdt_message_fault(
     Some(fault)
 }
 
-/// Returns true if the simulator takes a backup before this loss of a disk.
+/// Returns true if the simulator backs up the node's data before this fault erases its disk.
 pub(super) const fn takes_backup(disk_loss: Fault) -> bool {
     // The crash seed is random, so one of its bits serves as a coin toss.
     disk_loss.crash_seed() & KEEP_BACKUP_FLAG != 0
 }
 
-/// Returns true if the node gets a new member id after this loss of its disk.
+/// Returns true if the node gets a new member id after this fault has erased its disk.
 pub(super) const fn returns_as_new_member(disk_loss: Fault) -> bool {
     // The crash seed is random, so one of its bits serves as a coin toss.
     disk_loss.crash_seed() & NEW_MEMBER_FLAG != 0
 }
 
-/// Changes a restart so that the node keeps its member id, even if it loses its disk.
-pub(super) const fn keeping_member_id(restart: Fault) -> Fault {
+/// Adjusts a fault that restarts a node, so that the node keeps its member id in any case.
+pub(super) const fn with_same_member_id(restart: Fault) -> Fault {
     // One bit of the crash seed decides whether the node returns as a new member. Clear that bit.
     restart.with_crash_seed(restart.crash_seed() & !NEW_MEMBER_FLAG)
 }

@@ -38,7 +38,8 @@ impl CrdtWorld {
         self.check_read(host_index, operation, key, entry.as_ref())
     }
 
-    /// Lists all keys for a client, and checks the result for each key.
+    /// Lists all keys for a client, and checks the result against the writes that clients have
+    /// made.
     pub(super) fn list_and_check(
         &mut self,
         host_index: u8,
@@ -72,7 +73,9 @@ impl CrdtWorld {
         self.clients.finish(operation.number);
     }
 
-    /// Checks the result of a read: the entry of the key, or None if the key had no value.
+    /// Checks that a client's read has returned the right result.
+    ///
+    /// `entry` holds the result, or None if the read found no value.
     fn check_read(
         &mut self,
         host_index: u8,
@@ -84,17 +87,19 @@ impl CrdtWorld {
         let result = entry.map(visible_value);
         self.check_read_is_newest(host_index, operation.replica_kind, key, result.as_ref())?;
 
-        // A client must never go back in time while it stays at one replica. We look up the newest
-        // timestamp that it had seen for the key before, and then record the one that it sees now.
+        // While a client stays at one replica, it must never read an older write than before. We
+        // keep a map of the newest timestamp that it has seen for each key. Look up the key, and
+        // then update the map.
         let replica_id = self.hosts[host_index].running_replica_id(operation.replica_kind);
-        let seen_stamps = self.clients.newest_seen_stamps(operation, host_index, replica_id);
+        let seen_stamps = self.clients.seen_stamps_mut(operation, host_index, replica_id);
         let previously_seen = seen_stamps.get(key).copied();
         if let Some(entry) = entry {
             record_seen_stamp(seen_stamps, key, entry.stamp());
         }
 
-        // The result must match a real write, and must not be older than the previously seen one. A
-        // seen value may also vanish by expiring, so the checker needs the highest clock reading.
+        // The result must match a real write, and must not be older than the previously seen one.
+        // The key may also have no value, if the seen value has expired. The checker allows that
+        // once the highest clock reading has reached the value's deadline.
         let write_checker = &self.write_checkers[operation.replica_kind];
         write_checker.check_read(key, result.as_ref(), previously_seen, self.highest_clock_reading)
     }
@@ -107,12 +112,16 @@ impl CrdtWorld {
         result: Option<&VisibleValue>,
     ) -> Result<(), Violation> {
         // A read must return the replica's newest write of the key, unless that value has expired.
-        // The checker tells from the clocks whether the value may have expired.
-        let clocks = self.read_clocks_for_expiry(host_index, replica_kind);
-        let host_and_replica = (host_index, self.hosts[host_index].running_replica(replica_kind));
+        // The checker needs the clock readings to decide whether the value may have expired.
+        let clocks = self.collect_clock_readings(host_index, replica_kind);
+        let replica = self.hosts[host_index].running_replica(replica_kind);
         let write_checker = &self.write_checkers[replica_kind];
-        let was_value_expired =
-            write_checker.check_read_and_detect_expiry(host_and_replica, key, result, clocks)?;
+        let was_value_expired = write_checker.check_read_and_detect_expiry(
+            (host_index, replica),
+            key,
+            result,
+            clocks,
+        )?;
 
         // The read was correct. The coverage report counts reads of expired values.
         if was_value_expired {
@@ -121,27 +130,32 @@ impl CrdtWorld {
         Ok(())
     }
 
-    /// Returns the clock readings that decide whether a read may treat a value as expired.
-    fn read_clocks_for_expiry(
+    /// Returns the times that the simulator needs to judge whether a value may have expired.
+    fn collect_clock_readings(
         &mut self,
         host_index: u8,
         replica_kind: ReplicaKind,
     ) -> ClockReadings {
-        // A value stays expired if a fault sets the clock back. If the clock goes from 900 back to
-        // 500, then `now` is 500, but `expired_until` may still be 900.
+        // We return three times. The first is the current time on this host.
         let now = self.read_clock(host_index).wall;
+
+        // The second is the time up to which the replica may have expired values. It can be later
+        // than `now`: if a fault sets the clock back from 900 to 500, values up to 900 stay
+        // expired.
         let host = &self.hosts[host_index];
         let expired_until = match replica_kind {
-            // A volatile (in-memory) replica tells us up to which time it has expired values.
+            // A volatile (in-memory) replica tracks this time itself.
             ReplicaKind::Volatile => {
                 now.max(host.running_replica(replica_kind).map().expiry_clock())
             }
-            // A durable replica updates that time only after a disk sync, so we use the host's
-            // highest clock reading as an upper bound.
+            // A durable replica's own record lags behind until the next disk sync. It can't have
+            // expired values beyond the highest time that its host's clock has shown, so we use
+            // that time.
             ReplicaKind::Durable => host.highest_clock_reading,
         };
 
-        // Another node with a faster clock may also have expired a value for all replicas.
+        // The third is the highest clock reading on any node, because a node with a fast clock can
+        // expire a value for all replicas.
         ClockReadings { now, expired_until, highest_on_any_node: self.highest_clock_reading }
     }
 }

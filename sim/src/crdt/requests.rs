@@ -21,33 +21,36 @@ use crate::rng::Rng;
 use crate::scenario::Plan;
 use crate::trace::EventKind;
 
-/// Bytes reserved for the operation number at the start of each test value.
+/// Maximum size of the unique number with which each generated test value begins, in bytes.
 const OPERATION_NUMBER_BYTES_MAX: usize = 32;
-/// Largest number of bytes by which a large test value exceeds [`GOSSIP_PUSHED_BYTES_MAX`].
+/// Nodes send values to their peers unasked only up to a size limit. A large test value exceeds
+/// that limit by at most this many bytes.
 const LARGE_VALUE_EXCESS_BYTES_MAX: u64 = 20_000;
-/// Number of large values among a thousand written values.
+/// Chance that a simulated client writes a large value, in parts per thousand.
 const LARGE_PER_THOUSAND: u64 = 15;
-/// Number of large values among a thousand, in runs whose partitions change every few seconds.
+/// Chance per thousand that a client writes a large value, if the network partitions keep changing.
+///
+/// Such simulations test how replicas fetch missing data, and large values must always be fetched.
 const LARGE_PER_THOUSAND_WITH_SHIFTING_PARTITIONS: u64 = 150;
 
 /// Identifies a read or a write of a simulated client.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Operation {
-    /// Number of the operation among those of all clients.
+    /// Sequence number of the operation, unique across all clients.
     pub number: u64,
     pub client_index: u8,
-    /// Whether the operation uses the volatile or the durable replica.
+    /// Selects which of a node's two replicas the operation uses: in memory or on disk.
     pub replica_kind: ReplicaKind,
 }
 
 impl Operation {
-    /// Returns the trace event for a response that reports the success of this operation.
+    /// Returns a trace event that records the success of this operation.
     pub const fn success_event(self) -> EventKind {
         let outcome = "done";
         EventKind::Answer { request: self.number, how: outcome }
     }
 
-    /// Returns the trace event for a response that rejects this operation.
+    /// Returns a trace event that records the rejection of this operation.
     pub const fn rejection_event(self) -> EventKind {
         // The trace shows the outcome "none" for an operation that had no effect.
         let outcome = "none";
@@ -113,7 +116,8 @@ fn random_padding_bytes(plan: &Plan, rng: &mut Rng) -> usize {
         // One value in a thousand is about as large as a value can be. Each value is an operation
         // number followed by the padding, so we leave room for the number.
         0 => VALUE_BYTES_MAX - OPERATION_NUMBER_BYTES_MAX,
-        // A few values are too large for gossip to push, so that peers have to request them.
+        // Nodes send new values to their peers unasked, but only up to a size limit. A few values
+        // exceed that limit by a random amount, so that peers have to request them.
         roll if roll <= large_values_per_thousand(plan) => {
             let excess_bytes = rng.below(LARGE_VALUE_EXCESS_BYTES_MAX);
             GOSSIP_PUSHED_BYTES_MAX + usize::try_from(excess_bytes).expect("fits in usize")
@@ -137,27 +141,27 @@ fn limit_to_send_queue(padding_bytes: usize) -> usize {
     padding_bytes.min(LINK_BYTES_MAX / 2)
 }
 
-/// Returns true in `percent` percent of all calls, at random.
+/// Returns true with the given probability, from 0 (never) to 100 (always).
 const fn percent_chance(percent: u64, rng: &mut Rng) -> bool {
     rng.below(100) < percent
 }
 
-/// Timestamps of the newest writes that a client has seen at its current replica.
+/// Remembers the newest timestamp that a client has seen for each key.
 ///
-/// A client that stays at one replica must never read an older write than before. `Source`
-/// identifies the replica.
+/// While the client stays at one replica, it must never read an older write than before. `Source`
+/// is the type of the replica's id.
 #[derive(Debug)]
 pub(crate) struct SeenStamps<Source> {
-    /// Replica that the client currently uses; None before the client's first operation.
+    /// Id of the replica that the client reads from, or None before the client's first operation.
     source: Option<Source>,
-    /// Timestamp of the newest seen write, by key.
+    /// For each key, the timestamp of the newest write that the client has seen.
     stamps: BTreeMap<QualifiedKey, Stamp>,
 }
 
 impl<Source: PartialEq> SeenStamps<Source> {
-    /// Switches to the replica `source`, and returns the newest timestamp seen there for each key.
+    /// Returns the newest timestamp that the client has seen for each key at the replica `source`.
     ///
-    /// A switch to a different replica clears all timestamps.
+    /// If the client last used a different replica, all timestamps are cleared first.
     pub fn for_source(&mut self, source: Source) -> &mut BTreeMap<QualifiedKey, Stamp> {
         if self.source.as_ref() != Some(&source) {
             self.source = Some(source);
@@ -173,7 +177,7 @@ impl<Source> Default for SeenStamps<Source> {
     }
 }
 
-/// Records that a client has seen a write with this timestamp, unless it has seen a newer write.
+/// Records that a client has seen a write of `key`. Keeps only the newest timestamp for each key.
 pub(crate) fn record_seen_stamp(
     seen: &mut BTreeMap<QualifiedKey, Stamp>,
     key: &QualifiedKey,
@@ -183,8 +187,9 @@ pub(crate) fn record_seen_stamp(
     *newest = stamp.max(*newest);
 }
 
-/// Returns all keys that clients use in a run: one list for the volatile replicas, and one for the
-/// durable replicas.
+/// Returns all keys that the simulated clients use.
+///
+/// The first list is for the in-memory replicas, and the second for the on-disk replicas.
 pub(crate) fn keys_by_replica_kind(plan: &Plan) -> [Vec<QualifiedKey>; 2] {
     // The clients move on to a new group of keys after each `key_life_ms`, unless that is 0.
     let Plan { keys: keys_per_group, key_life_ms, duration_ms, .. } = *plan;

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use super::node_set::NodeSet;
-use super::random_faults::{RESTART_KINDS, keeping_member_id};
+use super::random_faults::{RESTART_KINDS, with_same_member_id};
 use super::rounds::RoundTime;
 use crate::faults::{Fault, FaultKind};
 use crate::rng::Rng;
@@ -20,13 +20,15 @@ use Role::{A, B, C};
 
 /// Smallest cluster in which a predefined sequence of faults (a script) can run.
 pub(super) const SCRIPT_MEMBERS_MIN: usize = 3;
-/// Chance per million that the simulator follows a fault script instead of drawing random faults.
+/// Chance of using a predefined sequence of faults instead of random ones, in parts per million.
 const SCRIPT_PER_MILLION: u32 = 500_000;
-/// Delay until the last nodes learn of a member's removal, in rounds of a few seconds each.
+/// Number of rounds for which some nodes remain unaware that a member was removed.
+///
+/// A round is the few seconds between two changes of the network partitions.
 const LATE_MEMBER_LIST_ROUNDS: u64 = 2;
 /// Possible downtimes of a restarting member, in milliseconds.
 const DOWNTIMES_MS: [u64; 3] = [20, 50, OVERLAPPING_DOWNTIME_MS];
-/// Downtime that is long enough for several restarts to overlap, in milliseconds.
+/// Downtime in milliseconds that is long enough for several nodes to be down at the same time.
 const OVERLAPPING_DOWNTIME_MS: u64 = 300;
 
 // At most one fault begins in a slot, so each kind of fault has its own slot within a round.
@@ -34,7 +36,9 @@ const ISOLATION_SLOT: u64 = 0;
 const MESSAGE_REPLAY_SLOT: u64 = 1;
 const FIRST_RESTART_SLOT: u64 = 2;
 
-/// Placeholder for a member in a fault script. Each use of the script assigns a random member.
+/// Placeholder for a cluster member in a script (a predefined sequence of faults).
+///
+/// Each time that a script runs, a random member plays each role.
 #[derive(Clone, Copy, Debug)]
 enum Role {
     A,
@@ -42,16 +46,17 @@ enum Role {
     C,
 }
 
-/// One step of a predefined fault sequence: the faults of a round that lasts a few seconds.
+/// Faults that a predefined script injects during one round, which lasts a few seconds.
 #[derive(Debug)]
 struct ScriptedRound {
-    /// Member that is disconnected from all other members in this round.
+    /// Role (placeholder) of the member that gets disconnected from all other members.
     isolated: Role,
-    /// Members that restart at the beginning of the round.
+    /// Roles (placeholders) of the members that restart, in order.
     restarting: &'static [Role],
-    /// Member whose messages arrive a second time, after the receiver has restarted or
-    /// changed its member list.
-    replayed_sender: Option<Role>,
+    /// Role (placeholder) of the member whose messages are delivered twice.
+    ///
+    /// The second copy arrives once the receiver has restarted or changed its member list.
+    sender_to_replay: Option<Role>,
     removal: Option<Removal>,
 }
 
@@ -63,25 +68,27 @@ impl ScriptedRound {
     }
 }
 
-/// Scripted removal of a member from the cluster.
+/// Planned removal of a cluster member. A `Role` is a placeholder for a member chosen at random.
 #[derive(Debug)]
 struct Removal {
     removed: Role,
-    /// Members that learn of the removal immediately. The remaining members learn of it much later.
+    /// Roles (placeholders) of the members that learn at once that a member was removed.
+    ///
+    /// All other members learn of it much later.
     informed_at_once: &'static [Role],
 }
 
-/// Returns a step of a fault script whose only fault is to disconnect one member from all others.
+/// Returns a round of faults that only disconnects one member, the one that plays `role`.
 const fn isolate(role: Role) -> ScriptedRound {
-    ScriptedRound { isolated: role, restarting: &[], replayed_sender: None, removal: None }
+    ScriptedRound { isolated: role, restarting: &[], sender_to_replay: None, removal: None }
 }
 
-/// Predefined sequences of faults. Each begins after a round in which all members are connected.
+/// Predefined sequences of faults. Each sequence begins with a fully connected network.
 const SCRIPTS: &[&[ScriptedRound]] = &[
     // B restarts and learns from A, which was isolated. Then A restarts, learns from C, and
     // receives messages that B sent before its restart.
     &[
-        ScriptedRound { replayed_sender: Some(B), ..isolate(A) },
+        ScriptedRound { sender_to_replay: Some(B), ..isolate(A) },
         ScriptedRound { restarting: &[B], ..isolate(C) },
         ScriptedRound { restarting: &[A], ..isolate(B) },
     ],
@@ -99,7 +106,7 @@ const SCRIPTS: &[&[ScriptedRound]] = &[
     // learn of the removal, restarts, and connects to A.
     &[
         ScriptedRound {
-            replayed_sender: Some(C),
+            sender_to_replay: Some(C),
             removal: Some(Removal { removed: A, informed_at_once: &[B] }),
             ..isolate(A)
         },
@@ -119,13 +126,14 @@ const SCRIPTS: &[&[ScriptedRound]] = &[
 #[derive(Debug)]
 pub(super) struct Script {
     rounds: &'static [ScriptedRound],
-    /// Node indexes of all members in random order. The first three play the script's roles A, B
-    /// and C.
+    /// Host indexes of all members in random order. The first three stand in for `Role::A`, B and
+    /// C.
     shuffled_members: Vec<u8>,
 }
 
 impl Script {
-    /// Picks a random fault script, and assigns its roles to random members.
+    /// Picks one of the predefined fault sequences at random, and chooses the members that it
+    /// affects.
     ///
     /// Returns None in half of all cases, and always if the cluster has too few members.
     pub fn draw(member_hosts: &BTreeSet<u8>, rng: &mut Rng) -> Option<Self> {
@@ -137,9 +145,10 @@ impl Script {
         Some(Self { rounds, shuffled_members: shuffle(member_hosts, rng) })
     }
 
-    /// Returns the fault that the script prescribes for this point in time, or None.
+    /// Returns the fault that this predefined sequence injects at `time`, if any.
     pub fn fault_at(&self, time: RoundTime, rng: &mut Rng) -> Option<Fault> {
-        // A script lists the faults for a few rounds, each of which lasts several seconds.
+        // This script is a predefined sequence of faults. It consists of rounds of a few seconds,
+        // and names the affected members by placeholders (roles).
         let round = self.round_at(time)?;
         let round_ms = time.round_ms();
 
@@ -150,7 +159,7 @@ impl Script {
         match time.slot {
             ISOLATION_SLOT => Some(self.isolation_fault(round.isolated, round_ms)),
             MESSAGE_REPLAY_SLOT => {
-                round.replayed_sender.map(|sender| self.message_replay_fault(sender, round_ms))
+                round.sender_to_replay.map(|sender| self.message_replay_fault(sender, round_ms))
             }
             slot if slot == removal_slot => {
                 round.removal.as_ref().map(|removal| self.removal_fault(removal, round_ms))
@@ -161,7 +170,9 @@ impl Script {
         }
     }
 
-    /// Returns the current round of the script, or None before the first and after the last round.
+    /// Returns the faults planned for the few seconds (round) that contain `time`.
+    ///
+    /// Returns None if this fault sequence has not begun yet, or is over.
     fn round_at(&self, time: RoundTime) -> Option<&ScriptedRound> {
         // The script begins when the network becomes partitioned.
         self.rounds.get(time.rounds_since_partitions_began()?)
@@ -179,17 +190,18 @@ impl Script {
         Fault::new(FaultKind::Partition).with_links(cut_links).lasting(duration_ms)
     }
 
-    /// Returns a fault that delivers each message of a sender again after the receiver's restart.
+    /// Returns a fault that duplicates all messages of one sender.
+    ///
+    /// Each duplicate is held back until the node that it is addressed to restarts.
     fn message_replay_fault(&self, sender_role: Role, duration_ms: u64) -> Fault {
         let sender = self.host_with_role(sender_role);
         Fault::new(FaultKind::Straggle).at(sender).lasting(duration_ms).with_held_copies()
     }
 
-    /// Returns a fault that removes a member, while some nodes learn of the removal only much
-    /// later.
+    /// Returns a fault that removes a member. Some nodes learn of the removal only much later.
     fn removal_fault(&self, removal: &Removal, round_ms: u64) -> Fault {
-        // The script removes one member, and informs only some of the hosts at once. It names
-        // members by their roles, so we look up the host that plays each role.
+        // `removal` names members by placeholders (roles), such as "member A". Look up the real
+        // hosts: the one to remove, and the ones that learn of the removal at once.
         let removed_host = self.host_with_role(removal.removed);
         let hosts_informed_at_once: NodeSet =
             removal.informed_at_once.iter().map(|role| self.host_with_role(*role)).collect();
@@ -203,18 +215,21 @@ impl Script {
             .lasting(fault_duration_ms)
     }
 
-    /// Returns a fault that restarts the member with this role.
+    /// Returns a fault that restarts one member. `role` selects the member.
     fn restart_fault(&self, role: Role, round: &ScriptedRound, rng: &mut Rng) -> Fault {
-        // If several members restart, all must be down before the first one returns.
+        // If several members restart in this round, all must be down before the first one returns.
         let must_overlap = round.restarting.len() > 1;
         let down_ms = if must_overlap { OVERLAPPING_DOWNTIME_MS } else { rng.pick(&DOWNTIMES_MS) };
+
+        // Pick the kind of restart, and a seed that decides which unsynced data survives the crash.
+        // `role` is a placeholder for the member, so we look up the real host.
         let kind = rng.pick(&RESTART_KINDS);
         let host_index = self.host_with_role(role);
         let restart = Fault::new(kind).at(host_index).with_crash_seed(rng.next()).lasting(down_ms);
 
         // A node that loses its disk in a restart sometimes gets a new member id. We rule that out,
-        // because later faults of the script may be aimed at the same member.
-        keeping_member_id(restart)
+        // because later faults in this sequence may be aimed at the same member.
+        with_same_member_id(restart)
     }
 }
 
@@ -235,7 +250,7 @@ mod tests {
     const MEMBERS: [u8; 4] = [1, 3, 4, 6];
     const DRAWS: usize = 100;
 
-    /// Calls `Script::draw` many times, and returns all fault scripts that it picked.
+    /// Tries `DRAWS` times to pick a predefined fault sequence, and returns all that were picked.
     fn draw_scripts(members: &[u8]) -> Vec<Script> {
         let members = members.iter().copied().collect();
         let mut rng = Rng::new(1);

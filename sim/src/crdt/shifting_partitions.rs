@@ -17,13 +17,15 @@ use super::inject::SlotId;
 use super::members::MEMBERS_MIN;
 use super::node_set::NodeSet;
 use super::random_faults::{RESTART_KINDS, draw_raft_cluster_fault, randomize_clock_step};
-use super::rounds::{ROUNDS_PER_CYCLE, RoundTime, partition_duration_ms};
+use super::rounds::{ROUNDS_PER_CYCLE, RoundTime, round_duration_ms};
 use super::scripted_faults::{SCRIPT_MEMBERS_MIN, Script};
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::Rng;
 use crate::world::link;
 
-/// Faults that may begin at any time, because they neither cut links nor stop nodes.
+/// Faults that neither cut links nor stop nodes, and so can't disturb the planned partitions.
+///
+/// These faults may begin at any time. Partitions and restarts follow a fixed schedule.
 const BACKGROUND_KINDS: [FaultKind; 5] = [
     FaultKind::Pause,
     FaultKind::SlowLink,
@@ -31,21 +33,25 @@ const BACKGROUND_KINDS: [FaultKind; 5] = [
     FaultKind::DiskFull,
     FaultKind::ClockDrift,
 ];
-/// Chance per million that a node restarts, for each of the four rounds of the partition pattern.
+/// Chance per million that a node restarts, in each round of the network's cycle.
+///
+/// The network is connected in round 0, and partitioned differently in each of rounds 1 to 3.
 const RESTART_CHANCE_BY_ROUND: [u32; ROUNDS_PER_CYCLE] = [0, 0, 900_000, 500_000];
-/// Chance per million that a node's messages arrive late, for each of the four rounds of
-/// the partition pattern.
+/// Chance per million that a node's messages arrive late, in each round of the network's cycle.
+///
+/// The network is connected in round 0, and partitioned differently in each of rounds 1 to 3.
 const LATE_MESSAGES_PER_MILLION: [u32; ROUNDS_PER_CYCLE] = [0, 600_000, 200_000, 200_000];
 /// Downtimes of a restarting node in milliseconds. 50 is listed twice, to be picked twice as often.
 const DOWNTIMES_MS: [u64; 4] = [20, 50, 50, 300];
-/// Shortest time for which the messages of a node are held back, in milliseconds.
+/// Shortest period during which the simulator withholds a node's messages, in milliseconds.
 const LATE_MESSAGES_MS_MIN: u64 = 300;
-/// Chance per million that a member is added or removed between two changes of the network
-/// partitions.
+/// Chance per million that the simulator adds or removes a member. It decides every few seconds.
 const MEMBERSHIP_CHANGE_PER_MILLION: u32 = 250_000;
 /// Chance per million that a membership change removes a member instead of adding one.
 const REMOVAL_PER_MILLION: u32 = 500_000;
-/// Salt that makes the choice of a fault script independent of the other random choices of a run.
+/// Value mixed into the random seed when we pick a predefined sequence of faults (a script).
+///
+/// It makes this choice independent of other random choices.
 const SCRIPT_SALT: u64 = 0x57a6e << 32;
 
 // At most one fault begins in a slot, so each kind of fault has its own slot within a round.
@@ -55,21 +61,22 @@ const LATE_MESSAGES_SLOT: u64 = 2;
 const MEMBERSHIP_CHANGE_SLOT: u64 = 3;
 
 impl CrdtWorld {
-    /// Chooses the fault that begins now in a run whose partitions change every few seconds.
+    /// Chooses the next fault, if any, for a simulation whose network partitions keep changing.
     pub(super) fn choose_fault_with_shifting_partitions(
         &mut self,
         time_slot_id: SlotId,
     ) -> Option<Fault> {
-        // Each time that the network becomes partitioned, we decide whether the coming faults are
-        // random or follow a script (a predefined sequence of faults).
-        let time = self.time_in_partition_schedule();
+        // In this kind of run, the network alternates between being connected and being
+        // partitioned. Each time that it becomes partitioned, we decide whether the coming faults
+        // are random or follow a script (a predefined sequence of faults).
+        let time = self.current_round_and_slot();
         if time.is_start_of_partitions() {
             self.fault_script = self.draw_script(time);
         }
 
         let chooser = FaultChooser {
             time,
-            partition_duration_ms: partition_duration_ms(&self.run.plan),
+            round_duration_ms: round_duration_ms(&self.run.plan),
             rates: &self.run.rates,
             script: self.fault_script.as_ref(),
             member_hosts: &self.member_hosts,
@@ -80,8 +87,8 @@ impl CrdtWorld {
         self.run.choices.choose_fault(time_slot_id, |rng| chooser.draw(rng))
     }
 
-    /// Returns the current time, as a round and a slot within that round.
-    fn time_in_partition_schedule(&self) -> RoundTime {
+    /// Returns the current simulated time, counted in rounds of a few seconds and slots of 100 ms.
+    fn current_round_and_slot(&self) -> RoundTime {
         RoundTime::new(&self.run.plan, self.run.slots)
     }
 
@@ -97,12 +104,12 @@ impl CrdtWorld {
 /// Picks a random fault for one 100 ms time slot, based on the current state of the cluster.
 struct FaultChooser<'a> {
     time: RoundTime,
-    /// Time between two changes of the network partitions, in milliseconds.
-    partition_duration_ms: u64,
+    /// Length of a round in milliseconds. The network partitions change after each round.
+    round_duration_ms: u64,
     rates: &'a Rates,
     script: Option<&'a Script>,
     member_hosts: &'a BTreeSet<u8>,
-    /// Number of simulated computers, including spare ones that run no member.
+    /// Number of simulated computers, including the spare ones that are kept for future members.
     host_count: u8,
 }
 
@@ -111,22 +118,28 @@ impl FaultChooser<'_> {
         self.draw_round_fault(rng).or_else(|| self.draw_background_fault(rng))
     }
 
-    /// Picks the partition, restart, message delay or membership change that begins now, or None.
+    /// Picks the fault that is scheduled for this point in the current round, or None.
+    ///
+    /// A round lasts a few seconds. It may bring a partition, a restart, delayed messages and a
+    /// membership change.
     fn draw_round_fault(&self, rng: &mut Rng) -> Option<Fault> {
-        // Time is divided into rounds of a few seconds, and each round into short slots. In a
-        // partitioned round, a script (a predefined sequence of faults) may replace random faults.
+        // The network is either connected or partitioned for a whole round, which lasts a few
+        // seconds. While it is partitioned, a script (a predefined sequence of faults) may dictate
+        // the faults.
         let is_partitioned = self.time.is_in_partitioned_round();
         if is_partitioned && let Some(script) = self.script {
             return script.fault_at(self.time, rng);
         }
 
-        // Scripts need a minimum number of members. If the cluster has shrunk below that, we add a
-        // member while the network is connected.
+        // While the network is connected, we prepare for the next script, which needs a minimum
+        // number of members. If there are too few, we add one in the time slot that is set aside
+        // for membership changes.
         let has_too_few_members = self.member_hosts.len() < SCRIPT_MEMBERS_MIN;
         if !is_partitioned && has_too_few_members && self.time.slot == MEMBERSHIP_CHANGE_SLOT {
             return self.draw_addition(rng);
         }
 
+        // Otherwise, the fault is random.
         self.draw_fault_for_current_slot(rng)
     }
 
@@ -140,7 +153,7 @@ impl FaultChooser<'_> {
             PARTITION_SLOT if self.time.is_in_partitioned_round() => {
                 let cut_links = links_to_cut(&members, self.time.round);
                 let partition = Fault::new(FaultKind::Partition).with_links(cut_links);
-                Some(partition.lasting(self.partition_duration_ms))
+                Some(partition.lasting(self.round_duration_ms))
             }
             RESTART_SLOT => self.draw_restart(&members, random_member, rng),
             LATE_MESSAGES_SLOT => self.draw_late_messages(random_member, rng),
@@ -149,8 +162,7 @@ impl FaultChooser<'_> {
         }
     }
 
-    /// Picks a random fault that leaves the partitions unchanged: a pause, slow link, disk or clock
-    /// fault.
+    /// Picks a random fault that neither cuts links nor stops nodes, such as a slow disk, or None.
     fn draw_background_fault(&self, rng: &mut Rng) -> Option<Fault> {
         let fault = draw_raft_cluster_fault(self.rates, self.host_count, rng)?;
         match fault.kind {
@@ -160,11 +172,8 @@ impl FaultChooser<'_> {
         }
     }
 
-    /// May pick a member to restart, among those that the new partitions connect to a different
-    /// peer.
-    ///
-    /// The caller passes a `random_number` that it has drawn anyway, because another draw would
-    /// change the runs of existing seeds.
+    /// Decides at random whether a member restarts now. Returns the fault that restarts it, or
+    /// None.
     fn draw_restart(&self, members: &[u8], random_number: u8, rng: &mut Rng) -> Option<Fault> {
         // Time is divided into rounds that repeat in a cycle. Each round of the cycle has its own
         // chance of a restart.
@@ -174,26 +183,32 @@ impl FaultChooser<'_> {
         }
 
         // Pick the kind of restart (for example with an empty disk), the downtime and the member.
+        // For the member, we reuse the caller's random number, because another draw would change
+        // what existing seeds do.
         let kind = rng.pick(&RESTART_KINDS);
         let down_ms = rng.pick(&DOWNTIMES_MS);
         let member = pick_member_to_restart(members, self.time.round, random_number)?;
+
+        // The crash seed decides the details of the crash, such as which unsynced data survives.
         let crash_seed = rng.next();
         Some(Fault::new(kind).at(member).with_crash_seed(crash_seed).lasting(down_ms))
     }
 
     /// Decides at random whether to delay a node's messages until their receivers restart.
-    /// Returns that fault.
+    ///
+    /// Returns the fault that delays the messages, or None.
     fn draw_late_messages(&self, sender: u8, rng: &mut Rng) -> Option<Fault> {
         let should_delay = rng.chance(LATE_MESSAGES_PER_MILLION[self.time.round_in_cycle()]);
         if !should_delay {
             return None;
         }
-        let duration_ms = rng.between(LATE_MESSAGES_MS_MIN, self.partition_duration_ms);
+        let duration_ms = rng.between(LATE_MESSAGES_MS_MIN, self.round_duration_ms);
         Some(Fault::new(FaultKind::Straggle).at(sender).lasting(duration_ms))
     }
 
-    /// Decides at random whether to remove `member`, add a new member, or do neither. Returns that
-    /// fault.
+    /// Decides at random whether to remove `member`, add a new member, or do neither.
+    ///
+    /// The simulator injects membership changes as faults, so the result is a `Fault`.
     fn draw_membership_change(&self, member: u8, rng: &mut Rng) -> Option<Fault> {
         let should_change = rng.chance(MEMBERSHIP_CHANGE_PER_MILLION);
         if !should_change {
@@ -207,8 +222,9 @@ impl FaultChooser<'_> {
         self.draw_addition(rng)
     }
 
-    /// Returns a fault that adds a member on a random spare computer, or None if there is no spare
-    /// one.
+    /// Picks a random spare computer for a new member, or returns None if there is no spare one.
+    ///
+    /// The simulator injects membership changes as faults, so the result is a `Fault`.
     fn draw_addition(&self, rng: &mut Rng) -> Option<Fault> {
         let is_spare = |host_index: &u8| !self.member_hosts.contains(host_index);
         let spare_hosts: Vec<_> = (0..self.host_count).filter(is_spare).collect();
@@ -219,7 +235,9 @@ impl FaultChooser<'_> {
     }
 }
 
-/// Picks a member whose partner has just changed, or None if there is no such member.
+/// Picks a member to restart, among those that can now reach a different peer than before.
+///
+/// Returns None if there is no such member.
 fn pick_member_to_restart(members: &[u8], round: usize, random_number: u8) -> Option<u8> {
     // In each round, the partitions let a member reach only one other member, its partner. We
     // restart a member that has just changed partners, to provoke this sequence: the member learns
@@ -227,7 +245,7 @@ fn pick_member_to_restart(members: &[u8], round: usize, random_number: u8) -> Op
     // deleted value from its new partner.
     let candidates = members_with_new_partners(members, round);
 
-    // The random number decides between the first two candidates.
+    // Any candidate will do, so we simply toss a coin between the first two.
     let prefers_second = random_number % 2 == 1;
     match candidates[..] {
         [] => None,
@@ -236,10 +254,9 @@ fn pick_member_to_restart(members: &[u8], round: usize, random_number: u8) -> Op
     }
 }
 
-/// Returns the members that have a partner both in this round and in the previous round.
+/// Returns the members that have just switched from one partner to another.
 ///
-/// A partner is the only peer that the network partitions let a member reach. It changes each
-/// round.
+/// In each round, the network partitions let a member reach only one peer, its partner.
 fn members_with_new_partners(members: &[u8], round: usize) -> Vec<u8> {
     // If the number of members is odd, one member has no partner in each round.
     let previous = partners(members, round - 1);
@@ -249,9 +266,9 @@ fn members_with_new_partners(members: &[u8], round: usize) -> Vec<u8> {
     members.iter().copied().filter(has_partner_in_both).collect()
 }
 
-/// Returns the links to cut, so that the network falls apart into pairs of members.
+/// Returns the network links to cut, so that each member can reach at most one other member.
 ///
-/// Each value of `round` gives different pairs. The result has one bit for each link.
+/// Each value of `round` pairs the members differently. The links are returned as a bit set.
 fn links_to_cut(members: &[u8], round: usize) -> u64 {
     let mut links_within_pairs = 0;
     for (member, partner) in partners(members, round) {

@@ -15,20 +15,23 @@ use crate::invariants::ReplicaChanges;
 /// Version number of the member list with which a cluster begins.
 const FIRST_MEMBER_LIST_EPOCH: u64 = 1;
 
-/// Counters of a replica at the simulator's last check. The next check compares them to detect
-/// changes.
+/// Copy of a replica's status and counters, from the last time that the simulator checked it.
+///
+/// The simulator compares the copy with the current values to detect changes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ReplicaCounters {
     has_joined: bool,
     dropped_tombstones: u64,
     /// Number of writes rejected because their timestamps were in the future.
     rejected_future_writes: u64,
-    /// Number of the replica's latest attempt to fetch missing data, or 0 before the first attempt.
+    /// Id of the replica's latest exchange, or 0 before the first one.
+    ///
+    /// In an exchange, a replica fetches missing writes from a peer.
     exchange_number: u64,
 }
 
 impl ReplicaCounters {
-    /// Copies the counters from the current status of the replica.
+    /// Updates this copy from the replica's current status.
     const fn update(&mut self, status: &Status) {
         self.has_joined = status.has_joined;
         self.dropped_tombstones = status.dropped;
@@ -43,8 +46,8 @@ impl ReplicaCounters {
 }
 
 impl CrdtWorld {
-    /// Notes for the coverage report if the sender and the receiver of a message use different
-    /// member lists.
+    /// Counts a message in the coverage report if its sender and receiver use different member
+    /// lists.
     pub(super) fn count_member_list_mismatch(&mut self, packet: &Packet) {
         let ReplicaHeader { sender_incarnation, member_list_epoch: sender_epoch, .. } =
             packet.header;
@@ -55,10 +58,11 @@ impl CrdtWorld {
         }
     }
 
-    /// Records an outgoing exchange request for the coverage report.
-    pub(super) fn track_fetch_of_missing_writes(&mut self, request: &Packet) {
+    /// Records a replica's request for missing writes, so that we can measure the test coverage.
+    pub(super) fn record_exchange_request(&mut self, request: &Packet) {
         // A replica fetches missing writes from a peer in an exchange: a numbered series of
-        // requests and responses. Remember which exchange the requesting replica is in.
+        // requests and responses. We remember the exchange's number, so that we notice if the
+        // replica starts over with a new exchange.
         let requesting_host = &mut self.hosts[request.sender()];
         let counters = requesting_host.counters_mut(request.replica_kind());
         counters.exchange_number = request.header.exchange_number;
@@ -69,10 +73,9 @@ impl CrdtWorld {
         }
     }
 
-    /// Notes for the coverage report which rare cases occurred when a replica received requested
-    /// data.
+    /// Counts the rare situations that arise when a replica receives writes that it has requested.
     ///
-    /// `before` contains the counters of the replica before it handled the answer.
+    /// `before` contains the replica's counters from before it handled the answer.
     pub(super) fn count_exchange_situations(&mut self, answer: &Packet, before: ReplicaCounters) {
         // In an exchange, a replica copies the writes that it lacks from a peer. Compare its
         // counters before and after one answer, and count rare cases for the coverage report.
@@ -90,15 +93,15 @@ impl CrdtWorld {
             coverage.count_situation(Situation::JoinedWithEveryone);
         }
 
-        // The answer can make the replica drop a tombstone, if the peer has already dropped its
-        // own.
+        // The answer can show that the peer no longer keeps the tombstone of a deleted key. The
+        // replica then drops its own tombstone too.
         let has_dropped_tombstone = after.dropped_tombstones > before.dropped_tombstones;
         if has_dropped_tombstone {
             coverage.count_situation(Situation::DroppedInExchange);
         }
 
-        // The answer can force the replica to restart its exchange. We ignore a joining replica,
-        // because it begins a new exchange with each peer anyway.
+        // The answer can force the replica to start its exchange over. We don't count a joining
+        // replica: it may fetch from several peers in turn, so a new exchange is normal for it.
         if before.has_joined && after.has_restarted_exchange_since(before) {
             coverage.count_situation(Situation::ExchangeBegunAnew);
         }
@@ -109,8 +112,8 @@ impl CrdtWorld {
         }
     }
 
-    /// Notes for the coverage report if a replica has just dropped a tombstone, or rejected a write
-    /// with a future timestamp.
+    /// Counts two rare situations in a replica: a dropped tombstone, and a rejected future
+    /// timestamp.
     pub(super) fn count_replica_situations(
         &mut self,
         host_index: u8,
@@ -154,8 +157,8 @@ impl CrdtWorld {
         }
     }
 
-    /// Notes for the coverage report if a node sees a failed peer alive again.
-    pub(super) fn count_peer_recovery_for_test_coverage(&mut self, host_index: u8) {
+    /// Counts how often a node finds that a peer has recovered from a failure.
+    pub(super) fn count_peer_recovery(&mut self, host_index: u8) {
         let host = &mut self.hosts[host_index];
         let Some(node) = &host.node else { return };
         let failed_now: NodeSet = node

@@ -25,39 +25,42 @@ use crate::invariants::{Violation, disk_does_not_open, start_violation};
 use crate::names::NodeName;
 use crate::world::{RARE_OPERATION_FAULT_FACTOR, arm_disk_fault, disk_after_failed_open};
 
-/// Multiplier for the disk fault rates while a node starts. Starts are rare, and would otherwise
-/// seldom fail.
+/// Multiplier for the chance of an injected disk fault while a node is starting.
+///
+/// Nodes start only rarely, so we would otherwise see few failures during startup.
 const START_FAULT_RATE_FACTOR: u32 = RARE_OPERATION_FAULT_FACTOR;
-/// Time until a failed start is repeated, in microseconds.
+/// Delay before a node that failed to start tries again, in microseconds.
 const START_RETRY_US: u64 = 500_000;
 /// Shortest time until a started node receives the newest member list, in microseconds.
 const LIST_DELAY_US_MIN: u64 = 10_000;
 /// Longest time until a started node receives the newest member list, in microseconds.
 const LIST_DELAY_US_MAX: u64 = 3_000_000;
-/// Placeholder for a replica's previous incarnation number, if the replica starts without saved
-/// data.
+/// Incarnation number that means "no earlier data".
+///
+/// A replica gets a higher incarnation number each time that it loses its data.
 const NO_INCARNATION: Incarnation = Incarnation(0);
 
-/// Log of the durable replica, as a starting node finds it on disk.
+/// Data that a starting node has recovered from the snapshot and the log on its disk.
 #[derive(Default)]
 struct ReplicaLog {
-    /// State of the replica, or None if the disk was empty.
+    /// Replica state that was loaded from disk, or None if the disk was empty.
     saved_state: Option<SavedState>,
-    /// Difference between the log index of a saved record and the number of that record.
+    /// Offset that converts the replica's own number for a change to that change's index in the
+    /// log.
     index_offset: u64,
     /// Index of the last log entry, or 0 if the disk was empty.
     last_index: u64,
 }
 
-/// Source of the data with which a durable replica starts.
+/// Where a starting node gets its persistent data from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DataSource {
     /// The disk contains all data that the replica had before the restart.
     IntactDisk,
     EmptyDisk,
-    /// The replica is restored from an old snapshot.
+    /// The node is restored from a backup, which may lack recent writes.
     Backup,
-    /// The disk failed before the restart, so some data may be missing.
+    /// The disk reported an error while the node last ran, so some data may be missing.
     FailedDisk,
 }
 
@@ -93,7 +96,9 @@ impl CrdtWorld {
         }
     }
 
-    /// Decides at random whether an access to `files` fails during this start. Returns that fault.
+    /// Decides at random whether to inject a disk fault while a node starts.
+    ///
+    /// Returns the injected fault, or None.
     fn maybe_inject_start_fault(&mut self, host_index: u8, files: &mut MemDisk) -> Option<Fault> {
         // The random choice is tied to the id of this start attempt, so that a replay repeats it.
         let start_id = self.current_start_id(host_index);
@@ -102,8 +107,8 @@ impl CrdtWorld {
         Some(fault)
     }
 
-    /// Returns the id of a node's current start attempt, from which the attempt's random choices
-    /// are derived.
+    /// Returns an id for a node's current attempt to start. The id seeds the attempt's random
+    /// choices.
     fn current_start_id(&self, host_index: u8) -> Subject {
         let start_count = self.hosts[host_index].start_count;
         Subject::Start { node: host_index, n: u32::try_from(start_count).expect("fits in u32") }
@@ -117,15 +122,17 @@ impl CrdtWorld {
         files_before_open: MemDisk,
         injected_fault: Option<Fault>,
     ) -> Result<(), Violation> {
-        // It's fine for the open to fail on a failed or full disk. Any other error means that the
-        // storage could not recover its own data after a crash, which is a bug.
+        // Opening may fail with an IO error (`Disk`), on a full disk (`Full`), or because of an
+        // earlier disk error (`Failed`). Any other error means that the storage could not recover
+        // its own data after a crash, which is a bug.
         let is_disk_failed_or_full =
             matches!(error, StorageError::Disk(_) | StorageError::Full(_) | StorageError::Failed);
         if !is_disk_failed_or_full {
             return Err(disk_does_not_open(host_index, error));
         }
 
-        // The failed open may have left partial writes, which the next start must cope with.
+        // The failed open may have left partial writes, which the next start must cope with. We
+        // reconstruct these files by repeating the failure on our copy from before the open.
         let files = self.files_after_failed_open(files_before_open, injected_fault);
         self.retry_start(host_index, files);
         Ok(())
@@ -157,18 +164,22 @@ impl CrdtWorld {
         self.trace_failed_start(host_index);
     }
 
-    /// Starts a node with the data in its opened storage. Retries later if the disk fails.
+    /// Starts a node from the data that was found on its disk. Retries later if the disk fails.
     fn start_from_storage(
         &mut self,
         host_index: u8,
         mut storage: Storage<MemDisk>,
         mut disk_contents: Recovered,
     ) -> Result<(), Violation> {
-        // Rebuild the replicas from the metadata and the log that the storage has found on disk.
+        // Read the metadata and the log, and determine the source of the node's data: an intact,
+        // empty or failed disk, or a backup.
         let mut metadata = self.recover_metadata(host_index, &mut disk_contents)?;
         let mut log = self.recover_log(host_index, disk_contents)?;
-        let source = self.data_source(host_index, &metadata, &log);
-        let replicas = self.create_replicas(host_index, &metadata, source, log.saved_state.take());
+        let source = self.determine_data_source(host_index, &metadata, &log);
+
+        // Move the state that we found in the log into the node's new replicas.
+        let saved_state = log.saved_state.take();
+        let replicas = self.create_replicas(host_index, &metadata, source, saved_state);
 
         // Save the state with which the node starts. If the disk fails, the start has failed too:
         // we discard whatever was not synced, and try again later.
@@ -201,7 +212,8 @@ impl CrdtWorld {
             metadata.member_list = self.member_list.clone();
         }
 
-        // To test the simulator itself, a special build can bring back an old member list.
+        // To prove that the simulator finds bugs, a test build can switch on a deliberate one here.
+        // The bug replaces the member list with an outdated one.
         self.apply_deliberate_bug_if_active(host_index, &mut metadata);
         Ok(metadata)
     }
@@ -229,8 +241,9 @@ impl CrdtWorld {
         let mut state =
             self.decode_snapshot(&snapshot).map_err(|error| damaged_disk(host_index, &error))?;
 
-        // The replica numbers its changes (records), and the log stores each record at its number
-        // plus a fixed offset. If the snapshot ends with record 5 at index 105, the offset is 100.
+        // Each log entry holds one record, which is a numbered change to the replica. Record
+        // numbers start over after a data loss, but log indexes keep growing, so the two differ by
+        // an offset. If the snapshot ends with record 5 at index 105, the offset is 100.
         let last_record_number = state.last_record_number();
         let index_offset = snapshot_meta.index - last_record_number;
 
@@ -247,7 +260,7 @@ impl CrdtWorld {
         SavedState::decode(snapshot, self.run.plan.clock_bound_ms)
     }
 
-    fn data_source(
+    fn determine_data_source(
         &self,
         host_index: u8,
         metadata: &ReplicaMetadata,
@@ -264,7 +277,8 @@ impl CrdtWorld {
         }
     }
 
-    /// Creates the volatile and the durable replica of a starting node.
+    /// Creates the two replicas of a starting node: one in memory (volatile) and one on disk
+    /// (durable).
     fn create_replicas(
         &self,
         host_index: u8,
@@ -295,30 +309,34 @@ impl CrdtWorld {
             // Otherwise, the replica may lack writes. It must start over, and fetch the missing
             // data from other members.
             (_, state_on_disk) => {
-                self.start_replica_over(host_index, options, source, state_on_disk)
+                self.begin_new_incarnation(host_index, options, source, state_on_disk)
             }
         }
     }
 
-    fn start_replica_over(
+    fn begin_new_incarnation(
         &self,
         host_index: u8,
         options: StartOptions,
         source: DataSource,
         state_on_disk: Option<SavedState>,
     ) -> Replica {
-        // An incarnation is one life of a replica, between two losses of data. The new replica may
-        // reuse saved data only if that data is from its last incarnation.
+        // An incarnation is one life of a replica, between two losses of data. The state on disk
+        // tells us which incarnation has just ended.
         let last_incarnation =
             state_on_disk.as_ref().map_or(NO_INCARNATION, |state| state.author().incarnation);
 
-        // If the node is restored from a backup, the backup replaces the state on disk.
+        // If the node is restored from a backup, we start from the backup instead of the state on
+        // disk.
         let saved_state = if source == DataSource::Backup {
             let backup = self.hosts[host_index].disk.backup.as_ref();
             backup.and_then(|bytes| self.decode_snapshot(bytes).ok())
         } else {
             state_on_disk
         };
+
+        // `begin` reuses the saved state only if it is from the last incarnation. An older backup
+        // could bring back values that were deleted long ago.
         Replica::begin(options, saved_state, last_incarnation)
     }
 
@@ -332,11 +350,12 @@ impl CrdtWorld {
         let plan = &self.run.plan;
         StartOptions {
             member: host.member_id(),
-            // The number of this start, by which peers tell it from earlier starts.
+            // A restart counter, which lets peers tell this process from the node's earlier
+            // processes.
             number: host.start_count,
             members: metadata.member_list.clone(),
-            // Timestamps below the saved limit are reserved, because earlier starts may have used
-            // them. The replica continues above the limit, and so never repeats a timestamp.
+            // Earlier processes may have used any timestamp below the saved limit. The replica
+            // resumes at the limit, and so never repeats a timestamp.
             reserved: metadata.timestamp_limit,
             is_durable: replica_kind == ReplicaKind::Durable,
             options: Options {
@@ -347,7 +366,7 @@ impl CrdtWorld {
         }
     }
 
-    /// Records where a started replica got its data, for the coverage report and for the checks.
+    /// Counts where a starting node got its data from, and records any loss of data.
     fn record_data_source(&mut self, host_index: u8, source: DataSource) {
         // The coverage report counts how often a durable replica starts from each source of data.
         match source {
@@ -370,16 +389,16 @@ impl CrdtWorld {
         }
     }
 
-    /// Starts the process of a node with its two replicas.
+    /// Starts a node's process with its in-memory replica and its on-disk replica.
     ///
-    /// `last_log_index` is the last index that the disk contained before the start.
+    /// `last_log_index` is the index of the last log entry that the node found on disk.
     fn start_process(
         &mut self,
         host_index: u8,
         replicas: PerReplica<Replica>,
         last_log_index: u64,
     ) -> Result<(), Violation> {
-        // Forget everything about the previous process.
+        // Reset the host's state, which still belongs to the previous process.
         let host = &mut self.hosts[host_index];
         host.cancel_process_events();
         host.disk.queue = DiskQueue::default();
@@ -393,9 +412,11 @@ impl CrdtWorld {
         self.hosts[host_index].node = Some(self.create_node(host_index, replicas, node_seed));
         self.trace_start(host_index, node_seed, last_log_index);
 
-        // Deliver old messages that were meant for the previous process. The member list may have
-        // changed while the node was down, so we also send the node the newest list.
+        // Old messages may still be in the network. We deliver some now, to test that they don't
+        // confuse the new process. The node's seed also determines which ones arrive.
         self.release_messages_after_restart(host_index, node_seed);
+
+        // The member list may have changed while the node was down, so we send it the newest list.
         self.schedule_delivery_of_newest_member_list(host_index, start_id);
         self.handle_node_outputs(host_index)
     }
@@ -445,7 +466,8 @@ impl CrdtWorld {
 }
 
 impl HostDisk {
-    /// Puts the storage of a started node to use, with the metadata and the log that it contains.
+    /// Keeps the storage that a starting node has opened, along with its metadata and its log
+    /// offset.
     fn attach_storage(
         &mut self,
         storage: Storage<MemDisk>,
@@ -456,14 +478,16 @@ impl HostDisk {
         self.metadata = metadata;
         self.log_index_offset = log.index_offset;
 
-        // If the node was meant to restore a backup, this start has done so.
+        // A request to restore a backup applies only once, and the caller has already carried it
+        // out.
         self.should_restore_backup = false;
     }
 }
 
 /// Returns true if the deliberate bug `restarted replica uses an old member list` is active.
 ///
-/// The bug is in the simulator, because the caller of the engine must save the member list.
+/// The engine leaves saving the member list to its caller. Here the caller is the simulator, so the
+/// simulator contains this bug.
 fn is_old_member_list_bug_active() -> bool {
     #[cfg(feature = "mutants")]
     return plimsoll::mutant::is_active("restarted replica uses an old member list");
@@ -484,7 +508,10 @@ fn damaged_disk(host_index: u8, error: &dyn Display) -> Violation {
     ))
 }
 
-/// Saves the log and the metadata with which a node starts, and updates both to match the disk.
+/// Saves a starting node's state to disk. A node that may have lost data begins a new log.
+///
+/// In that case, this function also adjusts the index offset in `log`, and clears the disk failure
+/// flag in `metadata`.
 fn save_start_state(
     storage: &mut Storage<MemDisk>,
     source: DataSource,
@@ -508,15 +535,17 @@ fn replace_log(
     replica: &Replica,
     log: &mut ReplicaLog,
 ) -> Result<(), StorageError> {
-    // The replica starts over, so its old log no longer applies. Log indexes must never go back, so
-    // we offset all new indexes past the end of the old log.
+    // The replica starts over, and numbers its changes from the beginning again. Log indexes must
+    // never go back, so we add an offset to these numbers that takes them past the end of the old
+    // log.
     log.index_offset = log.last_index + 1;
 
     // The new log begins with a snapshot of the replica.
     let (meta, bytes) = encode_snapshot(replica, log.index_offset);
     storage.save_snapshot(meta, &bytes)?;
 
-    // Reset the log: drop all entries, and continue directly after the snapshot.
+    // Write a batch that resets the log. It drops all entries, and makes the log continue directly
+    // after the snapshot's position.
     let snapshot_position = (meta.index, meta.term);
     storage.write(&Batch { reset: Some(snapshot_position), ..Batch::default() })?;
     storage.sync()?;

@@ -18,12 +18,18 @@ use crate::trace::{CrdtMessage, EventKind};
 use crate::world::HashedEvent;
 
 impl CrdtWorld {
-    /// Adds an event of one host to the trace, and `hash_input` to the determinism hash.
+    /// Adds an event on one host to the trace.
+    ///
+    /// `hash_input` is mixed into a hash that shows whether two runs with the same seed are
+    /// identical.
     fn trace_on_host(&mut self, host_index: u8, event: EventKind, hash_input: u64) {
         self.run.record_and_hash(Some(host_index), event, hash_input);
     }
 
-    /// Adds an event of the whole cluster to the trace, and `hash_input` to the determinism hash.
+    /// Adds an event that concerns no single host to the trace.
+    ///
+    /// `hash_input` is mixed into a hash that shows whether two runs with the same seed are
+    /// identical.
     fn trace_on_cluster(&mut self, text: &'static str, hash_input: u64) {
         let no_single_host = None;
         self.run.record_text(no_single_host, text, hash_input);
@@ -113,8 +119,9 @@ impl CrdtWorld {
         replica_kind: ReplicaKind,
         written: &WriteResult,
     ) {
-        // The trace identifies a write by two numbers: the wall-clock time in its timestamp, and
-        // the counter in its id. The counter numbers the writes of one replica.
+        // A write has a timestamp and a unique id, which CRDTs call a dot. The trace shows the
+        // wall-clock part of the timestamp, and the id's counter, which numbers the writes of one
+        // replica.
         let WriteResult { stamp: timestamp, dot: write_id, .. } = *written;
         let UnixMillis(wall_clock_ms) = timestamp.time.wall;
 
@@ -122,7 +129,8 @@ impl CrdtWorld {
         let is_durable = replica_kind == ReplicaKind::Durable;
         let event = EventKind::Put { is_durable, wall: wall_clock_ms, counter: write_id.counter };
 
-        // The run hashes its events, to check that a rerun with the same seed is identical.
+        // The run hashes its events, to check that a rerun with the same seed is identical. The
+        // hash takes one number for each event, so we combine our two numbers.
         let hash_input = wall_clock_ms ^ write_id.counter;
         self.trace_on_host(host_index, event, hash_input);
     }

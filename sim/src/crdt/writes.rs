@@ -25,8 +25,9 @@ pub(super) struct AcceptedWrite {
     key: QualifiedKey,
     timestamp: Stamp,
     id: WriteId,
-    /// Number of the log record to sync before the write is acknowledged, or None for an in-memory
-    /// write.
+    /// Id of the log record that must be synced before we acknowledge the write.
+    ///
+    /// None if the write is never saved to disk.
     log_record_number: Option<u64>,
     /// Time on the node's monotonic clock at which the write times out, in milliseconds.
     timeout_at_ms: u64,
@@ -36,12 +37,14 @@ impl AcceptedWrite {
     fn new(
         operation: Operation,
         key: &QualifiedKey,
-        written: &WriteResult,
+        write_result: &WriteResult,
         timeout_at_ms: u64,
     ) -> Self {
-        // A replica has accepted a client's write. It has given the write a timestamp, a unique id,
-        // and, if the write goes to disk, the number of a log record.
-        let WriteResult { stamp: timestamp, dot: id, record: log_record_number, .. } = *written;
+        // Collect what we need to acknowledge a client's write later, unless it times out first.
+        // The replica has given the write a timestamp and a unique id, which CRDTs call a dot. A
+        // write that goes to disk also has a log record.
+        let WriteResult { stamp: timestamp, dot: id, record: log_record_number, .. } =
+            *write_result;
         Self { operation, key: key.clone(), timestamp, id, log_record_number, timeout_at_ms }
     }
 }
@@ -62,42 +65,41 @@ impl CrdtWorld {
             Change::Put { value, ttl } => node.put(replica_kind, key, value.clone(), *ttl, now),
             Change::Delete => node.delete(replica_kind, key, now),
         };
-        let written = match result {
-            Ok(written) => written,
+        let write_result = match result {
+            Ok(write_result) => write_result,
             Err(rejection) => {
                 self.handle_rejection(host_index, operation, rejection)?;
                 return Ok(WriteDecision::Rejected(rejection));
             }
         };
-        self.record_write(host_index, replica_kind, key, &change, &written)?;
+        self.record_write(host_index, replica_kind, key, &change, &write_result)?;
 
         // Acknowledge the write to the client. A write that goes to disk must be synced first, and
         // times out if the sync takes too long.
         let timeout_at_ms = now.monotonic_ms + self.operation_timeout_ms();
-        let write = AcceptedWrite::new(operation, key, &written, timeout_at_ms);
+        let write = AcceptedWrite::new(operation, key, &write_result, timeout_at_ms);
         self.acknowledge_when_durable(host_index, write)?;
 
-        // Separately, check when the value will expire. Its expiry deadline must be the current
-        // time plus its TTL. We skip the check if the node's clock may seem wrong to the node.
+        // Finally, check that the value expires at the right time: the current time plus its TTL.
+        // If a clock seems wrong, the node may use a different time, so we skip the check.
         if let Change::Put { ttl, .. } = change
             && self.trusts_own_clock(host_index)
         {
-            check_deadline(key, written.deadline, ttl, now.wall)?;
+            check_deadline(key, write_result.deadline, ttl, now.wall)?;
         }
         Ok(WriteDecision::Accepted)
     }
 
-    /// Adds an accepted write to the event trace, and to the list of writes that replicas
-    /// are checked against.
+    /// Records a write that a replica has accepted, so that we can check the replicas' data later.
     fn record_write(
         &mut self,
         host_index: u8,
         replica_kind: ReplicaKind,
         key: &QualifiedKey,
         change: &Change,
-        written: &WriteResult,
+        write_result: &WriteResult,
     ) -> Result<(), Violation> {
-        self.trace_accepted_write(host_index, replica_kind, written);
+        self.trace_accepted_write(host_index, replica_kind, write_result);
 
         // The checker remembers every write, to compare it with what the replicas contain later.
         let new_value = match change {
@@ -105,25 +107,27 @@ impl CrdtWorld {
             Change::Delete => None,
         };
         let write_checker = &mut self.write_checkers[replica_kind];
-        write_checker.record_write(host_index, key, new_value, written, self.run.time())
+        write_checker.record_write(host_index, key, new_value, write_result, self.run.time())
     }
 
-    /// Acknowledges a write at once if it stays in memory, and otherwise after the next disk sync.
+    /// Acknowledges a write once it is synced to disk, or at once if the replica doesn't use a
+    /// disk.
     fn acknowledge_when_durable(
         &mut self,
         host_index: u8,
         write: AcceptedWrite,
     ) -> Result<(), Violation> {
-        // A write to the durable replica has a log record. We keep the write pending, and
-        // acknowledge it later, when the disk has synced the record.
+        // A write has a log record only if its replica stores data on disk. We keep such a write
+        // pending until the disk has synced the record. Handling the node's outputs queues the
+        // record for the disk.
         let must_wait_for_disk = write.log_record_number.is_some();
         if must_wait_for_disk {
             self.hosts[host_index].pending_writes.insert(write.operation.number, write);
             return self.handle_node_outputs(host_index);
         }
 
-        // A write to the volatile replica stays in memory, so we acknowledge it at once. As in the
-        // case above, we handle the node's outputs: the messages to send and any data to save.
+        // Any other write lives only in memory. Send the node's messages, and acknowledge the write
+        // at once.
         self.handle_node_outputs(host_index)?;
         self.acknowledge(host_index, &write)
     }
@@ -147,12 +151,16 @@ impl CrdtWorld {
 
     /// Reports the success of a write to its client.
     fn acknowledge(&mut self, host_index: u8, write: &AcceptedWrite) -> Result<(), Violation> {
-        // Respond to the client. From now on, the checker expects the replica to keep the write.
+        // The response is simulated: we add it to the trace, and mark the client's operation as
+        // finished.
         let operation = write.operation;
         self.trace_acknowledgement(host_index, operation);
         self.clients.finish(operation.number);
-        self.write_checkers[operation.replica_kind]
-            .mark_acknowledged_and_check_kept(host_index, write.id)?;
+
+        // The client now relies on the write. Check that the replica has it, and mark it as
+        // acknowledged, so that later checks expect the replica to keep it.
+        let write_checker = &mut self.write_checkers[operation.replica_kind];
+        write_checker.mark_acknowledged_and_check_kept(host_index, write.id)?;
 
         // A client must read its own writes, so later reads must not return an older value.
         self.record_write_as_seen_by_client(host_index, write);
@@ -162,11 +170,11 @@ impl CrdtWorld {
     fn record_write_as_seen_by_client(&mut self, host_index: u8, write: &AcceptedWrite) {
         // For each key, we track the newest timestamp that the client has seen at this replica.
         let replica_id = write.id.author;
-        let seen_stamps = self.clients.newest_seen_stamps(write.operation, host_index, replica_id);
+        let seen_stamps = self.clients.seen_stamps_mut(write.operation, host_index, replica_id);
         record_seen_stamp(seen_stamps, &write.key, write.timestamp);
     }
 
-    /// Times out the writes that have waited too long for the disk. Their outcome is unknown.
+    /// Gives up on writes that have waited too long for the disk. Their outcome is unknown.
     pub(super) fn time_out_pending_writes(&mut self, host_index: u8) {
         // Once all faults are healed, no write times out: each must become durable.
         if self.have_faults_ended() {
