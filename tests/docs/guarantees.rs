@@ -49,7 +49,7 @@ fn every_check_exists() {
             } else if let Some(scenario) = check.strip_prefix("scenario: ") {
                 scenarios.contains(&format!("new(\"{scenario}\","))
             } else if let Some(fault) = check.strip_prefix("madsim: ") {
-                processes.contains(&format!("= \"{fault}\","))
+                processes.contains(&format!("report_name: \"{fault}\","))
             } else if let Some((path, function)) = check.split_once("::") {
                 fs::read_to_string(root.join(path))
                     .is_ok_and(|text| text.contains(&format!("fn {function}(")))

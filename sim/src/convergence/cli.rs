@@ -94,7 +94,8 @@ fn print_spread_header() {
 }
 
 fn print_spread_row(measurement: &Spread) {
-    // Print the cluster's size and its rate of message loss.
+    // A `Spread` is one measurement of how fast writes spread through a cluster. We print it as a
+    // table row, which starts with the cluster's size and its rate of message loss.
     print!("{:>6} {:>4}%", measurement.nodes, measurement.loss_percent);
 
     // Print how long a write takes to reach a typical node, and how long to reach all nodes.
@@ -103,13 +104,14 @@ fn print_spread_row(measurement: &Spread) {
         print!(" {:>6} ms", measurement.time_to_reach_all_nodes_ms(percentile));
     }
 
-    // Print the bytes that a node sends for each write, and per second while there are no writes.
+    // Print the bytes that a node sends for each write. Then print the two rates at which an idle
+    // node sends bytes: one for replication, and one for failure detection.
     let (replication_bytes_per_s, failure_detection_bytes_per_s) = measurement.idle_bytes;
     print!(" {:>8.0}", measurement.bytes_per_write);
     println!(" {replication_bytes_per_s:>10.0} {failure_detection_bytes_per_s:>9.0}");
 }
 
-/// Measures and prints the traffic that makes two replicas equal again.
+/// Measures and prints how much traffic it takes to repair an outdated CRDT replica.
 fn measure_and_print_repairs(key_count: usize) {
     println!("traffic that makes two differing replicas of {key_count} keys equal again");
     println!("   how        differing       bytes     payload    overhead  messages");

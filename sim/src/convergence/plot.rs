@@ -21,12 +21,13 @@ const TEXT_BASELINE_OFFSET: f64 = 4.0;
 const LOG10_MS_MAX: f64 = 3.5;
 /// Number of intervals into which the time axis is divided to draw a curve.
 const SAMPLE_INTERVALS: u32 = 300;
-/// Number of curves that share a color. By default, each cluster size is measured with two loss rates.
+/// Number of curves that the diagram has for each cluster size by default: one for each loss rate.
 const CURVES_PER_CLUSTER_SIZE: usize = 2;
 const COLORS: [&str; 4] = ["#1b6ca8", "#c0392b", "#1e8449", "#7d3c98"];
 
-/// Returns an SVG diagram that shows how soon a write reaches the nodes of a cluster: the share of the nodes
-/// that have received it, over the time since the write.
+/// Returns an SVG diagram of how fast writes spread through a cluster.
+///
+/// The x axis is the time since a write. The y axis is the percentage of nodes that have the write.
 pub fn svg(spreads: &[Spread]) -> String {
     let mut lines = vec![
         format!(
@@ -74,7 +75,7 @@ fn grid() -> Vec<String> {
     lines
 }
 
-/// Returns the SVG elements for one measurement: its curve, and its line and label in the legend.
+/// Draws the curve of one measurement and its legend entry, and returns them as SVG elements.
 fn curve_with_legend(index: usize, spread: &Spread) -> [String; 3] {
     // Each cluster size has a color. The curve for a network that loses messages is dashed.
     let color = COLORS[index / CURVES_PER_CLUSTER_SIZE % COLORS.len()];
@@ -94,7 +95,7 @@ fn curve_with_legend(index: usize, spread: &Spread) -> [String; 3] {
     [curve, legend_line, legend_label]
 }
 
-/// Returns the points of a measurement's curve as an SVG point list: `x,y x,y …`.
+/// Returns the curve that shows how a write spreads, as a list of SVG points: `x,y x,y …`.
 fn curve_points(spread: &Spread) -> String {
     let mut points = Vec::new();
     for ms in sample_times_ms() {
@@ -105,7 +106,9 @@ fn curve_points(spread: &Spread) -> String {
     points.join(" ")
 }
 
-/// Returns times in milliseconds that are evenly spaced on the logarithmic time axis.
+/// Returns the times at which the diagram samples a curve, in milliseconds.
+///
+/// The times are evenly spaced on the diagram's logarithmic x axis.
 fn sample_times_ms() -> Vec<u64> {
     let mut times_ms = Vec::new();
     for sample in 0..=SAMPLE_INTERVALS {
@@ -122,7 +125,7 @@ fn x_for_time(ms: u64) -> f64 {
     LEFT + (RIGHT - LEFT) * (ms as f64).log10() / LOG10_MS_MAX
 }
 
-/// Returns the y coordinate of a share of the nodes. A share of 1 is at the top of the diagram.
+/// Converts a fraction from 0 to 1 into a y coordinate. 1 is at the top of the diagram.
 fn y_for_share(share: f64) -> f64 {
     BOTTOM - (BOTTOM - TOP) * share
 }

@@ -24,15 +24,17 @@ const KEY_BYTES: usize = 22;
 const VALUE_BYTES: usize = 64;
 /// Arbitrary byte that fills a value whose content does not matter.
 const ANY_FILL_BYTE: u8 = 9;
-/// Number of different bytes with which values are filled.
-const FILL_BYTE_COUNT: usize = 251;
-/// Number of unreplicated writes after which the replica's send queue is cleared.
+/// Number of distinct test values. Each test value repeats one byte, which is between 0 and 250.
+const DISTINCT_VALUE_COUNT: usize = 251;
+/// Number of writes between two clearings of the writer's send queue.
+///
+/// The benchmark discards the queued messages so that the other replica misses the writes.
 const WRITES_PER_QUEUE_CLEARING: usize = 1_000;
 /// Simulated time within which both nodes must join the cluster, in milliseconds.
 const JOIN_TIME_MAX_MS: u64 = 60_000;
-/// Simulated time within which both replicas must be equal again, in milliseconds.
+/// Longest simulated time that the repair of an outdated replica may take, in milliseconds.
 const REPAIR_TIME_MAX_MS: u64 = 600_000;
-/// Distance between the clock and the highest timestamp that the writer may use, in milliseconds.
+/// How far ahead of its clock a replica reserves timestamps for its writes, in milliseconds.
 const TIMESTAMP_HEADROOM_MS: u64 = 60_000;
 
 /// Cost of bringing an outdated replica up to date: the traffic and the time.
@@ -46,17 +48,19 @@ pub struct Repair {
     pub bytes: u64,
     /// Size of the keys and values that the outdated replica had to receive, in bytes.
     pub payload: u64,
-    /// Number of messages that both nodes sent in total.
+    /// Total number of messages that the two replicas exchanged during the repair.
     pub messages: u64,
-    /// Time until both replicas were equal again, in milliseconds.
+    /// Simulated duration of the repair, in milliseconds.
     pub took_ms: u64,
 }
 
-/// Former name of [`ReplicaPair`].
+/// Two simulated replicas for measuring repairs. Deprecated alias of [`ReplicaPair`].
 #[deprecated(note = "renamed to `ReplicaPair`")]
 pub type Twins = ReplicaPair;
 
-/// Two replicas with the same keys. Each key has 22 bytes, and each value 64.
+/// Two simulated CRDT replicas, used to measure the cost of repairing an outdated replica.
+///
+/// Both replicas hold the same test data: 22-byte keys with 64-byte values.
 pub struct ReplicaPair {
     swarm: Swarm,
     /// Number of keys in each replica.
@@ -84,7 +88,9 @@ impl ReplicaPair {
         pair
     }
 
-    /// Lets one replica miss `missed_count` new writes, and measures the cost of catching up.
+    /// Measures the traffic and the time needed to repair a replica that has missed some writes.
+    ///
+    /// The writes add `missed_count` new keys.
     ///
     /// # Panics
     /// Panics if the two replicas do not become equal.
@@ -99,14 +105,14 @@ impl ReplicaPair {
 
     /// Measures the cost of repairing a replica that was restored from an old snapshot.
     ///
-    /// The snapshot contains `deleted_count` keys that were deleted since, and the repair must remove them.
+    /// The restore brings back `deleted_count` deleted keys, which the repair must remove again.
     ///
     /// # Panics
     /// Panics if the two replicas do not become equal, or do not drop the tombstones.
     pub fn measure_repair_after_restore(&mut self, deleted_count: usize) -> Repair {
         // We have two nodes with equal replicas. Take a snapshot of one node, and then delete some
-        // keys on both nodes, until not even tombstones remain. Restoring the snapshot brings the
-        // deleted keys back on that one node, which now lags behind.
+        // keys on both nodes. Restoring the snapshot makes that node miss the deletes. The other
+        // node has dropped the tombstones by then, so it can't simply send the deletes again.
         let (_, old_snapshot) = self.swarm.replica(LAGGING_NODE).snapshot();
         let deleted_keys = self.delete_and_drop_tombstones(deleted_count);
         self.restore_lagging_node(&old_snapshot);
@@ -127,7 +133,8 @@ impl ReplicaPair {
         repair_cost
     }
 
-    /// Deletes evenly spaced keys, and waits until both replicas have dropped the tombstones.
+    /// Deletes `count` keys, and waits until both replicas have garbage-collected the tombstones.
+    /// Returns the deleted keys.
     fn delete_and_drop_tombstones(&mut self, count: usize) -> Vec<QualifiedKey> {
         // Pick the keys evenly from the whole key range. For example, to delete 10 of 1,000 keys,
         // we pick the keys 0, 100, 200 and so on.
@@ -147,23 +154,22 @@ impl ReplicaPair {
     }
 
     fn restore_lagging_node(&mut self, snapshot: &Bytes) {
-        // An incarnation is a period in which a node loses no data. The node has lost none since
-        // we took the snapshot, so the snapshot belongs to the node's current incarnation.
-        let snapshot_incarnation = self.swarm.replica(LAGGING_NODE).author().incarnation;
-
-        // Going back to the snapshot does lose data, so the node must begin a new incarnation.
-        let new_incarnation_number = snapshot_incarnation.0 + 1;
+        // A node gets a new incarnation number each time it loses data. Going back to the snapshot
+        // loses data, so the node needs the next number.
+        let previous_incarnation = self.swarm.replica(LAGGING_NODE).author().incarnation;
+        let new_incarnation_number = previous_incarnation.0 + 1;
         self.swarm.stop(LAGGING_NODE);
 
-        // Create a replica from the snapshot, and restart the node with that replica.
+        // Create a replica from the snapshot, and restart the node with that replica. The replica
+        // only reuses data from its previous incarnation, so we tell it which one that was.
         let parameters = self.swarm.start_parameters(LAGGING_NODE, new_incarnation_number);
         let saved_state = SavedState::decode(snapshot, parameters.options.clock_bound_ms)
             .expect("the snapshot is valid");
-        let restored_replica = Replica::begin(parameters, Some(saved_state), snapshot_incarnation);
+        let restored_replica = Replica::begin(parameters, Some(saved_state), previous_incarnation);
         self.swarm.start(LAGGING_NODE, new_incarnation_number, Some(restored_replica));
     }
 
-    /// Writes a range of keys on one node, without sending the writes to the other node.
+    /// Writes a range of keys to one of the two replicas. The other replica misses these writes.
     fn write_without_replicating(&mut self, key_numbers: std::ops::Range<usize>) {
         // A running node would send each write at once, so we stop it and use its replica directly.
         let mut replica = self.swarm.stop(WRITER_NODE).expect("the node runs");
@@ -182,7 +188,8 @@ impl ReplicaPair {
         self.swarm.restart_with_data(WRITER_NODE, replica);
     }
 
-    /// Runs the nodes until both replicas are equal, and returns the cost.
+    /// Runs the simulation until the two replicas are equal. Returns the traffic and the time that
+    /// this repair took.
     fn measure_repair(&mut self, differing_keys: usize, payload_bytes: u64) -> Repair {
         let start_ms = self.swarm.now_ms();
         self.swarm.sent = Sent::default();
@@ -207,13 +214,13 @@ impl ReplicaPair {
 }
 
 fn write_numbered_key(replica: &mut Replica, key_number: usize, now: Now) {
-    // Each write gets a timestamp, and a replica only uses timestamps that were reserved for it. A
-    // running node would take care of that, but here we must reserve the timestamps ourselves.
+    // A replica must reserve timestamps before it gives them to writes, so that it never reuses one
+    // after a restart. Normally its node makes the reservation, but this replica has no node.
     let reserved_until = now.wall.after(TIMESTAMP_HEADROOM_MS);
     replica.reserve(reserved_until);
 
     // Fill the value with one repeated byte. We vary that byte, so that neighboring keys differ.
-    let fill_byte = u8::try_from(key_number % FILL_BYTE_COUNT).expect("fits in u8");
+    let fill_byte = u8::try_from(key_number % DISTINCT_VALUE_COUNT).expect("fits in u8");
     let new_value = value(VALUE_BYTES, fill_byte);
     let ttl = None;
     replica

@@ -3,28 +3,32 @@
 use super::swarm::{Sent, Swarm, key, value};
 use crate::rng::Rng;
 
-/// Largest number of nodes that start as one cluster.
+/// Largest cluster whose nodes the benchmark starts together.
 ///
-/// More nodes would take too long to find each other, so they start alone and are then merged.
+/// In a larger cluster, the nodes would take too long to find each other. The benchmark then starts
+/// each node as a one-node cluster, and merges these clusters.
 const BOOTSTRAP_NODES_MAX: u64 = 200;
 /// Time for which the traffic of the idle cluster is measured, in milliseconds.
 const IDLE_MS: u64 = 60_000;
-/// Time between the last write and the measurement of the idle cluster, in milliseconds.
+/// Time that the benchmark waits after a write before it measures idle traffic, in milliseconds.
 const PAUSE_BEFORE_IDLE_MS: u64 = 5_000;
 /// Parts per million in one percent.
 const PPM_PER_PERCENT: u32 = 10_000;
-/// Time between two writes, in milliseconds.
+/// Time that the benchmark waits after each measured write, in milliseconds.
 const PAUSE_AFTER_WRITE_MS: u64 = 1_000;
 /// Simulated time within which all nodes must have exchanged data after their start, in milliseconds.
 const START_TIME_MAX_MS: u64 = 1_000_000;
-/// Simulated time within which a write must arrive or a node must join, in milliseconds.
+/// Longest simulated time that the benchmark waits for a write to reach a node, in milliseconds.
+///
+/// The same limit applies when it waits for a node to join the cluster.
 const ARRIVAL_TIME_MAX_MS: u64 = 60_000;
-/// Size of a usual value in bytes.
+/// Size of the values that the benchmark writes by default, in bytes.
 const VALUE_BYTES: usize = 64;
-/// Size in bytes of a value that is too large to be pushed, so that other nodes must fetch it.
+/// Size of a large value, in bytes. A node does not send such a value to its peers unasked, so the
+/// peers must fetch it.
 const LARGE_VALUE_BYTES: usize = 20_000;
 
-/// Measured time until writes reached all nodes of a cluster, and the traffic that they caused.
+/// Measurement of how writes spread through a cluster: how long it takes, and how many bytes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Spread {
     /// Number of nodes.
@@ -33,16 +37,22 @@ pub struct Spread {
     pub loss_percent: u32,
     /// For each write, the milliseconds until the last node received it. Sorted in ascending order.
     pub until_all_ms: Vec<u64>,
-    /// Delays in milliseconds, one for each write and each receiving node. Sorted in ascending order.
+    /// Times from a write until its arrival at another node, in milliseconds, in ascending order.
+    ///
+    /// There is one entry for each write and each receiving node.
     pub arrivals_ms: Vec<u64>,
-    /// Bytes that a node sends for one write, without the traffic of an idle cluster.
+    /// Average number of bytes that each node sends because of one write. Background traffic is not
+    /// counted.
     pub bytes_per_write: f64,
-    /// Bytes per second that an idle node sends, as the pair (replication, failure detection).
+    /// Bytes per second that an idle node sends. The first number is for replication, and the
+    /// second is for failure detection.
     pub idle_bytes: (f64, f64),
 }
 
 impl Spread {
-    /// Returns the time in milliseconds within which this percentage of the writes reached all nodes.
+    /// Returns a percentile of the time that a write takes to reach all nodes, in milliseconds.
+    ///
+    /// For example, `percentile_ms(50)` is the median.
     #[must_use]
     pub fn percentile_ms(&self, percent: usize) -> u64 {
         self.time_to_reach_all_nodes_ms(percent)
@@ -52,7 +62,7 @@ impl Spread {
         percentile(&self.until_all_ms, percent)
     }
 
-    /// Returns the time in milliseconds within which a write typically reaches half of the nodes.
+    /// Returns the typical time until half of the nodes have received a write, in milliseconds.
     #[must_use]
     pub fn half_ms(&self) -> u64 {
         self.median_arrival_ms()
@@ -63,7 +73,7 @@ impl Spread {
         percentile(&self.arrivals_ms, 50)
     }
 
-    /// Returns the share of the nodes, from 0 to 1, that a write reaches within `ms` milliseconds.
+    /// Returns the fraction of nodes (0 to 1) that have received a write after `ms` milliseconds.
     #[must_use]
     pub fn share_after(&self, ms: u64) -> f64 {
         let count = self.arrivals_ms.partition_point(|arrival_ms| *arrival_ms <= ms);
@@ -71,8 +81,10 @@ impl Spread {
     }
 }
 
-/// Measures how soon writes reach all nodes of an otherwise idle cluster, and how many bytes the nodes send
-/// for them. Each key has 22 bytes, and each value 64.
+/// Measures how writes spread through a simulated cluster: how long they take to reach all nodes,
+/// and how many bytes the nodes send.
+///
+/// The cluster is otherwise idle. Each write has a 22-byte key and a 64-byte value.
 ///
 /// # Panics
 /// Panics if a write does not reach all nodes within a minute.
@@ -98,7 +110,7 @@ pub fn measure(nodes: u64, loss_percent: u32, writes: usize, seed: u64) -> Sprea
     Spread { nodes, loss_percent, until_all_ms, arrivals_ms, bytes_per_write, idle_bytes }
 }
 
-/// Delays of a series of writes, as in the fields of [`Spread`].
+/// Times that writes took to reach the last node (`until_all_ms`) and each node (`arrivals_ms`).
 #[derive(Default)]
 struct WriteDelays {
     until_all_ms: Vec<u64>,
@@ -178,9 +190,10 @@ fn measure_idle_traffic(swarm: &mut Swarm, node_count: u64) -> IdleTraffic {
     }
 }
 
-/// Returns the longest time that a large value needs to reach a restarted node, in milliseconds.
+/// Measures how long large values take to reach a restarted node while another member is down.
+/// Returns the longest delay, in milliseconds.
 ///
-/// A third member is down during the measurement, which must not delay the transfer.
+/// The restarted node should not wait for the member that is down.
 ///
 /// # Panics
 /// Panics if a value takes more than a minute.
@@ -248,7 +261,8 @@ fn write_and_measure_arrivals_ms(swarm: &mut Swarm, writer: u64, key_name: &str)
     arrivals_ms
 }
 
-/// Former name of [`longest_delay_while_member_is_down`].
+/// Measures the delay of large values while a cluster member is down. Deprecated alias of
+/// [`longest_delay_while_member_is_down`].
 #[must_use]
 #[deprecated(note = "renamed to `longest_delay_while_member_is_down`")]
 pub fn beside_a_gone_member(writes: usize, seed: u64) -> u64 {

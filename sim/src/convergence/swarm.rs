@@ -25,12 +25,12 @@ const DELAY_MS_MIN: u64 = 1;
 const DELAY_MS_MAX: u64 = 3;
 /// Wall clock time at the start of a simulation, in November 2023.
 const WALL_START_MS: u64 = 1_700_000_000_000;
-/// First byte of a message of the failure detector (SWIM).
+/// First byte of every SWIM message. SWIM is the protocol that detects failed nodes.
 const SWIM_MESSAGE_TYPE: u8 = 0;
 /// Placeholder for the member id of a receiver, if the sender knows only the receiver's address.
 const UNKNOWN_MEMBER: MemberId = MemberId(0);
 
-/// Gossip nodes with the ids 1, 2 and so on, and the messages in transit between them.
+/// Simulated cluster of CRDT nodes, with the network between them. Node ids count up from 1.
 pub struct Swarm {
     nodes: BTreeMap<u64, Node>,
     /// Newest list of members.
@@ -39,7 +39,8 @@ pub struct Swarm {
     events: BTreeMap<EventKey, Event>,
     /// Time of each node's next tick in milliseconds, by node id.
     ///
-    /// A replaced tick stays in `events`, but is ignored because its time no longer matches this map.
+    /// When a tick is rescheduled, its old event stays in the queue. The simulator ignores a tick
+    /// event whose time differs from the time in this map.
     next_tick_ms: BTreeMap<u64, u64>,
     /// Number of events created so far.
     event_count: u64,
@@ -49,11 +50,11 @@ pub struct Swarm {
     pub lost_per_million: u32,
     /// Ids of the nodes that a network partition separates from all other nodes.
     pub cut_off: BTreeSet<u64>,
-    /// Traffic since the caller last reset this field.
+    /// Bytes and messages that the nodes have sent. Reset this field to start a new measurement.
     pub sent: Sent,
 }
 
-/// Traffic between the simulated nodes, by purpose.
+/// Counters for the bytes and messages that the simulated nodes have sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sent {
     /// Bytes of messages between replicas.
@@ -64,7 +65,7 @@ pub struct Sent {
     pub swim_bytes: u64,
 }
 
-/// Position of an event in the queue. Events with the same time keep the order of their creation.
+/// Sort key of the event queue. Events are ordered by time, and then by order of creation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct EventKey {
     at_ms: u64,
@@ -77,7 +78,7 @@ enum Event {
         to: u64,
         bytes: Bytes,
     },
-    /// The next tick of the node with this id is due.
+    /// A node must run its timers. The value is the node's id.
     Tick(u64),
 }
 
@@ -93,10 +94,10 @@ impl Swarm {
         swarm
     }
 
-    /// Starts each node in a cluster of its own, and then makes them all members of one cluster.
+    /// Creates a large cluster quickly, by starting one-node clusters and then merging them.
     ///
-    /// Real clusters do not begin like this. It is a fast way to create a large one, because the nodes need
-    /// not wait for each other at their start.
+    /// Real clusters do not begin like this. It is fast because the nodes need not wait for each
+    /// other at their start.
     #[must_use]
     pub fn from_single_nodes(nodes: u64, seed: u64) -> Self {
         let mut swarm = Self::empty(seed);
@@ -158,10 +159,11 @@ impl Swarm {
 
     /// Starts a node with the given replica, or else with an empty replica.
     ///
-    /// `incarnation_number` must grow each time that the node starts without all of its data.
+    /// If the node has lost any data since its previous start, pass a higher `incarnation_number`
+    /// than at that start.
     pub fn start(&mut self, id: u64, incarnation_number: u64, existing_replica: Option<Replica>) {
-        // Create the gossip node. The incarnation number tells its peers whether it has lost data
-        // since they last saw it. Every node discovers its peers through node 1.
+        // Create the gossip node. Its incarnation number grows each time it loses data, so its
+        // peers can notice the loss. Every node discovers its peers through node 1.
         let now = self.now();
         let no_metadata = Bytes::new();
         let identity = Peer::new(MemberId(id), incarnation_number, &address(id), no_metadata);
@@ -173,7 +175,7 @@ impl Swarm {
             existing_replica.unwrap_or_else(|| self.empty_replica(id, incarnation_number));
         node.start(ReplicaKind::Volatile, replica, now);
 
-        // Give the node the list of cluster members, and add the node to the simulated network.
+        // Tell the node who the members are, and add the node to the simulated network.
         node.set_list(&self.member_list, now);
         self.nodes.insert(id, node);
 
@@ -315,9 +317,9 @@ impl Swarm {
         self.nodes[&id].replica(ReplicaKind::Volatile).expect("each node has a replica")
     }
 
-    /// Returns the replication lag between the node `id` and the node `member`, as `id` sees it.
+    /// Returns the replication lag that node `id` observes between itself and its peer `member`.
     ///
-    /// Returns None if `member` has not reported its writes yet.
+    /// Returns None if the peer has not reported its writes yet.
     #[must_use]
     pub fn lag(&self, id: u64, member: u64) -> Option<Lag> {
         let mut lags = self.nodes[&id].lags(ReplicaKind::Volatile, self.now());
@@ -381,7 +383,8 @@ impl Swarm {
         self.schedule(at_ms, Event::Tick(id));
     }
 
-    /// Acts on the messages and timers that a call to a node has produced.
+    /// Sends a node's outgoing messages, and moves its next tick earlier if a new timer requires
+    /// it.
     fn send_messages_and_update_tick(&mut self, node_id: u64) {
         // The node may have set a timer that expires before its next tick. If so, tick earlier.
         let next_timer_ms = self.nodes[&node_id].due_ms();
@@ -459,9 +462,10 @@ pub fn value(bytes: usize, filled_with: u8) -> Encoded {
         .expect("the value is within the size limit")
 }
 
-/// Reserves more timestamps for a node's writes, if the node asks for them.
+/// Lets a simulated node reserve a new range of timestamps for its writes, if it needs one.
 ///
-/// A real node first saves the reservation on disk, so that a restart never reuses a timestamp.
+/// In production, a node first saves the range on disk, so that it never reuses a timestamp after a
+/// restart. This simulation has no disks, and skips that step.
 fn reserve_timestamps_if_needed(node: &mut Node, now: Now) {
     if let Some(until) = node.wanted_reservation(now) {
         node.reserve(until);

@@ -22,11 +22,10 @@ use crate::runner::{self, REPEATABLE};
 use crate::trace::Filter;
 use crate::world::Summary;
 
-/// Deliberate bugs that this simulator must find. They are in the rules by which a leader replaces
-/// unreachable voters.
+/// Deliberate bugs in how a leader replaces unreachable voters. This simulator must find them.
 ///
-/// Other bugs in these rules only have an effect in situations that the simulator does not create.
-/// The unit tests in `src/node/membership` find them.
+/// The simulator cannot trigger the other deliberate bugs in that code. The unit tests in
+/// `src/node/membership` find those.
 const MEMBERSHIP_BUGS: &[&str] = &[
     "failure domains are ignored",
     "ineligible node becomes a voter",
@@ -44,23 +43,33 @@ const IS_BUILT_WITH_BUGS: bool = cfg!(feature = "mutants");
 const TARGET_DIR_WITH_BUGS: &str = "target/madsim-mutants";
 /// Arguments that make cargo replace tokio with madsim, the simulated async runtime.
 const SIMULATED_RUNTIME_CARGO_ARGS: [&str; 2] = ["--config", "sim/madsim.toml"];
-/// Header of the bug table. Its columns are the bug, the seeds tried and the violated invariant.
+/// Header of the Markdown table that shows which deliberate bugs the simulator has found.
+///
+/// A "mutant" is a deliberate bug, and a "broken promise" is the invariant that the bug violated.
 const BUG_TABLE_HEADER: &str = "| mutant | seeds to catch | broken promise |\n|---|---|---|";
-/// Default number of seeds.
+/// Default number of simulation runs. Each run uses a different random seed.
 const DEFAULT_SEED_COUNT: u64 = 20;
-/// Default number of runs, each with another seed, in which a deliberate bug must be found.
+/// Default number of random seeds that the simulator tries in order to find one deliberate bug.
 const SEEDS_PER_BUG: u64 = 100;
-/// With at least this many runs, the simulator fails unless every kind of fault has occurred.
+/// Number of random seeds that should be enough to trigger every kind of fault.
+///
+/// If the simulator has run this many seeds and a kind of fault is still missing, it fails.
 const SEEDS_TO_COVER_ALL_FAULTS: u64 = 20;
-/// With at least this many runs, the simulator fails unless a leader has demoted a voter.
+/// Number of random seeds that should be enough to make some leader demote a voter.
+///
+/// If the simulator has run this many seeds and has seen no demotion, it fails.
 const SEEDS_TO_COVER_DEMOTION: u64 = 60;
-/// Largest percentage of seeds that may test too little, for example because no fault occurred.
-const WEAK_SEEDS_PERCENT_MAX: u64 = 5;
-/// Message for runs that have not tested the CRDT replicas enough.
+/// Largest tolerated percentage of weak simulation runs.
+///
+/// A run is weak if it passes but proves little, for example because no fault occurred.
+const WEAK_RUNS_PERCENT_MAX: u64 = 5;
+/// Message that the simulator prints if its runs have not exercised the CRDT replicas enough.
+///
+/// Good runs include merged writes, writes lost in crashes, and garbage collection of tombstones.
 const REPLICA_COVERAGE_GAP: &str = "the replicas never merged a write, lost a write or collected \
                                     tombstones, or most calls to them have an unknown outcome";
 
-/// Command-line options of the simulator that runs complete nodes under random faults.
+/// Command-line options of `cargo madsim`, which runs the production code under random faults.
 #[derive(Clone, Debug, Parser)]
 #[command(
     name = "cargo madsim",
@@ -110,11 +119,11 @@ struct Args {
 #[derive(Debug, Default)]
 struct Totals {
     seeds: u64,
-    /// Number of seeds that violated an invariant.
+    /// Number of simulation runs that violated an invariant.
     failed: u64,
-    /// Number of successful runs that tested little, because no fault occurred or because the
-    /// outcomes of most operations are unknown.
-    weak_seeds: u64,
+    /// Number of weak simulation runs. A run is weak if it passes but proves little, for example
+    /// because no fault occurred.
+    weak_runs: u64,
     operations: u64,
     faults: BTreeMap<FaultKind, u64>,
     replicas: ReplicaCounts,
@@ -129,7 +138,7 @@ struct Totals {
 /// Result of a successful search for a deliberate bug.
 struct Detection {
     seeds_tried: u64,
-    /// Name of the invariant that the bug has violated.
+    /// Name of the invariant whose violation revealed the deliberate bug.
     invariant: &'static str,
 }
 
@@ -244,7 +253,7 @@ fn detect_bug(args: &Args, bug: &str, seeds_max: u64) -> Option<Detection> {
     None
 }
 
-/// Returns false if the run of this seed never executes the code that contains the bug.
+/// Returns true if a simulation with this random seed may execute the code of the deliberate bug.
 fn can_trigger_bug(seed: u64, bug: &str) -> bool {
     // Only some seeds let the leader change the membership automatically. A bug in that code has
     // no effect with the other seeds.
@@ -262,7 +271,7 @@ const fn deliberate_bugs() -> Vec<&'static str> {
     Vec::new()
 }
 
-/// Simulates a seed twice, and checks that both runs have the same events.
+/// Runs the simulation twice with the same seed, and checks that both runs have the same events.
 fn run_and_check_determinism(args: &Args, seed: u64) -> Report {
     // We skip the second run if the first has already failed, if the user has asked for a single
     // run (`--once`), or if the user only wants to read the events (`--trace`).
@@ -286,7 +295,7 @@ fn run_and_check_determinism(args: &Args, seed: u64) -> Report {
     Report { result: Err(violation), failure: Some(failure_without_events), ..first }
 }
 
-/// Simulates one seed in a new thread, and prints the events that `trace_filter` selects.
+/// Runs one simulation in a new thread, and prints the events that `trace_filter` selects.
 fn run_once(args: &Args, seed: u64, trace_filter: Option<Filter>) -> Report {
     runner::in_new_thread(args.mutant.as_deref(), || run(seed, trace_filter))
 }
@@ -322,8 +331,8 @@ impl Totals {
         self.seeds += 1;
         self.failed += u64::from(report.result.is_err());
 
-        // A seed is weak if its run has passed but proves little, for example if no fault occurred.
-        self.weak_seeds += u64::from(tests_too_little(report));
+        // A run is weak if it has passed but proves little, for example if no fault occurred.
+        self.weak_runs += u64::from(tests_too_little(report));
 
         self.operations += report.result.as_ref().map_or(0, |summary| summary.operations);
         for (kind, count) in &report.faults {
@@ -363,7 +372,7 @@ fn print_failure(args: &Args, seed: u64, report: &Report) {
     println!("reproduce: cargo madsim --seed {seed}{mutant}");
 }
 
-/// Prints the statistics of all runs, and the faults and situations that they have missed.
+/// Prints the statistics of all simulation runs, including any gaps in their test coverage.
 fn print_summary(totals: &Totals, wall_time: Duration) {
     let mut fault_counts = Vec::new();
     for kind in FaultKind::all() {
@@ -387,14 +396,14 @@ fn print_summary(totals: &Totals, wall_time: Duration) {
          ratio={speedup:.0}x",
         totals.seeds,
         totals.failed,
-        totals.weak_seeds,
+        totals.weak_runs,
         totals.operations,
         totals.simulated_time.as_secs(),
         wall_time.as_secs_f64(),
     );
 }
 
-/// Describes the faults and situations that the runs should have produced, but have not.
+/// Lists what the simulation runs have failed to test, such as a fault that never occurred.
 fn coverage_gaps(totals: &Totals) -> Vec<String> {
     let mut gaps = Vec::new();
     if totals.seeds == 0 {
@@ -418,11 +427,11 @@ fn coverage_gaps(totals: &Totals) -> Vec<String> {
         gaps.push("no leader has made a voter a learner".to_owned());
     }
 
-    // A seed is "weak" if it tests too little, for example because no fault occurred. We tolerate
-    // a small percentage of weak seeds.
-    let weak_seeds = totals.weak_seeds;
-    if weak_seeds * 100 > totals.seeds * WEAK_SEEDS_PERCENT_MAX {
-        gaps.push(format!("too many weak seeds: {weak_seeds} of {}", totals.seeds));
+    // The run of a seed is "weak" if it tests too little, for example because no fault occurred. We
+    // tolerate a small percentage of weak runs.
+    let weak_runs = totals.weak_runs;
+    if weak_runs * 100 > totals.seeds * WEAK_RUNS_PERCENT_MAX {
+        gaps.push(format!("too many weak seeds: {weak_runs} of {}", totals.seeds));
     }
     gaps
 }

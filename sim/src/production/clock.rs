@@ -10,7 +10,7 @@ use plimsoll::clock::{Clock, UnixMillis};
 pub(super) struct HostClock {
     /// Offset from the simulated time in milliseconds. A fault can change it.
     pub offset_ms: AtomicI64,
-    /// Highest time that the clock has ever shown, in milliseconds since the Unix epoch.
+    /// Maximum of all readings of this clock so far, in milliseconds since the Unix epoch.
     pub highest_reading_unix_ms: AtomicU64,
 }
 

@@ -25,7 +25,9 @@ struct LastLogIndexes {
 pub(super) enum DataLoss {
     /// The power fails, and all unsynced data is lost.
     AllUnsynced,
-    /// The seed decides whether the power fails, and which unsynced data then survives.
+    /// A random part of the unsynced data is lost, possibly none.
+    ///
+    /// `crash_seed` is the random seed that decides whether the power fails, and what is then lost.
     Random { crash_seed: u64 },
 }
 
@@ -47,12 +49,13 @@ impl SharedState {
         self.end_process(host_index, &description);
     }
 
-    /// Kills the process of a host without a power failure.
+    /// Kills a simulated node's process. The machine keeps running, so its disks lose no data.
     pub fn kill_process(&self, host_index: u8) {
         self.end_process(host_index, "is killed: its disks kept everything written");
     }
 
-    /// Kills a node's process, which loses its pending requests and its in-memory CRDT replica.
+    /// Kills a simulated node's process. The node's pending requests and in-memory replica are
+    /// lost.
     fn end_process(&self, host_index: u8, description: &str) {
         {
             let mut state = self.lock();
@@ -69,7 +72,7 @@ impl SharedState {
     }
 }
 
-/// Simulates the effect of a crash on a node's two disks, and returns whether the power has failed.
+/// Applies a simulated crash to a node's Raft disk and CRDT disk. Returns the kind of crash.
 fn crash_disks(disks: [&HostDisk; 2], data_loss: DataLoss) -> CrashKind {
     match data_loss {
         DataLoss::AllUnsynced => {
@@ -77,22 +80,24 @@ fn crash_disks(disks: [&HostDisk; 2], data_loss: DataLoss) -> CrashKind {
             CrashKind::PowerFailure
         }
         DataLoss::Random { crash_seed } => {
-            // A crash may or may not come with a power failure. Each disk decides that for itself,
-            // from the seed and its own state, so the two disks can disagree.
+            // The seed decides whether the crash includes a power failure. In addition, a disk that
+            // is broken until the next reboot forces a power failure, so we ask both disks.
             let crash_kinds = disks.map(|disk| disk.crash_and_maybe_lose_power(crash_seed));
             if !crash_kinds.contains(&CrashKind::PowerFailure) {
                 return CrashKind::ProcessOnly;
             }
 
-            // The disks are in the same computer, so if one loses power, both must. This changes
-            // nothing on a disk that has already lost power above.
+            // At least one disk has lost power. The disks are in the same computer, so we cut the
+            // power of both. Cutting it a second time does not change a disk.
             disks.into_iter().for_each(|disk| disk.lose_power(crash_seed));
             CrashKind::PowerFailure
         }
     }
 }
 
-/// Reads the last index of a host's Raft log and replica log. An unreadable log counts as 0.
+/// Reads the last index from each of a host's two logs: the Raft log and the CRDT replica's log.
+///
+/// An unreadable log counts as index 0.
 fn last_log_indexes(host: &Host, options: StorageOptions) -> LastLogIndexes {
     LastLogIndexes {
         raft_log: host.raft_disk.last_log_index(options).unwrap_or(0),
@@ -100,7 +105,9 @@ fn last_log_indexes(host: &Host, options: StorageOptions) -> LastLogIndexes {
     }
 }
 
-/// Describes how much of the Raft log has survived a crash, and any loss in the replica log.
+/// Describes how much of a node's Raft log has survived a crash.
+///
+/// If the log of the node's CRDT replica has lost entries, the text describes that log too.
 fn describe_crash(kind: CrashKind, before: &LastLogIndexes, after: &LastLogIndexes) -> String {
     let is_power_lost = kind == CrashKind::PowerFailure;
     let describe_log = |written, kept| Crash { is_power_lost, written, kept, in_memory: 0 };

@@ -13,8 +13,9 @@ use crate::invariants::{Promise, Violation};
 use crate::names::NodeName;
 use crate::trace::Seconds;
 
-/// Grace period after a timeout. The run fails if an operation is still pending afterwards.
-const OVERDUE_AFTER: Duration = Duration::from_secs(1);
+/// Extra time that an operation gets after its timeout has expired. If the operation is still
+/// pending after this time, the simulation fails.
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 const ANSWERED_IN_TIME: Promise = Promise {
     name: "answered in time",
@@ -25,7 +26,9 @@ const ANSWERED_IN_TIME: Promise = Promise {
 const WAITS_FOR_DEADLINE: Promise =
     Promise { name: "waits for the deadline", sentence: "no call times out before its deadline" };
 
-/// Start times and timeouts of all pending node requests and client calls.
+/// Start times and timeouts of all unfinished operations in the simulation.
+///
+/// A *request* runs inside a node's process. A *call* runs in a remote client's process.
 #[derive(Default)]
 pub(super) struct Deadlines {
     requests: BTreeMap<RequestId, PendingRequest>,
@@ -35,7 +38,8 @@ pub(super) struct Deadlines {
     last_call_id: u64,
 }
 
-/// Id of a pending request or call whose deadline is tracked.
+/// Id of an operation whose deadline the simulator tracks: either a request inside a node's
+/// process, or a call in a remote client's process.
 #[derive(Clone, Copy)]
 pub(super) enum DeadlineId {
     Request(RequestId),
@@ -77,7 +81,7 @@ impl RunState {
             // A paused node cannot respond, so count from the end of its last pause.
             let host = self.host(request.node);
             let started = Duration::from_micros(request.started_us.max(host.last_resumed_at_us));
-            let is_overdue = now() > started + request.timeout + OVERDUE_AFTER;
+            let is_overdue = now() > started + request.timeout + GRACE_PERIOD;
             if is_overdue && !host.is_paused {
                 return Err(ANSWERED_IN_TIME.broken(format!(
                     "{} received request {} at {} and has not responded; the timeout was {:?}",
@@ -95,7 +99,7 @@ impl RunState {
     fn check_calls(&self) -> Result<(), Violation> {
         for PendingCall { description, started, timeout } in self.deadlines.calls.values() {
             let elapsed = now() - *started;
-            if elapsed > *timeout + OVERDUE_AFTER {
+            if elapsed > *timeout + GRACE_PERIOD {
                 let details =
                     format!("{description} has lasted {elapsed:?}; the timeout was {timeout:?}");
                 return Err(ANSWERED_IN_TIME.broken(details));
@@ -112,7 +116,8 @@ impl RunState {
         DeadlineId::Call(id)
     }
 
-    /// Stops tracking a remote client's call, and checks that it has not timed out early.
+    /// Stops tracking a remote client's call. If the call has timed out, checks that its deadline
+    /// had really passed.
     fn untrack_call_deadline(&mut self, id: u64, has_timed_out: bool) {
         let Some(call) = self.deadlines.calls.remove(&id) else { return };
         if has_timed_out {
@@ -127,7 +132,8 @@ impl RunState {
         DeadlineId::Request(id)
     }
 
-    /// Stops tracking a request or call, and checks that it has not timed out early.
+    /// Stops tracking a finished operation. If the operation has timed out, checks that its
+    /// deadline had really passed.
     pub fn untrack_and_check_deadline(&mut self, id: DeadlineId, has_timed_out: bool) {
         match id {
             DeadlineId::Request(id) => self.untrack_request_deadline(id, has_timed_out),
@@ -135,7 +141,8 @@ impl RunState {
         }
     }
 
-    /// Stops tracking a request to a node, and checks that it has not timed out early.
+    /// Stops tracking a request to a node. If the request has timed out, checks that its deadline
+    /// had really passed.
     pub fn untrack_request_deadline(&mut self, id: RequestId, has_timed_out: bool) {
         let Some(request) = self.deadlines.requests.remove(&id) else { return };
         if has_timed_out {

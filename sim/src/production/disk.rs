@@ -27,9 +27,9 @@ pub(super) enum CrashKind {
 }
 
 impl HostDisk {
-    /// Simulates a crash of the process that uses the disk.
+    /// Simulates a crash of the process that uses this disk.
     ///
-    /// The random `crash_seed` decides whether the power fails too.
+    /// The power may fail too. That choice is random, with `crash_seed` as the random seed.
     pub fn crash_and_maybe_lose_power(&self, crash_seed: u64) -> CrashKind {
         let is_power_lost = crash_and_maybe_lose_power(&mut self.lock(), crash_seed);
         if is_power_lost { CrashKind::PowerFailure } else { CrashKind::ProcessOnly }
@@ -45,7 +45,7 @@ impl HostDisk {
         self.lock().lose_unsynced();
     }
 
-    /// Returns the last index of the log on the disk, or None if the storage cannot open the disk.
+    /// Returns the last index of the log on this disk, or None if the log cannot be recovered.
     pub fn last_log_index(&self, options: StorageOptions) -> Option<u64> {
         // Opening a storage can write to its disk, so open a copy without faults.
         let mut disk = self.lock().clone();
@@ -57,7 +57,7 @@ impl HostDisk {
         Some(recovered.entries.last().map_or(snapshot_index, |entry| entry.index))
     }
 
-    /// Lets the next `operations` changes of the disk succeed, and makes all later changes fail.
+    /// Makes this disk fail after the given number of further operations, such as writes and syncs.
     pub fn fail_after(&self, operations: u64) {
         let mut disk = self.lock();
         let last_operation = disk.operations() + operations;

@@ -31,7 +31,7 @@ pub(super) struct EventLog {
     trace_filter: Option<Filter>,
 }
 
-/// One event with its text.
+/// One line of the simulation's event log: an event, its node, and a readable description.
 struct Line {
     event: Event,
     node: Option<u8>,
@@ -43,10 +43,10 @@ struct Line {
 pub(super) enum EventKind {
     /// The event is routine, and rarely helps to explain a test failure.
     Routine,
-    /// The event matters only for a test failure that follows shortly after it.
+    /// An ordinary event. A failure report shows it only if it happened shortly before the failure.
     Normal,
-    /// A fault, or the start or end of a node. Reports show these events even long after they
-    /// happened.
+    /// An important event, such as a fault or a node restart. A failure report shows it even if it
+    /// happened long before the failure.
     Major,
     /// The event belongs to the client request with this number.
     Request(u64),
@@ -86,7 +86,8 @@ impl EventLog {
         self.add(None, event_kind, text);
     }
 
-    /// Adds an event that happens now to the hash by which two runs of a seed are compared.
+    /// Adds a new event to the hash of all events. Two runs with the same seed must get the same
+    /// hash.
     fn add_to_hash(&mut self, node: Option<u8>, text: &str) {
         const NO_NODE: u8 = u8::MAX;
         let elapsed_ns = now().as_nanos();
@@ -95,7 +96,7 @@ impl EventLog {
         self.hash.update(text.as_bytes());
     }
 
-    /// Returns the simulated time, together with the sequence number of the latest event.
+    /// Returns the current step and simulated time. The step is the number of events logged so far.
     pub fn step_and_time(&self) -> SimTime {
         SimTime { step: self.last_step, at_us: now_us() }
     }
@@ -105,7 +106,8 @@ impl EventLog {
         self.lines.back().map_or_else(SimTime::default, |line| line.event.time)
     }
 
-    /// Returns the simulated time, together with the sequence number that the next event will get.
+    /// Returns the timestamp for the next event: its number in the log, and the current simulated
+    /// time.
     pub fn next_time(&self) -> SimTime {
         let now = self.step_and_time();
         SimTime { step: now.step + 1, ..now }
@@ -123,7 +125,7 @@ impl EventLog {
         end_us: u64,
         readable_names: &Replacements,
         node_descriptions: Vec<String>,
-        is_whole_run_check: bool,
+        is_found_at_end_of_run: bool,
     ) -> Failure {
         let end_time = SimTime { step: self.last_step, at_us: end_us };
         let all_events: Vec<_> = self.lines.iter().map(|line| line.event).collect();
@@ -135,14 +137,14 @@ impl EventLog {
         };
 
         // Keep only the events that explain the violation. For example, if the violation mentions
-        // "request 17", we keep the events of request 17. If the check has examined the whole run,
-        // the cause may lie long before the latest events.
+        // "request 17", we keep the events of request 17. The latest events matter too, but less so
+        // for a violation that was only found at the end of the run.
         let mentioned_numbers = NumbersInViolation::in_text(&violation.details);
         Failure::with_relevant_events(
             end_time,
             &all_events,
             &mentioned_numbers,
-            is_whole_run_check,
+            is_found_at_end_of_run,
             format_event,
             node_descriptions,
         )
@@ -154,7 +156,7 @@ impl EventLog {
     }
 }
 
-/// Returns the metadata by which a failure report selects the events to show.
+/// Builds an `Event`, which holds the facts that decide whether a failure report shows the event.
 fn event_metadata(time: SimTime, node: Option<u8>, event_kind: EventKind) -> Event {
     let event =
         Event { time, node, importance: Importance::Normal, request: None, applied_index: None };

@@ -9,7 +9,7 @@ macro_rules! fault_kinds {
     (
         $(
             $(#[doc = $doc:literal])+
-            $name:ident = $text:literal, rate_per_million: $per_million:literal;
+            $name:ident, report_name: $text:literal, chance_ppm_per_100_ms: $per_million:literal;
         )+
     ) => {
         /// Kind of fault that the simulator injects.
@@ -33,65 +33,69 @@ macro_rules! fault_kinds {
     };
 }
 
-// The rate is the probability, per million, that the fault begins in a time slot of 100 ms.
+// Each fault has the chance, in parts per million (ppm), that it begins in a time slot of 100 ms.
 fault_kinds! {
-    /// The computer of a node loses power. Unsynced data survives fully, partly or not at all.
-    Crash = "kill", rate_per_million: 12_000;
-    /// The computer of the leader loses power.
-    CrashLeader = "kill-leader", rate_per_million: 6_000;
-    /// All computers lose power within 300 ms.
-    CrashAll = "kill-all", rate_per_million: 1_500;
-    /// A host loses power in the middle of a write to its Raft disk.
-    CrashInRaftWrite = "kill-in-write", rate_per_million: 6_000;
-    /// A process is killed, but its computer keeps running. All written data survives, synced or
-    /// not.
-    KillProcess = "end", rate_per_million: 6_000;
+    /// A node's machine loses power. Unsynced data survives fully, partly or not at all.
+    Crash, report_name: "kill", chance_ppm_per_100_ms: 12_000;
+    /// The machine of the Raft leader loses power.
+    CrashLeader, report_name: "kill-leader", chance_ppm_per_100_ms: 6_000;
+    /// All machines lose power, within 300 ms of each other.
+    CrashAll, report_name: "kill-all", chance_ppm_per_100_ms: 1_500;
+    /// A machine loses power in the middle of a write to the disk that stores its Raft log.
+    CrashInRaftWrite, report_name: "kill-in-write", chance_ppm_per_100_ms: 6_000;
+    /// A node's process is killed, but its machine keeps running. All written data survives, synced
+    /// or not.
+    KillProcess, report_name: "end", chance_ppm_per_100_ms: 6_000;
     /// A node shuts down cleanly and restarts. No data may be lost, even if the power fails right
     /// after the shutdown.
-    CloseNode = "close", rate_per_million: 5_000;
-    /// A sync of the Raft engine's disk fails. The node must stop.
-    RaftSyncError = "sync-error", rate_per_million: 4_000;
+    CloseNode, report_name: "close", chance_ppm_per_100_ms: 5_000;
+    /// An fsync fails on the disk that stores the Raft log. The node must stop.
+    RaftSyncError, report_name: "sync-error", chance_ppm_per_100_ms: 4_000;
     /// An fsync fails on the disk that stores the CRDT replicas. The node must stop.
-    ReplicaSyncError = "replica-sync-error", rate_per_million: 4_000;
+    ReplicaSyncError, report_name: "replica-sync-error", chance_ppm_per_100_ms: 4_000;
     /// A host loses power in the middle of a write to the disk of its CRDT replicas.
-    CrashInReplicaWrite = "replica-kill-in-write", rate_per_million: 6_000;
-    /// A host loses the data of its replicas, but keeps its Raft data.
-    LostReplicas = "lost-replicas", rate_per_million: 4_000;
+    CrashInReplicaWrite, report_name: "replica-kill-in-write", chance_ppm_per_100_ms: 6_000;
+    /// A machine loses the disk that stores its CRDT replicas, but keeps the disk with its Raft
+    /// log.
+    LostReplicas, report_name: "lost-replicas", chance_ppm_per_100_ms: 4_000;
     /// The disks of a host are full for a while.
-    FullDisk = "full-disk", rate_per_million: 4_000;
+    FullDisk, report_name: "full-disk", chance_ppm_per_100_ms: 4_000;
     /// A host loses its disks, and a new node with empty ones replaces the old node.
-    LostDisk = "lost-disk", rate_per_million: 2_500;
-    /// A host is down for so long that the leader may demote it from voter to learner.
+    LostDisk, report_name: "lost-disk", chance_ppm_per_100_ms: 2_500;
+    /// A node is down for so long that the leader may demote it from voter to learner.
     ///
     /// Occurs only in runs with automatic membership changes.
-    LongOutage = "away", rate_per_million: 12_000;
-    /// A host with empty disks joins the cluster.
-    AddMember = "join", rate_per_million: 8_000;
-    /// A member is removed for good. At least three members remain.
-    RemoveMember = "remove", rate_per_million: 10_000;
+    LongOutage, report_name: "away", chance_ppm_per_100_ms: 12_000;
+    /// A new node, which has no data yet, joins the cluster.
+    AddMember, report_name: "join", chance_ppm_per_100_ms: 8_000;
+    /// A member is removed from the cluster for good. Skipped if fewer than three members would
+    /// remain.
+    RemoveMember, report_name: "remove", chance_ppm_per_100_ms: 10_000;
     /// A host stops and restarts at another address.
-    MoveHost = "move", rate_per_million: 8_000;
+    MoveHost, report_name: "move", chance_ppm_per_100_ms: 8_000;
     /// A disk is slow for a while.
-    SlowDisk = "slow-disk", rate_per_million: 8_000;
+    SlowDisk, report_name: "slow-disk", chance_ppm_per_100_ms: 8_000;
     /// A process pauses for a while, but time continues.
-    Pause = "pause", rate_per_million: 8_000;
+    Pause, report_name: "pause", chance_ppm_per_100_ms: 8_000;
     /// Two groups of hosts and clients are disconnected in both directions for a while.
-    Partition = "partition", rate_per_million: 8_000;
-    /// One group of hosts and clients cannot send to the others for a while, but still receives.
-    OneWayPartition = "one-way", rate_per_million: 6_000;
+    Partition, report_name: "partition", chance_ppm_per_100_ms: 8_000;
+    /// The network splits in two for a while, and messages cross the split in only one direction.
+    OneWayPartition, report_name: "one-way", chance_ppm_per_100_ms: 6_000;
     /// For a while, the network blocks the incoming, the outgoing or all traffic of one host or
     /// client.
-    BlockTraffic = "clog", rate_per_million: 8_000;
-    /// All connections close between a host and one other host or client.
-    CutConnections = "cut", rate_per_million: 12_000;
-    /// A connection closes after a number of bytes, possibly within a frame.
-    TruncateConnection = "tear", rate_per_million: 25_000;
-    /// A wall clock jumps.
-    ClockJump = "clock-step", rate_per_million: 8_000;
-    /// A node is killed or shut down while its disk is slow, and restarts with its clock set back.
-    ClockSetBack = "set-back", rate_per_million: 8_000;
+    BlockTraffic, report_name: "clog", chance_ppm_per_100_ms: 8_000;
+    /// The simulator closes all connections between a node and one of its peers or clients.
+    CutConnections, report_name: "cut", chance_ppm_per_100_ms: 12_000;
+    /// The simulator closes a connection after a random number of bytes, possibly in mid-message.
+    TruncateConnection, report_name: "tear", chance_ppm_per_100_ms: 25_000;
+    /// The wall clock of one machine jumps forward or backward.
+    ClockJump, report_name: "clock-step", chance_ppm_per_100_ms: 8_000;
+    /// A node restarts with its wall clock set back.
+    ///
+    /// Its disk is slow before the restart, so the node may not have saved its latest clock value.
+    ClockSetBack, report_name: "set-back", chance_ppm_per_100_ms: 8_000;
     /// The leader transfers leadership to another node.
-    TransferLeadership = "transfer", rate_per_million: 10_000;
+    TransferLeadership, report_name: "transfer", chance_ppm_per_100_ms: 10_000;
 }
 
 impl FaultKind {

@@ -36,16 +36,16 @@ use crate::names::NodeName;
 use crate::rng::Rng;
 use crate::scenario::Plan;
 
-/// Epoch of every simulated cluster.
+/// Epoch of every simulated cluster. An epoch is a number that is part of each entry's version.
 ///
-/// A real cluster draws its epoch at random, so that the versions of its entries differ from those
-/// of other clusters.
+/// A real cluster picks a random epoch, so that its versions differ from those of other clusters.
 const EPOCH: u64 = 0x006d_6164_7369_6d31;
 
 /// Simulated computer, on which at most one node runs.
 pub(super) struct Host {
     pub index: u8,
-    /// Id of the simulated process in which the node runs. The id stays the same across restarts.
+    /// Id of the simulated process in which the node runs. Unlike an operating system, the
+    /// simulator reuses the id when it restarts the process.
     pub process: ProcessId,
     /// Disk of the Raft engine.
     pub raft_disk: HostDisk,
@@ -57,10 +57,10 @@ pub(super) struct Host {
     /// Newest copy of the node's state machine, from which clients read.
     pub readable_state_machine: StateMachine,
     pub is_paused: bool,
-    /// Simulated time at which the last pause ended, in microseconds.
+    /// Simulated time at which the node's process last resumed after a pause, in microseconds.
     pub last_resumed_at_us: u64,
-    /// True if a disk fault was injected since the process started, which allows the node to stop
-    /// by itself.
+    /// True if the simulator has injected a disk fault since the node started. Without a disk
+    /// fault, a node that stops by itself fails the test.
     pub has_disk_fault: bool,
     /// True if the disks have no free space.
     pub is_disk_full: bool,
@@ -82,8 +82,9 @@ pub(super) struct Host {
     pub status: Option<(Duration, MemberStatus)>,
 }
 
-/// Identity of a node on a simulated machine. Each replacement of the machine's disks makes a new
-/// node.
+/// Identifies a simulated node by its host and by how often the host's disks were replaced.
+///
+/// A node's identity is stored on disk, so a host with new disks runs a different node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct HostAndDisks {
     pub host_index: u8,
@@ -122,11 +123,11 @@ impl HostRole {
 pub(super) enum ProcessState {
     /// No process runs.
     Down,
-    /// The process runs, and its node is starting or running.
+    /// The node is starting or running.
     Up,
-    /// The node has stopped by itself, but its process still exists.
+    /// The node has stopped by itself. The simulator has yet to kill the process that ran the node.
     NodeStoppedByItself,
-    /// The node was closed properly, but its process still exists.
+    /// The node has shut down cleanly. The simulator has yet to kill the process that ran the node.
     NodeClosedOnRequest,
 }
 
@@ -135,13 +136,16 @@ impl Host {
     ///
     /// `clock_offset_ms` is the initial error of its wall clock in milliseconds.
     pub fn new(index: u8, role: HostRole, clock_offset_ms: i64) -> Self {
+        // A host's index also serves as its id (endpoint) in the simulated network.
+        let endpoint = index;
         Self {
             index,
-            process: create_process(&format!("n{index}"), index),
+            process: create_process(&format!("n{index}"), endpoint),
             raft_disk: HostDisk::default(),
             replica_disk: HostDisk::default(),
             process_state: ProcessState::Down,
             handle: None,
+            // Clients read from this copy of the node's data, which starts out empty.
             readable_state_machine: StateMachine::new(EPOCH),
             is_paused: false,
             last_resumed_at_us: 0,
@@ -167,12 +171,14 @@ impl Host {
         self.member_proxy_address().to_string()
     }
 
-    /// Returns the address at which the proxy currently accepts member connections to this host.
+    /// Returns the address at which other members connect to this host. The address belongs to the
+    /// simulator's network proxy, which forwards the connections.
     pub fn member_proxy_address(&self) -> SocketAddr {
         member_proxy_address(self.index, self.address_changes)
     }
 
-    /// Returns the name of the host. A node that starts on new disks keeps this name.
+    /// Returns the name of this host, such as `n1`. The name stays the same if the disks are
+    /// replaced.
     pub fn name(&self) -> String {
         format!("n{}", self.index)
     }
@@ -187,13 +193,15 @@ impl Host {
         self.process_state == ProcessState::Up && !self.is_paused
     }
 
-    /// Returns true if the node can shut down cleanly: it responds, and its disks work.
+    /// Returns true if the node can shut down cleanly: it is running, is not paused, and has no
+    /// disk fault.
     pub fn can_close(&self) -> bool {
         self.can_respond() && !self.has_disk_fault
     }
 
-    /// Returns the identity of the node on this machine, which changes each time the disks are
-    /// replaced.
+    /// Identifies the node on this host by the host's index and its current set of disks.
+    ///
+    /// A host with new disks runs a different node.
     pub const fn host_and_disks(&self) -> HostAndDisks {
         HostAndDisks { host_index: self.index, replaced_disks: self.replaced_disks }
     }
@@ -235,8 +243,9 @@ impl Host {
         }
     }
 
-    /// Makes the disks full again if they were full before a crash cleared their faults.
-    fn restore_full_disk_fault(&mut self) {
+    /// Injects the "disk full" fault again if it should still be active. A simulated crash clears
+    /// all disk faults.
+    fn keep_full_disks_full(&mut self) {
         if self.is_disk_full {
             self.set_disk_full(true);
         }
@@ -286,16 +295,17 @@ impl Host {
         let mut options = NodeOptions::alone(self.name(), self.clock.clone());
         options.network = Some(self.network_options(member_addresses));
 
-        // The initial nodes bootstrap the cluster together. Only they may be its founders, and all
-        // other nodes must join later.
+        // The initial nodes bootstrap the cluster together. All other nodes must join it later.
         options.bootstrap_expect = usize::try_from(plan.nodes).expect("a run has few hosts");
-        options.may_found = self.role == HostRole::Bootstrapper;
+        let may_bootstrap = self.role == HostRole::Bootstrapper;
+        options.may_found = may_bootstrap;
 
         options.raft = plan.options();
         options.crdt = replica_options(plan);
         options.storage = plan.storage_options();
 
-        // A CRDT replica takes a snapshot once the records in its log reach this size.
+        // A CRDT replica takes a snapshot to keep its log short. So the plan's largest size of the
+        // log's records is the smallest size that triggers a snapshot.
         options.crdt_snapshot_bytes_min = plan.record_bytes_max;
 
         // The probe is the hook through which the simulator observes the node.
@@ -330,8 +340,8 @@ impl Host {
         Rng::for_purpose(host_seed, self.start_count)
     }
 
-    /// Creates the hooks that report the node's state changes to the invariant checks, and delay
-    /// its disk writes.
+    /// Creates the observer for this host's node. The observer reports state changes to the
+    /// invariant checks. It also simulates disk latency.
     fn observer(&self, shared: SharedState, plan: &Plan, seed: u64) -> HostObserver {
         HostObserver {
             shared,
@@ -383,9 +393,8 @@ impl SharedState {
             return;
         }
 
-        // If the host has crashed, that has cleared all injected disk faults. But a real disk that
-        // is full would still be full after a crash.
-        host.restore_full_disk_fault();
+        // A simulated crash clears all disk faults, but a real disk that was full would stay full.
+        host.keep_full_disks_full();
 
         host.process_state = ProcessState::Up;
         host.start_count += 1;
@@ -444,12 +453,14 @@ impl SharedState {
 impl RunState {
     /// Returns the configuration of the node that is starting on a host.
     fn configure_node(&mut self, host_index: u8, shared: SharedState) -> NodeConfig {
-        // A starting node needs a few random numbers, such as its node id.
+        // A starting node needs a few random numbers, such as its node id. Each start of the node
+        // gets different numbers.
         let host = &self.hosts[usize::from(host_index)];
         let mut rng = host.rng_for_current_start(&self.plan);
         let random_numbers = draw_random_numbers(&mut rng);
 
-        // For failure reports, remember which host and which set of disks the node id belongs to.
+        // A host runs a new node each time its disks are replaced. For failure reports, remember
+        // which host and disks this node id belongs to.
         self.node_hosts.entry(random_numbers.id).or_insert(host.host_and_disks());
 
         // The node looks for its cluster at the addresses of all expected members.
@@ -461,6 +472,7 @@ impl RunState {
         let observer = host.observer(shared, &self.plan, observer_seed);
         let options = host.node_options(&self.plan, self.membership_rules, addresses, observer);
 
+        // The node has one disk for its Raft log, and one for its CRDT replicas.
         let disks = Disks { raft: host.raft_disk.clone(), crdt: Some(host.replica_disk.clone()) };
         NodeConfig { disks, options, random_numbers }
     }
@@ -503,10 +515,10 @@ impl RunState {
         self.lose_replica(host_index, ReplicaKind::Durable);
     }
 
-    /// Replaces the disk of a host's CRDT replicas with an empty one.
+    /// Erases a host's CRDT replicas by giving them a new, empty disk.
     ///
-    /// The replicas lose their saved clock too, so their next timestamps may be smaller than
-    /// earlier ones.
+    /// The old disk also stored the replicas' logical clock, so new writes may get smaller
+    /// timestamps than earlier writes.
     pub fn replace_replica_disk(&mut self, host_index: u8) {
         self.host_mut(host_index).replica_disk = HostDisk::default();
         self.lose_replica(host_index, ReplicaKind::Durable);

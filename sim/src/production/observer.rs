@@ -15,8 +15,8 @@ use plimsoll::value::Encoded;
 use super::state::SharedState;
 use crate::rng::Rng;
 
-/// Hooks that report a simulated node's state changes to the invariant checks, and delay its disk
-/// writes.
+/// Observer that a simulated node calls as it runs. It reports the node's state changes to the
+/// invariant checks. It also simulates disk latency.
 pub(super) struct HostObserver {
     pub shared: SharedState,
     /// Index of the host on which the node runs.
@@ -27,7 +27,7 @@ pub(super) struct HostObserver {
     pub write_us_min: u64,
     /// Longest duration of a write on a healthy disk, in microseconds.
     pub write_us_max: u64,
-    /// Seed for the durations of the writes.
+    /// Random seed for the simulated latency of each disk write.
     pub seed: u64,
     /// Number of write batches that the node has sent to its disks.
     pub batch_count: AtomicU64,

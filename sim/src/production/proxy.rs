@@ -25,19 +25,23 @@ use tokio::sync::Notify;
 
 use crate::names::NodeName;
 
-/// Network id of the first remote client of the Raft store. The lower ids belong to hosts.
+/// Endpoint (id in the simulated network) of the first Raft client. Lower ids belong to hosts.
 const FIRST_RAFT_CLIENT: Endpoint = 8;
-/// Network id of the first remote client of the CRDT replicas.
+/// Endpoint (id in the simulated network) of the first CRDT client.
 pub(super) const FIRST_REPLICA_CLIENT: Endpoint = 20;
-/// Number of clients that call a CRDT replica from within the process of its node.
+/// Number of simulated CRDT clients that call a node directly, without using the network.
 pub(super) const LOCAL_REPLICA_CLIENTS: u8 = 3;
 /// Network id of the simulated operator, who removes members from the cluster.
 pub(super) const OPERATOR: Endpoint = 31;
 /// IP address of the proxy.
 pub(super) const PROXY_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 9, 1));
-/// Proxy port for client connections to host 0. Host `n` uses this port plus `n`.
+/// Port at which the simulator's network proxy accepts client connections for host 0.
+///
+/// Host 1 has the next port, and so on.
 const FIRST_CLIENT_PROXY_PORT: u16 = 6_900;
-/// Proxy port at which other members reach host 0. Host `n` starts with this port plus `n`.
+/// Port at which the simulator's network proxy accepts connections from other members for host 0.
+///
+/// Host 1 has the next port, and so on. A host gets another port when it changes its address.
 const FIRST_MEMBER_PROXY_PORT: u16 = 7_000;
 /// Largest number of hosts and clients in the simulated network.
 const ENDPOINTS_MAX: u16 = 32;
@@ -86,13 +90,15 @@ struct SharedProxy {
 
 #[derive(Debug, Default)]
 struct ProxyState {
-    /// Links whose bytes wait in the proxy.
+    /// Network links that a fault has blocked. The proxy holds back their traffic until the fault
+    /// ends.
     blocked_links: BTreeSet<Link>,
-    /// Number of times that a fault has closed connections.
+    /// Number of cuts so far. A cut is an injected fault that closes connections.
     cut_count: u64,
     /// Links whose connections were closed by the most recent fault.
     last_cut_links: BTreeSet<Link>,
-    /// Pending fault that will close a connection in the middle of its stream.
+    /// Pending truncation, if any. This injected fault closes a connection in the middle of its
+    /// stream.
     truncation: Option<Truncation>,
     /// Former addresses of hosts that have moved.
     closed_addresses: BTreeSet<SocketAddr>,
@@ -102,7 +108,8 @@ struct ProxyState {
     last_connections: BTreeMap<Endpoint, u64>,
 }
 
-/// Fault that closes a connection after a given number of further bytes.
+/// Injected fault that lets `remaining_bytes` more bytes pass over a network link, and then closes
+/// the connection.
 #[derive(Debug)]
 struct Truncation {
     link: Link,
@@ -127,7 +134,8 @@ impl Proxy {
         self.0.faults_changed.notify_waiters();
     }
 
-    /// Lets `bytes` more bytes pass over a link, and then closes the connection that sends more.
+    /// Injects a fault that lets only `bytes` more bytes pass over a network link. The proxy closes
+    /// the first connection that exceeds this limit.
     pub fn truncate_after(&self, link: Link, bytes: usize) {
         self.lock().truncation = Some(Truncation { link, remaining_bytes: bytes });
     }
@@ -186,9 +194,10 @@ impl Proxy {
         state.last_connections.insert(source, connection_id);
     }
 
-    /// Forwards a connection in both directions until either side or a fault closes it.
+    /// Forwards the traffic of a connection in both directions, until either side or a fault closes
+    /// it.
     ///
-    /// `link.from` has opened the connection.
+    /// `link` leads from the side that opened the connection to the host that receives it.
     async fn forward_connection(self, incoming: TcpStream, link: Link, host_address: SocketAddr) {
         let Ok(outgoing) = TcpStream::connect(host_address).await else { return };
         let (incoming_reader, incoming_writer) = split(incoming);
@@ -203,7 +212,7 @@ impl Proxy {
         }
     }
 
-    /// Waits until [`Self::cut`] is called for a link.
+    /// Waits until an injected fault cuts this network link, which closes its connections.
     async fn wait_until_cut(&self, link: Link) {
         // A cut is an injected fault that closes the open connections of some links. Earlier cuts
         // don't affect a new connection, so we watch for the number of cuts to grow.
@@ -266,7 +275,7 @@ impl Proxy {
         self.0.faults_changed.notified().await;
     }
 
-    /// Counts a chunk against the link's truncation, if it has one.
+    /// Decides whether a chunk of data passes whole, or is cut short by an injected fault.
     fn apply_truncation(&self, link: Link, chunk_len: usize) -> ChunkVerdict {
         // A truncation is an injected fault that lets only a limited number of bytes pass over one
         // link. A link without a truncation has no limit.
@@ -294,7 +303,7 @@ async fn write_and_flush(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -
     writer.flush().await
 }
 
-/// Returns the endpoint of a remote client of the Raft store.
+/// Returns the number that identifies a Raft client in the simulated network.
 pub(super) const fn raft_client_endpoint(client_index: u8) -> Endpoint {
     FIRST_RAFT_CLIENT + client_index
 }
@@ -328,7 +337,7 @@ pub(super) fn endpoint_name(endpoint: Endpoint) -> String {
     }
 }
 
-/// Returns the index of the remote replica client with this endpoint.
+/// Converts a CRDT client's id in the simulated network (its endpoint) to its client index.
 pub(super) const fn replica_client_index(endpoint: Endpoint) -> u8 {
     // The local clients take the first indexes, and have no endpoints. For example, with 3 local
     // clients, the first endpoint belongs to client 3.
@@ -336,19 +345,21 @@ pub(super) const fn replica_client_index(endpoint: Endpoint) -> u8 {
     LOCAL_REPLICA_CLIENTS + position_among_remote_clients
 }
 
-/// Returns the address at which a host listens for other members, behind the proxy.
+/// Returns the address at which a host listens for other cluster members. Members reach it only
+/// through the simulator's network proxy.
 pub(super) fn member_listen_address(host: u8) -> SocketAddr {
     SocketAddr::new(ip_address(host), MEMBER_PORT)
 }
 
-/// Returns the address at which a host listens for clients, behind the proxy.
+/// Returns the address at which a host listens for clients. Clients reach it only through the
+/// simulator's network proxy.
 pub(super) fn client_listen_address(host: u8) -> SocketAddr {
     SocketAddr::new(ip_address(host), CLIENT_PORT)
 }
 
-/// Returns the proxy address at which other members reach a host.
+/// Returns the address that other members connect to in order to reach a host.
 ///
-/// The port changes each time the host moves to a new address.
+/// The simulator's network proxy listens there. The port changes each time the host moves.
 pub(super) fn member_proxy_address(host: u8, address_changes: u16) -> SocketAddr {
     let port = FIRST_MEMBER_PROXY_PORT + u16::from(host) + ENDPOINTS_MAX * address_changes;
     SocketAddr::new(PROXY_IP, port)

@@ -31,21 +31,23 @@ use crate::rng::Rng;
 use crate::scenario::Plan;
 use crate::world::Workload;
 
-/// Salt for the random seeds of the remote clients.
+/// Arbitrary constant that is mixed into the simulation's seed to get a seed for each client.
 const SEED_SALT: u64 = 0x6361_6c6c_6572_7300;
-/// Salt for the random sizes and pauses of a client's bursts of operations.
+/// Arbitrary constant that is mixed into a client's seed. The result seeds the random choice of how
+/// many operations the client starts, and when.
 const BURST_SEED_SALT: u64 = 0;
 /// Simulated time at which the first client starts working, in milliseconds.
 pub(super) const CLIENT_START_MS: u64 = 1_500;
 /// Delay between the start of one client and the next, in milliseconds.
 const START_STAGGER_MS: u64 = 37;
 /// Shortest wait before a client asks for the outcome of a write, in milliseconds.
-const RESOLVE_BACKOFF_MIN_MS: u64 = 50;
-/// Longest wait before a client asks for the outcome of a write, in milliseconds.
-const RESOLVE_BACKOFF_MAX_MS: u64 = 1_500;
-/// Longest wait before a client asks for the outcome of a write once all faults are repaired, in
-/// milliseconds.
-const RESOLVE_BACKOFF_MAX_AFTER_REPAIR_MS: u64 = 300;
+const RETRY_BACKOFF_MIN_MS: u64 = 50;
+/// Longest backoff before a client retries a write whose outcome is unknown, in milliseconds.
+const RETRY_BACKOFF_MAX_MS: u64 = 1_500;
+/// Longest retry backoff after the simulator has repaired all faults, in milliseconds.
+///
+/// It applies to writes whose outcome is unknown.
+const RETRY_BACKOFF_MAX_AFTER_REPAIR_MS: u64 = 300;
 /// Shortest timeout of an operation, in milliseconds.
 pub(super) const TIMEOUT_MIN_MS: u64 = 500;
 
@@ -67,9 +69,9 @@ pub(super) struct RemoteClient {
     pub index: u8,
     pub client: Client,
     session: ClusterSession,
-    /// Records the Raft log position at which the cluster executed this client's latest operation.
+    /// Holds the Raft log position of the operation that this client has completed last.
     ///
-    /// Concurrent operations share the recorder; see [`Self::await_response`].
+    /// The next operation overwrites the position, so [`Self::await_response`] takes it at once.
     position_recorder: Arc<PositionRecorder>,
     /// Largest number of operations that start at once.
     operations_per_burst_max: u64,
@@ -95,8 +97,8 @@ impl SharedState {
     pub fn start_remote_clients(&self, client_indexes: &[u8]) {
         let mut state = self.lock();
 
-        // Mark the clients as remote, which means that they reach the nodes over the network. Their
-        // watches (subscriptions to key changes) must use the network too, so we take them over.
+        // Mark the clients as remote, which means that they reach the nodes over the network. In
+        // return we get their watches (subscriptions to key changes), which we must start too.
         let watches = state.clients.make_remote(client_indexes);
 
         for &index in client_indexes {
@@ -139,12 +141,14 @@ impl RemoteClient {
         }
     }
 
-    /// Starts bursts of concurrent operations until all faults are repaired.
+    /// Runs this simulated client, which sends bursts of concurrent operations to the cluster.
     async fn run(self: Arc<Self>) {
         let mut rng = Rng::for_purpose(self.seed, BURST_SEED_SALT);
         let start_ms = CLIENT_START_MS + u64::from(self.index) * START_STAGGER_MS;
         sleep(Duration::from_millis(start_ms)).await;
 
+        // Near the end of the run, the simulator repairs all faults and checks that the cluster
+        // settles. We must stop sending operations then.
         while !self.shared.lock().are_faults_repaired {
             let operation_count = rng.between(1, self.operations_per_burst_max);
             for _ in 0..operation_count {
@@ -169,8 +173,8 @@ impl RemoteClient {
         let request_id = state.next_request_id();
         let RunState { clients, plan, random_choices, event_log, .. } = state;
 
-        // We record the start of the operation twice: in the clients' history, and then in the
-        // event log. Both records should show the same time.
+        // The clients keep a history of their operations. Set its clock to the time of the event
+        // that we log below, so that the history and the event log agree.
         let start_time = event_log.next_time();
         clients.set_time(start_time);
 
@@ -178,6 +182,7 @@ impl RemoteClient {
         let operation =
             clients.start_remote_operation(self.index, plan, random_choices, request_id);
 
+        // Add the operation to the event log.
         let description = clients.describe(request_id).unwrap_or_default();
         let text = format_args!("sends request {}: {description}", request_id.0);
         event_log.add_client_event(EventKind::Request(request_id.0), text);
@@ -191,8 +196,8 @@ impl RemoteClient {
         let (result, position) = self.await_response(&describe(operation), timeout, read).await;
         match result {
             Ok(result) => {
-                // The linearizability check needs to know at which position of the Raft log the
-                // cluster has executed the read.
+                // The linearizability check needs the position in the Raft log at which the cluster
+                // executed the read. The client library calls this position a label.
                 let read_position = position.map(|OperationPosition { label, .. }| label);
                 self.finish_with_read_position(operation, result, read_position);
             }
@@ -200,7 +205,8 @@ impl RemoteClient {
         }
     }
 
-    /// Awaits a call. Returns its result and, if known, where in the Raft log it was executed.
+    /// Waits for the cluster's response to a request. Also returns the Raft log position at which
+    /// the request was executed, if known.
     async fn await_response<T>(
         &self,
         description: &str,
@@ -209,9 +215,9 @@ impl RemoteClient {
     ) -> (Result<T, Error>, Option<OperationPosition>) {
         let result = self.await_and_check_timing(description, timeout, call).await;
 
-        // The client library doesn't return the Raft log position at which the call was executed.
-        // It stores the position in `position_recorder` instead. We take the position at once,
-        // before a concurrent call overwrites it.
+        // The client library doesn't return the call's position in the Raft log, but leaves it in
+        // `position_recorder`. No concurrent call can overwrite the position before we take it: the
+        // simulation has one thread, and we don't await in between.
         let position = self.position_recorder.take();
         (result, position)
     }
@@ -244,7 +250,9 @@ impl RemoteClient {
         }
     }
 
-    /// Performs a write and records its result. `command` is the write as the cluster executes it.
+    /// Sends a write to the cluster, and records its result.
+    ///
+    /// `operation` is the simulator's record of the write, and `command` is what the client sends.
     async fn write(&self, mut operation: RemoteOperation, command: Action) {
         // Send the command. Along with the result, we learn where in the Raft log it was executed.
         let timeout = self.timeout_for(&operation);
@@ -261,7 +269,7 @@ impl RemoteClient {
         // The write may have been executed despite the error, for example if only the response
         // was lost. The error then contains an id with which we can ask for the outcome.
         if error.outcome() == Some(Outcome::Unknown)
-            && let Some(write_id) = write_id_in(&error)
+            && let Some(write_id) = write_id_from_error(&error)
         {
             self.record_unknown_outcome(&mut operation, write_id);
             self.resolve_unknown_outcome(operation, write_id).await;
@@ -270,7 +278,7 @@ impl RemoteClient {
         }
     }
 
-    /// Retries a write with an unknown outcome until its result is known.
+    /// Retries a write until the client learns whether the write took effect.
     async fn resolve_unknown_outcome(&self, mut operation: RemoteOperation, write_id: &str) {
         // Give each operation its own sequence of random backoffs.
         let salt = u64::from(operation.history_index());
@@ -278,10 +286,10 @@ impl RemoteClient {
         let timeout = self.timeout_for(&operation);
         let description = format!("asking for the outcome of request {}", operation.request_id.0);
         loop {
-            sleep(self.draw_resolve_backoff(&mut rng)).await;
+            sleep(self.draw_retry_backoff(&mut rng)).await;
 
-            // Ask for the outcome. The session remembers the write by its id and sends it again,
-            // but the cluster executes it at most once. We also learn its position in the Raft log.
+            // To learn the outcome, we send the write again. This is safe, because the cluster
+            // executes a write at most once, and responds to a retry with the original result.
             let request = self.session.resolve(write_id, timeout);
             let (result, position) = self.await_response(&description, timeout, request).await;
             match result {
@@ -294,25 +302,30 @@ impl RemoteClient {
                 }
                 // After a temporary error, such as a timeout, we try again.
                 Err(error) if is_temporary(&error) => {
-                    self.check_failed_retry(&operation, write_id, &error);
+                    self.check_outcome_stays_unknown(&operation, write_id, &error);
                 }
                 Err(error) => return self.handle_failure(&operation, &error),
             }
         }
     }
 
-    /// Returns a random wait before the client asks again whether a write took effect.
-    fn draw_resolve_backoff(&self, rng: &mut Rng) -> Duration {
+    /// Returns a random backoff before the next retry of a write whose outcome is unknown.
+    fn draw_retry_backoff(&self, rng: &mut Rng) -> Duration {
         let max_ms = if self.shared.lock().are_faults_repaired {
-            RESOLVE_BACKOFF_MAX_AFTER_REPAIR_MS
+            RETRY_BACKOFF_MAX_AFTER_REPAIR_MS
         } else {
-            RESOLVE_BACKOFF_MAX_MS
+            RETRY_BACKOFF_MAX_MS
         };
-        Duration::from_millis(rng.between(RESOLVE_BACKOFF_MIN_MS, max_ms))
+        Duration::from_millis(rng.between(RETRY_BACKOFF_MIN_MS, max_ms))
     }
 
-    /// Checks the error of a failed retry of a write.
-    fn check_failed_retry(&self, operation: &RemoteOperation, write_id: &str, error: &Error) {
+    /// Checks that a failed retry of a write still reports the write's outcome as unknown.
+    fn check_outcome_stays_unknown(
+        &self,
+        operation: &RemoteOperation,
+        write_id: &str,
+        error: &Error,
+    ) {
         // We retried a write because its outcome was unknown, and the retry has failed too. The
         // first attempt may still have been executed, so the error must again report the outcome
         // as unknown. Otherwise, an application would conclude that the write never happened.
@@ -320,7 +333,7 @@ impl RemoteClient {
 
         // The error must also contain the write's id, which an application needs to retry again.
         // The exception is an expired session, because then no further retry can succeed.
-        let has_same_id = write_id_in(error) == Some(write_id);
+        let has_same_id = write_id_from_error(error) == Some(write_id);
         let has_session_expired = has_reason(error, "session_expired");
         if is_still_unknown && (has_same_id || has_session_expired) {
             return;
@@ -340,13 +353,14 @@ impl RemoteClient {
         response: &CommandResult,
         position: Option<OperationPosition>,
     ) {
-        // The response must be of the kind that the request calls for.
+        // Convert the response to the form in which we record results. The conversion fails if the
+        // response does not fit the request.
         let Some(result) = answers::from_reply(&operation.request, response) else {
             return self.record_invalid_response(operation, &format!("{response:?}"));
         };
 
-        // An executed write must have a position in the Raft log, and a stamp that identifies the
-        // write (the client's session and a sequence number).
+        // The client must have learned two things about an executed write: its position in the Raft
+        // log, and its stamp. The stamp identifies the write by session and sequence number.
         let Some(OperationPosition { label: log_position, stamp: Some(stamp) }) = position else {
             return self.record_invalid_response(operation, &format!("{response:?}"));
         };
@@ -371,20 +385,21 @@ impl RemoteClient {
             format_args!("the outcome of request {request} is unknown to client {}", self.index);
         state.event_log.add_client_event(EventKind::Request(request), text);
 
-        // The nodes may still apply the write. To recognize it then, we need its session stamp (the
-        // client's session and a sequence number), which we can extract from the write id.
-        let Some(session_stamp) = session_stamp_in(write_id) else {
+        // The nodes may still apply the write. To recognize the write then, we need its stamp (the
+        // client's session and a sequence number). The write id is that stamp as text.
+        let Some(stamp) = parse_write_id(write_id) else {
             state.record_violation(malformed_write_id(request, write_id));
             return;
         };
 
-        // Update the history of operations, which the linearizability check examines.
+        // The clients keep a history of their operations. Add the stamp to the write's entry, and
+        // record that the write has ended just now with an unknown outcome.
         state.set_history_time_to_now();
-        state.clients.record_remote_stamp(operation, session_stamp);
+        state.clients.record_remote_stamp(operation, stamp);
         state.clients.record_unknown_outcome(operation);
     }
 
-    /// Records an operation that has failed without an effect, and checks its error.
+    /// Records a failed operation, and checks that the error is temporary and rules out any effect.
     fn handle_failure(&self, operation: &RemoteOperation, error: &Error) {
         // Faults justify only temporary errors, and a failed write must be known to have no effect.
         let is_write = operation.write_action.is_some();
@@ -406,12 +421,14 @@ impl RemoteClient {
         self.shared.lock().record_violation(VALID_RESPONSE.broken(details));
     }
 
-    /// Records the final result of a write or of a failed read.
+    /// Records the final result of an operation. A successful read must use
+    /// `finish_with_read_position` instead.
     fn finish(&self, operation: &RemoteOperation, result: CallResult) {
         self.finish_with_read_position(operation, result, None);
     }
 
-    /// Records the final result of an operation in the event log and the history.
+    /// Records the final result of an operation. For a successful read, `read_position` is the last
+    /// Raft log entry that the read saw.
     fn finish_with_read_position(
         &self,
         operation: &RemoteOperation,
@@ -483,14 +500,16 @@ fn describe(operation: &RemoteOperation) -> String {
     format!("request {} ({})", operation.request_id.0, operation.request)
 }
 
-/// Returns the id with which a client can ask for the outcome of a failed write.
-fn write_id_in(error: &Error) -> Option<&str> {
+/// Extracts the id of a failed write from its error. A client needs the id to retry the write.
+fn write_id_from_error(error: &Error) -> Option<&str> {
     error.detail("operation")?.as_str()
 }
 
-/// Parses a write id of the form `<session epoch>-<session index>-<sequence number>`.
-/// Returns None if the id is malformed.
-fn session_stamp_in(id: &str) -> Option<SessionStamp> {
+/// Parses a write id into the client session and the sequence number that identify the write.
+///
+/// For example, `1f-7-3` is write 3 of session 7 in cluster epoch 0x1f. Returns None if the id is
+/// malformed.
+fn parse_write_id(id: &str) -> Option<SessionStamp> {
     let mut parts = id.split('-');
     let epoch = u64::from_str_radix(parts.next()?, 16).ok()?;
     let index = parts.next()?.parse().ok()?;

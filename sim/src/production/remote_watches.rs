@@ -21,24 +21,30 @@ use super::remote_clients::{
 use crate::client::outside::RemoteWatch;
 use crate::rng::Rng;
 
-/// Salt for the random seed of a client's watches.
+/// Arbitrary constant that is mixed into a client's seed. The result seeds the random choice of
+/// when the client reopens its streams of key changes.
 const WATCH_SEED_SALT: u64 = 1 << 40;
 /// Timeout for the start of a watch.
 const WATCH_TIMEOUT: Duration = Duration::from_millis(1_000);
-/// Delay between the start of one client's watches and the next client's, in milliseconds.
+/// Delay that staggers the clients, in milliseconds. Each client starts to watch keys this much
+/// later than the previous client.
 const WATCH_STAGGER_MS: u64 = 53;
-/// Time without a change that counts as one idle period of a watch.
+/// Length of one idle period, in which a watch receives no change.
+///
+/// A simulated client counts these periods to decide when to reopen its watch.
 const IDLE_PERIOD: Duration = Duration::from_millis(300);
 /// Pause between the end of a watch and its restart.
 const RESTART_PAUSE: Duration = Duration::from_millis(300);
-/// Largest number of idle periods after which a client reopens its watch.
+/// Upper limit for how long a watch stays idle before the simulated client reopens it, as a
+/// multiple of `IDLE_PERIOD`.
 const IDLE_PERIODS_MAX: u64 = 60;
 
 impl RemoteClient {
-    /// Receives the changes of a watch until the run ends, and reopens the watch after errors.
+    /// Watches keys for changes until the simulation ends. Reopens the watch after each error, and
+    /// also at random times.
     pub async fn run_watch(self: Arc<Self>, mut watch: RemoteWatch) {
-        // A watch's id changes whenever the watch starts over. The event log needs a number that
-        // never changes, so we number the watch by the id that it has now.
+        // A watch gets a new id whenever it starts over. We keep its first id as the watch number,
+        // which identifies the watch in the event log.
         let watch_number = watch.id;
         let mut rng = Rng::for_purpose(self.seed, WATCH_SEED_SALT);
         self.clear_watch_progress(watch_number);
@@ -54,7 +60,8 @@ impl RemoteClient {
                     resume_after = None;
                     self.reset_watch(&mut watch, watch_number, &error);
                 }
-                // The injected faults can cause only temporary errors. Any other error is a bug.
+                // The injected faults can cause only temporary errors. Any other error breaks the
+                // invariant that responses are valid.
                 Err(error) if !is_temporary(&error) => {
                     let details = format!(
                         "watch {watch_number} of client {} resumed after version {resume_after:?} \
@@ -70,14 +77,17 @@ impl RemoteClient {
         }
     }
 
-    /// Forgets the progress of a watch that cannot resume.
+    /// Makes a watch start afresh, after the cluster has discarded changes that the watch still
+    /// needed.
     fn reset_watch(&self, watch: &mut RemoteWatch, watch_number: u64, cause: &Error) {
         self.shared.lock().clients.restart_remote_watch(watch);
         self.clear_watch_progress(watch_number);
         self.log_watch_event(watch_number, format_args!("starts again: {cause}"));
     }
 
-    /// Opens a stream of the changes newer than `resume_after`, and reads it for a random time.
+    /// Opens a stream of key changes, and reads from it for a random time.
+    ///
+    /// If `resume_after` is a version, the stream begins with the first change after that version.
     async fn watch_for_a_while(
         &self,
         watch: &mut RemoteWatch,
@@ -92,19 +102,19 @@ impl RemoteClient {
         let open = self.client.watch(&watch.keyspace, prefix, resume_after, WATCH_TIMEOUT);
         let stream = self.await_and_check_timing(&description, WATCH_TIMEOUT, open).await?;
 
-        // To detect gaps, we compare each change with the previous version, `watch.last`. A new
-        // watch has received nothing yet, so we begin with the version at which its stream starts.
+        // A later check looks for gaps between each change and the last version that the watch
+        // received. A new watch has no such version yet, so we use the start of its stream.
         if watch.last.is_none() {
             watch.last = Some(stream.resume_version());
         }
 
-        // Receive changes for a random time. We measure that time in idle periods, which are short
-        // intervals in which no change arrives.
+        // Receive changes until the stream has been idle for a random number of short periods.
         let idle_periods_max = rng.between(1, IDLE_PERIODS_MAX);
         self.receive_changes(stream, watch, watch_number, idle_periods_max).await
     }
 
-    /// Records the changes of a watch, until `idle_periods_max` periods have passed without one.
+    /// Receives and records key changes, until the stream has been idle `idle_periods_max` times
+    /// for the length of `IDLE_PERIOD`.
     async fn receive_changes(
         &self,
         mut stream: ClientWatch,
@@ -112,13 +122,14 @@ impl RemoteClient {
         watch_number: u64,
         idle_periods_max: u64,
     ) -> Result<(), Error> {
-        // We limit the total idle time of the stream, so a change does not reset the count.
+        // Count the periods in which no change arrives. They need not be consecutive.
         let mut idle_periods = 0;
         while idle_periods < idle_periods_max {
             tokio::select! {
                 biased;
                 received = stream.next() => {
-                    // The epoch identifies the cluster in which the change was made.
+                    // The revision numbers the changes. The epoch tells apart equal revisions from
+                    // before and after the restore of a backup.
                     let (epoch, change) = received?;
                     let text = format_args!("receives revision {}", change.revision);
                     self.log_watch_event(watch_number, text);

@@ -34,7 +34,8 @@ pub(super) struct ReplicaCall {
     pub route: Route,
     pub replica_kind: ReplicaKind,
     pub request: ReplicaRequest,
-    /// All keys that a list operation may return.
+    /// All keys that can exist in the replica. The result of a list request is checked against
+    /// them.
     pub keys: Vec<QualifiedKey>,
     /// Largest number of keys on a page of a list operation.
     pub page_size: usize,
@@ -61,8 +62,8 @@ pub(super) enum CallStatus {
 }
 
 impl ReplicaCall {
-    /// Sends this call to a CRDT replica, checks the response, and counts the call in the
-    /// statistics.
+    /// Performs this put, delete, get or list on a CRDT replica, and checks the response. Also
+    /// updates the simulation's statistics.
     pub async fn perform(self) -> CallStatus {
         let shared = self.shared.clone();
         let status = match self.route.clone() {
@@ -74,7 +75,7 @@ impl ReplicaCall {
         status
     }
 
-    /// Executes the call directly on the node of a host, without the network.
+    /// Sends this client request directly to the node on the given host, without using the network.
     async fn execute_on_host(self, host_index: u8) -> CallStatus {
         let process = self.shared.lock().host(host_index).process;
         let node = self.shared.lock().host(host_index).handle.clone();
@@ -96,7 +97,7 @@ impl ReplicaCall {
         status_receiver.await.unwrap_or(CallStatus::Unknown)
     }
 
-    /// Sends the operation to a replica, and checks the response.
+    /// Sends this put, delete, get or list to a CRDT replica, and checks the response.
     async fn execute(self, cluster: ClusterAccess) -> CallStatus {
         // All keys of a call belong to one keyspace.
         let keyspace =
@@ -145,8 +146,8 @@ impl ReplicaCall {
             Err(error) => return self.handle_error(&error),
         };
 
-        // A session lasts as long as we keep using one replica, and its reads must never go back in
-        // time. If we can't tell which replica has responded, we have no session to check.
+        // While we keep using one replica (a session), our reads must never go back in time. We
+        // skip this check if the simulator can't identify the replica, and so has no session.
         if let Some(session) = self.current_session() {
             self.shared.lock().check_read_response(session, key, value.as_ref());
         }
@@ -165,8 +166,9 @@ impl ReplicaCall {
                 Err(error) => return self.handle_error(&error),
             };
 
-            // The page must agree with what we have seen since we began to use this replica (our
-            // session). If we can't tell which replica has responded, we can't check, and stop.
+            // While we keep using one replica (a session), our reads must never go back in time. If
+            // the simulator can't identify the replica, we can't check that. No request has failed,
+            // so we then end the call as a success.
             let Some(session) = self.current_session() else {
                 return CallStatus::Succeeded;
             };
@@ -180,7 +182,8 @@ impl ReplicaCall {
         }
     }
 
-    /// Checks that a page is sorted, and is correct for every key in the range that it covers.
+    /// Checks one page of a key listing. The keys must be sorted, and each key in the page's range
+    /// must be listed or omitted as a read of that key would allow.
     fn check_page(&self, session: ReplicaSession, start_after: &str, page: &KeyPage<VisibleValue>) {
         // The keys of a page must be in strictly ascending order.
         let mut state = self.shared.lock();
@@ -201,15 +204,17 @@ impl ReplicaCall {
         }
     }
 
-    /// Checks the response to a successful put of `value`, or to a delete if there is no value.
+    /// Checks that the response to a successful write matches what the replica has stored.
+    ///
+    /// A delete has no `value`.
     fn handle_successful_write(
         &self,
         key: &QualifiedKey,
         value: Option<&Encoded>,
         response: ReplicaWriteResult,
     ) -> CallStatus {
-        // A session lasts as long as we keep using one replica. If we can't tell which replica has
-        // responded, we have no session to check.
+        // A session lasts as long as we keep using one replica. We skip the checks if the simulator
+        // can't identify the replica, and so has no session.
         if let Some(session) = self.current_session() {
             let mut state = self.shared.lock();
             state.check_write_response(session.replica_kind, key, value, response);
@@ -218,12 +223,11 @@ impl ReplicaCall {
             state.record_seen_write(session, key, response.stamp);
         }
 
-        // A failed check ends the whole simulation, so it does not affect the status of the call.
+        // The write itself has succeeded. A failed check is reported separately, as a violation.
         CallStatus::Succeeded
     }
 
-    /// Handles a failed put or delete, and checks that its error states whether the write may take
-    /// effect.
+    /// Handles a failed put or delete. The error must say whether the write may have taken effect.
     fn handle_write_error(
         &self,
         key: &QualifiedKey,
@@ -248,7 +252,7 @@ impl ReplicaCall {
         self.handle_error(error)
     }
 
-    /// Adds an error to the trace, and checks that the error is temporary.
+    /// Logs the error of a failed request. Fails the simulation unless the error is temporary.
     fn handle_error(&self, error: &Error) -> CallStatus {
         let mut state = self.shared.lock();
         let text = format_args!("replica client {} receives: {error}", self.client);
@@ -268,14 +272,15 @@ impl ReplicaCall {
         }
     }
 
-    /// Describes the call, for example `put volatile/k3 of replica client 2`.
+    /// Describes this request and its client, for example "put volatile/k3 of replica client 2".
     fn describe(&self) -> String {
         format!("{} of replica client {}", self.request.text(self.replica_kind), self.client)
     }
 
-    /// Returns the client's session with the replica that sent the latest response.
+    /// Returns the client's current session, which lasts as long as the client uses the same
+    /// replica.
     ///
-    /// Returns None if the simulator does not know which replica that was.
+    /// Returns None if the simulator does not know which replica sent the latest response.
     fn current_session(&self) -> Option<ReplicaSession> {
         // A session lasts for as long as a client keeps using the same replica. So we have to
         // identify the replica that the client uses now, and return None if we can't.
@@ -295,7 +300,9 @@ impl ReplicaCall {
         Some(ReplicaSession { client: self.client, replica_kind: self.replica_kind, source })
     }
 
-    /// Awaits a request, and fails the simulation if it overruns its timeout or times out early.
+    /// Awaits a request, and checks that it respects its timeout.
+    ///
+    /// The simulation fails if the request ends long after its deadline, or times out before it.
     async fn await_and_check_timing<T>(
         &self,
         request: impl Future<Output = Result<T, Error>>,
@@ -325,7 +332,7 @@ impl ReplicaCall {
     }
 }
 
-/// Returns true if a page that starts after `start_after` must list `key`, provided that it exists.
+/// Returns true if `key` lies in the key range that one page of a listing covers.
 fn is_in_page_range(key: &str, start_after: &str, page: &KeyPage<VisibleValue>) -> bool {
     if key <= start_after {
         return false;
@@ -336,7 +343,7 @@ fn is_in_page_range(key: &str, start_after: &str, page: &KeyPage<VisibleValue>) 
     is_final_page || page.items.last().is_some_and(|(last_key, _)| key <= last_key.key())
 }
 
-/// Returns true if a failed write with this outcome was certainly not executed.
+/// Returns true if the outcome of a failed write says that the write certainly had no effect.
 const fn had_no_effect(outcome: Outcome) -> bool {
     matches!(outcome, Outcome::None)
 }

@@ -41,7 +41,8 @@ const REJECTED_HAS_NO_EFFECT: Promise = Promise {
 /// Records all writes to the CRDT replicas, and checks replica contents and client responses
 /// against that record.
 pub(super) struct ReplicaChecker {
-    /// Recorded writes to the volatile and to the durable replicas.
+    /// Logs of all accepted writes: one log for the in-memory replicas, and one for the on-disk
+    /// ones.
     write_logs: [WriteLog; 2],
     /// Index of the simulated machine of each current or former member.
     member_hosts: BTreeMap<MemberId, u8>,
@@ -49,12 +50,14 @@ pub(super) struct ReplicaChecker {
     member_list_epoch: u64,
     /// Hosts of the current cluster members, according to the newest member list.
     current_member_hosts: BTreeSet<u8>,
-    /// Newest write timestamps that each client has seen, by client and kind of replica. A later
-    /// read in the same session must not return an older write.
+    /// Timestamps of the newest writes that each client has seen in each kind of replica.
+    ///
+    /// As long as a client uses the same replica, its reads must not return older writes.
     seen_stamps: BTreeMap<(u8, ReplicaKind), SeenStamps<ReadSource>>,
-    /// Time to live of each value that a client writes, by the hash of the value.
+    /// Time to live that the client requested for each put. The map key is the hash of the put's
+    /// value.
     requested_ttls: BTreeMap<u64, Option<Ttl>>,
-    /// Writes that a node has reported as not executed. Their values must never appear.
+    /// Writes that a node has rejected. No replica may ever contain their values.
     rejected_writes: Vec<RejectedWrite>,
     pub counts: ReplicaCounts,
 }
@@ -66,23 +69,23 @@ pub(super) struct ReplicaChecker {
 pub(super) struct ReplicaSession {
     pub client: u8,
     pub replica_kind: ReplicaKind,
-    /// Replica from which the client reads. When the client changes to another replica, a new
-    /// session begins.
+    /// Replica from which the client reads. A session ends when the client switches to another
+    /// replica.
     pub source: ReadSource,
 }
 
 /// Identifies the replica from which a client reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadSource {
-    /// The client reads from the local replica with this id. A replica that loses its data gets a
-    /// new id.
+    /// The client calls a replica directly. `Author` is the id with which that replica marks its
+    /// writes, and it changes when the replica loses its data.
     Replica(Author),
-    /// The client reads over the network connection with this id. One connection always leads to
-    /// the same replica.
+    /// The client reaches a replica over the network connection with this id. The id identifies the
+    /// replica too, because a connection always leads to the same replica.
     Connection(u64),
 }
 
-/// Write that a node has reported to its client as not executed.
+/// Write that a node has rejected, with the promise to the client that it had no effect.
 struct RejectedWrite {
     client: u8,
     /// Time of the response.
@@ -92,14 +95,14 @@ struct RejectedWrite {
     value: Encoded,
 }
 
-/// Statistics of the CRDT replicas in a simulation. They show whether it has tested enough.
+/// Counts of what happened to the CRDT replicas during a simulation, used to judge test coverage.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ReplicaCounts {
     /// Number of client calls.
     pub operations: u64,
     /// Number of client calls whose outcome the client knows.
     pub known_outcomes: u64,
-    /// Number of calls that have not ended.
+    /// Number of client calls to the CRDT replicas that are still in progress.
     pub pending: u64,
     /// Number of writes that were lost because only one replica had them.
     pub lost_writes: u64,
@@ -120,9 +123,10 @@ impl ReplicaCounts {
         self.tombstone_collections += other.tombstone_collections;
     }
 
-    /// Returns true if the simulation has tested too little.
+    /// Returns true if the simulation has barely exercised the CRDT replicas.
     ///
-    /// That is the case if most calls have an unknown outcome, or if no write was merged or lost.
+    /// A useful simulation knows the outcome of most client calls. It also merges a write between
+    /// replicas, or at least loses a write in a crash.
     pub const fn tests_too_little(&self) -> bool {
         let are_most_outcomes_known =
             self.operations > 0 && self.known_outcomes * 2 >= self.operations;
@@ -131,8 +135,9 @@ impl ReplicaCounts {
         !are_most_outcomes_known || !has_merged_or_lost
     }
 
-    /// Returns true if the simulations have tested enough: merged writes, lost writes and tombstone
-    /// collection.
+    /// Returns true if the simulations have exercised all important cases of the CRDT replicas.
+    ///
+    /// Replicas must have merged writes, lost writes in crashes, and garbage-collected tombstones.
     pub const fn has_full_coverage(&self) -> bool {
         !self.tests_too_little()
             && self.merged_writes > 0
@@ -154,8 +159,9 @@ impl fmt::Display for ReplicaCounts {
 }
 
 impl ReplicaChecker {
-    /// Creates a checker for the replicas on a number of hosts. `clock_bound_ms` is the largest
-    /// clock difference that the replicas accept, in milliseconds.
+    /// Creates a checker for the CRDT replicas of `host_count` hosts.
+    ///
+    /// `clock_bound_ms` is the largest clock skew that the replicas tolerate, in milliseconds.
     pub fn new(host_count: usize, clock_bound_ms: u64) -> Self {
         Self {
             // Volatile and durable replicas hold different data, so each kind has its own log.
@@ -170,7 +176,7 @@ impl ReplicaChecker {
         }
     }
 
-    /// Returns the latest time that occurs as the timestamp or expiry time of any recorded write.
+    /// Returns the maximum of the timestamps and expiry times of all recorded writes.
     pub fn latest_time_in_writes(&self) -> UnixMillis {
         self.write_logs.iter().map(WriteLog::latest_instant).max().unwrap_or(UnixMillis(0))
     }
@@ -200,22 +206,24 @@ impl ReplicaChecker {
         Ok(())
     }
 
-    /// Returns a description of a rejected write if a replica has accepted it, and None otherwise.
+    /// Searches the accepted writes for a write that was reported as rejected. A match is a bug,
+    /// and the result describes the match.
     fn find_among_accepted_writes(&self, rejected: &RejectedWrite) -> Option<String> {
         // No two writes have the same value, so the key and the value identify the write.
         let write_log = &self.write_logs[replica_kind_index(rejected.replica_kind)];
         write_log.describe_write(&rejected.key, &rejected.value)
     }
 
-    /// Counts, at the end of a run, the writes that replicas have received from each other.
+    /// Updates the statistic of how many writes the replicas have merged from their peers.
     pub fn update_merge_statistics(&mut self) {
         let merged: usize = self.write_logs.iter().map(WriteLog::count_merged).sum();
         self.counts.merged_writes = merged as u64;
     }
 
-    /// Allows the next write timestamps of a node to be smaller than its earlier ones.
+    /// Stops requiring that a host's new writes have greater timestamps than its earlier writes.
     ///
-    /// The host has lost the disk on which its replicas saved their clock.
+    /// Call this when the host loses its CRDT disk, which stored how far its timestamps had
+    /// advanced.
     pub fn forget_last_stamps(&mut self, host_index: u8) {
         for (member, host) in &self.member_hosts {
             if *host == host_index {
@@ -226,19 +234,20 @@ impl ReplicaChecker {
         }
     }
 
-    fn write_log(&mut self, replica_kind: ReplicaKind) -> &mut WriteLog {
+    fn write_log_mut(&mut self, replica_kind: ReplicaKind) -> &mut WriteLog {
         &mut self.write_logs[replica_kind_index(replica_kind)]
     }
 
     /// Updates the current members from the member list that a node reports.
     fn update_current_members(&mut self, reporter: MemberId, list: &MemberList) {
-        // The epoch is the version number of a member list. Ignore all but newer lists.
+        // The member `reporter` has told us which member list it uses. The epoch is the version
+        // number of the list, and we ignore the list unless it is newer than ours.
         if list.epoch <= self.member_list_epoch {
             return;
         }
 
-        // A list takes effect only when one of its own members uses it. If the reporter is not on
-        // the list, the reporter has merely learned of its own removal.
+        // A reporter that is not on the list has merely learned of its own removal. We wait until
+        // one of the listed members uses the list.
         if !list.members.contains(&reporter) {
             return;
         }
@@ -256,7 +265,9 @@ impl ReplicaChecker {
 }
 
 impl RunState {
-    /// Records and checks a write that a CRDT replica has accepted. A delete has no `value`.
+    /// Records a write that a CRDT replica has accepted, and checks its timestamp and expiry time.
+    ///
+    /// A delete has no `value`.
     pub fn record_replica_write(
         &mut self,
         host_index: u8,
@@ -270,7 +281,7 @@ impl RunState {
         self.event_log.add(Some(host_index), EventKind::Normal, text);
 
         let now = self.event_log.step_and_time();
-        let write_log = self.replica_checker.write_log(replica_kind);
+        let write_log = self.replica_checker.write_log_mut(replica_kind);
         let result = write_log.record_write(host_index, key, value.cloned(), write, now);
         self.record_any_violation(result);
 
@@ -308,12 +319,13 @@ impl RunState {
         self.record_any_violation(result);
     }
 
-    /// Records the time to live of a value before a client writes it.
+    /// Remembers the time to live that a client requests for a put, to check the expiry time later.
     pub fn record_requested_ttl(&mut self, value: &Encoded, ttl: Option<Ttl>) {
         self.replica_checker.requested_ttls.insert(value_hash(value), ttl);
     }
 
-    /// Checks the replicas of a node after it has handled a message, a request or a timer.
+    /// Checks that a node's CRDT replicas are consistent with the recorded writes. The node calls
+    /// this after each message, request or timer.
     ///
     /// `member_list` is absent until the node knows the members of the cluster.
     pub fn check_replicas(
@@ -330,8 +342,9 @@ impl RunState {
             self.replica_checker.update_current_members(member, member_list);
         }
 
-        // Check each of the node's replicas. A value may have expired on any node, and it stays
-        // expired if a clock jumps back. So we pass the highest time that any clock has shown.
+        // Check each of the node's replicas. A value may be missing because it has expired. One
+        // fast clock on any node can expire a value, even if that clock jumps back later. So we
+        // judge expiry by the highest time that any clock has ever shown.
         let highest_time_on_any_clock = self.highest_clock_reading();
         for (replica_kind, replica) in replicas {
             self.check_replica(host_index, *replica_kind, replica, highest_time_on_any_clock);
@@ -351,21 +364,28 @@ impl RunState {
         let members = &checker.current_member_hosts;
         let write_log = &mut checker.write_logs[replica_kind_index(replica_kind)];
 
-        // Compare the replica's contents with the log of all writes. What the replica may contain
-        // depends on the current members and on the clocks, since values expire.
-        let conditions =
-            members_and_clocks(members, checker.member_list_epoch, host, highest_time_on_any_clock);
+        // Compare the replica's contents with the log of all writes. The comparison needs the
+        // current members and the clock readings, because writes can be lost with a member, or can
+        // expire.
+        let conditions = current_members_and_clock_readings(
+            members,
+            checker.member_list_epoch,
+            host,
+            highest_time_on_any_clock,
+        );
         let changes = match write_log.check_replica(host_index, replica, &conditions) {
             Ok(changes) => changes,
             Err(violation) => return self.record_violation(violation),
         };
 
-        // The replica assumes that certain writes have reached all members. Check that they have.
+        // The replica tracks which writes all members have received. Check that it is right.
         if let Err(violation) = write_log.check_assumed_replication(host_index, replica, members) {
             return self.record_violation(violation);
         }
 
-        // If the replica has changed, log its new hash, and look for errors that it found itself.
+        // If the replica has changed, count any garbage collection of tombstones for the
+        // statistics. Then log the replica's new hash, and look for errors that the replica has
+        // found itself.
         if changes.has_changed {
             checker.counts.tombstone_collections += u64::from(changes.has_dropped_tombstone);
             self.log_replica_hash(host_index, replica_kind, replica);
@@ -408,7 +428,7 @@ impl RunState {
         write_log.record_lost_state(host_index, current_member_hosts);
     }
 
-    /// Counts a new client call and returns its number.
+    /// Counts the start of a client's call to a CRDT replica. Returns a unique number for the call.
     pub fn begin_replica_call(&mut self) -> u64 {
         let counts = &mut self.replica_checker.counts;
         counts.operations += 1;
@@ -416,7 +436,8 @@ impl RunState {
         counts.operations
     }
 
-    /// Counts a client call that has ended.
+    /// Counts the end of a client's call to a CRDT replica, and whether the client knows the
+    /// outcome.
     pub fn end_replica_call(&mut self, is_outcome_known: bool) {
         let counts = &mut self.replica_checker.counts;
         counts.pending -= 1;
@@ -431,7 +452,9 @@ impl RunState {
         self.replica_checker.write_logs[replica_kind_index(replica_kind)].author_at(host_index)
     }
 
-    /// Checks the response to a successful put of `value`, or to a delete if there is no value.
+    /// Checks that the response to a successful write matches what the replica has stored.
+    ///
+    /// A delete has no `value`.
     pub fn check_write_response(
         &mut self,
         replica_kind: ReplicaKind,
@@ -439,20 +462,21 @@ impl RunState {
         value: Option<&Encoded>,
         response: ReplicaWriteResult,
     ) {
-        // The response acknowledges the write. It must have the same stamp (timestamp) and the same
-        // deadline (expiry time) as the write that the replica has stored.
-        let write_log = self.replica_checker.write_log(replica_kind);
-        let result =
-            write_log.check_acknowledgement(key, value, (response.stamp, response.deadline));
+        // Look up the write in our log of all accepted writes. The response must report the same
+        // timestamp and expiry time as the logged write.
+        let ReplicaWriteResult { stamp: timestamp, deadline: expiry_time, .. } = response;
+        let accepted_writes = self.replica_checker.write_log_mut(replica_kind);
+        let result = accepted_writes.check_acknowledgement(key, value, (timestamp, expiry_time));
         self.record_any_violation(result);
     }
 
-    /// Records that a client has made or read the write with this timestamp.
+    /// Records that a client has seen a write, as its writer or as a reader. `stamp` is the write's
+    /// timestamp.
     pub fn record_seen_write(&mut self, session: ReplicaSession, key: &QualifiedKey, stamp: Stamp) {
         record_seen_stamp(self.seen_stamps(session), key, stamp);
     }
 
-    /// Remembers a write that a node has reported as not executed, to check that it never appears.
+    /// Remembers a write that a node has rejected, to check later that no replica has stored it.
     pub fn record_rejected_write(
         &mut self,
         client: u8,
@@ -470,7 +494,9 @@ impl RunState {
         });
     }
 
-    /// Checks the value that a read has returned, or the absence of a value.
+    /// Checks that a read has returned nothing older than what the client has seen before.
+    ///
+    /// A read of a missing key has no `value`.
     pub fn check_read_response(
         &mut self,
         session: ReplicaSession,
@@ -484,17 +510,18 @@ impl RunState {
             self.record_seen_write(session, key, value.stamp);
         }
 
-        // The read must return the last seen write or a newer write. It may return nothing if one
-        // of these writes is a delete or has expired. Any node may expire a write, so we judge
-        // expiry by the highest time that any clock has shown.
+        // The read must return the last seen write or a newer write. If the write that it reflects
+        // is a delete or has expired, the read returns no value. Any node may expire a write, so we
+        // judge expiry by the highest time that any clock has shown.
         let highest_clock_reading = self.highest_clock_reading();
-        let write_log = self.replica_checker.write_log(session.replica_kind);
+        let write_log = self.replica_checker.write_log_mut(session.replica_kind);
         let result = write_log.check_read(key, value, last_seen_stamp, highest_clock_reading);
         self.record_any_violation(result);
     }
 
-    /// Returns, for each key, the timestamp of the newest write that the client has seen in this
-    /// session.
+    /// Returns the map from each key to the newest write timestamp that a client session has seen.
+    ///
+    /// The caller updates the map when the client sees a newer write.
     fn seen_stamps(&mut self, session: ReplicaSession) -> &mut BTreeMap<QualifiedKey, Stamp> {
         let ReplicaSession { client, replica_kind, source } = session;
         self.replica_checker
@@ -517,15 +544,16 @@ impl RunState {
     }
 }
 
-/// Collects the members and the clock readings against which a replica on `host` is checked.
-fn members_and_clocks<'a>(
+/// Collects the current cluster members and clock readings. They determine which writes the CRDT
+/// replica on `host` may contain.
+fn current_members_and_clock_readings<'a>(
     member_hosts: &'a BTreeSet<u8>,
     member_list_epoch: u64,
     host: &Host,
     highest_on_any_node: UnixMillis,
 ) -> MembersAndClocks<'a> {
-    // We collect the facts against which the replica on `host` is checked. Faults can set a clock
-    // back, so besides the current time we need the highest time that the host's clock has shown.
+    // Faults can set a clock back. So besides the current time on the host, we need the highest
+    // time that the host's clock has ever shown.
     let wall_time = host.wall_time();
     let highest_on_node = host.highest_clock_reading().max(wall_time);
     MembersAndClocks {
@@ -534,8 +562,8 @@ fn members_and_clocks<'a>(
         wall: wall_time,
         highest_on_node,
         highest_on_any_node,
-        // This field serves to check that the replica accepts no write from the future. We don't
-        // track when writes arrive at the host, so we use the highest time ever as an upper bound.
+        // We don't track when writes arrive at the host. The highest time since an arrival can't
+        // exceed the highest time ever, so we use the latter.
         highest_since_write_arrival: highest_on_node,
     }
 }

@@ -29,13 +29,14 @@ use crate::crdt::{REPLICA_KINDS, replica_kind_index};
 use crate::rng::Rng;
 use crate::scenario::Plan;
 
-/// Number of replica clients that connect over the network.
+/// Number of simulated CRDT clients that connect to the nodes over the network.
 const REMOTE_REPLICA_CLIENTS: u8 = 2;
 const REMOTE_CLIENT_ENDPOINTS: Range<Endpoint> =
     FIRST_REPLICA_CLIENT..FIRST_REPLICA_CLIENT + REMOTE_REPLICA_CLIENTS;
 /// Index of the extra client that checks, at the end of a run, that every replica accepts writes.
 const TEST_WRITE_CLIENT: u8 = LOCAL_REPLICA_CLIENTS + REMOTE_REPLICA_CLIENTS;
-/// Timeout of each write that checks whether a replica accepts writes again.
+/// Timeout of a test write. At the end of a simulation, test writes check that each CRDT replica
+/// has recovered from the faults.
 const TEST_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Salt for the random seeds of the replica clients.
 const SEED_SALT: u64 = 0x7772_6974_6572;
@@ -45,7 +46,8 @@ const START_STAGGER_MS: u64 = 41;
 const SWITCH_CHANCE_AFTER_SUCCESS: u32 = 20_000;
 /// Probability, per million, that a client switches to another host after a failed call.
 const SWITCH_CHANCE_AFTER_FAILURE: u32 = 300_000;
-/// Bytes of padding in the value of each write that checks whether a replica accepts writes again.
+/// Padding in the value of a test write, in bytes. A test write only checks that a replica accepts
+/// writes, so it needs no padding.
 const TEST_WRITE_PADDING_BYTES: usize = 0;
 
 /// Simulated client of the CRDT replicas.
@@ -53,7 +55,8 @@ struct ReplicaClient {
     shared: SharedState,
     index: u8,
     route: Route,
-    /// Keys that the client uses: `[keys of the volatile replica, keys of the durable replica]`.
+    /// Keys that the client uses: first the keys of the in-memory replica, then of the on-disk
+    /// replica.
     keys: [Vec<QualifiedKey>; 2],
     rng: Rng,
 }
@@ -61,6 +64,7 @@ struct ReplicaClient {
 impl SharedState {
     /// Starts the local and the remote clients of the CRDT replicas.
     pub fn start_replica_clients(&self, proxy: &Proxy, seed: u64) {
+        // Each client runs as a task, with its own handle to the simulation's shared state.
         let start_client = |index: u8, process: ProcessId, route: Route| {
             let keys = keys_by_replica_kind(&self.lock().plan);
             let rng = rng_for_client(seed, index);
@@ -76,8 +80,8 @@ impl SharedState {
             start_client(index, client_process, Route::Local { host_index: index % host_count });
         }
 
-        // Each remote client gets its own process and network endpoint. Its connections pass
-        // through the proxy, which injects network faults.
+        // Each remote client gets its own process and endpoint (its id in the simulated network).
+        // Its connections pass through the proxy, which injects network faults.
         for endpoint in REMOTE_CLIENT_ENDPOINTS {
             let index = replica_client_index(endpoint);
             let process = create_process(&format!("replica client {index}"), endpoint);
@@ -107,7 +111,7 @@ impl SharedState {
             route: Route::Local { host_index },
             replica_kind,
             request,
-            // Every call carries the keys and a page size, in case its request is a list.
+            // A put takes its keyspace from `keys`, and ignores the page size.
             keys,
             page_size: 1,
             timeout: TEST_WRITE_TIMEOUT,
@@ -117,7 +121,7 @@ impl SharedState {
 }
 
 impl ReplicaClient {
-    /// Makes bursts of successive calls until all faults are repaired.
+    /// Runs this simulated client, which sends bursts of requests to the CRDT replicas.
     async fn run(mut self) {
         let burst_max = self.shared.lock().plan.burst_max;
         let burst_period_ms = self.shared.lock().plan.burst_period_ms;
@@ -138,8 +142,10 @@ impl ReplicaClient {
         }
     }
 
-    /// Sometimes moves an in-process client to a random node: rarely after a success, more often
-    /// after a failure.
+    /// Sometimes makes this client send its next requests to a random node, especially after a
+    /// failure.
+    ///
+    /// This only affects a client that calls nodes directly, without the network.
     fn maybe_switch_host(&mut self, last_call: CallStatus) {
         let switch_chance = match last_call {
             CallStatus::Succeeded => SWITCH_CHANCE_AFTER_SUCCESS,
@@ -164,8 +170,8 @@ impl ReplicaClient {
         let key_index = usize::try_from(self.rng.below(key_count)).expect("a run has few keys");
         let key = keys[key_index].clone();
 
-        // Choose a put, delete, get or list request, as the run's settings (its plan) prescribe,
-        // and log it. A put builds its value from the call's number, which makes the value unique.
+        // Choose a random put, delete, get or list request, and log it. A put builds its value from
+        // the call's number, which makes the value unique.
         let mut state = self.shared.lock();
         let call_number = state.begin_replica_call();
         let request = ReplicaRequest::random(&state.plan, key, call_number, &mut self.rng);
@@ -196,7 +202,7 @@ fn rng_for_client(run_seed: u64, client_index: u8) -> Rng {
     Rng::for_purpose(run_seed ^ SEED_SALT, u64::from(client_index))
 }
 
-/// Returns all keys that clients use with one kind of replica.
+/// Returns all keys that the simulated clients use with the in-memory or the on-disk replicas.
 fn replica_keys(plan: &Plan, replica_kind: ReplicaKind) -> Vec<QualifiedKey> {
     keys_by_replica_kind(plan)[replica_kind_index(replica_kind)].clone()
 }

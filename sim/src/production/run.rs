@@ -80,41 +80,41 @@ struct Run {
     scheduled_events: BTreeMap<(u64, u64), ScheduledEvent>,
     /// Number of events scheduled so far, which is also the last sequence number.
     scheduled_count: u64,
-    /// Links that each current network partition blocks, by the id of the partition.
+    /// Network links that are currently blocked, grouped by the id of the partition that blocks
+    /// them.
     blocked_links: BTreeMap<u64, BTreeSet<Link>>,
     /// Number of network partitions so far, which is also the id of the next one.
     partition_count: u64,
     proxy_process: ProcessId,
-    /// Process of the operator, who changes the membership.
+    /// Id of the simulated process that plays the cluster's administrator, who removes members.
     operator_process: ProcessId,
-    /// Index of the only machine that gets clock faults. A cluster must tolerate one wrong clock,
-    /// but not several.
+    /// Index of the only host whose wall clock the simulator disturbs. A cluster must tolerate one
+    /// wrong clock, but not several.
     wrong_clock_host: u8,
     membership: MembershipMonitor,
 }
 
 /// Action that the simulator performs at a later time, such as ending a fault or restarting a node.
-///
-/// A `u8` is the index of a host.
 #[derive(Clone, Copy, Debug)]
 enum ScheduledEvent {
-    /// A node starts on the host.
+    /// Starts the node on the host with this index.
     StartNode(u8),
-    /// The process of the host is killed, and the power may fail.
+    /// Crashes the host with this index. The random `crash_seed` decides whether the power fails
+    /// too.
     Crash { host: u8, crash_seed: u64 },
-    /// The process of the host continues after a pause.
+    /// Resumes the paused process of the host with this index.
     Resume(u8),
-    /// The partition with this number ends.
+    /// Ends the network partition with this id.
     EndPartition(u64),
-    /// The network delivers all traffic of the process again.
+    /// Makes the network deliver all traffic of this process again.
     UnblockTraffic(ProcessId),
-    /// The operator shuts down a host that was removed from the cluster.
+    /// Shuts down the host with this index, after its node was removed from the cluster.
     ShutDownRemoved(u8),
-    /// The disks of the host are as fast as usual again.
+    /// Restores the usual disk speed on the host with this index.
     EndSlowDisk(u8),
-    /// The disks of the host have free space again.
+    /// Gives the host with this index free disk space again.
     EndFullDisk(u8),
-    /// The wall clock of the host is set back, and the node restarts. The seed decides whether the
+    /// Sets the wall clock of a host back, and restarts its node. The seed decides whether the
     /// node shuts down cleanly or crashes.
     RestartWithEarlierClock { host: u8, crash_seed: u64 },
 }
@@ -125,13 +125,13 @@ impl ScheduledEvent {
     }
 }
 
-/// Simulated processes that run no node, and that no fault crashes or pauses.
+/// Ids of the simulator's own processes. They run no node, and are never crashed or paused.
 struct HelperProcesses {
-    /// Runs the timers of the clients.
+    /// Process that runs the timers of the simulated clients.
     client_timers: ProcessId,
-    /// Forwards all connections to the hosts.
+    /// Process of the network proxy, which forwards all connections to the hosts.
     proxy: ProcessId,
-    /// Sends the requests of a human operator, such as removing a member.
+    /// Process that plays a human operator, and sends requests such as the removal of a member.
     operator: ProcessId,
 }
 
@@ -155,8 +155,11 @@ impl Run {
         seed: u64,
         trace_filter: Option<Filter>,
     ) -> Self {
-        // Create the hosts that will run the nodes, and helper processes for everything else.
+        // Mix a constant (the salt) into the seed, so that faults get their own random numbers.
         let mut rng = Rng::for_purpose(seed, FAULT_SEED_SALT);
+
+        // Create the hosts that will run the nodes. The proxy, the operator and the clients' timers
+        // run in helper processes, which never crash.
         let has_automatic_membership = membership_rules.is_some();
         let hosts = new_hosts(&plan, has_automatic_membership, &mut rng);
         let host_count = u8::try_from(hosts.len()).expect("a run has few hosts");
@@ -183,7 +186,7 @@ impl Run {
             membership: MembershipMonitor::default(),
         };
 
-        // All connections pass through a proxy that injects network faults, so start it first.
+        // Start the proxy. All connections pass through it, so that it can inject network faults.
         run.start_proxy_for_all_hosts();
 
         // Start the remote clients of the Raft store, and the clients of the CRDT replicas.
@@ -208,7 +211,8 @@ impl Run {
         spawn_in(self.proxy_process, task);
     }
 
-    /// Simulates the whole run: a cluster under faults, their repair, and the final checks.
+    /// Runs the whole simulation: injects faults into a cluster, repairs the faults, and checks
+    /// that the cluster recovers.
     async fn simulate(&mut self) -> Result<Summary, Violation> {
         // Start the nodes, one shortly after the other, and the clients.
         for host_index in self.expected_members() {
@@ -242,7 +246,8 @@ impl Run {
         state.clients.finish()
     }
 
-    /// Lets the cluster work for 100 ms, then checks for violations and handles due events.
+    /// Lets the cluster work for 100 ms. Then checks the invariants, and handles the scheduled
+    /// events whose time has come.
     async fn run_cluster_briefly(&mut self) -> Result<(), Violation> {
         sleep(TIME_SLOT).await;
         self.shared.lock().check_violations()?;
@@ -340,7 +345,8 @@ impl Run {
         self.shared.lock().host_count()
     }
 
-    /// Chooses at random whether a crash is a power failure, and which unsynced data it destroys.
+    /// Picks the random seed for a crash. The seed later decides which unsynced data the crash
+    /// destroys.
     fn random_data_loss(&mut self) -> DataLoss {
         DataLoss::Random { crash_seed: self.rng.next() }
     }
@@ -357,7 +363,8 @@ impl Run {
         expected.map(|host| host.index).collect()
     }
 
-    /// Schedules the start of a host's node for the end of the current 100 ms time slot.
+    /// Schedules a host's node to start as soon as possible. The simulator handles scheduled events
+    /// every 100 ms.
     fn start_node_soon(&mut self, host_index: u8) {
         let delay_ms = 0;
         self.schedule(delay_ms, ScheduledEvent::StartNode(host_index));
@@ -389,7 +396,8 @@ fn new_hosts(plan: &Plan, has_automatic_membership: bool, rng: &mut Rng) -> Vec<
     hosts
 }
 
-/// Returns a random amount by which the wall clock of a new machine is ahead, in milliseconds.
+/// Returns a random offset between a new machine's wall clock and the correct time, in
+/// milliseconds. The offset is never negative.
 fn draw_clock_offset_ms(plan: &Plan, rng: &mut Rng) -> i64 {
     // Take a random fraction of half the clock skew that the cluster tolerates.
     let offset_max_ms = plan.clock_bound_ms / 2;

@@ -46,7 +46,7 @@ use crate::scenario::Plan;
 use crate::trace::Filter;
 use crate::world::{ClientAction, Context, Nodes, Workload};
 
-/// Time until a client's request is refused if the target node is down.
+/// Simulated delay after which a client gets "connection refused" from a node that is down.
 pub(super) const REFUSAL_DELAY: Duration = Duration::from_millis(1);
 
 const APPLIED_ONCE: Promise = Promise {
@@ -86,15 +86,15 @@ pub(super) struct RunState {
     applied_commands: BTreeMap<u64, AppliedCommand>,
     /// First invariant violation found. It ends the simulation after the current 100 ms step.
     pub violation: Option<Violation>,
-    /// Process in which the timers of the clients run.
+    /// Id of the simulated process that runs the clients' timers.
     pub client_process: ProcessId,
     pub replica_checker: ReplicaChecker,
-    /// Rules by which the leader replaces unreachable voters, or None if this simulation disables
-    /// that.
+    /// Rules by which the leader replaces unreachable voters, or None if it never replaces voters
+    /// in this simulation.
     pub membership_rules: Option<MembershipRules>,
     /// Number of times that a leader demoted a voter to learner.
     pub demoted_voters: u64,
-    /// Host on which each node was started, by the node's Raft id.
+    /// Maps each node's Raft id to the simulated host and the disks that the node ran on.
     pub node_hosts: BTreeMap<RaftId, HostAndDisks>,
     /// Simulated wall-clock time at the start of the run.
     pub clock_start: UnixMillis,
@@ -103,7 +103,9 @@ pub(super) struct RunState {
 }
 
 impl SharedState {
-    /// Creates the state at the start of a run. `client_process` runs the timers of the clients.
+    /// Creates the shared state of a new simulation.
+    ///
+    /// `client_process` is the simulated process in which the clients' timers will run.
     pub fn new(
         plan: Plan,
         hosts: Vec<Host>,
@@ -157,12 +159,12 @@ impl SharedState {
 
     /// Delivers an event to the simulated clients, then sends their requests and sets their timers.
     pub fn notify_clients(&self, deliver_event: impl FnOnce(&mut Clients, &mut Context<'_>)) {
-        // The simulated clients do no IO. We pass them an event, and they react with actions for us
-        // to perform.
+        // The simulated clients do no IO. The closure `deliver_event` tells them what has happened,
+        // and they react with actions for us to perform.
         let actions = self.lock().collect_client_actions(deliver_event);
         for action in actions {
             match action {
-                // A client sets a timer.
+                // A client sets a timer. The token tells the client later which timer has fired.
                 ClientAction::Wake { at_us, token } => self.schedule_wake_up(at_us, token),
                 // A client sends a request to a node, and waits up to `patience_ms` for a response.
                 ClientAction::Ask { node, id, request, patience_ms } => {
@@ -189,8 +191,9 @@ impl SharedState {
         let text = format_args!("receives request {}: {}", id.0, state.describe_request(id));
         state.event_log.add(Some(node), EventKind::Request(id.0), text);
 
-        // A node that is down has no handle, and we refuse the request after a short delay. The
-        // node's process may be dead, so the refusal has to run in the clients' process.
+        // We call a simulated node through its handle, and a node that is down has no handle. In
+        // that case we refuse the request. The node's process may be dead, so the task that sends
+        // the refusal runs in the clients' process.
         let host = state.host(node);
         let Some(handle) = host.handle.clone() else {
             spawn_in(state.client_process, self.clone().refuse_request(node, id));
@@ -204,13 +207,13 @@ impl SharedState {
         spawn_in(process, self.clone().perform_request(handle, node, id, request, timeout));
     }
 
-    /// Notifies the clients, after a short delay, that a node has refused a request.
+    /// Waits briefly, and then tells the simulated client that its request was refused.
     async fn refuse_request(self, node: u8, id: RequestId) {
         sleep(REFUSAL_DELAY).await;
         self.notify_clients(|clients, context| clients.refuse(node, id, context));
     }
 
-    /// Performs a request in the process of its node, and passes the response to the clients.
+    /// Executes a request on a node, and passes the response to the simulated client that sent it.
     async fn perform_request(
         self,
         handle: NodeHandle,
@@ -222,8 +225,8 @@ impl SharedState {
         let mut result = handle.request(request, timeout).await;
 
         // The result of a read contains no data, only the log index at which it is safe to read.
-        // Simulated clients then look up their keys in the host's readable copy of the node's state
-        // machine, so we bring that copy up to date.
+        // The simulated client then reads its keys from a copy of the node's state machine. We
+        // update that copy with the latest state that the node has published.
         let latest_state = handle.published().borrow().clone();
         self.lock().host_mut(node).readable_state_machine = latest_state.machine;
 
@@ -238,7 +241,8 @@ impl SharedState {
         self.notify_clients(|clients, context| clients.respond(node, response, context));
     }
 
-    /// Records that a node has applied a command or installed a snapshot, and notifies the clients.
+    /// Records that a node has applied a command or installed a snapshot. Also reports this
+    /// progress to all simulated clients.
     pub fn handle_state_change(&self, node: u8, change: &StateChange) {
         // A node's state machine changes when it applies a command or installs a snapshot. Every
         // node applies each command, so we note whether this node is the first to do so.
@@ -282,18 +286,19 @@ impl RunState {
         endpoint < self.host_count()
     }
 
-    /// Returns the longest timeout of a client's request, in milliseconds.
+    /// Returns the longest time that a simulated client waits for a response, in milliseconds.
     pub const fn client_timeout_ms(&self) -> u64 {
         self.plan.patience_ms
     }
 
-    /// Makes the history of operations record its next entries with the current time.
+    /// Sets the clock of the clients' operation history to the current simulated time. New entries
+    /// in the history get this time.
     pub fn set_history_time_to_now(&mut self) {
         self.clients.set_time(self.event_log.step_and_time());
     }
 
-    /// Delivers an event to the simulated clients. Returns the requests that the clients want to
-    /// send, and the timers that they want to set.
+    /// Lets the simulated clients react to an event, and collects their actions. An action sends a
+    /// request or sets a timer.
     fn collect_client_actions(
         &mut self,
         deliver_event: impl FnOnce(&mut Clients, &mut Context<'_>),
@@ -302,8 +307,8 @@ impl RunState {
         let nodes = ClusterView { hosts: &self.hosts, leader: self.leader };
 
         // The clients do no IO, and see the simulation only through this context. They append their
-        // actions, such as sending a request, to our list. They number their requests with our
-        // request counter.
+        // actions to `orders`, and number their requests with the counter `requests`. The `step` is
+        // the number of events so far, and orders events that happen at the same time.
         let mut context = Context {
             now_us: now_us(),
             step: self.event_log.step_and_time().step,
@@ -369,9 +374,10 @@ impl RunState {
         self.violation.get_or_insert(violation);
     }
 
-    /// Frees the history, the applied commands and the trace at the end of a run.
+    /// Frees the large buffers of a finished simulation, such as its event log.
     ///
-    /// Waiting for the [`RunState`] to be dropped is not enough: leaked tasks can keep it alive.
+    /// The simulated runtime can leak tasks that refer to this [`RunState`], so it may never be
+    /// dropped.
     pub fn free_large_buffers(&mut self) {
         self.clients = Clients::new(&self.plan);
         self.applied_commands.clear();
@@ -435,7 +441,7 @@ impl Nodes for ClusterView<'_> {
     }
 }
 
-/// Returns the source of randomness from which the clients generate their operations.
+/// Returns the random generator (`Choices`) with which the simulated clients pick their operations.
 const fn random_client_choices(plan: &Plan) -> Choices {
     // `Choices` takes a second seed for faults. This simulator draws its faults elsewhere, so any
     // value will do.

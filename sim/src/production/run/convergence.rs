@@ -23,9 +23,10 @@ use crate::production::event_log::EventKind;
 use crate::production::replica_checker::{describe_inconsistencies, has_inconsistency};
 use crate::production::state::now;
 
-/// Time within which all nodes must accept writes after the simulator has advanced their clocks.
+/// Time within which all nodes must accept writes again at the end of a simulation.
 ///
-/// A node may reject writes until it learns that the clocks of its peers have advanced too.
+/// The simulator first moves all clocks past every timestamp, to undo the effects of clock faults.
+/// A node may reject writes until it learns that the clocks of its peers have moved too.
 const ACCEPT_WRITES_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time within which all writes must reach all replicas, and the tombstones must be deleted.
 const SETTLE_TIME: Duration = Duration::from_secs(40);
@@ -33,13 +34,15 @@ const SETTLE_TIME: Duration = Duration::from_secs(40);
 /// Replicas and statistics of one node.
 struct NodeReplicas {
     host_index: u8,
-    /// Volatile and durable replica.
+    /// The node's two CRDT replicas: first the in-memory replica, then the on-disk replica.
     replicas: [Replica; 2],
     status: CrdtStatus,
 }
 
 impl Run {
-    /// Waits until all replicas accept writes, then until they are equal and have deleted all
+    /// Checks that the CRDT replicas converge after all faults are repaired.
+    ///
+    /// Each replica must accept writes again. The replicas must then become equal and drop all
     /// tombstones.
     pub(super) async fn expect_equal_replicas(&mut self) -> Result<(), Violation> {
         // Clock faults may have left writes with timestamps far in the future, which other replicas
@@ -54,13 +57,15 @@ impl Run {
         Ok(())
     }
 
-    /// Completes the statistics of the replica clients' calls, and checks their outcomes.
+    /// Checks that all client calls to the CRDT replicas have ended, and that no rejected write
+    /// took effect. Also updates the statistics of the simulation.
     pub(super) fn check_replica_calls(&self) -> Result<(), Violation> {
-        // The run is ending, so we can now count the writes that replicas have merged from peers.
+        // This is the last check of the replicas, so we also complete their statistics for the
+        // report.
         let mut state = self.shared.lock();
         state.replica_checker.update_merge_statistics();
 
-        // A client call that is still pending now violates the invariant that every operation ends.
+        // Every client call must have ended by now. Otherwise, we report that invariant as broken.
         let pending_calls = state.replica_checker.counts.pending;
         if pending_calls > 0 {
             let details = format!("{pending_calls} calls of replica clients have no outcome");
@@ -91,9 +96,9 @@ impl Run {
         let latest_time_in_writes = state.replica_checker.latest_time_in_writes();
         let latest_time = state.highest_clock_reading().max(latest_time_in_writes);
 
-        // A replica may be about to use an even later time: after a restart, its timestamps skip
-        // ahead by up to `CLOCK_RESERVE_MS`, so that none is used twice. Our new time must be past
-        // these timestamps too.
+        // A replica reserves timestamps up to `CLOCK_RESERVE_MS` ahead. After a restart it skips
+        // the whole reserved range, so its next timestamp may be that far ahead. We add that
+        // margin.
         let new_time = latest_time.after(CLOCK_RESERVE_MS);
         for host in &mut state.hosts {
             host.set_wall_time(new_time);
@@ -102,7 +107,7 @@ impl Run {
         state.event_log.add(None, EventKind::Major, text);
     }
 
-    /// Waits until the volatile and the durable CRDT replica of every member accept a write.
+    /// Waits until every CRDT replica in the cluster has accepted a test write.
     async fn wait_until_replicas_accept_writes(&mut self) -> Result<(), Violation> {
         let deadline = now() + ACCEPT_WRITES_TIMEOUT;
         for host_index in self.expected_members() {
@@ -166,12 +171,12 @@ impl NodeReplicas {
         Some(Self { host_index, replicas: [volatile, durable], status: crdt.status().await? })
     }
 
-    /// Returns the id of the node as a CRDT member.
+    /// Returns this node's member id, as its CRDT replicas know it.
     fn member(&self) -> MemberId {
         self.replicas[0].author().member
     }
 
-    /// Checks that the node's gossip reports all other members as alive.
+    /// Checks that this node considers all other members alive.
     fn check_sees_all_peers(&self, members: &BTreeSet<MemberId>) -> Result<(), Violation> {
         // All faults have healed by now, so it is an invariant that this node sees every other
         // member as alive. We report the first member for which the invariant is broken.

@@ -26,7 +26,8 @@ const CRASH_ALL_WITHIN_MS: u64 = 300;
 const DOWNTIME_MS_MIN: u64 = 50;
 /// Upper bounds for the downtime after a crash, in milliseconds. Each crash picks one bound at random.
 const DOWNTIME_MS_BOUNDS: [u64; 3] = [500, 2_000, 8_000];
-/// Upper bound (exclusive) for the number of operations that a disk completes before an injected failure.
+/// Limit for how late an injected disk failure strikes. The disk first completes a random number of
+/// operations, which is below this limit.
 const DISK_OPERATIONS_MAX: u64 = 12;
 /// Shortest and longest time for which a disk is slow or full, in milliseconds.
 const DISK_FAULT_MS: (u64, u64) = (500, 4_000);
@@ -34,20 +35,22 @@ const DISK_FAULT_MS: (u64, u64) = (500, 4_000);
 const DISK_DELAYS_US: [u64; 3] = [20_000, 100_000, 400_000];
 /// Shortest and longest pause of a process, in milliseconds.
 const PAUSE_MS: (u64, u64) = (100, 4_000);
-/// Offsets from the correct time to which a fault can set a wall clock, in milliseconds.
+/// Possible errors of a wall clock after a clock fault, in milliseconds. A negative error means
+/// that the clock is behind.
 const CLOCK_OFFSETS_MS: [i64; 7] = [-600_000, -20_000, -1_500, 0, 1_500, 20_000, 600_000];
-/// Shortest and longest time for which a node runs with a slow disk before its clock is set back,
-/// in milliseconds.
+/// Shortest and longest delay between slowing down a node's disk and restarting the node, in
+/// milliseconds. The fault that sets a clock back uses this delay.
 const RESTART_DELAY_MS: (u64, u64) = (200, 1_500);
 /// Timeout of a request to transfer leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Extra latency of a node's disk writes shortly before a fault sets its clock back, in microseconds.
+/// Extra latency of each disk write while a node is about to be restarted, in microseconds.
 ///
-/// The latency makes it likely that the node restarts before its replica has saved its clock.
+/// The restart sets the node's clock back. With a slow disk, the node has probably not yet saved
+/// its latest clock value.
 const DISK_DELAY_BEFORE_RESTART_US: u64 = 700_000;
-/// Amount by which a fault sets a wall clock back, in milliseconds.
+/// Amount by which the simulator sets a node's wall clock back at a restart, in milliseconds.
 ///
-/// A larger amount would make the replicas reject writes because of clock skew.
+/// The amount stays within the tolerated clock skew, so that the replicas keep accepting writes.
 const CLOCK_STEP_BACK_MS: i64 = 2_300;
 /// Time for which a host is down after its clock was set back, in milliseconds.
 const RESTART_DOWNTIME_MS: u64 = 50;
@@ -71,7 +74,8 @@ impl Run {
         }
     }
 
-    /// Injects one fault at the given machine. Some kinds of faults choose their own target instead.
+    /// Injects one fault on the given host. Some faults ignore `host_index`, such as a crash of the
+    /// leader.
     async fn inject_fault(&mut self, kind: FaultKind, host_index: u8) {
         match kind {
             // Faults of processes.
@@ -112,7 +116,7 @@ impl Run {
         }
     }
 
-    /// Kills the process of a host, in most cases with a power failure, and schedules its restart.
+    /// Crashes a simulated host, and schedules its restart. Most crashes include a power failure.
     fn crash(&mut self, kind: FaultKind, host_index: u8) {
         if !self.is_up(host_index) {
             return;
@@ -187,7 +191,8 @@ impl Run {
         self.schedule(duration_ms, ScheduledEvent::EndFullDisk(host_index));
     }
 
-    /// Makes the next sync of a disk fail. The node then stops, and its restart repairs the disk.
+    /// Makes the next fsync on a simulated disk fail, which stops the node. The simulator clears
+    /// the fault when it restarts the node.
     fn fail_next_sync(&self, fault: FaultKind, host_index: u8, disk_kind: DiskKind) {
         let mut state = self.shared.lock();
         let host = state.host_mut(host_index);
@@ -198,7 +203,8 @@ impl Run {
         state.record_fault(fault, Some(host_index), format_args!("at the next sync"));
     }
 
-    /// Makes a disk fail soon. The node then stops, and its restart repairs the disk.
+    /// Makes a simulated disk fail after `operations_left` more operations, which stops the node.
+    /// The simulator clears the fault when it restarts the node.
     fn fail_disk_after(
         &self,
         fault: FaultKind,
@@ -217,7 +223,8 @@ impl Run {
         state.record_fault(fault, Some(host_index), details);
     }
 
-    /// Kills the process of a host without a power failure, and schedules its restart.
+    /// Kills a node's process, and schedules its restart. The machine keeps running, so even
+    /// unsynced data survives.
     fn kill_process(&mut self, host_index: u8) {
         // Skip a host with a failing disk: only rebooting the whole host repairs the disk.
         if !self.is_up(host_index) || self.shared.lock().host(host_index).has_disk_fault {
@@ -230,10 +237,10 @@ impl Run {
         self.schedule(downtime_ms, ScheduledEvent::StartNode(host_index));
     }
 
-    /// Crashes a host and deletes the data of its CRDT replicas.
+    /// Crashes a host, and deletes the data of its CRDT replicas.
     ///
-    /// This may hit any number of hosts: the checks track which writes are lost, and stop expecting
-    /// them.
+    /// Writes that only this host had are lost. The simulator tracks such losses, so it can safely
+    /// inject this fault on every host.
     fn lose_replicas(&mut self, host_index: u8) {
         if self.is_up(host_index) {
             self.crash(FaultKind::LostReplicas, host_index);
@@ -241,7 +248,8 @@ impl Run {
         }
     }
 
-    /// Slows down the disks of a host, and schedules a restart with the clock set back.
+    /// Schedules a restart of a node with its wall clock set back. Until then the node's disks are
+    /// slow, so that the restart is likely to interrupt a write.
     fn schedule_restart_with_earlier_clock(&mut self) {
         // This fault tests that a node never reuses a timestamp, even if it restarts with an
         // earlier clock. A cluster only tolerates one wrong clock, so we always pick the same host.
@@ -250,15 +258,16 @@ impl Run {
             return;
         }
 
-        // Choose when the restart happens. The crash seed later decides whether the node crashes or
-        // closes cleanly, and which unsynced data survives a crash.
+        // Choose how and when the node restarts. The crash seed is a random number that later
+        // decides whether the node crashes or closes cleanly.
         let crash_seed = self.rng.next();
         let restart_delay_ms = self.random_duration_ms(RESTART_DELAY_MS);
         let details = format_args!("in {restart_delay_ms} ms");
         self.shared.lock().record_fault(FaultKind::ClockSetBack, Some(host), details);
 
-        // A node reserves a range of timestamps on disk before it uses them. We slow down the disk
-        // until the restart, to catch a node that doesn't wait for its reservation to be saved.
+        // A node must save a range of timestamps on disk before it uses them. A buggy node might
+        // not wait for the disk, and then reuse timestamps after a crash. A slow disk makes that
+        // likelier.
         self.shared.lock().host(host).set_disk_delay(DISK_DELAY_BEFORE_RESTART_US);
         self.schedule(
             restart_delay_ms,
@@ -311,7 +320,8 @@ impl Run {
         self.schedule(duration_ms, ScheduledEvent::Resume(host_index));
     }
 
-    /// Makes the wall clock of one host jump to a random offset of up to ten minutes.
+    /// Sets the wall clock of one host to a random time, up to ten minutes before or after the
+    /// correct time.
     fn jump_clock(&mut self) {
         let host = self.wrong_clock_host;
         let offset_ms = self.rng.pick(&CLOCK_OFFSETS_MS);
@@ -423,7 +433,7 @@ impl Run {
 
     /// Returns a random downtime for a crashed node, in milliseconds.
     ///
-    /// Many downtimes are shorter than an election timeout.
+    /// Short downtimes are common, so a crashed leader is often back before an election begins.
     pub(super) fn random_downtime_ms(&mut self) -> u64 {
         let downtime_ms_max = self.rng.pick(&DOWNTIME_MS_BOUNDS);
         self.rng.between(DOWNTIME_MS_MIN, downtime_ms_max)

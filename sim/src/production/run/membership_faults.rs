@@ -60,7 +60,8 @@ impl Run {
         // Find the leader. If several nodes claim to lead, we arbitrarily take the last one.
         let leader = statuses.iter().rfind(|status| status.raft.role == Role::Leader)?;
 
-        // Every member must have the expected member list, and the right members must vote.
+        // Every member must have the expected member list. The voters must be as configured, and no
+        // host may be in the middle of leaving the cluster.
         let all_know_members = statuses.iter().all(|status| status.members == expected_list);
         let has_expected_voters = self.has_expected_voters(&leader.raft, &host_by_member);
         if !all_know_members || !has_expected_voters || self.has_leaving_host() {
@@ -175,7 +176,8 @@ impl Run {
 
     /// Restarts a host at a new address that the other members do not know yet.
     pub(super) async fn move_host(&mut self, host_index: u8) {
-        // We only move members, and only while no other membership change is in progress.
+        // Moving a host means giving it a new network address. We only move members of the cluster,
+        // and only while no other membership change is in progress.
         if !self.is_expected_member(host_index) || self.is_membership_changing().await {
             return;
         }
@@ -246,7 +248,7 @@ async fn request_removal(shared: SharedState, operator: Client, host_index: u8, 
     }
 }
 
-/// Returns true if a request to remove a member has failed because an earlier one had succeeded.
+/// Returns true if the removal of a member failed only because the member was already removed.
 fn is_already_removed(error: &Error) -> bool {
     let is_rejection = matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Unavailable);
     is_rejection && error.message().contains("is no member")

@@ -25,13 +25,17 @@ const AUTOMATIC_MEMBERSHIP_CHANCE: u32 = 400_000;
 const INELIGIBLE_HOST_CHANCE: u32 = 300_000;
 /// Probability, per million, that a run spreads its hosts over only two racks.
 const TWO_RACKS_CHANCE: u32 = 300_000;
-/// Possible times after which the leader may demote an unreachable voter, in milliseconds.
+/// Failure timeouts from which a simulation picks one, in milliseconds. The leader may demote a
+/// voter that is unreachable for this long.
 const FAILURE_TIMEOUTS_MS: [u64; 2] = [3_000, 6_000];
-/// Shortest time by which a long outage of a node exceeds the leader's failure timeout, in milliseconds.
+/// Shortest extra downtime in a long outage, in milliseconds. In a long outage, a node is down for
+/// the leader's failure timeout plus a random extra time.
 const EXTRA_OUTAGE_MS_MIN: u64 = 6_000;
-/// Longest time by which a long outage of a node exceeds the leader's failure timeout, in milliseconds.
+/// Longest extra downtime in a long outage, in milliseconds. In a long outage, a node is down for
+/// the leader's failure timeout plus a random extra time.
 const EXTRA_OUTAGE_MS_MAX: u64 = 14_000;
-/// Probability, per million, that a further fault is injected while a host is in a long outage.
+/// Chance that a new fault is really injected while a node is in a long outage, in parts per
+/// million. The simulator skips all other faults during that time.
 const FAULT_DURING_OUTAGE_CHANCE: u32 = 150_000;
 /// Longest time that the leader may need to notice that a voter has stopped, in microseconds.
 const FAILURE_DETECTION_MAX_US: u64 = 10_000_000;
@@ -46,55 +50,58 @@ const MEMBERSHIP_RULES: Promise = Promise {
                to the configured number and eligibility of voters",
 };
 
-/// Settings of a run in which the leader automatically replaces unreachable voters.
+/// Rules by which the leader of a simulated cluster automatically replaces unreachable voters.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::production) struct MembershipRules {
     /// Time after which the leader may demote an unreachable voter, in milliseconds.
     pub failure_timeout_ms: u64,
     /// Largest number of voters.
     pub voters_max: usize,
-    /// Host that must not become a voter, or None.
+    /// Index of a host that is configured to stay a learner, if any. It tests that the leader never
+    /// promotes an ineligible node.
     never_voting_host: Option<u8>,
-    /// True if the hosts are spread over only two racks. Otherwise, each rack has at most two
-    /// hosts.
+    /// True if all hosts are spread over two racks. False if each pair of hosts has its own rack.
     has_two_racks: bool,
 }
 
 /// Tracks the cluster's members and their outages, to check the leader's membership changes.
 #[derive(Debug, Default)]
 pub(super) struct MembershipMonitor {
-    /// Applied log index of the leader when the membership was last checked.
+    /// Log index that the leader had applied at the time of the previous membership check.
     last_checked_log_index: u64,
     voters: BTreeSet<RaftId>,
     learners: BTreeSet<RaftId>,
     /// Members that were removed from the cluster.
     removed: BTreeSet<RaftId>,
-    /// Host of each current or former member.
+    /// Index of the simulated host on which each current or former member runs or ran.
     host_by_member: BTreeMap<RaftId, u8>,
-    /// Raft id of every node seen so far. A host gets a new id when its disks are replaced.
+    /// Raft id of every node seen so far, by host and set of disks. A host with new disks runs a
+    /// new node with a new id.
     raft_ids: BTreeMap<HostAndDisks, RaftId>,
-    /// Simulated time at which the latest long outage of a node ends, in microseconds.
+    /// Simulated time until which a node is kept down on purpose, in microseconds.
     ///
-    /// Such an outage lasts so long that the leader may demote the node from voter to learner.
+    /// This "long outage" gives the leader time to demote the node from voter to learner.
     long_outage_until_us: u64,
     /// Last time at which the network had a fault, in microseconds.
     last_network_fault_us: u64,
-    /// Time since which each running host has been running without a break, in microseconds.
+    /// Time at which each running host last started or resumed, in microseconds, by host index.
     running_since_us: BTreeMap<u8, u64>,
     /// Last time at which each host was running, in microseconds.
     last_running_us: BTreeMap<u8, u64>,
 }
 
 impl MembershipRules {
-    /// Decides at random whether a run has automatic membership changes.
+    /// Decides at random whether the leader replaces failed voters automatically in this
+    /// simulation.
     pub fn should_enable(plan: &Plan, rng: &mut Rng) -> bool {
-        // The rules allow three voters, so the cluster must start with three nodes.
+        // Such a simulation is limited to three voters, so it must start with three nodes.
         plan.nodes == 3 && rng.chance(AUTOMATIC_MEMBERSHIP_CHANCE)
     }
 
-    /// Draws the settings of the automatic membership changes.
+    /// Picks random rules for the automatic replacement of failed voters.
     pub fn draw(rng: &mut Rng) -> Self {
-        // Hosts 0 to 2 start as voters, so only a host that joins later can be kept from voting.
+        // Some simulations have one host that must never become a voter. Hosts 0 to 2 start as
+        // voters, so we use the first host that joins later.
         let first_joiner = 3;
         Self {
             never_voting_host: rng.chance(INELIGIBLE_HOST_CHANCE).then_some(first_joiner),
@@ -114,13 +121,14 @@ impl MembershipRules {
         format!("rack {}", if self.has_two_racks { host % 2 } else { host / 2 })
     }
 
-    /// Returns the number of distinct failure domains among the given hosts.
+    /// Returns the number of distinct racks (failure domains) that the given hosts are in.
     fn count_domains(&self, hosts: &[u8]) -> usize {
         let domains: BTreeSet<_> = hosts.iter().map(|host| self.failure_domain(*host)).collect();
         domains.len()
     }
 
-    /// Returns true if the voters are the best possible, and all other members are learners.
+    /// Returns true if the cluster has as many voters as allowed, spread over as many racks as
+    /// possible. All other members must be learners.
     fn has_optimal_voters(&self, status: &Status, host_by_member: &BTreeMap<RaftId, u8>) -> bool {
         // Ideally, as many eligible members vote as the limit permits, each in its own failure
         // domain (rack). For example, with a limit of 3 and 5 eligible members in 2 racks, the best
@@ -148,7 +156,7 @@ impl MembershipRules {
 }
 
 impl MembershipMonitor {
-    /// Records the host of each member, which follows from its name: `n1` runs on host 1.
+    /// Records the host on which each member runs. A member named `n1` runs on host 1.
     fn record_member_hosts(&mut self, status: &MemberStatus) {
         for (id, member) in &status.members {
             let digits = member.name.trim_start_matches('n');
@@ -185,7 +193,8 @@ impl MembershipMonitor {
 }
 
 impl Run {
-    /// Returns true if the right members are voters, and no change of voters is in progress.
+    /// Returns true if the cluster's voters match its configuration, and no change of voters is in
+    /// progress.
     pub(super) fn has_expected_voters(
         &self,
         status: &Status,
@@ -206,12 +215,13 @@ impl Run {
         status.voters == members && status.learners.is_empty()
     }
 
-    /// Returns the rules by which the leader replaces voters, or None if it does not in this run.
+    /// Returns the rules by which the leader replaces failed voters. Returns None if automatic
+    /// replacement is disabled in this simulation.
     pub(super) fn automatic_membership_rules(&self) -> Option<MembershipRules> {
         self.shared.lock().membership_rules
     }
 
-    /// Crashes a host for so long that the leader may demote it to learner.
+    /// Crashes a host, and keeps it down long enough for the leader to demote it to a non-voter.
     pub(super) fn begin_long_outage(&mut self, host_index: u8) {
         // This fault keeps a host down for longer than the leader's failure timeout, so that the
         // leader demotes it from voter to learner. That only happens with automatic membership
@@ -238,10 +248,10 @@ impl Run {
         self.membership.long_outage_until_us = now_us() + downtime_ms * 1_000;
     }
 
-    /// Decides at random whether to skip a new fault. Most are skipped while a node is in a long outage.
+    /// Decides at random whether to skip a new fault. Most faults are skipped during a long outage.
     ///
-    /// The outage tests that the leader demotes the host. Further faults would often depose the
-    /// leader before it does so.
+    /// A long outage keeps a node down until the leader demotes it. Other faults would often depose
+    /// the leader first.
     pub(super) fn should_skip_fault(&mut self) -> bool {
         let has_long_outage = now_us() < self.membership.long_outage_until_us;
         has_long_outage && !self.rng.chance(FAULT_DURING_OUTAGE_CHANCE)
@@ -273,7 +283,7 @@ impl Run {
 
     /// Records which hosts are running, and whether the network has a fault.
     ///
-    /// The checks derive from these records which voters the leader was able to reach.
+    /// Later checks use these records to tell which voters the leader could reach.
     pub(super) fn observe_hosts(&mut self) {
         if self.has_network_fault() {
             self.membership.last_network_fault_us = now_us();
@@ -294,7 +304,7 @@ impl Run {
         self.membership.raft_ids.insert(host_and_disks, id);
     }
 
-    /// Checks the membership that a leader reports, and compares it with the last observed one.
+    /// Checks that the leader has followed the membership rules since the previous check.
     pub(super) fn check_membership(&mut self, leader: &MemberStatus) -> Result<(), Violation> {
         // We check the membership changes that the leader makes automatically. Only some runs
         // enable such changes.
@@ -330,7 +340,8 @@ impl Run {
         self.shared.lock().event_log.add(None, EventKind::Major, text);
     }
 
-    /// Checks that no removed member has returned, and that the voters match the settings.
+    /// Checks that no removed member has returned, that all voters are eligible, and that there are
+    /// not too many voters.
     fn check_members(
         &self,
         rules: &MembershipRules,
@@ -354,7 +365,8 @@ impl Run {
         Ok(())
     }
 
-    /// Checks that the leader has removed no member on its own initiative.
+    /// Checks that each removed member was either removed by the operator, or replaced after losing
+    /// its disks.
     fn check_removals(&self, removed: &[RaftId], leader: &MemberStatus) -> Result<(), Violation> {
         let host_of = |member: &RaftId| self.membership.host_by_member[member];
         for member in removed {
@@ -375,10 +387,11 @@ impl Run {
         Ok(())
     }
 
-    /// Checks that the leader's change of the voters is allowed.
+    /// Checks that a change of the voters follows the membership rules.
     ///
-    /// A majority of the new voters must be reachable. A voter may be demoted only if it is
-    /// unreachable or to cover more failure domains, and must be replaced if possible.
+    /// - A majority of the new voters must be reachable.
+    /// - A reachable voter may only be demoted to spread the voters over more failure domains.
+    /// - A demoted voter must be replaced if an eligible learner is reachable.
     fn check_voter_change(&self, rules: &MembershipRules, raft: &Status) -> Result<(), Violation> {
         let monitor = &self.membership;
         let before = &monitor.voters;
@@ -427,7 +440,8 @@ impl Run {
         Ok(())
     }
 
-    /// Returns true if the leader can certainly reach a member.
+    /// Returns true if a member and the network have been healthy for so long that the leader must
+    /// be able to reach the member.
     fn is_reachable(&self, member: RaftId) -> bool {
         // A member is gone for good if its host has lost its disks and now runs a new member.
         let host = self.membership.host_by_member[&member];
@@ -447,7 +461,8 @@ impl Run {
         healthy_for_us > TIME_TO_REACH_HOST_US
     }
 
-    /// Returns the Raft id of the member on a host, or None if the member has not reported it yet.
+    /// Returns the Raft id of the member on a host, or None if the simulator has not seen the id
+    /// yet.
     fn current_member_on(&self, host: u8) -> Option<RaftId> {
         // Each time a host gets empty disks, it runs a new node with a new Raft id.
         let host_and_disks = self.shared.lock().host(host).host_and_disks();
@@ -460,7 +475,7 @@ fn is_changing_voters(status: &Status) -> bool {
     !status.outgoing.is_empty()
 }
 
-/// Returns the names of members.
+/// Returns the names of the given members as one comma-separated string.
 fn member_list_text(members: &BTreeSet<RaftId>) -> String {
     member_names(members.iter().map(|id| id.0))
 }

@@ -13,11 +13,13 @@ use crate::production::proxy::{Endpoint, Link, endpoint_name};
 
 /// Shortest and longest duration of a network partition, in milliseconds.
 const PARTITION_MS: (u64, u64) = (200, 6_000);
-/// Probability, per million, that a partition closes connections instead of delaying their data.
+/// Chance that a network partition closes the affected connections, in parts per million.
+/// Otherwise, the connections stay open and their data is delayed.
 const CLOSING_PARTITION_CHANCE: u32 = 500_000;
 /// Shortest and longest time for which the traffic of a host or client is blocked, in milliseconds.
 const BLOCKED_TRAFFIC_MS: (u64, u64) = (200, 3_000);
-/// Upper bound (exclusive) for the number of bytes that a connection forwards before a fault breaks it.
+/// Limit for how late an injected fault breaks a connection. The connection first carries a random
+/// number of bytes, which is below this limit.
 const TRUNCATE_AFTER_BYTES_MAX: u64 = 600;
 /// Probability of 50 %, in parts per million.
 const EVEN_CHANCE: u32 = 500_000;
@@ -95,8 +97,9 @@ impl Run {
         self.schedule(duration_ms, ScheduledEvent::UnblockTraffic(process));
     }
 
-    /// Breaks connections between a host and a random peer: either all of them at once, or one in
-    /// the middle of its stream.
+    /// Breaks connections between a host and a random peer.
+    ///
+    /// Depending on `kind`, all their connections close now, or one closes after some more bytes.
     pub(super) fn break_connections(&mut self, kind: FaultKind, host: Endpoint) {
         // Pick a random peer. If we hit the host itself, there is no connection to break.
         let (peer, _peer_process) = self.random_endpoint();
@@ -137,14 +140,14 @@ impl Run {
         has_partition || has_blocked_traffic
     }
 
-    /// Returns the network id and the process of every host and remote client.
+    /// Lists all hosts and remote clients, each as its endpoint (network id) and its process id.
     fn endpoints(&self) -> Vec<(Endpoint, ProcessId)> {
         let state = self.shared.lock();
         let hosts = state.hosts.iter().map(|host| (host.index, host.process));
         hosts.chain(state.remote_clients.iter().copied()).collect()
     }
 
-    /// Returns the network id and the process of a random host or remote client.
+    /// Picks a random host or remote client. Returns its endpoint (network id) and its process id.
     fn random_endpoint(&mut self) -> (Endpoint, ProcessId) {
         let endpoints = self.endpoints();
         self.rng.pick(&endpoints)

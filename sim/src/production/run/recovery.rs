@@ -18,19 +18,22 @@ use crate::world::Workload;
 
 /// Largest number of pending operations that a failure report lists.
 const REPORTED_OPERATIONS_MAX: usize = 5;
-/// Number of election timeouts within which a leader must be elected after all faults are repaired.
+/// Number of attempts within which the cluster must elect a leader after all faults are repaired.
+/// Each attempt is given one election timeout.
 const ELECTION_ATTEMPTS_MAX: u32 = 10;
-/// Number of attempts that a client gets to learn whether a write took effect, once all faults are repaired.
+/// Number of retries within which a client must learn whether a write took effect, after all faults
+/// are repaired.
 const OUTCOME_QUERIES_MAX: u32 = 3;
-/// Time allowed for the pauses between a client's attempts to learn the outcome of a write.
+/// Total time that the recovery check allows for a client's pauses between retries of a write.
 const TIME_FOR_BACKOFFS: Duration = Duration::from_secs(5);
-/// Time within which all nodes must reach the same state once all faults are repaired.
+/// Time within which all nodes must reach the same state after all faults are repaired.
 ///
-/// The time is generous, because entries expire meanwhile and clocks differ.
+/// The time is generous, because expiring entries keep changing the state, and clocks differ.
 const SETTLE_TIME: Duration = Duration::from_secs(30);
-/// Time that the leader gets to replace unreachable voters, as a multiple of the failure timeout.
+/// Time limit for the leader to replace unreachable voters, as a multiple of its failure timeout.
 const FAILURE_TIMEOUT_MULTIPLE: u32 = 6;
-/// Time within which all watches must receive the last change.
+/// Time within which every client's watch must catch up with the cluster at the end of a
+/// simulation.
 const WATCH_TIME: Duration = Duration::from_secs(15);
 
 const WATCHES_CATCH_UP: Promise = Promise {
@@ -99,7 +102,8 @@ impl Run {
         is_followed_by_all.then_some(leader_status)
     }
 
-    /// Waits until every operation of the clients has a known outcome.
+    /// Waits until the clients know for every operation whether it took effect. Fails if that takes
+    /// too long.
     pub(super) async fn expect_known_outcomes(&mut self) -> Result<(), Violation> {
         // A client may ask several times for an outcome, and each query may take the full timeout.
         let query_timeout = Duration::from_millis(self.shared.lock().client_timeout_ms());
@@ -220,7 +224,7 @@ impl Run {
         }
     }
 
-    /// Checks that every watch has received the change with the cluster's latest revision.
+    /// Checks that every watch has caught up with the cluster's latest revision.
     fn check_watches_caught_up(&self, cluster_revision: Revision) -> Result<(), Violation> {
         for (watch_id, last_version) in &self.shared.lock().watch_versions {
             let received = match last_version {

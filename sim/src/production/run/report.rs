@@ -40,8 +40,9 @@ pub(in crate::production) struct Report {
     pub demoted_voters: u64,
 }
 
-/// Simulates one seed. Call it from a new thread, so that no thread-local state of an earlier run
-/// affects the result.
+/// Runs one simulation with the given random seed.
+///
+/// Call this from a new thread, so that no thread-local state of an earlier run affects the result.
 pub(in crate::production) fn run(seed: u64, trace_filter: Option<Filter>) -> Report {
     run_with_start_hook(seed, trace_filter, |_| {})
 }
@@ -55,8 +56,8 @@ fn run_with_start_hook(
     let start = Instant::now();
     let (plan, membership_rules) = draw_settings(seed);
 
-    // Create the simulated runtime. It derives all randomness from the seed, even the order of hash
-    // maps, so it must exist before the simulation creates any.
+    // Create the simulated runtime. It derives all randomness from the seed, even the iteration
+    // order of hash maps. So we must create the runtime before the simulation creates a hash map.
     let runtime = Runtime::with_seed_and_config(seed, runtime_config(&plan));
 
     // Run the simulation. We keep a handle to its shared state, so that the state survives a panic.
@@ -87,7 +88,8 @@ fn block_on_and_catch_panic(
     }))
 }
 
-/// Returns the configuration of the simulated runtime, with the network latency of the plan.
+/// Returns the configuration of the simulated runtime. The network latency comes from `plan`, which
+/// holds the settings of the simulation.
 fn runtime_config(plan: &Plan) -> Config {
     // This is the latency of one hop. Each message takes two, because it passes through the proxy.
     let latency_min = Duration::from_micros(plan.link_us_min);
@@ -97,10 +99,10 @@ fn runtime_config(plan: &Plan) -> Config {
     config
 }
 
-/// Calls `simulate` so that tokio's channels wake their tasks in an order that depends only on `seed`.
+/// Runs `simulate` inside a real tokio runtime that is seeded with `seed`.
 ///
-/// The channels are not simulated, and a `watch` channel wakes its tasks in random order. Only a
-/// real tokio runtime can seed this order, so the simulation runs inside one.
+/// The simulation uses tokio's real channels, and a `watch` channel wakes its tasks in random
+/// order. Seeding the runtime makes that order repeatable.
 fn with_deterministic_channels<T>(seed: u64, simulate: impl FnOnce() -> T) -> T {
     // `channels` is the real tokio crate.
     let rng_seed = channels::runtime::RngSeed::from_bytes(&seed.to_le_bytes());
@@ -200,21 +202,24 @@ impl RunState {
         let end_us =
             u64::try_from(end_time.as_micros()).expect("the simulated time fits into 64 bits");
 
-        // Most checks fail right after the cause, so the report can focus on the latest events. But
-        // the check of the clients' history covers the whole run, so its cause may be long past.
-        let is_whole_run_check = self.is_checking_history;
+        // Most checks fail right after the cause, so the report focuses on the latest events. But
+        // we check the clients' history only at the end of the run. If that check has failed, the
+        // latest events matter less.
+        let is_found_at_end_of_run = self.is_checking_history;
         self.event_log.failure_report(
             violation,
             end_us,
             readable_names,
             host_descriptions,
-            is_whole_run_check,
+            is_found_at_end_of_run,
         )
     }
 
-    /// Returns the replacements that make a report readable, such as host names for node ids.
+    /// Returns the text substitutions that make a failure report readable. For example, a long node
+    /// id becomes `n1`.
     fn text_substitutions(&self) -> Replacements {
-        // Map each Raft id to the name of its host.
+        // Long numbers make the text of a report hard to read. We replace each Raft id with the
+        // name of its host.
         let mut names = BTreeMap::new();
         for (id, &HostAndDisks { host_index, replaced_disks }) in &self.node_hosts {
             // A host that has lost its disks runs a new node with another id: `n1 (disk 2)`.
@@ -228,6 +233,8 @@ impl RunState {
                 names.insert(id_text, name.clone());
             }
         }
+
+        // We also replace each Unix timestamp with the time since the start of the run.
         Replacements { clock_start_ms: self.clock_start.0, names }
     }
 }

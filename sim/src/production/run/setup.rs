@@ -5,17 +5,21 @@ use crate::faults::Rates;
 use crate::rng::Rng;
 use crate::scenario::{Plan, Scenario};
 
-/// Salt for the random seed that decides which clients connect over the network.
+/// Arbitrary constant that is mixed into the simulation's seed. The result decides at random which
+/// clients connect over the network.
 const REMOTE_CLIENTS_SEED_SALT: u64 = 0x6361_6c6c;
-/// Salt for the random seed from which a run draws its settings.
+/// Arbitrary constant that is mixed into the simulation's seed. The result seeds the random choice
+/// of settings, such as the cluster size.
 const SETTINGS_SEED_SALT: u64 = 0x6d61_6473;
 
-/// Derives the settings of a run from its seed.
+/// Picks random settings for a simulation, and returns them as a `Plan`.
 ///
-/// Only runs with automatic membership changes have [`MembershipRules`].
+/// Also returns [`MembershipRules`] if the leader is to replace failed voters automatically.
 pub(super) fn draw_settings(seed: u64) -> (Plan, Option<MembershipRules>) {
-    // Start from a plan without faults, because this simulator draws its own.
-    let scenario = Scenario::custom("production", "the production node", Rates::none());
+    // A plan holds the settings of a run. Start from the default plan, but without its faults,
+    // because we choose the faults separately.
+    let (name, description) = ("production", "the production node");
+    let scenario = Scenario::custom(name, description, Rates::none());
     let requested_node_count = None;
     let mut plan = scenario.plan(seed, requested_node_count);
 
@@ -24,15 +28,16 @@ pub(super) fn draw_settings(seed: u64) -> (Plan, Option<MembershipRules>) {
     plan.nodes = rng.pick(&[3, 3, 3, 5, 1]);
     plan.spares = rng.pick(&[0, 1, 1, 2]);
 
-    // Keep the clients' bursts small, because real connections are slow to simulate.
+    // Clients send their operations in bursts. Keep the number of operations in a burst small,
+    // because real connections are slow to simulate.
     plan.burst_max = 6;
 
     // In a third of the runs, the CRDT replicas soon reach their tombstone limit.
     plan.tombstones_max = rng.pick(&[1_000_000, 1_000_000, 4]);
     plan.delete_percent = 30;
 
-    // We want even short runs to test snapshots. A replica takes one whenever the records in its
-    // log exceed this size, so we keep the size small.
+    // A CRDT replica takes a snapshot when the records in its log reach `record_bytes_max`. We keep
+    // that limit small, so that even short runs test snapshots.
     plan.record_bytes_max = rng.pick(&[4 * 1024, 32 * 1024]);
 
     // In some runs, the leader automatically replaces failed voters. These runs need spare hosts as
@@ -45,7 +50,8 @@ pub(super) fn draw_settings(seed: u64) -> (Plan, Option<MembershipRules>) {
     (plan, membership_rules)
 }
 
-/// Returns true if the run with this seed has automatic membership changes.
+/// Returns true if the leader replaces failed voters automatically in the simulation with this
+/// seed.
 pub(in crate::production) fn has_automatic_membership(seed: u64) -> bool {
     let (_, membership_rules) = draw_settings(seed);
     membership_rules.is_some()

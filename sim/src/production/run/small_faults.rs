@@ -21,22 +21,24 @@ use crate::production::proxy::{Link, OPERATOR};
 use crate::production::remote_clients::client_options;
 use crate::production::state::spawn_in;
 
-/// Number of client calls whose connection the simulator breaks in its last check.
+/// Number of client calls that the simulator interrupts on purpose, to test that the client
+/// reconnects.
 const INTERRUPTED_CALL_COUNT: u32 = 4;
-/// Longest delay from the start of a call until its connection breaks, in microseconds.
+/// Longest time that the simulator lets a client call run before it cuts the connection on purpose,
+/// in microseconds.
 const CUT_WITHIN_US: u64 = 30_000;
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
-/// Time for which the final check pauses the leader. It is below the shortest election timeout.
+/// Time for which the simulator pauses the leader, to test that a short pause causes no election.
 ///
-/// It is also below the tolerated clock skew, because the leader would mistake the age of the
-/// queued messages for skew.
+/// The pause is shorter than any election timeout. It is also shorter than the tolerated clock
+/// skew: messages wait during the pause, and the leader would mistake their delay for skew.
 const LEADER_PAUSE: Duration = Duration::from_millis(200);
-/// Time for which the final check pauses a follower.
+/// Time for which the simulator pauses a follower, to test that the follower starts no election.
 ///
-/// The follower's election timeout expires meanwhile, but the leader does not demote the follower
-/// yet.
+/// The pause is longer than the election timeout, but too short for the leader to demote a voter.
 const FOLLOWER_PAUSE: Duration = Duration::from_millis(2_200);
-/// Time for which the cluster runs after a pause, so that an election would show, in milliseconds.
+/// Time for which the simulator watches for an election after a paused node resumes, in
+/// milliseconds.
 const REACTION_TIME_MS: u128 = 800;
 
 const CALLS_SURVIVE_BROKEN_CONNECTIONS: Promise = Promise {
@@ -57,7 +59,7 @@ impl Run {
         self.check_no_election_since(elections_before, "some connections of a client broke")
     }
 
-    /// Pauses the leader and then a follower, and checks that no node starts an election.
+    /// Checks that a short pause of the leader or of a follower causes no election.
     async fn check_short_pauses(&mut self, elections_before: u64) -> Result<(), Violation> {
         // A cluster of one or two members has no majority while a member pauses.
         let members = self.expected_members();
@@ -93,7 +95,8 @@ impl Run {
         handles.map(|handle| handle.metrics().elections_started.value()).sum()
     }
 
-    /// Pauses a host, resumes it, and then runs the cluster long enough for an election to show.
+    /// Pauses a host for the given time. Then lets the cluster run briefly, so that any election
+    /// caused by the pause has time to start.
     async fn pause_for(&mut self, host_index: u8, pause: Duration) -> Result<(), Violation> {
         {
             let mut state = self.shared.lock();
@@ -113,7 +116,7 @@ impl Run {
         Ok(())
     }
 
-    /// Checks that calls of a client succeed although their connections break.
+    /// Checks that a client's calls succeed even if the simulator cuts the client's connections.
     async fn check_calls_over_cut_connections(&mut self) -> Result<(), Violation> {
         let host_count = self.host_count();
         let client = Client::new(client_options(OPERATOR, host_count));
@@ -136,7 +139,8 @@ impl Run {
         Ok(())
     }
 
-    /// Starts a test call in the operator's process, and returns the channel for its result.
+    /// Starts one read or write to the cluster as a background task. Returns a channel that
+    /// receives the result.
     fn start_call_in_background(
         &self,
         client: Client,
@@ -152,11 +156,11 @@ impl Run {
     }
 }
 
-/// Performs a test call: a write if `call_number` is even, otherwise a read.
+/// Sends one request to the cluster: a write if `call_number` is even, otherwise a read.
 ///
-/// The call touches no key of the other simulated clients.
+/// Neither request touches the keys that the simulation's other clients use.
 async fn perform_call(client: &Client, call_number: u32) -> Result<(), String> {
-    // Alternate between writes and reads, so that the broken connections hit both.
+    // Our caller cuts the connection during each call. We want to test both writes and reads.
     if call_number.is_multiple_of(2) {
         // Opening a client session is a write that changes no key.
         let response = client.write(Command::new(Action::OpenSession), CALL_TIMEOUT).await;
