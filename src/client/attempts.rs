@@ -11,9 +11,9 @@ use crate::transport::TransportError;
 /// Backoff state of a client: its failed attempts to connect, and the pause before the next one.
 pub struct ConnectAttempts {
     address_count: usize,
-    /// Addresses that failed in the latest round, each with its error.
+    /// Addresses that failed in the client's latest pass over its address list, with their errors.
     failures: Vec<(String, TransportError)>,
-    /// True if all addresses have failed in the latest round.
+    /// True once the client has tried every address without success. That ends a round of attempts.
     is_round_over: bool,
     next_pause: Duration,
 }
@@ -33,7 +33,7 @@ impl ConnectAttempts {
         Self { address_count, failures: Vec::new(), is_round_over: false, next_pause: BACKOFF_MIN }
     }
 
-    /// Records a failed attempt, and returns when the client may try the next address.
+    /// Records a failed attempt to connect. Returns whether to retry now, pause first, or give up.
     pub fn record_failure(&mut self, address: &str, error: TransportError) -> NextAttempt {
         // The client tries each address once per round. Each round has its own list of failures.
         if self.is_round_over {
@@ -59,7 +59,7 @@ impl ConnectAttempts {
         NextAttempt::AfterPause(pause)
     }
 
-    /// Lists the addresses that failed in the latest round, each with its error.
+    /// Describes why the client's latest attempts to connect failed, as `address: error; ...`.
     pub fn describe_failures(&self) -> String {
         let failures = self.failures.iter().map(|(address, error)| format!("{address}: {error}"));
         failures.collect::<Vec<_>>().join("; ")

@@ -39,17 +39,17 @@ use crate::value::Value;
 const SEND_BUFFER_BYTES_MAX: usize = 1 << 20;
 /// Time for which the client still accepts a response after the deadline of the request.
 const RESPONSE_GRACE_PERIOD: Duration = Duration::from_millis(100);
-/// Minimum time for which the client stays with a node that fails requests.
+/// Minimum time that the client keeps a new connection, even if its requests fail.
 ///
-/// While the cluster has no leader, all nodes fail requests, and another node would not help.
+/// Switching nodes sooner would be useless during an election, when requests fail on every node.
 const CONNECTION_TIME_MIN: Duration = Duration::from_secs(1);
 
-/// Time for which the connection task sleeps if no request can time out.
+/// Sleep time of the connection task while no request is waiting with a deadline.
 const IDLE_SLEEP: Duration = Duration::from_secs(3_600);
 
 /// Message from a [`Client`](super::Client) to a [`ConnectionTask`].
 pub enum Message {
-    /// Send this request to a node. `deadline` is the time limit for the first response.
+    /// Send this request to a node. The request times out if no response arrives by `deadline`.
     Request { id: u64, request: ClientRequest, deadline: Instant, response_sender: ResponseSender },
     /// The caller no longer needs the response to the request with this id.
     Cancel(u64),
@@ -63,23 +63,26 @@ pub struct ConnectionTask {
     /// Ids of the pending requests that were not yet sent on the current connection, the oldest
     /// first.
     unsent_requests: VecDeque<u64>,
-    /// Ids of requests for which the client has yet to send a cancellation to the node.
+    /// Ids of canceled requests. The client still has to notify the node of these cancellations.
     cancellations_to_send: Vec<u64>,
-    /// Index of the address to use, modulo the number of addresses. Each failure increments it.
+    /// Position in the client's list of node addresses. It advances after each failed connection,
+    /// and wraps around when the list is indexed.
     address_index: usize,
-    /// Errors of the last attempts to connect. A request that times out unsent reports them.
+    /// Errors from the latest attempts to connect. They explain why a request could not be sent.
     connect_errors: String,
     is_connected: bool,
 }
 
-/// What the client does with its connection to a node after an event.
+/// Decision whether the client stays connected to its current node or switches to another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ConnectionVerdict {
-    /// Keep sending requests to the node.
+    /// The client keeps its current connection, and continues to send requests on it.
     Keep,
-    /// Drain the connection and then switch to the next node, because this node fails requests.
+    /// Requests fail on the current node. The client stops sending, waits for the responses to
+    /// requests that are unsafe to resend, and then switches to the next node.
     SwitchNodeAfterDraining,
-    /// Close the connection immediately, because the node has stopped or sends invalid data.
+    /// The client switches nodes at once, because the current node has stopped or sends invalid
+    /// data.
     SwitchNodeNow,
 }
 
@@ -117,7 +120,7 @@ impl ConnectionTask {
             // The client connects only when it has a request to send.
             if self.pending.is_empty() {
                 let message = self.messages.recv().await.ok_or(ClientDropped)?;
-                self.handle_messages_starting_with(message);
+                self.handle_all_messages(message);
                 continue;
             }
             let Some(connection) = self.connect_if_needed().await? else {
@@ -142,7 +145,9 @@ impl ConnectionTask {
         }
     }
 
-    /// Connects to the first node that responds, or returns None if no request is left to send.
+    /// Tries the node addresses in turn, and returns the first connection that succeeds.
+    ///
+    /// Gives up and returns None once all pending requests have failed or were canceled.
     async fn connect_if_needed(&mut self) -> Result<Option<Connection>, ClientDropped> {
         let options = self.options.clone();
         let greeting = options.greeting();
@@ -179,7 +184,7 @@ impl ConnectionTask {
         Ok(None)
     }
 
-    /// Waits for a future. Meanwhile, accepts new requests and fails those that time out.
+    /// Awaits `future`, while continuing to accept new requests and to enforce request timeouts.
     async fn accept_requests_during<T>(
         &mut self,
         future: impl Future<Output = T>,
@@ -188,10 +193,11 @@ impl ConnectionTask {
         loop {
             let next_timeout = self.next_timeout();
             tokio::select! {
+                // Poll in this order, so that a flood of messages can't starve the future.
                 biased;
                 output = &mut future => return Ok(output),
                 message = self.messages.recv() => {
-                    self.handle_messages_starting_with(message.ok_or(ClientDropped)?);
+                    self.handle_all_messages(message.ok_or(ClientDropped)?);
                 }
                 () = sleep_until(next_timeout) => {
                     self.expire_requests();
@@ -236,7 +242,7 @@ impl ConnectionTask {
                     ConnectionVerdict::Keep
                 }
                 message = self.messages.recv() => {
-                    self.handle_messages_starting_with(message.ok_or(ClientDropped)?);
+                    self.handle_all_messages(message.ok_or(ClientDropped)?);
                     ConnectionVerdict::Keep
                 }
                 () = sleep_until(next_timeout) => self.expire_requests(),
@@ -259,8 +265,10 @@ impl ConnectionTask {
         }
     }
 
-    /// Handles `first` and all other queued messages, so that their requests are sent together.
-    fn handle_messages_starting_with(&mut self, first: Message) {
+    /// Handles the message `first`, and then every message that is already waiting in the channel.
+    ///
+    /// This lets the client send several requests to the node at once.
+    fn handle_all_messages(&mut self, first: Message) {
         self.handle_message(first);
         while let Ok(message) = self.messages.try_recv() {
             self.handle_message(message);
@@ -368,22 +376,22 @@ impl ConnectionTask {
 
     /// Returns true if a response reports a problem that may affect only the connected node.
     fn might_another_node_do_better(&self, response: &ClientResponse) -> bool {
-        // A node that times out or knows no leader may be cut off from the rest of the cluster. We
-        // try a new connection even if we only know this one address.
+        // A node that times out or knows no leader may be cut off from the rest of the cluster, so
+        // a new connection is worth a try.
         if let ClientResponse::Failed(failure) = response {
             return matches!(failure.reason, FailureReason::Timeout | FailureReason::NoLeader);
         }
 
-        // Other requests go to the node's own replica of the eventually consistent data. If that
-        // replica is unavailable, only a node at another address can help.
+        // The response may also report that the node's CRDT replica is unavailable. Reconnecting to
+        // the same node would not fix that, so we need another address.
         let has_other_address = self.options.addresses.len() > 1;
         has_other_address && is_replica_unavailable(response)
     }
 
-    /// Passes a node's response on to the reader of a watch.
+    /// Passes a node's response to the caller that is watching for changes.
     ///
-    /// Cancels the watch request if the reader has gone away or is too slow. A slow reader reads
-    /// the queued responses and then resumes the watch with a new request.
+    /// Cancels the watch request if the caller has gone away or has too many unread responses. A
+    /// slow caller later resumes the watch with a new request.
     fn forward_to_watch(&mut self, id: u64, response: ClientResponse) {
         let Some(pending) = self.pending.get(id) else { return };
         let ResponseSender::Watch { responses, unread_bytes } = &pending.response_sender else {
@@ -409,7 +417,7 @@ impl ConnectionTask {
 
     /// Fails all requests that have timed out.
     ///
-    /// Returns `SwitchNodeAfterDraining` if a request that was already sent has timed out.
+    /// Returns a verdict to switch nodes if the connected node has left a request unanswered.
     fn expire_requests(&mut self) -> ConnectionVerdict {
         let now = Instant::now();
         let mut verdict = ConnectionVerdict::Keep;
@@ -477,9 +485,9 @@ impl ConnectionTask {
                 // and sends a new request that resumes after the last change it has received.
                 self.pending.remove(id);
             } else {
-                // Keep the request for the next connection. The closed connection can't deliver a
-                // late response, so there is no reason to wait beyond the deadline.
-                self.pending.reset_timeout_to_deadline(id);
+                // Keep the request for the next connection. A sent request has a grace period after
+                // its deadline, for a late response. The closed connection can't deliver one.
+                self.pending.remove_grace_period(id);
             }
         }
     }

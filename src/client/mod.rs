@@ -56,10 +56,10 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// Time between two keepalives from the client to the node.
 const KEEPALIVE_PERIOD: Duration = Duration::from_secs(5);
-/// Time after which a connection without messages from the node counts as broken.
+/// Time without any message from the node after which the client considers the connection broken.
 ///
-/// Nodes send a keepalive every two seconds. The value is below the usual request timeout, so that
-/// a request can still succeed on another node.
+/// Nodes send a keepalive every two seconds. This limit is shorter than the usual request timeout,
+/// so a request still has time to succeed on another node.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 
 /// Error message for requests after the client's background task has panicked or was shut down.
@@ -72,7 +72,7 @@ pub struct ClientOptions {
     pub addresses: Vec<String>,
     /// Secret of the cluster.
     pub secret: Secret,
-    /// Name of this client for the logs of the nodes.
+    /// Name by which the nodes refer to this client in their diagnostic logs.
     pub name: String,
 }
 
@@ -88,7 +88,9 @@ pub trait ClientObserver: Send + Sync {
     /// Called after a command has been executed.
     fn applied(&self, command: &Command, applied: &AppliedWrite);
 
-    /// Called after each read, with the log position at which the node has served the read.
+    /// Notifies the observer of a completed read.
+    ///
+    /// `position` is the last Raft log entry that the node had applied when it served the read.
     fn read(&self, position: ReadPosition);
 }
 
@@ -98,7 +100,7 @@ struct SharedState {
     observer: Option<Arc<dyn ClientObserver>>,
     /// Channel to the task that sends all requests except CRDT requests. Set at first use.
     main_task: OnceLock<mpsc::UnboundedSender<Message>>,
-    /// Channel to the task that sends requests to CRDT replicas. Set at first use.
+    /// Channel to the background task that handles CRDT requests. The task starts at first use.
     replica_task: OnceLock<mpsc::UnboundedSender<Message>>,
     /// Limits the number of requests that wait for a response at the same time.
     request_permits: Semaphore,
@@ -108,29 +110,32 @@ struct SharedState {
 /// Response to [`Client::write`]: the result of the command, and whether the command was retried.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteResponse {
-    /// Result of the command, or the reason why it is not known.
+    /// Result of the command, or the failure (such as a timeout) that kept the client from getting
+    /// it.
     pub answer: Result<AppliedWrite, Failure>,
     /// True if the command was retried, so the cluster may have received it more than once.
     ///
-    /// `answer` may then differ from the result of the first attempt.
+    /// `answer` describes the last attempt. Even if that was rejected, an earlier one may have
+    /// succeeded.
     pub was_repeated: bool,
 }
 
 impl WriteResponse {
     fn from_completed(completed: CompletedRequest) -> Self {
-        // The write was repeated if the client sent it to a node more than once.
-        let mut was_repeated = completed.was_repeated;
+        // A write travels from the client to a node, and from that node to the leader. Either of
+        // the two hops may have retried it.
+        let was_retried_by_client = completed.was_repeated;
+        let mut was_retried_by_node = false;
         let answer = match completed.result {
-            Ok(ClientResponse::Applied { applied, was_repeated: was_resent_to_leader }) => {
-                // The write was also repeated if the node sent it to the leader more than once.
-                was_repeated |= was_resent_to_leader;
+            Ok(ClientResponse::Applied { applied, was_repeated }) => {
+                was_retried_by_node = was_repeated;
                 Ok(applied)
             }
             // Any other response leaves open whether the write has happened.
             Ok(other) => Err(unknown_outcome_failure(response_to_error(other).to_string())),
             Err(failure) => Err(failure),
         };
-        Self { answer, was_repeated }
+        Self { answer, was_repeated: was_retried_by_client || was_retried_by_node }
     }
 }
 
@@ -164,9 +169,10 @@ impl Client {
 
     /// Executes a command on the cluster. The command writes keys, or opens a client session.
     ///
-    /// The client may retry the command. A write therefore needs a sequence number in a client
-    /// session (`command.session`), by which the cluster executes it only once. If a retry opens a
-    /// second session, the cluster later removes the unused one.
+    /// The client may send the command more than once:
+    /// - A write must carry a sequence number in `command.session`, so that the cluster can detect
+    ///   the duplicate.
+    /// - A command that opens a session may open two. The cluster later removes the unused one.
     pub async fn write(&self, command: Command, timeout: Duration) -> WriteResponse {
         // Don't send a command that the node would reject as invalid anyway.
         if let Some(failure) = rejection_for(&command) {
@@ -204,7 +210,8 @@ impl Client {
     /// Returns true if a key is present.
     ///
     /// # Errors
-    /// Returns the errors of [`Client::record`].
+    /// Fails with `TIMEOUT` or `UNAVAILABLE` if the cluster cannot serve a linearizable read in
+    /// time.
     pub async fn has(&self, key: QualifiedKey, timeout: Duration) -> Result<bool> {
         match self.read(Read::Has(key), timeout).await? {
             ClientResponse::Has(is_present) => Ok(is_present),
@@ -212,10 +219,11 @@ impl Client {
         }
     }
 
-    /// Returns one page of a keyspace.
+    /// Lists the entries of a keyspace (a named group of keys), one page per call.
     ///
     /// # Errors
-    /// Returns the errors of [`Client::record`].
+    /// Fails with `TIMEOUT` or `UNAVAILABLE` if the cluster cannot serve a linearizable read in
+    /// time.
     pub async fn page(
         &self,
         keyspace: &Keyspace,
@@ -244,8 +252,8 @@ impl Client {
         after: Option<Version>,
         timeout: Duration,
     ) -> Result<ClientWatch> {
-        // The watch starts after the version `after`. All versions of this cluster are numbered, so
-        // we can't start after any other kind of version, such as a timestamp.
+        // To resume a watch, the caller passes the last version that it has seen. This cluster only
+        // creates numbered versions, so any other kind, such as a timestamp, is from another store.
         if after.is_some_and(|version| !version.is_numbered()) {
             return Err(Error::invalid("after must be a version of this store"));
         }
@@ -264,7 +272,7 @@ impl Client {
     /// Returns the status of the node to which the client is connected.
     ///
     /// # Errors
-    /// Returns the errors of [`Client::record`].
+    /// Fails with `TIMEOUT` or `UNAVAILABLE` if no node responds in time.
     pub async fn status(&self, timeout: Duration) -> Result<NodeStatus> {
         match self.read_only_request(ClientRequest::Status, timeout).await? {
             ClientResponse::Status(status) => Ok(*status),
@@ -299,16 +307,22 @@ impl Client {
         }
     }
 
-    /// Starts a backup of all data, on a separate connection. `timeout` limits the start, and then
-    /// each call of [`Backup::next`].
+    /// Starts a backup of all data, on a separate connection.
+    ///
+    /// The backup must start within `timeout`. Each call of [`Backup::next`] has the same time
+    /// limit.
     ///
     /// # Errors
-    /// Returns the errors of [`Client::record`].
+    /// Fails with `TIMEOUT` or `UNAVAILABLE` if the cluster cannot serve a linearizable read in
+    /// time.
     pub async fn backup(&self, timeout: Duration) -> Result<Backup> {
         Backup::start(&self.shared.options, timeout).await
     }
 
-    /// Reads from a node's state machine, and reports the read to the client's [`ClientObserver`].
+    /// Reads from a node's state machine.
+    ///
+    /// If the client has a [`ClientObserver`], notifies it, so that it can record a history of
+    /// operations.
     async fn read(&self, read: Read, timeout: Duration) -> Result<ClientResponse> {
         let Some(observer) = &self.shared.observer else {
             return self.read_only_request(ClientRequest::Read(read), timeout).await;
@@ -379,7 +393,9 @@ impl Client {
         CancelOnDrop::new(id, task_channel)
     }
 
-    /// Returns the channel to the task that sends a request, and starts the task at first use.
+    /// Returns the channel to the background task that is responsible for this kind of request.
+    ///
+    /// Spawns the task if it is not running yet.
     fn task_channel_for(&self, request: &ClientRequest) -> &mpsc::UnboundedSender<Message> {
         // Each node has its own replica of the eventually consistent (CRDT) data, and a client only
         // reads its own writes while it stays with one node. Replica requests therefore get their
@@ -410,7 +426,7 @@ impl CancelOnDrop {
         Self { id, task_channel: task_channel.downgrade(), is_armed: true }
     }
 
-    /// Keeps the guard from canceling the request.
+    /// Marks the request as finished, so that dropping this value no longer cancels the request.
     const fn disarm(&mut self) {
         self.is_armed = false;
     }

@@ -23,12 +23,13 @@ pub enum ResponseSender {
     },
 }
 
-/// Result of a request, and whether the client has retried the request.
+/// Final state of a client's request, as it is returned to the caller.
 #[derive(Debug)]
 pub struct CompletedRequest {
     /// Response of the node, or the reason why the request has failed.
     ///
-    /// A [`ClientResponse::Failed`] always becomes `Err`.
+    /// `Ok` never contains a [`ClientResponse::Failed`], because that response is converted to
+    /// `Err`.
     pub result: Result<ClientResponse, Failure>,
     /// True if the client has sent the request more than once.
     pub was_repeated: bool,
@@ -57,7 +58,7 @@ impl CompletedRequest {
 /// Request that waits for a response.
 pub struct PendingRequest {
     pub request: ClientRequest,
-    /// Time limit for the first response.
+    /// Time by which the node must respond. For a watch, only the first response must meet it.
     pub deadline: Instant,
     pub response_sender: ResponseSender,
     /// Number of times that the client has sent the request.
@@ -70,7 +71,7 @@ pub struct PendingRequest {
 #[derive(Default)]
 pub struct PendingRequests {
     requests: BTreeMap<u64, PendingRequest>,
-    /// Time of each timeout with the id of its request, the earliest first.
+    /// `(timeout time, request id)` for each request that can time out, the earliest first.
     timeouts: BTreeSet<(Instant, u64)>,
 }
 
@@ -121,8 +122,10 @@ impl PendingRequests {
         }
     }
 
-    /// Makes a request time out exactly at its deadline, without waiting for a late response.
-    pub fn reset_timeout_to_deadline(&mut self, id: u64) {
+    /// Makes a request time out exactly at its deadline.
+    ///
+    /// This removes the short grace period that a sent request gets for a late response.
+    pub fn remove_grace_period(&mut self, id: u64) {
         if let Some(pending) = self.requests.get(&id) {
             self.set_timeout(id, Some(pending.deadline));
         }

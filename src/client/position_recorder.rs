@@ -11,14 +11,18 @@ use crate::check::history::LogPosition;
 use crate::kv::{Command, SessionStamp};
 use crate::protocol::{AppliedWrite, ReadPosition};
 
-/// Records the log position of a client's most recent read or write.
+/// Records where a client's most recent operation falls in the Raft log.
+///
+/// A write falls at its own log entry, and a read at the last entry applied before the read.
 #[derive(Debug, Default)]
 pub struct PositionRecorder(Mutex<Option<OperationPosition>>);
 
 /// Position in the log at which an operation was executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OperationPosition {
-    /// Log index of the operation, with the state machine's time and epoch at that index.
+    /// Raft log position that labels the operation in a recorded history.
+    ///
+    /// It consists of the log index, and the state machine's clock and random id at that index.
     pub label: LogPosition,
     /// Client session and sequence number of a write. None for a read.
     pub stamp: Option<SessionStamp>,
@@ -35,8 +39,9 @@ impl OperationPosition {
 }
 
 impl PositionRecorder {
-    /// Returns and removes the position of the last operation. Returns None if the client has
-    /// executed no operation since the last call.
+    /// Takes the recorded Raft log position of the client's last read or write.
+    ///
+    /// Returns None if the client has executed no operation since the last call.
     pub fn take(&self) -> Option<OperationPosition> {
         self.lock_last_position().take()
     }
@@ -85,7 +90,7 @@ mod tests {
     const SESSION: SessionId = SessionId { epoch: LOG_POSITION.epoch, index: 3 };
     const STAMP: SessionStamp = SessionStamp { session: SESSION, seq: 1, low: 1 };
 
-    /// Returns the position that a new recorder keeps for a command with the given reply.
+    /// Reports a command and its reply to a `PositionRecorder`, and returns what it has recorded.
     fn recorded_position(command: &Command, reply: CommandResult) -> Option<OperationPosition> {
         let LogPosition { index, log_time, .. } = LOG_POSITION;
         let recorder = PositionRecorder::default();

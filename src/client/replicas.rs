@@ -106,7 +106,9 @@ impl Client {
         self.write_replica(kind, ReplicaRequest::Delete(key), timeout).await
     }
 
-    /// Sends a write to the connected node's CRDT replica. Errors state whether it may have happened.
+    /// Sends a write to the CRDT replica of the connected node.
+    ///
+    /// On failure, the error's outcome shows whether the write may still have taken effect.
     async fn write_replica(
         &self,
         kind: ReplicaKind,

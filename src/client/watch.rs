@@ -24,18 +24,19 @@ use crate::protocol::{ClientRequest, ClientResponse};
 
 /// Minimum time between two restarts of an interrupted watch.
 const RESTART_PERIOD: Duration = Duration::from_millis(100);
-/// Time within which a node must confirm the restart of a watch.
+/// Timeout of the request that resumes an interrupted watch, for example after a lost connection.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Random id of the cluster's state machine. Restoring a backup changes it.
+/// Random number that identifies one lifetime of the cluster's data. Restoring a backup starts a
+/// new lifetime, with a new number.
 type Epoch = u64;
 
-/// Watch of a keyspace, returned by [`Client::watch`]. It returns every change once and in order.
+/// Stream of key changes, returned by [`Client::watch`]. It yields every change once and in order.
 pub struct ClientWatch {
     client: Client,
     keyspace: Keyspace,
     prefix: Bytes,
-    /// Epoch in which the watch started.
+    /// Random id that the cluster's state machine had when the watch started. A restore changes it.
     epoch: Epoch,
     /// Revision up to which the client has received all changes.
     revision: u64,
@@ -140,7 +141,9 @@ impl ClientWatch {
         }
     }
 
-    /// Returns the version after which a new watch can resume without missing a change.
+    /// Returns the version up to which this watch has received all changes.
+    ///
+    /// Start a new watch from this version to continue without missing a change.
     #[must_use]
     pub const fn resume_version(&self) -> Version {
         Version::Numbered { epoch: self.epoch, revision: self.revision }

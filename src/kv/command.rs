@@ -41,7 +41,7 @@ pub enum Action {
     },
     /// Executes all writes if every condition holds, otherwise none. Each key may occur once.
     Transact {
-        /// Writes to execute atomically.
+        /// List of writes that the transaction executes atomically.
         writes: Vec<Write>,
         /// Whether to remove expired entries before writing, to free space in a full store.
         make_room: bool,
@@ -55,7 +55,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// Returns the writes of this action.
+    /// Returns the writes to execute: one for a single write, all of a transaction, otherwise none.
     #[must_use]
     pub fn writes(&self) -> &[Write] {
         match self {
@@ -65,7 +65,7 @@ impl Action {
         }
     }
 
-    /// Returns whether the action starts with the removal of expired entries.
+    /// Returns true if the state machine removes expired entries when it executes this action.
     pub(super) const fn removes_expired(&self) -> bool {
         match self {
             Self::Write { make_room, .. } | Self::Transact { make_room, .. } => *make_room,
@@ -74,7 +74,9 @@ impl Action {
         }
     }
 
-    /// Returns this action, changed to remove expired entries before it writes, which frees space.
+    /// Sets the `make_room` flag of a write or transaction.
+    ///
+    /// The state machine then frees space by removing expired entries before it writes.
     #[must_use]
     pub fn making_room(mut self) -> Self {
         match &mut self {
@@ -85,7 +87,7 @@ impl Action {
     }
 }
 
-/// Change of one key, or a condition that a transaction depends on.
+/// Step of a command that concerns one key: a put, a delete, or a read-only check in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Write {
     /// Sets the value of a key.
@@ -96,7 +98,7 @@ pub enum Write {
         value: Encoded,
         /// Time from the execution of the command until the value expires. None for no limit.
         ttl: Option<Ttl>,
-        /// Condition that must hold.
+        /// Precondition of the put, for example that the key does not exist yet.
         condition: Condition,
     },
     /// Deletes a key.
@@ -106,11 +108,12 @@ pub enum Write {
         /// If set, the key must have this version.
         if_version: Option<Version>,
     },
-    /// Requires a condition and changes nothing.
+    /// Tests a precondition on a key, without changing the key. If the test fails, so does the
+    /// whole transaction.
     Check {
-        /// The key.
+        /// Key whose current state is tested.
         key: QualifiedKey,
-        /// Condition that must hold.
+        /// Precondition that the key must meet for the transaction to succeed.
         condition: Condition,
     },
 }
@@ -124,7 +127,7 @@ impl Write {
         }
     }
 
-    /// Returns the condition of this write.
+    /// Returns the precondition that the key must meet for this write to be executed.
     #[must_use]
     pub const fn condition(&self) -> Condition {
         match self {
@@ -138,7 +141,9 @@ impl Write {
 /// Unique id of a client session. It is derived from the log entry that opened the session.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId {
-    /// Random number that identifies the state machine. Restoring a backup changes it.
+    /// Random number chosen when the cluster was created or last restored from a backup.
+    ///
+    /// It keeps session ids from before and after a restore apart.
     pub epoch: u64,
     /// Log index of the command that opened the session.
     pub index: u64,
@@ -165,7 +170,8 @@ pub struct SessionStamp {
     pub seq: u64,
     /// Lowest sequence number that the client may still retry.
     ///
-    /// The session drops its cached results for lower sequence numbers.
+    /// The state machine caches the result of each command for retries. It can drop the results
+    /// below this number.
     pub low: u64,
 }
 
@@ -179,9 +185,10 @@ impl SessionStamp {
 /// Log index and time at which a command was executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Execution {
-    /// Log index of the command.
+    /// Index of the command in the Raft log.
     pub index: u64,
-    /// State machine's clock when it executed the command: the greatest timestamp in the log so far.
+    /// Time at which the command was executed. This is the greatest timestamp in the Raft log up to
+    /// the command, so it is the same on all replicas.
     pub log_time: UnixMillis,
 }
 
@@ -227,9 +234,9 @@ pub enum WriteResult {
         /// Time at which the new value expires, or None if it never does.
         deadline: Option<UnixMillis>,
     },
-    /// The delete was executed. Contains true if the key existed.
+    /// Result of a delete: true if the key existed, false if it was already absent.
     Deleted(bool),
-    /// The condition of a [`Write::Check`] holds.
+    /// Result of a [`Write::Check`], which only tests a precondition on a key: the test has passed.
     Checked,
 }
 
@@ -249,28 +256,30 @@ pub enum RejectionReason {
     Exists(Version),
     /// The write requires a specific version of the key, but the key does not exist.
     Absent,
-    /// The write requires a specific version of the key, but the key has this other version.
+    /// The write expected a different version of the key. The payload is the key's actual version.
     OtherVersion(Version),
     /// The command's client session is unknown: it was evicted, never opened, or lost in a restore.
     SessionExpired,
-    /// The command's sequence number is below the lowest one that its client may still retry.
+    /// The command is too old: its client has already declared that it will not retry this sequence
+    /// number.
     SequenceTooLow,
-    /// The command's sequence number is too far ahead of the client's oldest unanswered command.
+    /// The client has too many commands in flight: this sequence number is too far ahead of its
+    /// oldest unanswered one.
     ///
-    /// This limit bounds the number of results that a session caches for retries.
+    /// Rejecting such commands bounds the number of results that must be cached for retries.
     SequenceTooHigh,
 }
 
 impl Rejection {
-    /// Creates a rejection of a command as a whole, not of one write in a transaction.
+    /// Creates a rejection that blames no particular write, for example for an expired session.
     pub(super) const fn for_whole_command(reason: RejectionReason) -> Self {
         Self { reason, index: None }
     }
 
     /// Converts the rejection of a write to `key` into an error for the client.
     ///
-    /// An earlier attempt at the same command may have succeeded, so the caller must add the write's
-    /// outcome to the error.
+    /// The error does not state whether the write has taken effect, because an earlier attempt may
+    /// have succeeded. The caller must add that information.
     #[must_use]
     pub fn to_error(&self, key: &str) -> Error {
         let error = match self.reason {

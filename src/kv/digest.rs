@@ -17,7 +17,10 @@ use crate::value::Encoded;
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest(pub u128);
 
-/// Kind of the hashed data. Used as the hash seed, so equal bytes of two kinds hash differently.
+/// Type of a hashed element of the state machine.
+///
+/// It seeds the hash, so two elements of different types hash differently even if their bytes are
+/// equal.
 #[derive(Clone, Copy)]
 pub(super) enum ElementKind {
     Session = 1,
@@ -27,12 +30,13 @@ pub(super) enum ElementKind {
 }
 
 impl Digest {
-    /// Hashes the encoding of one element of a set.
+    /// Hashes one encoded element of the state machine, such as a client session. `kind` seeds the
+    /// hash.
     pub(super) fn for_element(kind: ElementKind, encoded: &[u8]) -> Self {
         Self(xxh3_128_with_seed(encoded, kind as u64))
     }
 
-    /// Updates the digest after an element was added to the set.
+    /// Adds an element's hash to this digest, which is the sum of the hashes of a set of elements.
     pub(super) const fn add_hash(&mut self, hash: Self) {
         self.0 = self.0.wrapping_add(hash.0);
     }

@@ -30,7 +30,8 @@ pub(super) struct Entries {
 }
 
 impl Entries {
-    /// Sets the record of a key and returns the previous one.
+    /// Stores a record (value, version and expiry time) under a key. Returns the replaced record,
+    /// if any.
     pub fn insert(&mut self, key: &QualifiedKey, record: Arc<Record>) -> Option<Arc<Record>> {
         // Store the new record, and count it in the running totals (digest and encoded size).
         let new_deadline = record.deadline;

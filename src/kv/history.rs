@@ -94,7 +94,7 @@ impl RevisionChange {
     }
 }
 
-/// Changes of one revision, with their size in bytes and their hash.
+/// Element of the change history: the changes of one command, with their cached size and hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct StoredChange {
     change: RevisionChange,
@@ -105,13 +105,13 @@ struct StoredChange {
 /// Most recent changes of the state machine, for watchers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct History {
-    /// One element for each revision after `compacted_revision`, oldest first.
+    /// Key changes of the most recent commands, oldest first. Each element is one revision.
     changes: Vector<StoredChange>,
     /// Newest revision that was dropped from the history. The history starts right after it.
     compacted_revision: u64,
-    /// Size of all keys and values in `changes`.
+    /// Total size of all keys and values that this history holds, in bytes.
     size_bytes: usize,
-    /// Sum of the hashes in `changes`.
+    /// Checksum of this history: the sum of the hashes of all its changes.
     digest: Digest,
 }
 
@@ -167,7 +167,7 @@ impl History {
         self.compacted_revision
     }
 
-    /// Returns the sum of the hashes of all revisions in the history.
+    /// Returns a checksum of the stored changes, which is used to compare replicas.
     pub const fn digest(&self) -> Digest {
         self.digest
     }

@@ -28,7 +28,7 @@ pub(super) type Validation = Result<(), InvalidSnapshot>;
 /// Error for a snapshot that violates an invariant.
 #[derive(Clone, Copy)]
 pub(super) struct InvalidSnapshot {
-    /// Description of what a valid snapshot would contain.
+    /// Text for the error message that names what was expected, such as "a revision with an event".
     pub expected: &'static str,
 }
 
@@ -38,7 +38,7 @@ impl InvalidSnapshot {
     }
 }
 
-/// Most recent change of each key, among the changes that are kept for watchers.
+/// Map from each key to its most recent put or removal in the state machine's change history.
 type LastEventByKey<'a> = BTreeMap<&'a QualifiedKey, &'a KeyEvent>;
 
 impl StateMachine {
@@ -54,9 +54,10 @@ impl StateMachine {
         self.check_history()
     }
 
-    /// Checks that `version` has a revision between 1 and the current revision.
+    /// Checks that a version in a snapshot is not from the future.
     ///
-    /// A restore continues the count of revisions, so this also holds for versions of earlier epochs.
+    /// A version contains a revision, the state machine's count of changes, which must be between 1
+    /// and the current count. Restoring a backup does not reset the count.
     fn check_version(&self, version: Version) -> Validation {
         let is_in_range = match version {
             Version::Numbered { revision, .. } => (1..=self.revision).contains(&revision),
@@ -112,7 +113,8 @@ impl StateMachine {
         match result {
             CommandResult::Written(write) => self.check_write_results(std::slice::from_ref(write)),
             CommandResult::Transacted(writes) => self.check_write_results(writes),
-            // This result counts the expired entries that the command removed, which are limited.
+            // The command advanced the clock and removed expired entries. A single command never
+            // removes more than `REMOVALS_MAX` entries.
             CommandResult::Advanced(removed_count) => require(
                 *removed_count <= REMOVALS_MAX,
                 InvalidSnapshot::should_have("a removal count within the limit"),
@@ -122,18 +124,21 @@ impl StateMachine {
         }
     }
 
-    /// Checks that a command of the session `parent` could have opened the session `new_id`.
+    /// Validates a cached "session opened" result in a snapshot.
+    ///
+    /// The command that opened the session `new_id` was itself sent in an older session, `parent`.
     fn check_opened_session(
         &self,
         new_id: SessionId,
         parent_id: SessionId,
         parent: &ClientSession,
     ) -> Validation {
-        // A client has opened a new session by sending a command in an existing session, the
-        // parent. The parent must have been in use at the log index of that command.
+        // Any command may be sent within a client session, even the command that opens a new
+        // session. We call the existing session the parent. It must have been in use at that time.
         let is_during_parent = is_index_during_session(new_id.opened_at_index(), parent_id, parent);
 
-        // Restoring a backup discards all sessions, so the new session can't predate a restore.
+        // Restoring a backup discards all sessions. A session from before the last restore
+        // therefore can't have been opened during the parent either.
         require(
             is_during_parent && self.was_opened_since_last_restore(new_id),
             InvalidSnapshot::should_have("a session opened during its parent session"),
@@ -144,9 +149,11 @@ impl StateMachine {
         id.epoch == self.epoch
     }
 
-    /// Checks the cached results of the writes of one command.
+    /// Validates the versions and expiry times in a command's cached write results.
     fn check_write_results(&self, results: &[WriteResult]) -> Validation {
-        // A snapshot holds these results of one command, in case the client retries the command.
+        // `results` has one element for each write of a single command. All puts of a command get
+        // the same version. That version must be from the current epoch (the time since the last
+        // restore from a backup), because a restore discards all cached results.
         let error = InvalidSnapshot::should_have("one version of the current epoch per command");
         let mut previous_version = None;
         for result in results {
@@ -155,11 +162,8 @@ impl StateMachine {
             self.check_version(version)?;
             self.check_deadline(deadline)?;
 
-            // A command gives all of its puts the same version.
             require(previous_version.is_none_or(|previous| previous == version), error)?;
             previous_version = Some(version);
-
-            // Restoring a backup starts a new epoch, and keeps no results from earlier epochs.
             require(self.has_current_epoch(version), error)?;
         }
         Ok(())
@@ -221,7 +225,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Checks the events of the history in order, and returns the last event of each key.
+    /// Validates each put and removal in the change history. Returns the last event of each key.
     fn check_events_and_collect_last(&self) -> Result<LastEventByKey<'_>, InvalidSnapshot> {
         // The history is a list of revisions, oldest first. Each revision must have at least one
         // event, which puts or removes a key.
@@ -246,7 +250,10 @@ impl StateMachine {
         Ok(last_event_by_key)
     }
 
-    /// Checks a put in the history: its version must match `revision`, and its expiry time must be valid.
+    /// Validates a record that the change history lists as written at `revision`.
+    ///
+    /// The record's version must contain that revision, and its expiry time must be within the
+    /// maximum TTL.
     fn check_put(&self, revision: u64, record: &Record) -> Validation {
         let version = Version::Numbered { epoch: self.epoch, revision };
         require(
@@ -262,7 +269,9 @@ impl StateMachine {
         let is_possible = match previous_event {
             // The key was put. It can be deleted at any time, but only expires after its deadline.
             Some(KeyEvent { record: Some(put_record), .. }) => {
-                kind != EventKind::Expire || !put_record.is_live(self.log_time)
+                let is_delete = kind != EventKind::Expire;
+                let has_deadline_passed = !put_record.is_live(self.log_time);
+                is_delete || has_deadline_passed
             }
             // The key was already removed.
             Some(KeyEvent { record: None, .. }) => false,
@@ -273,20 +282,22 @@ impl StateMachine {
     }
 }
 
-/// Checks the log index at which a client session was last used.
+/// Checks that a client session's last command, if it has one, comes after the session was opened.
 fn check_last_use(id: SessionId, session: &ClientSession) -> Validation {
-    // A session in a snapshot is valid if it is still exactly as it was opened.
-    let is_newly_opened = *session == ClientSession::opened_at(id.opened_at_index());
-    if is_newly_opened {
+    // If the client hasn't sent a command in this session yet, there is no last use to check.
+    let is_unused = *session == ClientSession::opened_at(id.opened_at_index());
+    if is_unused {
         return Ok(());
     }
 
-    // Otherwise, the client has sent a command, which must follow the opening in the log.
+    // Otherwise, the last command must have a higher log index than the one that opened the
+    // session.
     let was_used_later = session.last_used_index > id.opened_at_index();
     require(was_used_later, InvalidSnapshot::should_have("a session used after it was opened"))
 }
 
-/// Returns true if a client session was in use at this log index: after its opening, up to its last command.
+/// Returns true if a Raft log index lies between a client session's opening (exclusive) and its
+/// last command (inclusive).
 const fn is_index_during_session(index: u64, id: SessionId, session: &ClientSession) -> bool {
     id.opened_at_index() < index && index <= session.last_used_index
 }

@@ -55,7 +55,7 @@ impl QualifiedKey {
         self.0.as_bytes()
     }
 
-    /// Creates a key without validating `text`. Validate it first with [`QualifiedKey::checked_text`].
+    /// Creates a key from text that [`QualifiedKey::checked_text`] has already validated.
     pub(crate) fn from_checked(text: &str) -> Self {
         Self(text.into())
     }
@@ -89,7 +89,8 @@ impl fmt::Debug for QualifiedKey {
 
 /// Borrowed keyspace and key, to look up a [`QualifiedKey`] without allocating one.
 ///
-/// `key` need not be a valid key. For example, a search for all keys with a prefix starts at the prefix.
+/// `key` may hold any bytes, so that a key prefix, even an empty one, can be the start of a range
+/// scan.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyRef<'a> {
     /// Name of the keyspace.
@@ -99,7 +100,7 @@ pub struct KeyRef<'a> {
 }
 
 impl<'a> KeyRef<'a> {
-    /// Returns a reference to a key of a keyspace.
+    /// Creates a `KeyRef` that borrows the given keyspace and key.
     #[must_use]
     pub fn new(keyspace: &'a Keyspace, key: &'a Key) -> Self {
         Self { keyspace: keyspace.as_str(), key: key.as_str().as_bytes() }

@@ -42,27 +42,28 @@ pub struct StateMachine {
 pub struct ApplyResult {
     /// Result for the client that sent the command.
     pub reply: CommandResult,
-    /// Changed entries and their new revision, or None if the command changed no entry.
+    /// Entries that the command has changed, for delivery to watchers. None if it changed no entry.
     pub change: Option<RevisionChange>,
-    /// Log index and time of the first execution if the command is a retry, otherwise None.
+    /// If the command is a retry, the log index and time of the execution that it repeats.
     ///
-    /// A retry is not executed again, and `reply` is the original result.
+    /// A retry is not executed again, and gets the cached result of that execution.
     pub repeats: Option<Execution>,
 }
 
 impl StateMachine {
-    /// Returns an empty state machine.
+    /// Creates an empty state machine.
     ///
-    /// `epoch` must be a random number. It becomes part of every version, so that two state
-    /// machines never create the same version.
+    /// `epoch` must be a random number. It becomes part of each entry's version, so that versions
+    /// from two different state machines never match.
     #[must_use]
     pub fn new(epoch: u64) -> Self {
         Self::with_log_time(epoch, UnixMillis::default())
     }
 
-    /// Returns an empty state machine that starts at the given log time.
+    /// Creates an empty state machine whose clock starts at `log_time`.
     ///
-    /// Log time is the clock of a state machine: the greatest timestamp of all executed commands.
+    /// The clock then follows the timestamps of the applied commands. `epoch` must be a random
+    /// number, which identifies this state machine.
     #[must_use]
     pub fn with_log_time(epoch: u64, log_time: UnixMillis) -> Self {
         Self {
@@ -75,7 +76,8 @@ impl StateMachine {
         }
     }
 
-    /// Applies the command at `index` of the log, which the leader proposed at the time `stamp`.
+    /// Applies a command from the Raft log. `index` is its log index, and `stamp` is the leader's
+    /// timestamp for it.
     ///
     /// A retried command of a client session is not executed again, and gets the original result.
     pub fn apply(&mut self, index: u64, stamp: UnixMillis, command: &Command) -> ApplyResult {
@@ -139,9 +141,11 @@ impl StateMachine {
         ApplyResult::new(result, self.record_revision(events))
     }
 
-    /// Checks the conditions of an action at time `now`, without executing the action.
+    /// Tests the preconditions of an action's writes, such as "the key is absent", without
+    /// executing them.
     ///
-    /// Returns the rejection for the first condition that fails, or None if all hold.
+    /// Returns the rejection for the first precondition that fails at time `now`, or None if all
+    /// hold.
     #[must_use]
     pub fn rejection(&self, action: &Action, now: UnixMillis) -> Option<Rejection> {
         let is_transaction = matches!(action, Action::Transact { .. });
@@ -175,7 +179,8 @@ impl StateMachine {
 
     /// Removes expired entries and returns an event for each of them.
     ///
-    /// One command removes at most [`REMOVALS_MAX`] entries, so it does not delay others for long.
+    /// Removes at most [`REMOVALS_MAX`] entries per call, so that the state machine is never busy
+    /// for long.
     fn remove_expired(&mut self) -> Vec<KeyEvent> {
         let expired = self.entries.expired(self.log_time).take(REMOVALS_MAX);
         let keys: Vec<_> = expired.cloned().collect();
@@ -208,9 +213,9 @@ impl StateMachine {
         }
     }
 
-    /// Sets the record of a key, and adds an event for watchers.
+    /// Stores a record under a key, and adds a put event for watchers.
     ///
-    /// If the key has an expired record, watchers first get an event that it has expired.
+    /// If the replaced record had expired, an expire event precedes the put event.
     fn put(&mut self, key: &QualifiedKey, record: Arc<Record>, events: &mut Vec<KeyEvent>) {
         let replaced = self.entries.insert(key, Arc::clone(&record));
         if replaced.is_some_and(|replaced| !replaced.is_live(self.log_time)) {
@@ -258,9 +263,9 @@ impl StateMachine {
         self.entries.next_deadline()
     }
 
-    /// Returns the random id of this state machine, called its epoch.
+    /// Returns the epoch: a random id of this state machine, which is part of each entry's version.
     ///
-    /// Every version contains an epoch. Restoring a backup picks a new one, so versions are never reused.
+    /// Restoring a backup picks a new epoch, so that later writes never reuse a version.
     #[must_use]
     pub const fn epoch(&self) -> u64 {
         self.epoch

@@ -10,10 +10,11 @@ use super::key::{KeyRef, QualifiedKey};
 use crate::entry::ListQuery;
 use crate::limits::PAGE_BYTES_MAX;
 
-/// Qualified key, and its entry unless the entry has expired.
+/// Entry that a key listing may include: `("keyspace\0key", entry)`, with None for an expired
+/// entry.
 type Candidate<'key, Entry> = (&'key str, Option<Entry>);
 
-/// Key and item for a page, and the size of the item's value in bytes.
+/// One result of a key listing: `(key, data returned for the key, size of the value in bytes)`.
 pub(super) type SizedItem<Item> = (QualifiedKey, Item, usize);
 
 /// One page of a sorted key listing, with data of type `T` for each key.
@@ -28,7 +29,7 @@ pub struct KeyPage<T> {
 /// Request for one page of the keys in a keyspace.
 #[derive(Clone, Copy, Debug)]
 pub struct PageQuery<'a> {
-    /// Name of the keyspace.
+    /// Name of the keyspace (a named group of keys) to list.
     pub keyspace: &'a str,
     /// Key prefix to list, key to continue after, and maximum number of entries.
     pub query: &'a ListQuery,
@@ -48,13 +49,15 @@ impl<'a> PageQuery<'a> {
         }
     }
 
-    /// Collects one page from `candidates`, which are sorted and begin at [`PageQuery::start`].
+    /// Builds one page of a key listing, by taking entries from `candidates` until the page is
+    /// full.
     ///
-    /// - `candidates` yields `(qualified key, entry)`, with None in place of an expired entry.
+    /// - `candidates` yields keys and entries in key order, beginning at [`PageQuery::start`]. It
+    ///   yields None in place of an expired entry.
     /// - `is_visible` returns whether the client may see a key.
-    /// - `to_item` converts an entry to `(key, page item, value size in bytes)`.
+    /// - `to_item` converts an entry to `(key, data to return, value size in bytes)`.
     ///
-    /// Expired and hidden entries have no effect on the page, so the page does not reveal them.
+    /// Expired and invisible entries are skipped, and do not count towards the page's size limits.
     pub fn fill<'key, Entry: Copy, Item>(
         self,
         candidates: impl Iterator<Item = Candidate<'key, Entry>>,
@@ -98,7 +101,7 @@ impl<'a> PageQuery<'a> {
     }
 }
 
-/// Returns an empty last page.
+/// The default is a page with no entries and `has_more` set to false.
 impl<T> Default for KeyPage<T> {
     fn default() -> Self {
         Self { items: Vec::new(), has_more: false }

@@ -19,16 +19,17 @@ use crate::limits::REMOVALS_MAX;
 /// Page of the keys and records that [`StateMachine::list`] returns.
 pub type MachinePage = KeyPage<Arc<Record>>;
 
-/// Whether writes fit into a store with a limited number of entries.
+/// Result of checking whether a store has enough free capacity for some writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FreeSpace {
-    /// The writes fit.
+    /// The store has enough free capacity for the writes.
     Enough,
-    /// The writes fit only after expired entries are removed.
+    /// The store has room for the writes only if it first removes expired entries.
     ///
-    /// [`Action::making_room`](super::Action::making_room) requests that removal.
+    /// To have them removed, call [`Action::making_room`](super::Action::making_room) before
+    /// writing.
     AfterRemovals,
-    /// The writes do not fit, even after removing expired entries.
+    /// The store has no free space for the writes, even if it removes expired entries.
     None,
 }
 
@@ -58,8 +59,8 @@ impl StateMachine {
     ) -> MachinePage {
         let now = self.time_for_expiry(now);
 
-        // Scan the entries in key order, starting where the requested page begins. For an expired
-        // entry we pass on only the key, which may still show that the scan has gone far enough.
+        // Scan the entries in key order, starting where the requested page begins. We keep the keys
+        // of expired entries, so that the scan can stop at the first key beyond the query's prefix.
         let page_query = PageQuery { keyspace, query };
         let candidates = self.entries.range(page_query.start()).map(|(key, record)| {
             let entry_unless_expired = record.is_live(now).then_some(EntryRef { key, record });
@@ -80,7 +81,8 @@ impl StateMachine {
         self.history.changes_after(revision)
     }
 
-    /// Returns whether the writes fit into a store of at most `entries_max` entries.
+    /// Checks whether there is enough free space for `writes`, given a capacity of `entries_max`
+    /// entries.
     #[must_use]
     pub fn free_space_for(
         &self,
@@ -106,7 +108,8 @@ impl StateMachine {
         }
     }
 
-    /// Returns the time that decides which entries have expired for a reader.
+    /// Returns the time to use for expiry checks: the later of the reader's clock and the state
+    /// machine's.
     fn time_for_expiry(&self, reader_now: UnixMillis) -> UnixMillis {
         // Commands expire entries by `log_time`, the latest timestamp in the log. A reader with a
         // slow clock must not see those entries again, so we never use an earlier time.
@@ -129,28 +132,30 @@ impl StateMachine {
         counts
     }
 
-    /// Returns whether removing expired entries frees space for `needed_entries` new entries.
+    /// Returns true if removing expired keys would make room for `needed_entries` new keys.
     fn can_free_by_removing_expired(
         &self,
         needed_entries: usize,
         writes: &[Write],
         now: UnixMillis,
     ) -> bool {
-        // If a write puts an expired key again, the new entry takes the place of the expired one.
-        // Removing that expired entry therefore frees no space.
-        let is_put_again = |key: &QualifiedKey| {
+        // A put of an expired key already reuses the space of the expired entry. We must not count
+        // that space a second time.
+        let is_overwritten = |key: &QualifiedKey| {
             writes.iter().any(|write| matches!(write, Write::Put { .. }) && write.key() == key)
         };
 
-        // One command removes at most `REMOVALS_MAX` entries. We stop counting once we have enough.
+        // One command can only remove the first `REMOVALS_MAX` expired keys.
         let removable_keys = self.entries.expired(now).take(REMOVALS_MAX);
-        let freed_keys = removable_keys.filter(|key| !is_put_again(key));
+        let freed_keys = removable_keys.filter(|key| !is_overwritten(key));
+
+        // To save time, we stop counting as soon as we have enough.
         let freed_entries = freed_keys.take(needed_entries).count();
         freed_entries >= needed_entries
     }
 }
 
-/// Numbers of keys that some writes would add to the store and delete from it.
+/// Effect of a list of writes on the number of keys in the store.
 struct KeyCounts {
     added: usize,
     deleted: usize,

@@ -26,7 +26,7 @@ use crate::limits::{CLIENT_SESSIONS_MAX, SESSION_REPLIES_MAX};
 /// Client session: remembers the results of a client's commands, so that retries are not executed twice.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ClientSession {
-    /// Lowest sequence number that the client may still retry.
+    /// Sequence number of the oldest command that the client may still retry.
     pub min_retry_seq: u64,
     /// Log index of the last command of this session.
     pub last_used_index: u64,
@@ -72,7 +72,8 @@ impl Sessions {
 
     /// Decides whether a client's command is new, is a retry, or must be rejected.
     ///
-    /// Also marks the session as used, and drops the cached results that the client no longer needs.
+    /// Also updates the client's session: records this use, and drops the cached results of
+    /// commands that the client will no longer retry.
     pub fn admit(&mut self, log_index: u64, stamp: SessionStamp) -> Admission {
         // A command's stamp holds its client session and sequence number, by which we detect
         // retries. If the session is gone, so are its cached results. We must then reject the
@@ -97,7 +98,7 @@ impl Sessions {
         admission
     }
 
-    /// Drops the cached results of a session whose sequence numbers are below `min_seq`.
+    /// Drops a client session's cached results for all commands numbered below `min_seq`.
     fn drop_results_below(&mut self, min_seq: u64, id: SessionId, session: &mut ClientSession) {
         while let Some((oldest_seq, cached)) = session.results.get_min().cloned()
             && oldest_seq < min_seq
@@ -122,7 +123,7 @@ impl Sessions {
         self.sessions.iter()
     }
 
-    /// Adds a session from a snapshot.
+    /// Adds a client session and its cached results to this collection, when loading a snapshot.
     pub fn insert(&mut self, id: SessionId, session: ClientSession) {
         for (seq, cached) in &session.results {
             self.digest.add_hash(result_hash(id, *seq, cached));
@@ -135,12 +136,15 @@ impl Sessions {
         self.sessions.len()
     }
 
-    /// Returns the sum of the hashes of all sessions and their cached results.
+    /// Returns a checksum of all client sessions and their cached results, to compare replicas.
     pub const fn digest(&self) -> Digest {
         self.digest
     }
 
-    /// Adds or replaces a session. Does not update the digest for its cached results; the caller must.
+    /// Adds or replaces a client session.
+    ///
+    /// If the session's cached results have changed, the caller must update their hashes in
+    /// `self.digest`.
     fn upsert(&mut self, id: SessionId, session: ClientSession) {
         let last_used_index = session.last_used_index;
         self.digest.add_hash(session_hash(id, &session));
@@ -164,7 +168,7 @@ impl Sessions {
 }
 
 impl ClientSession {
-    /// Returns a session that was opened at this log index, and has had no command since.
+    /// Creates an unused client session. `log_index` is the index of the command that opens it.
     pub fn opened_at(log_index: u64) -> Self {
         Self { last_used_index: log_index, ..Self::default() }
     }
@@ -211,7 +215,7 @@ impl CachedResult {
     }
 }
 
-/// Returns the hash of a session without its cached results.
+/// Hashes a client session's id and counters. Its cached results are hashed separately.
 fn session_hash(id: SessionId, session: &ClientSession) -> Digest {
     let mut writer = Writer::with_capacity(40);
     encode_session_id(&mut writer, id);
@@ -220,7 +224,7 @@ fn session_hash(id: SessionId, session: &ClientSession) -> Digest {
     Digest::for_element(ElementKind::Session, writer.as_slice())
 }
 
-/// Returns the hash of a cached result.
+/// Hashes the result that the client session `id` has cached for its command number `seq`.
 fn result_hash(id: SessionId, seq: u64, cached: &CachedResult) -> Digest {
     let mut writer = Writer::with_capacity(64);
     encode_session_id(&mut writer, id);

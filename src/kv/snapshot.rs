@@ -196,9 +196,10 @@ impl Iterator for SnapshotParts {
     }
 }
 
-/// Encodes entries from `start` on, until the current chunk of the snapshot is full.
+/// Fills one chunk of a snapshot with entries, beginning at the key `start`.
 ///
-/// Returns the last encoded key if the chunk is full, or None if the entries ran out first.
+/// Returns the key after which the next chunk must continue, or None if the entries ran out before
+/// the chunk was full.
 fn encode_entries(
     writer: &mut Writer,
     entries: &Entries,

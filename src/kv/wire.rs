@@ -115,10 +115,10 @@ pub fn decode_record(reader: &mut Reader, key: &QualifiedKey) -> Decoded<Record>
     Ok(Record::new(key, value, version, deadline))
 }
 
-/// Encodes a version.
+/// Encodes the version of a state machine entry.
 ///
 /// # Panics
-/// If the version has no revision. The state machine only creates versions with one.
+/// Panics if the version is not `Version::Numbered`, the only kind that the state machine creates.
 pub fn encode_version(writer: &mut Writer, version: Version) {
     let (epoch, revision) = match version {
         Version::Numbered { epoch, revision } => (epoch, revision),

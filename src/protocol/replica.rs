@@ -28,15 +28,15 @@ const ENTRY_BYTES_MIN: usize = 17;
 /// Client request to read or write a node's copy of the eventually consistent (CRDT) data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaRequest {
-    /// Return the entry of a key.
+    /// Request to read the value and version of a key.
     Get(QualifiedKey),
-    /// Return whether a key is present.
+    /// Request to check whether a key is present.
     Has(QualifiedKey),
-    /// Return one page of a keyspace.
+    /// Request to list the entries of a keyspace, one page at a time.
     Page(Keyspace, ListQuery),
-    /// Write a value.
+    /// Request to write a value.
     Put { key: QualifiedKey, value: Encoded, ttl: Option<Ttl> },
-    /// Delete a key.
+    /// Request to delete a key.
     Delete(QualifiedKey),
 }
 
@@ -47,7 +47,8 @@ pub struct ReplicaWriteResult {
     pub stamp: Stamp,
     /// Time at which the entry expires, or None if it never does.
     pub deadline: Option<UnixMillis>,
-    /// True if the key existed and had not expired just before the write.
+    /// True if the key was visible to readers just before the write: it existed and had not
+    /// expired.
     pub was_shown: bool,
 }
 
@@ -158,7 +159,7 @@ pub(super) fn read_page(reader: &mut Reader) -> Decoded<KeyPage<VisibleValue>> {
     Ok(KeyPage { items, has_more })
 }
 
-/// Returns the approximate encoded size of a value and its key, if any, in bytes.
+/// Estimates the encoded size of an entry in bytes. The key is included only if `key` is `Some`.
 pub(super) fn entry_bytes(key: Option<&QualifiedKey>, entry: &VisibleValue) -> usize {
     let key_bytes = key.map_or(0, |key| key.as_bytes().len());
     OVERHEAD_BYTES + key_bytes + entry.value.len()

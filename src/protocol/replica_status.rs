@@ -37,11 +37,15 @@ const MEMBER_ID_BYTES: usize = size_of::<u64>();
 /// Status of a node's CRDT replicas, and of the gossip with its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CrdtStatus {
-    /// Status of each running CRDT replica of the node, by kind: durable or volatile.
+    /// Status of each running CRDT replica of the node. A "space" is a kind of replica: durable or
+    /// volatile.
     pub spaces: BTreeMap<ReplicaKind, ReplicaStatus>,
-    /// Status of each peer that this node has seen through gossip since it started, ordered by id.
+    /// This node's latest sighting of each peer that it knows through gossip, ordered by id.
+    ///
+    /// Each one holds the peer's address and whether the peer is up.
     pub sights: Vec<PeerStatus>,
-    /// Namespaces that some nodes have configured as durable and others as volatile.
+    /// Namespaces whose durability is in dispute: some nodes configure them as durable, others as
+    /// volatile.
     pub disputes: Vec<DurabilityConflict>,
     /// Upper bound for the timestamps of this node's writes, saved on disk.
     ///
@@ -62,11 +66,13 @@ pub struct ReplicaStatus {
     pub status: Status,
     /// Hash of all keys and values. Replicas with equal content have equal hashes.
     pub digest: u128,
-    /// Number of contiguous ranges of sequence numbers among the writes that the replica has received.
+    /// Number of gap-free runs of writes that the replica has received. Extra runs mean missing
+    /// writes.
     ///
-    /// Each member numbers its writes, so a missing write splits a range in two.
+    /// Each member numbers its writes. For example, a member's writes 1-5 and 8-9 form two runs.
     pub coverage_runs: usize,
-    /// Replication lag between this replica and each member that has reported its writes.
+    /// Replication lag between this replica and each other member. A member is absent until it has
+    /// reported which writes it has.
     pub lags: BTreeMap<MemberId, Lag>,
 }
 
@@ -79,7 +85,7 @@ pub struct PeerStatus {
     pub address: String,
     /// False if the node has not responded for some seconds.
     pub is_up: bool,
-    /// Time since the peer last went up or down, in milliseconds.
+    /// For how long the peer has been in its current state (up or down), in milliseconds.
     pub for_ms: u64,
 }
 
@@ -87,32 +93,34 @@ pub struct PeerStatus {
 /// others as volatile.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DurabilityConflict {
-    /// Namespace for which the configurations differ.
+    /// Keyspace (CRDT namespace) that some nodes configure as durable and others as volatile.
     pub keyspace: Keyspace,
     /// True if this node has configured the namespace as durable, false if as volatile.
     pub durable: bool,
-    /// Members that disagree with this node on whether the namespace is durable.
+    /// Other members that configure the namespace differently: as volatile where this node
+    /// configures it as durable, or the reverse.
     pub others: BTreeSet<MemberId>,
-    /// True if this node rejects requests for the namespace, because most members disagree with
-    /// this node on whether the namespace is durable.
+    /// True if this node refuses requests for the namespace. It does so when its durability setting
+    /// for the namespace differs from that of most members.
     pub is_refused: bool,
 }
 
 impl ReplicaStatus {
-    /// Returns the current status of a replica, with the given replication lag for each member.
+    /// Builds the status report of a CRDT replica. The caller supplies the replication lag of each
+    /// peer.
     pub(crate) fn from_replica(
         replica: &Replica,
         replication_lags: impl Iterator<Item = (MemberId, Lag)>,
     ) -> Self {
-        // Each member numbers its writes, and a run is a range of numbers without a gap. If we've
-        // received a member's writes 1-5 and 8-9, we have two runs. Extra runs mean missing writes.
-        let run_count = replica.received_writes().ranges().count();
+        // The replica's coverage is the set of writes that it has received. We count the gap-free
+        // runs in that set. For example, a member's writes 1-5 and 8-9 form two runs.
+        let coverage_runs = replica.received_writes().ranges().count();
 
         // The root of the Merkle trie is a digest of all keys and values.
         let digest = replica.map().trie().root();
 
         let lags = replication_lags.collect();
-        Self { status: replica.status(), digest, coverage_runs: run_count, lags }
+        Self { status: replica.status(), digest, coverage_runs, lags }
     }
 
     fn encode_into(&self, kind: ReplicaKind, writer: &mut Writer) {
@@ -121,7 +129,8 @@ impl ReplicaStatus {
         write_status(writer, &self.status);
         writer.raw(&self.digest.to_be_bytes());
 
-        // Write the number of runs of received writes. The writes 1-5 and 8-9 are two runs.
+        // The replica's coverage is the set of writes that it has received. Write the number of
+        // gap-free runs in that set. For example, the writes 1-5 and 8-9 form two runs.
         writer.count(self.coverage_runs);
 
         // Write the replication lag between the replica and each other member.
@@ -141,7 +150,8 @@ impl ReplicaStatus {
 }
 
 impl PeerStatus {
-    /// Returns the current status of a peer. `now_ms` is the time of the monotonic clock.
+    /// Builds the status report of a gossip peer. `now_ms` is the current time on the monotonic
+    /// clock.
     pub(crate) fn from_peer(known_peer: &KnownPeer, now_ms: u64) -> Self {
         Self {
             member: known_peer.peer.id,
@@ -194,7 +204,7 @@ impl CrdtStatus {
         // The namespaces that some nodes have configured as durable, and others as volatile.
         write_list(writer, self.durability_conflicts(), write_conflict);
 
-        // The time at which the node's clock resumes after a restart, to never reuse a timestamp.
+        // The upper limit for the timestamps of this node's writes.
         let UnixMillis(timestamp_limit_ms) = self.timestamp_limit();
         writer.unsigned(timestamp_limit_ms);
 
@@ -207,11 +217,13 @@ impl CrdtStatus {
 
     pub(super) fn decode_from(reader: &mut Reader) -> Decoded<Self> {
         Ok(Self {
+            // The public field names are older than our terms: a "space" is a replica, a "sight" is
+            // the last known status of a peer, and a "dispute" is a conflict over durability.
             spaces: read_replicas(reader)?,
             sights: read_peers(reader)?,
             disputes: read_conflicts(reader)?,
 
-            // The time at which the node's clock resumes after a restart.
+            // The node has reserved all timestamps up to this limit for its writes.
             reserved: UnixMillis(read_milliseconds(reader)?),
 
             // The error counters: writes refused because of clock skew, and gossip messages that
@@ -236,19 +248,20 @@ fn read_conflicts(reader: &mut Reader) -> Decoded<Vec<DurabilityConflict>> {
 }
 
 fn write_status(writer: &mut Writer, status: &Status) {
-    write_replica_identity(writer, status.author);
+    // The replica identifies itself as the author of its writes.
+    write_author(writer, status.author);
 
-    let member_list_version = status.epoch;
-    writer.unsigned(member_list_version);
+    // The epoch is the version number of the replica's member list.
+    writer.unsigned(status.epoch);
 
-    let has_synced_with_all_members = status.is_whole;
-    write_flags(writer, status.has_joined, has_synced_with_all_members);
+    // The replica's data is whole once it has copied the missing entries from all other members.
+    write_flags(writer, status.has_joined, status.is_whole);
 
     write_garbage_collection_status(writer, status);
     write_error_counters(writer, status);
 }
 
-fn write_replica_identity(writer: &mut Writer, Author { member, incarnation }: Author) {
+fn write_author(writer: &mut Writer, Author { member, incarnation }: Author) {
     // A replica is identified by its member, and a number that grows whenever it loses its data.
     writer.fixed(member.0);
     writer.unsigned(incarnation.0);
@@ -267,19 +280,23 @@ fn write_garbage_collection_status(writer: &mut Writer, status: &Status) {
 fn write_error_counters(writer: &mut Writer, status: &Status) {
     writer.unsigned(status.faults); // Two different values had the same timestamp.
     writer.unsigned(status.from_future); // A timestamp was too far in the future.
-    writer.unsigned(status.divergences); // Another replica had the same writes, but other values.
+    writer.unsigned(status.divergences); // Two replicas differed despite receiving the same writes.
 }
 
 fn read_status(reader: &mut Reader) -> Decoded<Status> {
-    let replica_identity = read_replica_identity(reader)?;
-    let member_list_version = reader.unsigned("an epoch")?;
-    let (has_joined, has_synced_with_all_members) = read_flags(reader, "flags of a replica")?;
+    // The replica identifies itself as the author of its writes. The epoch is the version number of
+    // its member list.
+    let author = read_author(reader)?;
+    let epoch = reader.unsigned("an epoch")?;
+
+    // The replica's data is whole once it has copied the missing entries from all other members.
+    let (has_joined, is_whole) = read_flags(reader, "flags of a replica")?;
 
     Ok(Status {
-        author: replica_identity,
-        epoch: member_list_version,
+        author,
+        epoch,
         has_joined,
-        is_whole: has_synced_with_all_members,
+        is_whole,
 
         // The members that are blocking the garbage collection of tombstones.
         blocking: read_member_list(reader)?,
@@ -292,11 +309,11 @@ fn read_status(reader: &mut Reader) -> Decoded<Status> {
         // How often each kind of error has occurred.
         faults: read_u64(reader)?, // Two different values had the same timestamp.
         from_future: read_u64(reader)?, // A timestamp was too far in the future.
-        divergences: read_u64(reader)?, // Another replica had the same writes, but other values.
+        divergences: read_u64(reader)?, // Two replicas differed despite receiving the same writes.
     })
 }
 
-fn read_replica_identity(reader: &mut Reader) -> Decoded<Author> {
+fn read_author(reader: &mut Reader) -> Decoded<Author> {
     // A replica is identified by its member, and a number that grows whenever it loses its data.
     let member = read_member(reader)?;
     let incarnation = Incarnation(reader.unsigned("an incarnation")?);
@@ -337,7 +354,8 @@ fn read_lag(reader: &mut Reader) -> Decoded<(MemberId, Lag)> {
     let missing_writes = read_u64(reader)?;
     let unconfirmed_writes = read_u64(reader)?;
 
-    // The lag in time: how long we've been out of sync, and the age of the member's last report.
+    // The lag in time: how long we've been out of sync, and how long ago the member last reported
+    // which writes it has.
     let out_of_sync_ms = read_milliseconds(reader)?;
     let report_age_ms = read_milliseconds(reader)?;
 

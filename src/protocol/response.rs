@@ -50,7 +50,7 @@ const REASON_REFUSED: u8 = 3;
 const REASON_STOPPED: u8 = 4;
 const REASON_NO_NODE: u8 = 5;
 
-/// Minimum encoded size of a key with its record, in bytes.
+/// Minimum encoded size of an entry (key, value, version and expiry time), in bytes.
 const ENTRY_BYTES_MIN: usize = 12;
 /// Typical encoded size of a node's status in bytes, rounded up. A large cluster can exceed it.
 const STATUS_BYTES: usize = 4 << 10;
@@ -70,7 +70,8 @@ pub enum ClientResponse {
     /// The state machine has applied a command.
     Applied {
         applied: AppliedWrite,
-        /// True if the node may have submitted the command more than once.
+        /// True if the node retried the command, so the Raft leader may have received it more than
+        /// once.
         was_repeated: bool,
     },
     /// Record of a key, or None if the key is absent.
@@ -83,9 +84,10 @@ pub enum ClientResponse {
         epoch: u64,
         revision: u64,
     },
-    /// Key changes of one revision, sent to a watch.
+    /// Keys that one command has changed, sent to a client that is watching for changes.
     ///
-    /// A response without changes only reports that the watch has reached this revision.
+    /// The revision numbers the commands that change keys. If no keys are listed, the response only
+    /// reports how far the watch has progressed.
     Revision {
         epoch: u64,
         change: RevisionChange,
@@ -104,7 +106,8 @@ pub enum ClientResponse {
     },
     /// The node could not execute the request, or does not know its outcome.
     Failed(Failure),
-    /// Response to a read, plus how far the node had applied the log when it served the read.
+    /// Response to a read, together with the position of the last log entry that the node had
+    /// applied.
     ReadWithPosition {
         position: ReadPosition,
         response: Box<ClientResponse>,
@@ -124,9 +127,11 @@ pub enum ClientResponse {
 pub struct ReadPosition {
     /// Index of the last log entry that the state machine had applied.
     pub index: u64,
-    /// State machine's clock, by which keys expire: the greatest timestamp of all applied commands.
+    /// Greatest timestamp of all applied commands. The state machine uses this time to expire keys.
     pub log_time: UnixMillis,
-    /// Random id of the state machine. It changes when a backup is restored.
+    /// Random number chosen when the cluster was created or last restored from a backup.
+    ///
+    /// It distinguishes log positions from before and after a restore.
     pub epoch: u64,
 }
 
@@ -135,7 +140,8 @@ pub struct ReadPosition {
 pub struct AppliedWrite {
     /// Log index at which the command was executed. For a retried command, the index of the first execution.
     pub index: u64,
-    /// State machine's clock at this command: the greatest timestamp in the log so far. Keys expire by it.
+    /// Greatest timestamp in the log up to this command. The state machine uses this time to expire
+    /// keys.
     pub log_time: UnixMillis,
     /// Result that the state machine returned for the command.
     pub reply: CommandResult,
@@ -334,7 +340,7 @@ impl ClientResponse {
     }
 }
 
-/// Returns the approximate encoded size of a key and its record, if any, in bytes.
+/// Estimates the encoded size of an entry in bytes. Without a `record`, only the key counts.
 fn entry_bytes(key: &QualifiedKey, record: Option<&Record>) -> usize {
     let value_bytes = record.map_or(0, |record| record.value.len());
     OVERHEAD_BYTES + key.as_bytes().len() + value_bytes
@@ -439,8 +445,9 @@ fn read_failure(reader: &mut Reader) -> Decoded<Failure> {
     }
 }
 
-/// Encodes an error. Its kind is encoded as the position in `ErrorKind::ALL`. Details other than
-/// the reason are omitted.
+/// Encodes an error's kind, its message and its `reason` detail. Any other details are dropped.
+///
+/// The kind is encoded as its position in `ErrorKind::ALL`.
 fn write_error(writer: &mut Writer, error: &Error) {
     let kind_index = ErrorKind::ALL.iter().position(|kind| *kind == error.kind());
     writer.byte(kind_index.expect("ErrorKind::ALL contains every kind") as u8);

@@ -34,7 +34,7 @@ use crate::raft::{
     write_member,
 };
 
-/// Minimum encoded size of the role and reachability of a member, in bytes.
+/// Minimum size of one encoded `MemberState` with its member id, in bytes.
 const MEMBER_STATE_BYTES_MIN: usize = 11;
 
 const PHASE_WAITING: u8 = 0;
@@ -66,11 +66,12 @@ pub struct NodeStatus {
 /// Whether a node belongs to a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// The node is not in a cluster yet. It is bootstrapping one with other nodes, or joining one.
+    /// The node is not in a cluster yet. It is founding a new one with other nodes or, despite the
+    /// variant's name, joining an existing one.
     Founding(BootstrapStatus),
-    /// The node runs Raft in a cluster.
+    /// The node belongs to a cluster and runs Raft.
     ///
-    /// A new node is in this phase even before the leader has added it to the member list.
+    /// A joining node already reports `Member` before the leader has added it to the member list.
     Member(Box<MemberStatus>),
 }
 
@@ -91,20 +92,25 @@ pub struct MemberStatus {
     pub entries: usize,
     /// Wall clock of the member, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
-    /// State machine's clock, by which keys expire, in milliseconds since the Unix epoch.
+    /// Greatest timestamp of all applied commands, in milliseconds since the Unix epoch.
     ///
-    /// It is the greatest timestamp of all applied commands.
+    /// The state machine uses this time to expire keys.
     pub log_time_ms: u64,
-    /// Role and reachability of each cluster member, as this node sees them.
+    /// Standing of each cluster member as this node sees it: the member's role, and whether it is
+    /// reachable.
     pub standings: BTreeMap<RaftId, MemberState>,
-    /// Reason why a membership change, or this node's joining, is blocked. None if nothing is blocked.
+    /// Description of what a blocked membership change is waiting for, or None if nothing is
+    /// blocked.
+    ///
+    /// The change may be this node's own request to join.
     pub waits_for: Option<String>,
 }
 
 /// Role and reachability of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberState {
-    /// Role of the member in the cluster: voter, standby or learner.
+    /// Part that the member plays in Raft: voter, standby (a non-voter that may be promoted), or
+    /// learner (never votes).
     pub part: MemberRole,
     /// Failure domain of the member, such as its data center. None if it has none, or if this node
     /// does not know it yet.
@@ -190,13 +196,13 @@ pub(super) fn decode_from(reader: &mut Reader) -> Decoded<NodeStatus> {
     // The reader's string arguments, such as "a name", only label the field in error messages.
     let name = reader.text("a name")?;
 
-    // The phase shows whether the node is still founding or joining a cluster, or is a member.
+    // The phase shows whether the node is still creating or joining a cluster, or is a member.
     let phase = match reader.byte("a phase")? {
-        // The node waits for the other founding nodes, and has seen `seen` nodes so far.
+        // The node waits for the other initial members, and has seen `seen` nodes so far.
         PHASE_WAITING => Phase::Founding(BootstrapStatus::Waiting { seen: read_count(reader)? }),
-        // The node has promised to found a cluster, and `agreed` nodes have made the same promise.
+        // The node has pledged to create a certain cluster, and `agreed` nodes have done the same.
         PHASE_PLEDGED => Phase::Founding(BootstrapStatus::Pledged { agreed: read_count(reader)? }),
-        // Two nodes have promised to found different clusters.
+        // Two nodes have pledged to create different clusters.
         PHASE_SPLIT => Phase::Founding(BootstrapStatus::Split),
         // The node has heard of an existing cluster from the member `via`, and must join it.
         PHASE_JOIN => Phase::Founding(BootstrapStatus::Join {
@@ -207,6 +213,7 @@ pub(super) fn decode_from(reader: &mut Reader) -> Decoded<NodeStatus> {
         _ => return Err(reader.expected("a phase")),
     };
 
+    // The status of the node's CRDT replicas follows, unless the node has stopped them.
     let crdt = read_optional(reader, CrdtStatus::decode_from)?.map(Box::new);
     Ok(NodeStatus { name, phase, crdt })
 }
@@ -226,13 +233,14 @@ fn write_member_status(writer: &mut Writer, status: &MemberStatus) {
     writer.unsigned(status.wall_ms);
     writer.unsigned(status.log_time_ms);
 
-    write_roles_and_reachability(writer, &status.standings);
+    // A member's standing is its role in the cluster, and whether it is reachable.
+    write_standings(writer, &status.standings);
 
-    // If a membership change is blocked, this text explains what it is waiting for.
+    // A text that describes what a blocked membership change waits for, if there is such a change.
     write_optional_text(writer, status.waits_for.as_deref());
 }
 
-fn write_roles_and_reachability(writer: &mut Writer, states: &BTreeMap<RaftId, MemberState>) {
+fn write_standings(writer: &mut Writer, states: &BTreeMap<RaftId, MemberState>) {
     write_list(writer, states, |writer, (id, state)| write_member_state(writer, *id, state));
 }
 
@@ -306,15 +314,15 @@ fn read_member_status(reader: &mut Reader) -> Decoded<MemberStatus> {
         wall_ms: reader.unsigned("a wall clock")?,
         log_time_ms: reader.unsigned("a log time")?,
 
-        // While `members` lists who is in the cluster, `standings` shows how each member is doing.
-        standings: read_roles_and_reachability(reader)?,
+        // A member's standing is its role in the cluster, and whether it is reachable.
+        standings: read_standings(reader)?,
 
-        // The problem that blocks a membership change, if there is one.
+        // A blocked membership change waits for a problem to be solved. This text names it.
         waits_for: read_optional_text(reader, "a problem")?,
     })
 }
 
-fn read_roles_and_reachability(reader: &mut Reader) -> Decoded<BTreeMap<RaftId, MemberState>> {
+fn read_standings(reader: &mut Reader) -> Decoded<BTreeMap<RaftId, MemberState>> {
     read_map(reader, MEMBER_STATE_BYTES_MIN, "member states sorted by id", read_member_state)
 }
 
@@ -341,7 +349,7 @@ fn read_raft_status(reader: &mut Reader) -> Decoded<Status> {
         outgoing: read_set(reader, "sorted ids", RaftId::read)?,
         learners: read_set(reader, "sorted ids", RaftId::read)?,
 
-        // True if the node is the leader, and no majority of clocks agreed when it was elected.
+        // True if the node was elected leader while no majority agreed on the current time.
         clock_unresolved: read_flag(reader)?,
 
         unsynced: read_count(reader)?, // Batches that wait for a disk sync.
@@ -364,7 +372,9 @@ fn read_member_state(reader: &mut Reader) -> Decoded<(RaftId, MemberState)> {
     Ok((id, MemberState::new(role, failure_domain, unreachable_ms)))
 }
 
-/// Decodes an optional text, where the empty text means None. `what` names it in error messages.
+/// Decodes an optional string. The empty string means None.
+///
+/// `what` is the name of the field, for use in error messages.
 fn read_optional_text(reader: &mut Reader, what: &'static str) -> Decoded<Option<String>> {
     let text = reader.text(what)?;
     Ok(if text.is_empty() { None } else { Some(text) })

@@ -29,7 +29,7 @@ pub struct HardState {
     pub commit: u64,
 }
 
-/// Log entry. Storage does not interpret its kind, context and data.
+/// Entry of the Raft log. Storage treats the entry's kind, metadata (`context`) and data as opaque.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StoredEntry {
     /// Log index of the entry, starting at 1.
@@ -46,16 +46,19 @@ pub struct StoredEntry {
 
 /// Changes to the Raft log that are written and synced together.
 ///
-/// They apply in this order: `hard_state`, `reset`, `entries`.
+/// First the term, vote and commit index are updated. Then the log may be reset to a snapshot.
+/// Finally, the new entries are appended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
     /// New term, vote and commit index, or None if they have not changed.
     pub hard_state: Option<HardState>,
-    /// Last index and term of a snapshot that replaces all log entries, or None to keep the log.
+    /// If set, discards all log entries and restarts the log after a snapshot with this
+    /// `(index, term)`.
     ///
-    /// The snapshot must be saved before this batch is written.
+    /// The snapshot must already be saved on disk.
     pub reset: Option<(u64, u64)>,
-    /// Consecutive entries to append. The log is first truncated at the first entry's index.
+    /// Consecutive entries to append. They replace all existing entries with the same or a higher
+    /// index.
     pub entries: Vec<StoredEntry>,
 }
 
@@ -74,7 +77,9 @@ pub(super) struct StoredBatch {
     /// Last log entry before the batch.
     pub previous_entry: Position,
     pub hard_state: HardState,
-    /// Last index and term of a snapshot that replaces all earlier log entries, or None.
+    /// If this batch installs a snapshot, the snapshot's last index and term.
+    ///
+    /// Installing a snapshot discards all log entries from previous batches.
     pub installed_snapshot: Option<Position>,
     pub entries: Vec<StoredEntry>,
 }
@@ -196,7 +201,8 @@ pub(super) fn decode_hard_state(reader: &mut Reader) -> Result<HardState, Decode
 const KIND_BATCH: u8 = 0;
 const KIND_END_MARKER: u8 = 1;
 
-/// Smallest size of an entry: one byte each for the term, the kind and two lengths.
+/// Minimum encoded size of a log entry: one byte each for its term, kind, context length and data
+/// length.
 const ENTRY_BYTES_MIN: usize = 4;
 
 // Estimated size of the fields besides the entries' context and data. Used to size buffers.

@@ -14,7 +14,7 @@ use bytes::Bytes;
 /// Size of a sector in bytes. A disk writes a sector completely or not at all.
 pub const SECTOR_BYTES: usize = 512;
 
-/// Disk interface of the storage. A disk has one folder of files, so file names contain no path.
+/// File operations that the Raft storage needs. All files are in one folder, so names have no path.
 pub trait Disk {
     /// Returns the names of all files in ascending order.
     ///
@@ -42,8 +42,8 @@ pub trait Disk {
     /// If the sync fails. It is then unknown what is durable, even if a later sync succeeds.
     fn sync(&mut self, name: &str) -> Result<(), DiskError>;
 
-    /// Renames a file, and replaces an existing file with the new name. After a crash, the new name
-    /// refers to either the old or the new file.
+    /// Renames the file `from` to `to`. If a file named `to` exists, it is replaced atomically,
+    /// even in a crash.
     ///
     /// # Errors
     /// If the file does not exist or cannot be renamed.
@@ -55,10 +55,12 @@ pub trait Disk {
     /// If the file does not exist or cannot be removed.
     fn remove(&mut self, name: &str) -> Result<(), DiskError>;
 
-    /// Syncs the folder, which makes the creation, renaming and removal of files durable.
+    /// Makes the file names durable, like an fsync of the folder: files that were created, renamed
+    /// or removed stay that way after a crash.
     ///
     /// # Errors
-    /// As for [`Disk::sync`].
+    /// Fails if the sync fails. It is then unknown which names are durable, even if a later sync
+    /// succeeds.
     fn sync_names(&mut self) -> Result<(), DiskError>;
 }
 
@@ -69,14 +71,16 @@ pub(super) fn sync_folder<D: Disk + ?Sized>(disk: &mut D) -> Result<(), DiskErro
 
 /// Disk that two threads can use at the same time, as long as they use different files.
 pub trait SharedDisk: Disk + Sized {
-    /// Returns a second handle to the same folder, which another thread can use beside this handle.
+    /// Returns a second handle to the same folder, for concurrent use on another thread.
     ///
-    /// [`Disk::sync_names`] on either handle syncs the folder for both.
+    /// Calling [`Disk::sync_names`] on one handle also covers files created, renamed or removed
+    /// through the other.
     #[must_use]
     fn beside(&self) -> Self;
 }
 
-/// Storage can borrow a disk, so that the caller keeps the disk if opening the storage fails.
+/// Forwards all operations to a borrowed disk. The owner then keeps the disk even if opening the
+/// storage fails.
 impl<D: Disk> Disk for &mut D {
     fn names(&self) -> Result<Vec<String>, DiskError> {
         (**self).names()

@@ -18,13 +18,13 @@ const TEMPORARY_NAMES: [&str; 5] = [
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FileRole {
     Identity,
-    /// Snapshot up to this log index.
+    /// Snapshot file. The number is the last log index that the snapshot covers.
     Snapshot(u64),
     /// Log segment with this number.
     Segment(u64),
     /// Temporary file, such as a half-written snapshot. Recovery ignores its content.
     Temporary,
-    /// File of another program.
+    /// File with an unrecognized name, which presumably belongs to another program.
     Foreign,
 }
 
@@ -42,7 +42,7 @@ impl FileRole {
     }
 }
 
-/// Files of a data folder.
+/// Listing of a Raft member's data folder: which files exist, grouped by their purpose.
 #[derive(Debug, Default)]
 pub(super) struct Files {
     has_identity: bool,
@@ -71,7 +71,9 @@ impl Files {
         Ok(files)
     }
 
-    /// Returns true if an earlier start did not finish erasing a torn batch.
+    /// Returns true if the folder contains the marker file of an interrupted log repair.
+    ///
+    /// The marker exists while recovery overwrites half-written log data with zeros.
     pub fn has_zeroing_marker(&self) -> bool {
         self.temporary.iter().any(|name| name == repair::ZEROING_MARKER)
     }

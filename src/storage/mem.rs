@@ -29,9 +29,10 @@ use file::File;
 #[derive(Clone, Debug, Default)]
 pub struct MemDisk {
     files: BTreeMap<FileId, File>,
-    /// Current file names.
+    /// Folder as readers currently see it, including changes that are not synced yet.
     current_folder: Folder,
-    /// File names that are certain to be on disk: those at the last crash or successful sync of the folder.
+    /// Folder as it is stored on the simulated disk. Unsynced changes to file names are not
+    /// included.
     durable_folder: Folder,
     /// Files that were created, renamed or removed since the last sync of the folder.
     unsynced_folder_changes: Vec<FolderChange>,
@@ -46,16 +47,18 @@ pub struct MemDisk {
 /// Change that was not synced, so that a crash may keep or lose it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnsyncedChange<'a> {
-    /// Bytes that one write has changed in one sector.
+    /// One sector of an unsynced write. A crash keeps or loses each sector independently.
     Sector {
         /// Name of the file.
         name: &'a str,
-        /// Position of the write in the list of the file's unsynced writes. The oldest has position 0.
+        /// Which of the file's unsynced writes this sector belongs to: 0 for the oldest, 1 for the
+        /// next.
         write: usize,
         /// Index of the sector in the file.
         sector: usize,
     },
-    /// Growth of a file. A crash can keep the new length but lose the data, which then reads as zeros.
+    /// Increase of a file's length. If a crash keeps the length but loses the data, the data reads
+    /// as zeros.
     Length {
         /// Name of the file.
         name: &'a str,
@@ -86,13 +89,14 @@ enum FolderChange {
 struct Faults {
     next_write_fails: bool,
     next_sync_fails: bool,
-    /// Wrong offset for the next write, to simulate a disk that writes data to the wrong place.
+    /// If set, the next write lands at this offset instead of the requested one, as on a faulty
+    /// disk.
     misdirected_offset: Option<u64>,
-    /// Number of the disk operation that fails, to simulate a disk error. Counted from 0.
+    /// If set, the disk operation with this index fails. The first operation has index 0.
     failing_operation: Option<u64>,
     /// Maximum total size of all files in bytes, to simulate a full disk.
     capacity: Option<u64>,
-    /// Number of disk operations after which all others fail, to simulate a disk that breaks.
+    /// If set, the simulated disk breaks after this many operations, and all later operations fail.
     operations_max: Option<u64>,
 }
 
@@ -130,7 +134,8 @@ impl MemDisk {
         self.faults = Faults::default();
     }
 
-    /// Clears all faults without losing data, as if only the process had restarted.
+    /// Turns off all injected faults. Unlike a simulated power failure, this keeps all unsynced
+    /// data.
     pub fn end_faults(&mut self) {
         self.faults = Faults::default();
     }
@@ -161,24 +166,27 @@ impl MemDisk {
 
     /// Makes the next sync of a file or of the folder fail.
     ///
-    /// The data of the failed sync stays readable, but a crash may lose it. Rewriting and syncing
-    /// makes a file's content durable again. A failed sync of the folder cannot be repaired.
+    /// The unsynced data stays readable, but later syncs skip it, so a crash may lose it.
+    ///
+    /// File content becomes durable only if it is written again and synced. Changes to the folder
+    /// cannot be made durable again until after a crash.
     pub fn fail_next_sync(&mut self) {
         self.faults.next_sync_fails = true;
     }
 
-    /// Returns true if a sync of the folder has failed since the last crash.
+    /// Returns true if syncing the folder has failed since the last simulated power failure.
     ///
-    /// A real file system would then be read-only until the computer restarts.
+    /// After such a failure, a real file system would turn read-only until the next reboot.
     #[must_use]
     pub const fn has_folder_sync_failed(&self) -> bool {
         self.has_folder_sync_failed
     }
 
-    /// Makes one disk operation fail. Writes, syncs, renames and removals are numbered together, from 0.
+    /// Makes the disk operation with the index `number` fail. Each write, sync, rename or removal
+    /// counts as one operation, and the first has index 0.
     ///
     /// A write or sync fails as in [`MemDisk::fail_next_write`] or [`MemDisk::fail_next_sync`]. A
-    /// rename or removal has no effect.
+    /// failed rename or removal leaves the file unchanged.
     pub fn fail_operation(&mut self, number: u64) {
         self.faults.failing_operation = Some(number);
     }
@@ -283,7 +291,10 @@ impl MemDisk {
         grown == 0 || self.faults.capacity.is_none_or(|max| self.bytes() + grown <= max)
     }
 
-    /// Frees the content of deleted files, except for files that a power failure could bring back.
+    /// Frees the memory of deleted files.
+    ///
+    /// A file is kept until its deletion is synced, because a simulated power failure could undo
+    /// the deletion.
     fn free_removed_files(&mut self) {
         let mut named: BTreeSet<FileId> = self.current_folder.values().copied().collect();
         named.extend(self.durable_folder.values());
@@ -353,14 +364,16 @@ impl Disk for MemDisk {
     }
 
     fn sync_names(&mut self) -> Result<(), DiskError> {
-        // A folder stores the names of its files. Creating, renaming or removing a file changes
-        // those names, and only becomes durable with an fsync of the folder, which we simulate.
-        let (action_label, target_label) = ("syncing", "the names");
-        let operation = self.begin_operation(action_label, target_label)?;
+        // We simulate an fsync of the folder. It makes the folder's list of file names durable, so
+        // that created, renamed and removed files stay that way after a crash.
+        let (action, target) = ("syncing", "the names"); // Only used in error messages.
+        let operation = self.begin_operation(action, target)?;
+
+        // A test may have injected a failure for this sync.
         let must_fail = self.faults.take_sync_failure(operation);
         if must_fail {
             self.has_folder_sync_failed = true;
-            return Err(injected_failure(action_label, target_label));
+            return Err(injected_failure(action, target));
         }
 
         // As on Linux, syncs of the folder after a failed one succeed but make nothing durable.
@@ -380,13 +393,17 @@ impl Faults {
         self.failing_operation == Some(number)
     }
 
-    /// Returns true if a test has injected a failure for this write. Resets `next_write_fails`.
+    /// Returns true if the write with the index `operation` must fail because of an injected fault.
+    ///
+    /// A "fail the next write" fault is used up by this call.
     fn take_write_failure(&mut self, operation: u64) -> bool {
         let was_requested = std::mem::take(&mut self.next_write_fails);
         was_requested || self.fails_operation(operation)
     }
 
-    /// Returns true if a test has injected a failure for this sync. Resets `next_sync_fails`.
+    /// Returns true if the sync with the index `operation` must fail because of an injected fault.
+    ///
+    /// A "fail the next sync" fault is used up by this call.
     fn take_sync_failure(&mut self, operation: u64) -> bool {
         let was_requested = std::mem::take(&mut self.next_sync_fails);
         was_requested || self.fails_operation(operation)
@@ -424,7 +441,9 @@ fn remove_name_if_same_file(folder: &mut Folder, name: &str, file_id: FileId) {
     }
 }
 
-/// Returns the bytes that a failing write still stores: its first half, rounded down to a sector boundary.
+/// Returns the part of `bytes` that reaches the disk when a write fails midway.
+///
+/// This is the first half, rounded down to a sector boundary.
 fn first_half_in_whole_sectors(offset: usize, bytes: &[u8]) -> &[u8] {
     let middle = offset + bytes.len() / 2;
     let sector_boundary = middle - middle % SECTOR_BYTES;

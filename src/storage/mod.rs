@@ -87,7 +87,8 @@ pub struct SnapshotMeta {
 /// Persistent state of a Raft member, as [`Storage::open`] has read it from disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// Encoded id and cluster of the Raft member, or None if they were never saved.
+    /// Bytes that encode the Raft member's own id and its cluster's id. None if they were never
+    /// saved.
     pub identity: Option<Bytes>,
     /// Last written term, vote and commit index.
     pub hard_state: HardState,
@@ -117,22 +118,24 @@ impl<D: Disk> Storage<D> {
     pub fn open(mut disk: D, options: StorageOptions) -> Result<(Self, Recovered), StorageError> {
         // Read and check all files before the first change, so a rejected folder stays unchanged.
         let files = Files::list(&disk)?;
-        let identity = files.load_identity(&disk)?; // The member's id and cluster.
+        let identity = files.load_identity(&disk)?;
         let snapshot = files.load_snapshot(&disk)?;
 
-        // The log is checked against the snapshot. Only a new folder may have no log.
+        // Read the entries of the write-ahead log (WAL), and check them against the snapshot. Only
+        // a new folder may have no log.
         let snapshot_position =
             snapshot.as_ref().map(|(meta, _)| Position { index: meta.index, term: meta.term });
         let is_new_folder = identity.is_none() && snapshot.is_none();
-        let log =
+        let recovered_log =
             recovery::read_log_if_any(&disk, &files.segments, snapshot_position, is_new_folder)?;
 
-        // The folder is valid, so we can clean up after any crash.
-        let wal = repair_and_open_wal(&mut disk, &files, log.as_ref(), options.segment_bytes)?;
+        // The folder is valid, so we can clean up after any crash, and open the WAL for appending.
+        let wal =
+            repair_and_open_wal(&mut disk, &files, recovered_log.as_ref(), options.segment_bytes)?;
 
         // Return what we've found, including Raft's hard state (term, vote and commit index).
         let mut recovered = Recovered { identity, snapshot, ..Recovered::default() };
-        if let Some(log) = log {
+        if let Some(log) = recovered_log {
             recovered.hard_state = log.content.hard_state;
             recovered.entries = log.entries_after_snapshot;
         }
@@ -164,7 +167,8 @@ impl<D: Disk> Storage<D> {
         self.run_unless_failed(|storage| storage.wal.sync(&mut storage.disk))
     }
 
-    /// Durably replaces the Raft member's identity: its encoded id and cluster.
+    /// Durably replaces the Raft member's identity: the bytes that encode its own id and its
+    /// cluster's id.
     ///
     /// # Errors
     /// If the disk fails or is full.
@@ -204,9 +208,10 @@ impl<D: Disk> Storage<D> {
         SnapshotSaver { disk: self.disk.beside() }
     }
 
-    /// Returns a handle to preallocate the next log file on another thread, or None if none is needed now.
+    /// Returns a handle that preallocates a spare segment (the next log file) on another thread.
+    /// Returns None if no spare is needed yet.
     ///
-    /// Filling this spare segment with zeros takes time, so it is best done before the log needs it.
+    /// Filling the file with zeros takes time, so it is best done before the log needs it.
     pub fn spare_segment_writer(&self) -> Option<SpareSegmentWriter<D>>
     where
         D: SharedDisk,
@@ -226,13 +231,16 @@ impl<D: Disk> Storage<D> {
         Ok(())
     }
 
-    /// Records that a [`SpareSegmentWriter`] has preallocated the next log file, so that the log can use it.
+    /// Lets the log use the spare, a preallocated file, as its next log file.
+    ///
+    /// Call this after a [`SpareSegmentWriter`] has created the spare on another thread.
     pub fn adopt_spare(&mut self) {
         self.wal.adopt_spare();
     }
 
-    /// Reports that a [`SnapshotSaver`] has saved a snapshot. From now on, the log may be compacted
-    /// up to it.
+    /// Takes over a snapshot that a [`SnapshotSaver`] has saved on another thread.
+    ///
+    /// From now on, the log may be compacted up to this snapshot.
     pub fn adopt_snapshot(&mut self, meta: SnapshotMeta) {
         if let Err(position) = self.snapshot_indexes.binary_search(&meta.index) {
             self.snapshot_indexes.insert(position, meta.index);
@@ -265,8 +273,9 @@ impl<D: Disk> Storage<D> {
         self.disk
     }
 
-    /// Returns the disk, so that tests can inject faults. Writing to this disk corrupts the
-    /// storage.
+    /// Returns the underlying disk, so that tests can inject faults.
+    ///
+    /// Do not write to the disk directly, because that would corrupt the storage.
     pub const fn disk_mut(&mut self) -> &mut D {
         &mut self.disk
     }
@@ -330,7 +339,8 @@ impl<D: Disk> SnapshotSaver<D> {
     }
 }
 
-/// Preallocates the next log file on another thread, by filling it with zeros.
+/// Handle for creating a spare segment on another thread. A spare segment is a file of zeros that
+/// later becomes the next log file.
 #[derive(Debug)]
 pub struct SpareSegmentWriter<D> {
     disk: D,
@@ -339,7 +349,9 @@ pub struct SpareSegmentWriter<D> {
 }
 
 impl<D: Disk> SpareSegmentWriter<D> {
-    /// Creates and syncs the preallocated log file. Call [`Storage::adopt_spare`] afterwards.
+    /// Creates and syncs the spare, a file of zeros that later becomes the next log file.
+    ///
+    /// Afterwards, call [`Storage::adopt_spare`] so that the log uses the file.
     ///
     /// # Errors
     /// If the disk fails or is full.

@@ -26,16 +26,16 @@ pub(super) struct RecoveredLog {
     pub last_segment_sectors: u32,
     /// Whether the last segment ends cleanly or with a half-written batch, and at which sector.
     pub last_segment_end: SegmentEnd,
-    /// Number of a log file that was created just before a crash and never used, or None.
+    /// If a crash came just after a new log file was created, the id of that still unused file.
     pub unused_segment: Option<u64>,
     pub max_batch_number: u64,
-    /// Last complete batch, or None.
+    /// Last batch of log entries that was completely written to disk, if any.
     pub last_batch: Option<LastBatch>,
     pub content: LogContent,
     pub entries_after_snapshot: Vec<StoredEntry>,
-    /// Last index and term of a snapshot that must still replace the log entries, or None.
+    /// Last index and term of a snapshot whose installation a crash has interrupted, or None.
     ///
-    /// This is set if the node crashed after saving the snapshot, but before discarding the old entries.
+    /// The snapshot was saved, but the log entries that it replaces were not discarded yet.
     pub pending_snapshot: Option<Position>,
 }
 
@@ -50,7 +50,7 @@ pub(super) struct Segment {
 /// Last batch of log entries that was completely written to disk, with its location in the log files.
 #[derive(Debug)]
 pub(super) struct LastBatch {
-    /// Number of the segment that contains the batch.
+    /// Id of the segment (log file) in which these log entries are stored.
     pub segment: u64,
     pub first_sector: u32,
     /// The batch's bytes as they are on disk, including the sector headers.
@@ -60,9 +60,13 @@ pub(super) struct LastBatch {
 /// Log entries, term, vote and commit index that recovery has replayed so far.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LogContent {
-    /// Index and term of the log entry just before the first one in `entries`.
+    /// Index and term of the entry that precedes the recovered log, like Raft's `prevLogIndex` and
+    /// `prevLogTerm`.
     entry_before_log: Position,
-    /// False if the term of `entry_before_log` was lost when compaction removed its segment.
+    /// True if `entry_before_log.term` is valid.
+    ///
+    /// The term is unknown if the log was truncated back to an entry in a file that compaction has
+    /// deleted.
     is_term_before_log_known: bool,
     entries: Vec<StoredEntry>,
     pub hard_state: HardState,
@@ -76,9 +80,9 @@ enum LogAfterSnapshot {
     ReplacedBySnapshot,
 }
 
-/// Reads the log from its segment files. Returns None if the log was never used.
+/// Reads the Raft log from its files on disk. Returns None for a new folder that has no log yet.
 ///
-/// `snapshot` is the last index and term of the newest snapshot.
+/// `snapshot` is the position of the last log entry that the newest snapshot covers.
 pub(super) fn read_log_if_any<D: Disk>(
     disk: &D,
     segment_numbers: &[u64],
@@ -146,7 +150,7 @@ impl RecoveredLog {
         segment_name(last_segment.number)
     }
 
-    /// Returns the sector of the last segment at which the next batch must be written.
+    /// Returns where writing must continue, as a sector index within the newest log file.
     pub fn next_sector(&self) -> u32 {
         match self.last_segment_end {
             SegmentEnd::Open(sector) | SegmentEnd::Torn(sector) => sector,
@@ -154,12 +158,18 @@ impl RecoveredLog {
         }
     }
 
-    /// Returns true if another log file must follow: none was read yet, or the last one has an end marker.
+    /// Returns true if recovery must find another log file, because the last one was sealed with an
+    /// end marker.
+    ///
+    /// The initial state also counts as sealed, so that recovery expects the first file.
     fn expects_next_segment(&self) -> bool {
         self.last_segment_end == SegmentEnd::Sealed
     }
 
-    /// Adds the next log file to the recovered log: replays its entries, or records that it was never used.
+    /// Processes the next log file during recovery.
+    ///
+    /// Normally this replays the file's entries. If a crash came before the log switched to this
+    /// file, the file is only noted as unused.
     fn add_segment(&mut self, file: &SegmentFile) -> Result<(), StorageError> {
         if self.expects_next_segment() {
             self.replay_segment(file)
@@ -169,10 +179,11 @@ impl RecoveredLog {
         }
     }
 
-    /// Replays the batches of entries in the next log file, and adds them to the recovered log.
+    /// Reads one segment (a log file) during recovery, and applies its entries to this in-memory
+    /// log.
     fn replay_segment(&mut self, file: &SegmentFile) -> Result<(), StorageError> {
-        // The header describes the log just before this segment: its last entry, its last batch
-        // number, and Raft's hard state (term, vote and commit index).
+        // A segment is one file of the log, and holds numbered batches of entries. Its header
+        // records the state of the log just before the segment.
         let header = file.header()?;
         if self.segments.is_empty() {
             // This is the oldest segment on disk, so its header is our starting point.
@@ -192,8 +203,7 @@ impl RecoveredLog {
         self.last_segment_end = summary.end;
         self.max_batch_number = summary.max_batch_number;
 
-        // Keep the last batch, so that the caller can write it again. If its sync failed, it may
-        // only be in the page cache, and Linux won't retry the failed write at the next sync.
+        // Keep the last batch. It may not be durable yet, so the caller will write it again.
         if let Some(sectors) = summary.last_batch_sectors {
             let first_sector = sectors.start;
             let bytes = file.slice(sectors);
@@ -202,10 +212,12 @@ impl RecoveredLog {
         Ok(())
     }
 
-    /// Records a segment file that was created just before a crash, and never became part of the log.
+    /// Notes a log file that was created just before a crash, and never became part of the log.
     ///
-    /// Returns an error if the file contains entries, is the second such file, or follows a
-    /// half-written batch. A crash cannot cause these cases, so they indicate damage.
+    /// Fails in these cases, which a crash cannot cause and which therefore indicate damage:
+    /// - The file contains entries.
+    /// - Another unused file was already found.
+    /// - The previous file ends with half-written data.
     fn record_unused_segment(&mut self, file: &SegmentFile) -> Result<(), StorageError> {
         if self.has_torn_batch() || self.unused_segment.is_some() {
             return Err(file.damaged(HEADER_SECTOR, "the previous segment has no end marker"));
@@ -215,7 +227,11 @@ impl RecoveredLog {
         Ok(())
     }
 
-    /// Determines which log entries remain valid after the newest snapshot.
+    /// Compares the recovered log with the newest snapshot, and stores the entries that follow the
+    /// snapshot.
+    ///
+    /// If the log lacks the snapshot's last entry, marks the snapshot as pending installation
+    /// instead.
     fn reconcile_with_snapshot(&mut self, snapshot: Option<Position>) -> Result<(), Damage> {
         match self.content.entries_after(snapshot)? {
             LogAfterSnapshot::Entries(entries) => self.entries_after_snapshot = entries,
@@ -238,12 +254,16 @@ impl LogContent {
         Position { index: last.index, term: last.term }
     }
 
-    /// Returns true if the segment with this header starts exactly where the replayed log ends.
+    /// Returns true if the next log file's header agrees with what recovery has read so far: the
+    /// same last entry, term, vote and commit index.
     fn matches_header(&self, header: &Header) -> bool {
         header.previous_entry == self.last_entry() && header.hard_state == self.hard_state
     }
 
-    /// Replays the next batch. Returns an error if the batch does not continue the log.
+    /// Applies a batch of log entries that recovery has read from disk.
+    ///
+    /// Fails if the batch was not written directly after the current last entry, or would leave a
+    /// gap.
     fn apply(&mut self, batch: StoredBatch) -> Result<(), &'static str> {
         if batch.previous_entry != self.last_entry() {
             return Err("a batch does not continue the one before it");

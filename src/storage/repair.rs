@@ -9,13 +9,15 @@ use super::recovery::{LastBatch, RecoveredLog};
 use super::segment::{FIRST_SEGMENT, segment_name};
 use super::wal::{Wal, remove_segment_durably, sector_offset, write_zeros};
 
-/// Name of the marker file that exists while recovery overwrites a half-written batch with zeros.
+/// Name of the marker file that exists while recovery cuts off a half-written end of the log, by
+/// overwriting it with zeros.
 ///
-/// If the sync of the zeros fails, the next start may read zeros from the page cache although the
-/// disk still has the batch. The marker makes that start write the zeros again.
+/// If syncing the zeros fails, they may exist only in the page cache, so the log merely looks
+/// clean. After a restart, the marker shows that the zeros must be written again.
 pub(super) const ZEROING_MARKER: &str = "cutting.new";
 
-/// Cleans up after a crash, and opens the log for writing.
+/// Removes temporary files and half-written log data left by a crash, and opens the log for
+/// writing.
 pub(super) fn repair_and_open_wal<D: Disk>(
     disk: &mut D,
     files: &Files,
@@ -50,7 +52,8 @@ fn remove_temporary_files<D: Disk>(disk: &mut D, files: &Files) -> Result<(), St
     Ok(())
 }
 
-/// Creates the log in a folder whose log is missing or was never used.
+/// Creates a new, empty Raft log. First removes any file left by an interrupted attempt to create
+/// one.
 fn create_log<D: Disk>(
     disk: &mut D,
     files: &Files,
@@ -69,7 +72,8 @@ fn create_log<D: Disk>(
     Ok(wal)
 }
 
-/// Repairs an existing log and makes it durable, so that new batches can follow.
+/// Prepares an existing log for appending: removes unused files and half-written data that a crash
+/// has left, and syncs the rest.
 fn repair_log<D: Disk>(
     disk: &mut D,
     files: &Files,
@@ -81,11 +85,13 @@ fn repair_log<D: Disk>(
     }
 
     // A crash while writing a batch leaves it torn (half-written), and we must overwrite it with
-    // zeros. If an earlier start didn't finish this zeroing, it has left a marker file behind.
+    // zeros. An earlier run may have written the zeros without making them durable. The log then
+    // looks clean, and only a marker file shows that we must write them again.
     let is_zeroing_unfinished = files.has_zeroing_marker();
     if log.has_torn_batch() || is_zeroing_unfinished {
         zero_torn_batch_and_sync_log(disk, files, log)
     } else {
+        // The log is intact, but the previous run may have stopped before syncing its last batch.
         sync_recovered_log(disk, log)
     }
 }
@@ -114,9 +120,11 @@ fn zero_torn_batch_and_sync_log<D: Disk>(
     Ok(())
 }
 
-/// Creates and syncs the file [`ZEROING_MARKER`].
+/// Durably creates the file [`ZEROING_MARKER`], before half-written log data is overwritten with
+/// zeros.
 ///
-/// If the repair is interrupted, the file makes the next start repeat it.
+/// If the process dies before the zeros are durable, it finds this file on restart and writes them
+/// again.
 fn create_zeroing_marker<D: Disk>(disk: &mut D) -> Result<(), StorageError> {
     disk.write(ZEROING_MARKER, 0, b"cutting")?;
     disk.sync(ZEROING_MARKER)?;
@@ -125,8 +133,9 @@ fn create_zeroing_marker<D: Disk>(disk: &mut D) -> Result<(), StorageError> {
 
 /// Makes the end of a recovered log durable, by writing its last batch again and syncing it.
 fn sync_recovered_log<D: Disk>(disk: &mut D, log: &RecoveredLog) -> Result<(), StorageError> {
-    // After a failed sync, Linux treats the unwritten pages as clean, and no later sync writes
-    // them. Only the last batch can be affected, so write that batch again.
+    // The previous run may have ended with a failed sync. Linux then treats the unwritten pages as
+    // clean, and later syncs skip them, so we must write them again. Each batch is synced before
+    // the next one is written, so only the last batch can be affected.
     if let Some(LastBatch { segment, first_sector, bytes }) = &log.last_batch {
         disk.write(&segment_name(*segment), sector_offset(*first_sector), bytes)?;
     }

@@ -50,7 +50,8 @@ pub(super) struct BatchSectors {
     pub last_sector: u32,
 }
 
-/// Place and number of a batch that is about to be written.
+/// Destination of a batch of log entries (log file and first sector), plus the batch's sequence
+/// number.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BatchAddress {
     pub segment_number: u64,
@@ -124,10 +125,14 @@ pub(super) fn classify(sector: &[u8], segment_number: u64, index: u32) -> Sector
         last_sector: read_field(sector, LAST_INDEX_RANGE) as u32,
     };
     let is_within_batch = (batch.first_sector..=batch.last_sector).contains(&index);
-    // Only the last sector of a batch may be partly filled.
-    let min_payload_len = if index == batch.last_sector { 1 } else { PAYLOAD_BYTES };
+    // All sectors of a batch are full, except that the last one may hold as little as one byte.
+    let is_last_sector = index == batch.last_sector;
+    let min_payload_len = if is_last_sector { 1 } else { PAYLOAD_BYTES };
     let is_length_valid = (min_payload_len..=PAYLOAD_BYTES).contains(&payload_len(sector));
-    if !is_within_batch || !is_length_valid || sector[UNUSED_OFFSET] != 0 {
+
+    // The header has one unused byte, which we always write as zero.
+    let is_unused_byte_zero = sector[UNUSED_OFFSET] == 0;
+    if !is_within_batch || !is_length_valid || !is_unused_byte_zero {
         return Sector::Damaged("its header is inconsistent");
     }
     Sector::PartOfBatch(batch)

@@ -37,13 +37,14 @@ pub(super) const FIRST_BATCH_SECTOR: u32 = HEADER_SECTOR + 1;
 /// Header of a segment, which is one of the files that contain the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
-    /// Number of sectors in the segment, including the header.
+    /// Size of the log file in disk sectors, including the header.
     pub sectors: u32,
-    /// Sequence number of the next batch of log entries, at the time when this segment was created.
+    /// Lowest sequence number that a batch of entries in this log file may have. Earlier log files
+    /// use the numbers below it.
     pub next_batch_number: u64,
-    /// Last log entry before the segment.
+    /// Index and term of the last log entry at the time this log file was created.
     pub previous_entry: Position,
-    /// Term, vote and commit index at the end of the previous segment.
+    /// Raft term, vote and commit index at the time this log file was created.
     pub hard_state: HardState,
 }
 
@@ -55,45 +56,52 @@ pub(super) struct SegmentFile {
     bytes: Bytes,
 }
 
-/// State of the end of a log file: closed, open for more entries, or half-written because of a crash.
+/// How a segment (one log file) ends: sealed, open for more entries, or half-written after a crash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum SegmentEnd {
-    /// The segment is closed by an end marker, and the log continues in the next segment.
+    /// The log file is finished: it ends with a marker that shows that the log continues in the
+    /// next file.
     #[default]
     Sealed,
     /// The segment is empty from this sector on, so the next batch can be written there.
     Open(u32),
-    /// A crash has interrupted the writing of a batch that starts at this sector.
+    /// A crash left a batch of log entries half-written. The payload is the batch's first sector.
     Torn(u32),
 }
 
-/// Result of reading a log file: how it ends, and which batch of entries is its last.
+/// Summary of a segment (one log file) that recovery has read: whether it is sealed, open or
+/// half-written, and where its last entries are.
 #[derive(Clone, Debug)]
 pub(super) struct SegmentSummary {
     pub end: SegmentEnd,
-    /// Highest sequence number of any batch read so far, including a batch that a crash left half-written.
+    /// Highest sequence number found so far on a batch (a group of log entries that are written
+    /// together).
+    ///
+    /// Half-written batches count too.
     pub max_batch_number: u64,
-    /// Sectors of the last complete batch, or None if the segment has no complete batch.
+    /// Disk sectors that hold the last completely written batch of entries in this log file, if
+    /// any.
     pub last_batch_sectors: Option<Range<u32>>,
 }
 
-/// Encoded batch whose sectors have all been written.
+/// Batch of log entries that was found complete in a log file, and is not decoded yet.
 struct CompleteBatch {
     number: u64,
     sectors: Range<u32>,
     bytes: Bytes,
 }
 
-/// How far [`read_batches`] has read the complete batches of a segment.
+/// Progress of [`read_batches`] through one log file.
 struct ReadProgress {
-    /// First sector after the batches that were read.
+    /// Index of the next disk sector to read from the log file.
     next_sector: u32,
     max_batch_number: u64,
     last_batch_sectors: Option<Range<u32>>,
     has_end_marker: bool,
 }
 
-/// Description of how a batch is damaged.
+/// Error message that describes the damage in a log file, such as "entries are missing before a
+/// batch".
 type DamageReason = &'static str;
 
 /// Returns the file name of a segment.
@@ -116,7 +124,9 @@ impl Header {
         batch::encode_position(&mut writer, self.previous_entry);
         batch::encode_hard_state(&mut writer, self.hard_state);
 
-        // All sectors have the same format, so we store the header as if it were a batch.
+        // A log file consists of checksummed sectors, each labeled with the number of the batch of
+        // entries that it holds. The header holds no batch, so we use its label to store
+        // `next_batch_number`.
         let address = BatchAddress {
             segment_number,
             first_sector: HEADER_SECTOR,
@@ -125,7 +135,7 @@ impl Header {
         sector::encode(buffer, address, writer.as_slice());
     }
 
-    /// Returns the highest batch number that was used before this segment was created.
+    /// Returns the highest sequence number that a batch of entries in an earlier log file can have.
     pub const fn last_used_batch_number(&self) -> u64 {
         self.next_batch_number.saturating_sub(1)
     }
@@ -154,16 +164,15 @@ impl SegmentFile {
     pub fn header(&self) -> Result<Header, StorageError> {
         let damaged = |what: &str| self.damaged(HEADER_SECTOR, what);
 
-        // Every written sector has a batch number and a payload. In the header's sector, the batch
-        // number is that of the next batch, and the payload holds the other fields of the header.
-        let Sector::PartOfBatch(BatchSectors { number: next_batch_number, .. }) =
-            self.check_sector(HEADER_SECTOR)?
-        else {
+        // The header is stored in the same format as a batch of log entries: a sector with a batch
+        // number and a payload. The batch number holds the header's field `next_batch_number`, and
+        // the payload holds all other fields.
+        let Sector::PartOfBatch(batch) = self.classify_sector(HEADER_SECTOR)? else {
             return Err(damaged("the header is missing"));
         };
         let payload = sector::payload(self.sector(HEADER_SECTOR));
-        let header = Header::decode(payload, next_batch_number)
-            .map_err(|error| damaged(&error.to_string()))?;
+        let header =
+            Header::decode(payload, batch.number).map_err(|error| damaged(&error.to_string()))?;
 
         // A segment file is created at its full size, so any other length means damage.
         let expected_len = u64::from(header.sectors) * SECTOR_BYTES as u64;
@@ -173,12 +182,13 @@ impl SegmentFile {
         Ok(header)
     }
 
-    /// Checks that this log file contains nothing but its header and empty sectors.
+    /// Checks that no entries were ever written to this log file.
     ///
-    /// The header may be missing, because a crash can interrupt the creation of a segment.
+    /// All sectors after the header must be empty. The header's sector may be empty too, because a
+    /// crash can interrupt the creation of the file.
     pub fn check_unused(&self) -> Result<(), StorageError> {
         for index in 0..self.sector_count() {
-            match self.check_sector(index)? {
+            match self.classify_sector(index)? {
                 Sector::Empty => {}
                 Sector::PartOfBatch(_) if index == HEADER_SECTOR => {}
                 _ => return Err(self.damaged(index, "the previous segment has no end marker")),
@@ -206,10 +216,10 @@ impl SegmentFile {
         self.bytes.slice(sectors.start as usize * SECTOR_BYTES..sectors.end as usize * SECTOR_BYTES)
     }
 
-    /// Returns the type of a sector: empty, or a part of a batch. A damaged sector is an error.
+    /// Validates one sector of this log file, and returns whether it is empty or holds log data.
     ///
-    /// After the end of the file, all sectors count as empty.
-    fn check_sector(&self, index: u32) -> Result<Sector, StorageError> {
+    /// Fails if the sector is damaged. Sectors past the end of the file count as empty.
+    fn classify_sector(&self, index: u32) -> Result<Sector, StorageError> {
         if index >= self.sector_count() {
             return Ok(Sector::Empty);
         }
@@ -222,12 +232,18 @@ impl SegmentFile {
         }
     }
 
-    /// Returns the batch that starts at a sector.
+    /// Reads a batch of log entries, which occupies consecutive disk sectors from `first_sector`
+    /// on.
     ///
     /// Returns None if no batch starts there, or if some of its sectors were not written.
-    fn complete_batch(&self, first_sector: u32) -> Result<Option<CompleteBatch>, StorageError> {
+    fn read_complete_batch(
+        &self,
+        first_sector: u32,
+    ) -> Result<Option<CompleteBatch>, StorageError> {
         // Each sector names the batch that it is part of: its number, first sector and last sector.
-        let Sector::PartOfBatch(batch) = self.check_sector(first_sector)? else { return Ok(None) };
+        let Sector::PartOfBatch(batch) = self.classify_sector(first_sector)? else {
+            return Ok(None);
+        };
         if batch.first_sector != first_sector || batch.last_sector >= self.sector_count() {
             return Ok(None);
         }
@@ -235,7 +251,7 @@ impl SegmentFile {
         // The batch is complete if all sectors in its range are part of it.
         let mut bytes = Vec::with_capacity(sector::PAYLOAD_BYTES);
         for index in first_sector..=batch.last_sector {
-            if self.check_sector(index)? != Sector::PartOfBatch(batch) {
+            if self.classify_sector(index)? != Sector::PartOfBatch(batch) {
                 return Ok(None);
             }
             bytes.extend_from_slice(sector::payload(self.sector(index)));
@@ -269,7 +285,7 @@ pub(super) fn read_batches(
     };
 
     // A segment is one file of the log, and holds a series of batches. Read all complete ones.
-    while let Some(complete_batch) = file.complete_batch(progress.next_sector)? {
+    while let Some(complete_batch) = file.read_complete_batch(progress.next_sector)? {
         let CompleteBatch { number, sectors, bytes } = complete_batch;
         let damaged = |reason: &str| file.damaged(sectors.start, reason);
 
@@ -296,7 +312,7 @@ pub(super) fn read_batches(
     inspect_segment_end(file, progress)
 }
 
-/// Determines how a segment ends, once all its complete batches have been read.
+/// Determines whether a log file is sealed, open for more entries, or ends with half-written data.
 fn inspect_segment_end(
     file: &SegmentFile,
     progress: ReadProgress,
@@ -319,7 +335,8 @@ fn inspect_segment_end(
         SegmentEnd::Open(next_sector)
     };
 
-    // The number tells the sectors of different batches apart, so a torn batch uses up its number.
+    // Count the torn batch's number as used. If a later batch reused that number, recovery could
+    // mistake the sectors of one batch for those of the other.
     let max_batch_number = torn_batch.map_or(max_batch_number, |torn_batch| torn_batch.number);
     Ok(SegmentSummary { end, max_batch_number, last_batch_sectors })
 }
@@ -339,7 +356,7 @@ fn find_torn_batch(
     for index in start_sector..file.sector_count() {
         // A written sector names its whole batch: the number, first sector and last sector. We skip
         // empty sectors, because a torn batch can have holes.
-        let Sector::PartOfBatch(batch) = file.check_sector(index)? else { continue };
+        let Sector::PartOfBatch(batch) = file.classify_sector(index)? else { continue };
 
         let belongs_to_torn_batch = match torn_batch {
             // The torn batch must start right after the last complete one, with a higher number.

@@ -26,7 +26,7 @@ use super::sector::{self, BatchAddress};
 use super::segment::{FIRST_BATCH_SECTOR, FIRST_SEGMENT, Header, segment_name};
 use crate::limits::BATCH_BYTES_MAX;
 
-/// Write-ahead log of an open folder.
+/// Write-ahead log of a Raft member, open for appending.
 #[derive(Debug, Default)]
 pub(super) struct Wal {
     /// Number of sectors in a new segment, unless a larger batch needs more.
@@ -37,23 +37,23 @@ pub(super) struct Wal {
     last_segment_name: String,
     /// Number of sectors in the last segment.
     last_segment_sectors: u32,
-    /// First unused sector of the last segment.
+    /// Position at which the next write goes, as a disk sector index within the newest log file.
     next_sector: u32,
     /// Sequence number of the next batch of log entries to be written.
     next_batch_number: u64,
     hard_state: HardState,
     /// Index and term of the last log entry.
     last_entry: Position,
-    /// Last index and term of a snapshot that must still replace the log entries, or None.
+    /// Last index and term of a snapshot whose installation a crash has interrupted, or None.
     ///
-    /// This is set if the node crashed after saving the snapshot, but before discarding the old
-    /// entries. The next write discards them.
+    /// The snapshot was saved, but the log entries that it replaces were not discarded yet. The
+    /// next write discards them.
     pending_snapshot: Option<Position>,
     /// True if a batch was written and is not durable yet.
     has_unsynced_batch: bool,
     /// True if the next log file is already preallocated (filled with zeros).
     has_spare: bool,
-    /// Buffer in which batches are split into sectors.
+    /// Reusable buffer in which log data is formatted as disk sectors before it is written.
     buffer: Vec<u8>,
 }
 
@@ -93,7 +93,8 @@ impl Wal {
 
     /// Appends a batch of log entries, without syncing it.
     ///
-    /// The commit index must not exceed both `newest_snapshot_index` and the end of the log.
+    /// A batch may also update Raft's commit index. The entry at that index must be in the log, or
+    /// in the newest snapshot, which ends at `newest_snapshot_index`.
     pub fn write<D: Disk>(
         &mut self,
         disk: &mut D,
@@ -111,7 +112,8 @@ impl Wal {
         let append_after = snapshot_to_install.unwrap_or(self.last_entry);
         let new_last_entry = last_entry_after_appending(append_after, &batch.entries);
 
-        // Every committed entry must be in the log or in a snapshot.
+        // Every committed entry must be in the log, or in the newest snapshot that is saved on
+        // disk.
         let hard_state = batch.hard_state.unwrap_or(self.hard_state);
         let commit_index = hard_state.commit;
         let max_stored_index = new_last_entry.index.max(newest_snapshot_index);
@@ -120,9 +122,12 @@ impl Wal {
             "commit {commit_index} is beyond {max_stored_index}"
         );
 
-        // Write the batch to the current segment file, or to a new one if it doesn't fit.
+        // Encode the batch. It always records our last entry before this write, even if it installs
+        // a snapshot, so that recovery can verify that no earlier batch is missing.
         let bytes = batch::encode(self.last_entry, hard_state, snapshot_to_install, &batch.entries);
         assert!(bytes.len() <= BATCH_BYTES_MAX, "the caller keeps batches within their limit");
+
+        // Write the batch to the current segment file, or to a new one if it doesn't fit.
         let batch_sectors = sector::sectors_needed(bytes.len()) as u32;
         if !self.has_room_for(batch_sectors) {
             self.start_next_segment(disk, batch_sectors)?;
@@ -140,8 +145,10 @@ impl Wal {
         self.next_sector + batch_sectors + END_MARKER_SECTORS <= self.last_segment_sectors
     }
 
-    /// Returns the last index and term of the snapshot that replaces the log when `batch` is
-    /// written, or None.
+    /// Returns the index and term of the snapshot that writing `batch` will install, if any.
+    ///
+    /// This is the batch's own snapshot, or else `self.pending_snapshot`. The latter is cleared in
+    /// both cases.
     fn take_snapshot_to_install(&mut self, batch: &Batch) -> Option<Position> {
         let pending_snapshot = self.pending_snapshot.take();
         match batch.reset {
@@ -160,9 +167,10 @@ impl Wal {
         Ok(())
     }
 
-    /// Returns the size in sectors of the next log file to preallocate, or None if it is not time yet.
+    /// Returns the size in sectors of the spare (the preallocated next log file), if one is needed
+    /// now.
     ///
-    /// Preallocation is due once half of the current file is used.
+    /// A spare is needed once half of the current log file is used, unless one exists already.
     pub const fn needed_spare_sectors(&self) -> Option<u32> {
         if self.has_spare || self.next_sector <= self.last_segment_sectors / 2 {
             return None;
@@ -170,7 +178,8 @@ impl Wal {
         Some(self.sectors_per_new_segment)
     }
 
-    /// Records that the next log file has been preallocated and synced, so that the log can use it.
+    /// Lets the log use the spare, a file that has been preallocated and synced, as its next log
+    /// file.
     pub const fn adopt_spare(&mut self) {
         self.has_spare = true;
     }
@@ -231,7 +240,8 @@ impl Wal {
         let address = self.next_batch_address();
         self.next_batch_number += 1;
 
-        // Wrap the marker in a sector. The marker is written later, so it takes over our buffer.
+        // Wrap the marker in a sector. The caller keeps these bytes while it reuses `self.buffer`,
+        // so we move the buffer out instead of borrowing it.
         let mut bytes = std::mem::take(&mut self.buffer);
         sector::encode(&mut bytes, address, marker.as_slice());
 
@@ -361,9 +371,9 @@ fn sectors_per_segment(bytes: usize) -> u32 {
     sectors.max(HEADER_SECTORS + 1 + END_MARKER_SECTORS)
 }
 
-/// Number of sectors of a segment's header.
+/// Size of a log file's header, in disk sectors.
 const HEADER_SECTORS: u32 = 1;
-/// Number of sectors of the marker that ends a log file.
+/// Size of the marker that ends a log file, in disk sectors.
 const END_MARKER_SECTORS: u32 = 1;
 
 /// Name of the preallocated file that becomes the next log segment.

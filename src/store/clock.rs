@@ -11,7 +11,7 @@ use crate::clock::{Clock, UnixMillis};
 #[derive(Clone, Copy, Debug)]
 pub struct SystemClock {
     start: Instant,
-    /// System time at `start`.
+    /// System time at the moment when this clock was created.
     system_time_at_start: UnixMillis,
 }
 
@@ -64,8 +64,9 @@ impl Clock for WallClock {
 
 /// Clock that shows the system time, even if the system time goes back.
 ///
-/// Cluster nodes use this clock, because they detect wrong clocks themselves. [`WallClock`] never
-/// goes back, so it would freeze for an hour if the system time was briefly an hour ahead.
+/// Raft and CRDT nodes use this clock, because they detect wrong clocks themselves. They must
+/// notice when a wrong system time is corrected, and [`WallClock`] would hide a correction
+/// backwards.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RawWallClock;
 

@@ -28,7 +28,8 @@ use crate::value::{Encoded, Value};
 /// Time limit of each operation on the store, for example of a read or a write.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Eventually consistent store, backed by one keyspace of the CRDT replicas of a cluster.
+/// Eventually consistent key-value store. It keeps its entries in one keyspace, which the cluster
+/// replicates as a CRDT.
 pub struct CrdtStore {
     replicas: Replicas,
 }
@@ -47,7 +48,8 @@ impl CrdtStore {
         self.replicas.wait_until_ready(timeout).await;
     }
 
-    /// Returns the guarantees and capabilities of a CRDT store, without opening one.
+    /// Returns the guarantees and capabilities that all CRDT stores with this durability have in
+    /// common.
     pub(crate) const fn common_info(durable: bool) -> Info {
         Info {
             id: String::new(), // `StoreHandle` fills in the id.
@@ -70,7 +72,8 @@ impl CrdtStore {
 
     /// Fetches one page of entries from the CRDT replica.
     ///
-    /// A local replica omits the keys that `rights` does not allow reading. A remote node returns all keys.
+    /// Only a replica in this process filters the keys by `rights`. If the replica is on a remote
+    /// node, the caller must filter the page.
     async fn fetch_page(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
         let rights = rights.clone();
         let filter = rights.are_restricted().then_some(move |key: &str| rights.may_read(key));

@@ -19,12 +19,12 @@ use crate::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::policy::{Permission, Rights, Subject};
 use crate::value::{Encoded, Value};
 
-/// Key in an error's details for the id of a write that may or may not have happened.
+/// Name of the error detail that identifies a write operation whose outcome is unknown.
 const WRITE_ID_DETAIL: &str = "operation";
-/// Suffix that marks a write id as belonging to a call of [`StoreHandle::set`].
+/// Suffix that [`StoreHandle::set`] appends to the operation id in its errors.
 ///
-/// A store sees each `set` as a `put`. [`StoreHandle::resolve`] needs the suffix to return the
-/// right type of result: nothing for `set`, the new entry for `put`.
+/// The id lets [`StoreHandle::resolve`] retry the failed write. The suffix tells it to return
+/// nothing, as `set` does, rather than the new entry, as `put` does.
 const SET_SUFFIX: &str = "/set";
 
 /// Handle to a store. It carries the permissions of the user or script (the *actor*) that acquired it.
@@ -82,7 +82,8 @@ impl StoreHandle {
         Self::with_rights(id, store, Rights::unrestricted())
     }
 
-    /// Creates a handle with the permissions of one actor.
+    /// Creates a handle that only allows the operations in `rights`, the permissions of a user or
+    /// script.
     #[must_use]
     pub fn with_rights(id: &str, store: Arc<dyn Store>, rights: Rights) -> Self {
         let info = Info { id: id.to_owned(), ..store.info() };
@@ -102,9 +103,10 @@ impl StoreHandle {
         self.shared.info.backend
     }
 
-    /// Releases the handle and its clones, so that later calls return `INVALID`.
+    /// Releases the handle and its clones, so that later calls fail with `INVALID`.
     ///
-    /// Always returns true, which is the result of `release` in the Lua API.
+    /// The result is always true. It exists only to match the `release` method that Lua scripts
+    /// call.
     pub fn release(&self) -> bool {
         self.shared.released.store(true, Ordering::Release);
         true
@@ -116,10 +118,10 @@ impl StoreHandle {
         self.shared.released.load(Ordering::Acquire)
     }
 
-    /// Returns an error if the handle was released.
+    /// Checks whether this handle may still be used. Releasing a handle closes it for good.
     ///
     /// # Errors
-    /// `INVALID` after [`release`](Self::release).
+    /// Fails with `INVALID` if [`release`](Self::release) was called on this handle or on a clone.
     pub fn check_released(&self) -> Result<()> {
         if self.is_released() {
             return Err(Error::invalid(format!(
@@ -149,11 +151,11 @@ impl StoreHandle {
         Ok(entry.map(|entry| entry.value))
     }
 
-    /// Returns the value of a key with its version and deadline, or None if the key is absent or
+    /// Returns the value of a key with its version and expiry time, or None if the key is absent or
     /// expired.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED` without `store.key.get`.
+    /// Fails with `PERMISSION_DENIED` if the caller lacks the permission `store.key.get`.
     pub async fn entry(&self, key: &str) -> Result<Option<Entry>> {
         let store = self.store()?;
         let key = Key::new(key)?;
@@ -164,7 +166,7 @@ impl StoreHandle {
     /// Returns true if the key is present.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED` without `store.key.has`.
+    /// Fails with `PERMISSION_DENIED` if the caller lacks the permission `store.key.has`.
     pub async fn has(&self, key: &str) -> Result<bool> {
         let store = self.store()?;
         let key = Key::new(key)?;
@@ -207,8 +209,9 @@ impl StoreHandle {
             store.put(key, value, options).await
         };
 
-        // An error tells the caller whether the write may have taken effect. By default, it hasn't.
-        attempt.await.map_err(default_outcome_to_not_written)
+        // If the write may have taken effect, the store has marked the error's outcome as unknown.
+        // We mark all other errors as "nothing was written".
+        attempt.await.map_err(ensure_error_has_outcome)
     }
 
     /// Deletes a key and returns true if it was present.
@@ -216,15 +219,17 @@ impl StoreHandle {
     /// With `if_version`, deletes the key only if it has that version.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED` without `store.key.delete`. With `if_version`: `NOT_FOUND` if the key is
-    /// absent, `CONFLICT` if it has another version, `PERMISSION_DENIED` also without
-    /// `store.key.get`.
+    /// - `PERMISSION_DENIED` if the caller lacks the permission `store.key.delete`. Using
+    ///   `if_version` also requires the permission `store.key.get`.
+    /// - `NOT_FOUND` if `if_version` is set and the key is absent.
+    /// - `CONFLICT` if `if_version` is set and the key has another version.
     pub async fn delete(&self, key: &str, if_version: Option<Version>) -> Result<bool> {
         let attempt = async {
             let store = self.store()?;
             let key = Key::new(key)?;
 
-            // With `if_version`, the delete is conditional: the key must still have that version.
+            // With `if_version`, the key must still have that version. We express this as a
+            // condition only for the two checks below.
             let condition = if_version.map_or(Condition::None, Condition::Version);
 
             // Check permissions first: later errors could reveal something about the store.
@@ -233,8 +238,9 @@ impl StoreHandle {
             store.delete(&key, if_version).await
         };
 
-        // An error tells the caller whether the write may have taken effect. By default, it hasn't.
-        attempt.await.map_err(default_outcome_to_not_written)
+        // If the write may have taken effect, the store has marked the error's outcome as unknown.
+        // We mark all other errors as "nothing was written".
+        attempt.await.map_err(ensure_error_has_outcome)
     }
 
     /// Returns one page of entries, sorted by key. Skips entries that the caller may not read.
@@ -291,8 +297,9 @@ impl StoreHandle {
             store.transact(operations).await
         };
 
-        // An error tells the caller whether the write may have taken effect. By default, it hasn't.
-        attempt.await.map_err(default_outcome_to_not_written)
+        // If the write may have taken effect, the store has marked the error's outcome as unknown.
+        // We mark all other errors as "nothing was written".
+        attempt.await.map_err(ensure_error_has_outcome)
     }
 
     /// Returns a stream of changes. Skips keys that the caller may not read.
@@ -307,14 +314,16 @@ impl StoreHandle {
         store.watch(query, &self.shared.rights).await
     }
 
-    /// Finds out the result of a write that failed with [`Outcome::Unknown`], by retrying it safely.
+    /// Finds out the result of a write that failed with [`Outcome::Unknown`], by retrying it
+    /// safely.
     ///
     /// The write takes effect at most once. Only `kv.raft` stores support this.
     ///
     /// # Errors
-    /// The error of the write; `INVALID` if `error` has another outcome or the store does not
-    /// support this; `UNAVAILABLE` with `details.reason = "forgotten"` if the store no longer knows
-    /// the write.
+    /// If the write itself fails, returns its error. In addition:
+    /// - `INVALID` if the outcome of `error` is not unknown, or if this is not a `kv.raft` store.
+    /// - `UNAVAILABLE` with `details.reason = "forgotten"` if the store no longer remembers the
+    ///   write.
     pub async fn resolve(&self, error: &Error) -> Result<ResolvedWrite> {
         // A write can fail with an unknown outcome, for example if it times out. Given the error of
         // that write, we resolve the doubt by retrying it. The store executes the write at most
@@ -323,13 +332,17 @@ impl StoreHandle {
         self.check_resolvable(error)?;
         let write = FailedWrite::from_error(error)?;
         let retry_result = store.resolve(write.id, &self.shared.rights).await;
-        let resolved = retry_result.map_err(default_outcome_to_not_written)?;
+
+        // If the retry's outcome is unknown too, the store has marked the error accordingly. We
+        // mark all other errors as "nothing was written".
+        let resolved = retry_result.map_err(ensure_error_has_outcome)?;
 
         // Return what the original call would have returned. `set` returns no entry.
         if write.came_from_set_call { Ok(ResolvedWrite::Set) } else { Ok(resolved) }
     }
 
-    /// Checks that a failed write needs a retry to learn its outcome, and that a retry is safe.
+    /// Fails unless `error` reports a write with an unknown outcome, and this store can retry it
+    /// safely.
     fn check_resolvable(&self, error: &Error) -> Result<()> {
         // If we already know the outcome of the write, there is nothing to resolve.
         if error.outcome() != Some(Outcome::Unknown) {
@@ -413,7 +426,8 @@ impl StoreHandle {
         Ok(())
     }
 
-    /// Returns an error that the store lacks `feature`, unless `is_supported` is true.
+    /// Fails if `is_supported` is false. The error message names `feature` as missing from this
+    /// store.
     fn require_feature(&self, is_supported: bool, feature: &str) -> Result<()> {
         if is_supported {
             return Ok(());
@@ -425,9 +439,9 @@ impl StoreHandle {
     }
 }
 
-/// Write with an unknown outcome, as its error identifies it.
+/// Reference to a write that failed with an unknown outcome. It is parsed from the write's error.
 struct FailedWrite<'a> {
-    /// Id by which the store knows the write.
+    /// Id that the store has assigned to the write.
     id: &'a str,
     /// True if the write was a call of [`StoreHandle::set`].
     came_from_set_call: bool,
@@ -435,15 +449,16 @@ struct FailedWrite<'a> {
 
 impl<'a> FailedWrite<'a> {
     fn from_error(error: &'a Error) -> Result<Self> {
-        // The error carries the id of its write in `details.operation`.
+        // We identify a failed write, so that it can be retried. Its error carries the write's id.
         let Some(id) = write_id_in(error) else {
             return Err(Error::invalid(
                 "the error has no details.operation; pass the error of a write to this store",
             ));
         };
 
-        // `StoreHandle::set` marks its errors with a suffix on the id, so that we can tell a `set`
-        // from a `put`. The store only knows the id without the suffix.
+        // A retried `put` returns the new entry, but a retried `set` returns nothing. `set`
+        // therefore marks the id with a suffix. We strip the suffix, because the store doesn't know
+        // it.
         Ok(match id.strip_suffix(SET_SUFFIX) {
             Some(id) => Self { id, came_from_set_call: true },
             None => Self { id, came_from_set_call: false },
@@ -451,14 +466,17 @@ impl<'a> FailedWrite<'a> {
     }
 }
 
-/// Makes sure that the error of a write reports whether the write may have taken effect.
-fn default_outcome_to_not_written(error: Error) -> Error {
+/// Marks the error of a write as "nothing was written", unless it already states an outcome.
+fn ensure_error_has_outcome(error: Error) -> Error {
     // If the write may have taken effect, the store has already set the outcome to unknown. An
     // error without an outcome therefore means that nothing was written.
     error.or_outcome(Outcome::None)
 }
 
-/// Marks an error as coming from `set`, by appending [`SET_SUFFIX`] to its write id if it has one.
+/// Marks an error as coming from `StoreHandle::set` rather than from `put`.
+///
+/// If a write's outcome is unknown, its error carries an id for retrying the write. The mark is
+/// [`SET_SUFFIX`] at the end of that id.
 fn add_set_suffix(error: Error) -> Error {
     let Some(write_id) = write_id_in(&error) else {
         return error;
@@ -521,7 +539,8 @@ fn validate_transaction(operations: &[Operation]) -> Result<()> {
     Ok(())
 }
 
-/// Prints `store.Store{}`, or `store.Store{released}` after the handle was released.
+/// Prints the handle as Lua scripts see it: `store.Store{}`, or `store.Store{released}` once
+/// released.
 impl fmt::Display for StoreHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.is_released() { "store.Store{released}" } else { "store.Store{}" })

@@ -9,9 +9,9 @@ pub enum Backend {
     Memory,
     /// The store keeps its entries in a table of an SQL database.
     Sql,
-    /// A cluster replicates the entries with Raft.
+    /// The store keeps its entries in a cluster that replicates them with Raft (`kv.raft`).
     KvRaft,
-    /// A cluster replicates the entries as a CRDT.
+    /// The store keeps its entries in a cluster that replicates them as a CRDT (`kv.crdt`).
     KvCrdt,
 }
 
@@ -33,9 +33,10 @@ impl Backend {
 pub enum Consistency {
     /// Every node always returns the latest value.
     Linearizable,
-    /// A node may return older values until it has received the latest writes.
+    /// Eventual consistency: a node may return older values until it has received the latest
+    /// writes.
     Eventual,
-    /// The store is not replicated: its data is only in this process or in one database.
+    /// The store has only one copy of its data, either in memory or in an SQL database.
     Local,
 }
 
@@ -54,13 +55,15 @@ impl Consistency {
 /// Description of a store, returned by [`StoreHandle::info`](super::StoreHandle::info).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Info {
-    /// Id of the store, such as `app:cache`.
+    /// Id under which the store is configured, such as `app:cache`.
     ///
-    /// Only a handle knows the id, so [`Store::info`](super::Store::info) leaves it empty.
+    /// A store is not told its own id, so [`Store::info`](super::Store::info) leaves this field
+    /// empty. The `StoreHandle` that wraps the store fills it in.
     pub id: String,
-    /// Kind of the store.
+    /// Backend that holds the store's data: memory, an SQL database, a Raft cluster or CRDT
+    /// replicas.
     pub backend: Backend,
-    /// Consistency of reads.
+    /// Guarantee about how current the results of reads are: linearizable, eventual or local.
     pub consistency: Consistency,
     /// True if successful writes survive a crash of the process and of the computer.
     pub durable: bool,

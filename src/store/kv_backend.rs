@@ -33,17 +33,21 @@ use crate::value::{Table, Value};
 // Fields of the table that holds a record.
 const BYTES_FIELD: &str = "bytes";
 const METADATA_FIELD: &str = "metadata";
-/// Name of the field that holds a record's metadata as JSON text, if parsing it would lose information.
+/// Name of the field that holds a record's metadata as unparsed JSON text.
+///
+/// The field is used only for JSON that the store's values cannot represent exactly, such as a
+/// null.
 const METADATA_TEXT_FIELD: &str = "metadata_json";
 const EXPIRATION_FIELD: &str = "expiration";
 
-/// Start of the error message for a key that is too long once its namespace is prepended.
+/// Phrase that explains in a "key too long" error why the namespace counts towards the key's
+/// length.
 const STORE_KEY_EXPLANATION: &str =
     "the key as a store keeps it (the namespace in hexadecimal digits, '/', the key)";
 
 /// Storage backend for the Lua `KV` API. It keeps all namespaces in one store.
 pub struct StoreBackend {
-    /// Function that returns a handle to the store. Each operation calls it.
+    /// Function that provides a handle to the underlying store. It is called once per operation.
     acquire_handle: Box<dyn Fn() -> HandleFuture + Send + Sync>,
 }
 
@@ -57,10 +61,10 @@ impl StoreBackend {
         Self::lazy(move || Box::pin(std::future::ready(Ok(handle.clone()))))
     }
 
-    /// Creates a backend that acquires its store lazily.
+    /// Creates a backend for the Lua `KV` API that opens its underlying key-value store only when
+    /// needed.
     ///
-    /// Each operation calls `acquire_handle`, so the store need not open before the first
-    /// operation.
+    /// Each `KV` operation calls `acquire_handle` to get access to that store.
     #[must_use]
     pub fn lazy(acquire_handle: impl Fn() -> HandleFuture + Send + Sync + 'static) -> Arc<Self> {
         Arc::new(Self { acquire_handle: Box::new(acquire_handle) })
@@ -86,7 +90,9 @@ impl StoreBackend {
         self.store().await?.set(&store_key, record_to_table(record)?, ttl).await
     }
 
-    /// Lists one page of a namespace's keys. `range` gives their prefix and the key to continue after.
+    /// Lists one page of the keys in a namespace.
+    ///
+    /// The keys start with `range.prefix`. If `range.after` is set, the page begins after that key.
     async fn scan_page(&self, namespace: &[u8], range: &Range) -> Result<Batch> {
         // All namespaces share one store, in which each key is prefixed with its namespace. Turn
         // the range into a query for those prefixed keys.
@@ -162,10 +168,11 @@ fn to_store_key(namespace: &[u8], key: &[u8]) -> Result<String> {
     Ok(store_key)
 }
 
-/// Returns a key of the Lua `KV` API as text, or an error if a store can't hold the key.
+/// Converts a key from a Lua script to text. Fails if the key is not UTF-8 or contains a NUL byte.
 fn key_as_text(key: &[u8]) -> Result<&str> {
-    // Lua scripts may pass any bytes as a key. The underlying store only accepts keys that are
-    // UTF-8 without NUL bytes, so we reject all others.
+    // Lua scripts group their keys into namespaces, and we keep all namespaces in one key-value
+    // store. A script may pass any bytes as a key, but the store only accepts UTF-8 without NUL
+    // bytes.
     let text = std::str::from_utf8(key).map_err(|error| {
         let at = error.valid_up_to();
         Error::invalid(format!(
@@ -182,15 +189,16 @@ fn key_as_text(key: &[u8]) -> Result<&str> {
     Ok(text)
 }
 
-/// Converts an expiration time (seconds since 1970) to a time to live from `now`.
+/// Converts an expiration time (seconds since 1970) to a time to live from `now`, of at least 1 ms.
 ///
-/// The result is always `Some`, and at least 1 ms.
+/// The result is never None. It is an `Option` because the store's `set` method takes one.
 fn ttl_until(expiration: i64, now: UnixMillis) -> Result<Option<Ttl>> {
     let expiration_ms = u64::try_from(expiration).unwrap_or(0).saturating_mul(1_000);
     Ttl::from_ms(expiration_ms.saturating_sub(now.0).max(1))
 }
 
-/// Converts a record of the Lua `KV` API to the table that is stored as the key's value.
+/// Packs a Lua script's record (value, metadata and expiration) into one table, which the store can
+/// hold as a single value.
 fn record_to_table(record: Record) -> Result<Value> {
     let mut table = Table::new();
     table.insert(BYTES_FIELD, record.value);
@@ -221,9 +229,9 @@ fn parse_if_lossless(json_bytes: &[u8]) -> Result<Option<Value>> {
     Ok(json::parse(json_bytes).unwrap_or(None))
 }
 
-/// Converts a store entry to a record of the Lua `KV` API.
+/// Unpacks a store entry into the record that a Lua script sees: value, metadata and expiration.
 ///
-/// Fails if another program has written the entry in a different format.
+/// Fails if the entry has a different format. This can happen if other programs share the store.
 fn entry_to_record(entry: &Entry) -> Result<Record> {
     let bytes_field = entry.value.as_table().and_then(|table| table.get(BYTES_FIELD));
     let Some(Value::String(bytes)) = bytes_field else {
@@ -237,7 +245,8 @@ fn entry_to_record(entry: &Entry) -> Result<Record> {
     Ok(Record { value: bytes.clone(), metadata: metadata(entry), expiration: expiration(entry) })
 }
 
-/// Converts a page of the store to a batch of the Lua `KV` API, with one row for each entry.
+/// Converts one page of a key listing from the store's format (`Page`) to the Lua `KV` API's
+/// (`Batch`).
 fn page_to_batch(key_prefix: &str, page: &Page) -> Batch {
     let rows: Vec<_> = page.items.iter().map(|entry| entry_to_row(key_prefix, entry)).collect();
 
@@ -269,10 +278,10 @@ fn metadata(entry: &Entry) -> Option<Bytes> {
     json::to_text(METADATA_FIELD, metadata).ok().map(Bytes::from)
 }
 
-/// Returns the expiration of an entry in seconds since 1970, or None if it never expires.
+/// Returns when an entry expires, in seconds since 1970, or None if it never does.
 ///
-/// Prefers the table's `expiration` field, which is exact. Entries from other programs lack that
-/// field, so their deadline in the store is rounded up instead.
+/// An entry written through the Lua `KV` API holds the exact second inside its value. For other
+/// entries, `entry.expires_at` is rounded up to a whole second.
 fn expiration(entry: &Entry) -> Option<i64> {
     let exact = entry.value.as_table().and_then(|table| table.get(EXPIRATION_FIELD)?.as_integer());
     exact.or_else(|| i64::try_from(entry.expires_at?.0.div_ceil(1_000)).ok())

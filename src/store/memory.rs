@@ -43,7 +43,8 @@ pub struct MemoryOptions {
 }
 
 impl MemoryOptions {
-    /// Returns the maximum number of entries, with the default in place of 0.
+    /// Returns the store's capacity in entries: `max_size`, or the default capacity if `max_size`
+    /// is 0.
     fn entries_max(self) -> usize {
         let entries_max = if self.max_size == 0 { MEMORY_ENTRIES_DEFAULT } else { self.max_size };
         usize::try_from(entries_max).unwrap_or(usize::MAX)
@@ -61,22 +62,23 @@ impl Default for MemoryOptions {
 
 /// Store in the memory of this process. Its data is lost when the process ends.
 pub struct MemoryStore {
-    /// Weak reference to this store, which is handed to each new watch.
+    /// Weak reference to this store. Each change stream (watch) gets a copy, to read the store's
+    /// changes.
     weak_self: Weak<Self>,
-    /// Fixed keyspace under which this store keeps all its entries in the state machine.
+    /// Keyspace (key prefix) for all entries of this store. Its name is always "memory".
     keyspace: Keyspace,
-    /// Maximum number of entries that have not expired.
+    /// Capacity of the store, in entries. Expired entries do not count towards it.
     entries_max: usize,
     clock: Arc<dyn Clock>,
     machine: RwLock<StateMachine>,
     /// Channel that wakes the store's watches when an entry changes or the store closes.
-    updates: watch::Sender<StoreUpdate>,
+    notifications: watch::Sender<Notification>,
 }
 
 /// Notification that an entry of the store has changed, or that the store has closed.
 #[derive(Clone, Copy, Default)]
-struct StoreUpdate {
-    /// Number of the newest revision. Each command that changes an entry creates one.
+struct Notification {
+    /// Current revision of the store: a counter that grows with each command that changes an entry.
     revision: u64,
     is_closed: bool,
 }
@@ -127,7 +129,7 @@ impl MemoryStore {
             // The epoch identifies this store. It is part of every entry's version, so that
             // versions from different stores never match.
             machine: RwLock::new(StateMachine::new(epoch)),
-            updates: watch::Sender::new(StoreUpdate::default()),
+            notifications: watch::Sender::new(Notification::default()),
         });
 
         if let Some(interval) = options.cleanup_interval {
@@ -175,8 +177,8 @@ impl MemoryStore {
         }
     }
 
-    /// Applies an action to the state machine. Returns an error if the action is rejected, or if
-    /// the store has no room for its entries.
+    /// Executes a write or a transaction. Fails if a precondition does not hold, or if the store is
+    /// full.
     fn execute(&self, mut action: Action) -> Result<CommandResult> {
         let mut machine = self.write_lock()?;
         let now = self.clock.now();
@@ -220,7 +222,7 @@ impl MemoryStore {
         let log_index = 0;
         let applied = machine.apply(log_index, now, command);
         if let Some(change) = applied.change {
-            self.updates.send_modify(|update| update.revision = change.revision);
+            self.notifications.send_modify(|latest| latest.revision = change.revision);
         }
         applied.reply
     }
@@ -294,23 +296,23 @@ impl Store for MemoryStore {
     }
 
     async fn watch(&self, query: &WatchQuery, rights: &Rights) -> Result<Watch> {
-        let updates = self.updates.subscribe();
+        let notifications = self.notifications.subscribe();
         let machine = self.read_lock()?;
         let cursor = WatchCursor::new(&machine, &self.keyspace, query, rights)?;
-        Ok(Watch::new(MemoryChangeSource { store: self.weak_self.clone(), updates, cursor }))
+        Ok(Watch::new(MemoryChangeSource { store: self.weak_self.clone(), notifications, cursor }))
     }
 
     async fn close(&self) {
-        self.updates.send_modify(|update| update.is_closed = true);
+        self.notifications.send_modify(|latest| latest.is_closed = true);
     }
 }
 
-/// Source of changes for a watch of a [`MemoryStore`].
+/// Reads the changes of a [`MemoryStore`] in order, on behalf of one watcher.
 struct MemoryChangeSource {
     /// Store that is watched. The reference is weak, so that a watch does not keep an unused store
     /// in memory.
     store: Weak<MemoryStore>,
-    updates: watch::Receiver<StoreUpdate>,
+    notifications: watch::Receiver<Notification>,
     cursor: WatchCursor,
 }
 
@@ -327,19 +329,19 @@ impl ChangeSource for MemoryChangeSource {
     fn next(&mut self) -> NextChange<'_> {
         Box::pin(async move {
             loop {
-                // The store sends an update on a channel whenever it changes or closes. We read the
-                // channel before we look for a change. If a write comes just after we've looked,
-                // its update is still unread, and `changed()` returns at once.
-                let latest_update = *self.updates.borrow_and_update();
+                // The store notifies us whenever it is written to or closed. We mark the
+                // notification as seen before we look for a change. If a write comes just after
+                // we've looked, its notification is then unseen, and still wakes us below.
+                let notification = *self.notifications.borrow_and_update();
                 if let Some(change) = self.next_available()? {
                     return Ok(change);
                 }
 
-                // We've returned all changes. Unless the store is closed, wait for a new update.
-                if latest_update.is_closed {
+                // We've returned all changes. Unless the store is closed, wait for a notification.
+                if notification.is_closed {
                     return Err(closed_error());
                 }
-                self.updates.changed().await.map_err(|_store_dropped| closed_error())?;
+                self.notifications.changed().await.map_err(|_store_dropped| closed_error())?;
             }
         })
     }
@@ -357,7 +359,7 @@ async fn remove_expired_regularly(store: Weak<MemoryStore>, interval: Duration) 
         // Remove the entries in batches, so that writes can run in between.
         loop {
             let Some(store) = store.upgrade() else { return };
-            if store.updates.borrow().is_closed {
+            if store.notifications.borrow().is_closed {
                 return;
             }
             let Ok(removed) = store.remove_expired_batch() else { return };

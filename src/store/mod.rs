@@ -75,7 +75,7 @@ pub use crate::old_names::store::*;
 /// Result of a write whose outcome was unknown until [`StoreHandle::resolve`] retried it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ResolvedWrite {
-    /// The write was a `set`, which returns nothing.
+    /// The write was a call of `StoreHandle::set`, which stores a value and returns nothing.
     Set,
     /// The write was a `put`, which returns the new entry.
     Put(Entry),
@@ -85,7 +85,9 @@ pub enum ResolvedWrite {
     Transacted(Vec<OperationResult>),
 }
 
-/// Interface that every kind of store implements. The [module](self) lists its rules.
+/// Interface that every kind of store implements.
+///
+/// The [module documentation](self) lists the rules that an implementation must follow.
 #[async_trait]
 pub trait Store: Send + Sync {
     /// Returns the kind of the store and the operations that it supports.
@@ -125,12 +127,14 @@ pub trait Store: Send + Sync {
         Err(unsupported(self.info().backend, "transactions"))
     }
 
-    /// Returns a stream of changes that starts now or after a version. Skips keys that the caller
-    /// may not read.
+    /// Returns a stream of the changes to the keys that the caller may read.
+    ///
+    /// The stream begins after the version `query.after`, if set, and otherwise with the next
+    /// change.
     ///
     /// # Errors
-    /// `INVALID` with `details.reason = "compacted"` if the store no longer has the changes after
-    /// that version; `INVALID` if the store has no watches.
+    /// Fails with `INVALID` if the store does not support watching, or if it has already discarded
+    /// the requested changes (`details.reason = "compacted"`).
     async fn watch(&self, query: &WatchQuery, rights: &Rights) -> Result<Watch> {
         let _ = (query, rights);
         Err(unsupported(self.info().backend, "watches"))
@@ -139,10 +143,10 @@ pub trait Store: Send + Sync {
     /// Retries a write with an unknown outcome, and returns its result. The write takes effect at
     /// most once.
     ///
-    /// `write_id` comes from `details.operation` in the error of the first attempt.
+    /// The error of the first attempt contains `write_id`, in its detail named `operation`.
     ///
     /// # Errors
-    /// The error of the write; `INVALID` if the store cannot retry writes safely.
+    /// Fails if the write itself fails, or with `INVALID` if the store cannot retry writes safely.
     async fn resolve(&self, write_id: &str, rights: &Rights) -> Result<ResolvedWrite> {
         let _ = (write_id, rights);
         Err(Error::invalid("this kind of store cannot resolve writes; read the key instead"))

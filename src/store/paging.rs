@@ -8,7 +8,7 @@ use crate::error::Result;
 #[cfg(feature = "node")]
 use crate::policy::Rights;
 
-/// Creates a page of a listing. Its cursor, after which the next page starts, is the last entry's key.
+/// Creates one page of a key listing. The last key becomes the cursor for fetching the next page.
 pub(super) fn page_from(items: Vec<Entry>, has_more: bool) -> Page {
     let cursor = items.last().map_or_else(String::new, |last| last.key.to_string());
     Page { items, cursor, has_more }
@@ -16,7 +16,8 @@ pub(super) fn page_from(items: Vec<Entry>, has_more: bool) -> Page {
 
 /// Lists one page from a remote node, omitting the entries that the caller may not read.
 ///
-/// This may take several fetches, and the store can change between them.
+/// Omitted entries leave the page short, so filling it may take several fetches. The store can
+/// change between these fetches.
 #[cfg(feature = "node")]
 pub(super) async fn list_remotely<P: Future<Output = Result<Page>>>(
     query: &ListQuery,

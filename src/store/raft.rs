@@ -50,7 +50,7 @@ impl RaftStore {
         Self { session, keyspace }
     }
 
-    /// Returns the guarantees and capabilities of a Raft store, without opening one.
+    /// Returns the guarantees and capabilities that all Raft stores have in common.
     pub(crate) const fn common_info() -> Info {
         Info {
             id: String::new(), // `StoreHandle` fills in the id.
@@ -102,7 +102,8 @@ impl RaftStore {
         }
     }
 
-    /// Checks that the writes of an action belong to this store, and that `rights` allow them.
+    /// Checks that every key that `action` writes is in this store's keyspace, and that `rights`
+    /// allow each write.
     fn check_access_to_writes(&self, action: &Action, rights: &Rights) -> Result<()> {
         // Several stores share the cluster, each with its own keyspace. A caller must not be able
         // to write to another store's keyspace through this store.
@@ -116,13 +117,14 @@ impl RaftStore {
         Ok(())
     }
 
-    /// Fetches one page from a remote node, with all entries regardless of the caller's rights.
+    /// Fetches one page of entries from a remote node, without filtering them by the caller's
+    /// permissions.
     async fn fetch_remote_page(&self, client: &Client, query: ListQuery) -> Result<Page> {
         let page = client.page(&self.keyspace, &query, TIMEOUT).await?;
         Ok(to_page(&page))
     }
 
-    /// Watches the state machine of the node in this process.
+    /// Starts a stream of key changes, read directly from the Raft node that runs in this process.
     async fn watch_local_node(
         &self,
         node: &NodeHandle,
@@ -134,7 +136,8 @@ impl RaftStore {
         let state_machine = read_current_state_machine(node).await?;
         let cursor = WatchCursor::new(&state_machine, &self.keyspace, query, rights)?;
 
-        // Subscribe to the channel on which the node publishes each new state of its state machine.
+        // After applying commands, the node publishes a copy of its state machine on a channel.
+        // `published()` returns a new receiver for that channel.
         let state_updates = node.published();
 
         // The node's metrics count the watch as open for as long as this guard lives.
@@ -213,14 +216,17 @@ impl Store for RaftStore {
     }
 
     async fn resolve(&self, write_id: &str, rights: &Rights) -> Result<ResolvedWrite> {
-        // Several stores and callers share one client session. The write could belong to any of
-        // them, so we check that this caller may access it. If the session doesn't know the id,
-        // there is no write to check, and the retry below fails.
+        // An earlier write has failed with an unknown outcome, and we resolve the doubt by retrying
+        // it. The client session remembers the action (one write, or a whole transaction) under
+        // `write_id`.
+        //
+        // Several stores and callers share the session, so we first check that this caller may
+        // execute the action. If the session doesn't know the id, the retry below fails.
         if let Some(action) = self.session.unresolved_action(write_id) {
             self.check_access_to_writes(&action, rights)?;
         }
 
-        // Retry the write. The cluster executes it at most once.
+        // Retry the action. The cluster executes it at most once.
         let (action, reply) = self.session.resolve(write_id, TIMEOUT).await?;
         to_resolved_write(&action, reply)
     }
@@ -244,7 +250,8 @@ fn check_permissions(write: &Write, rights: &Rights) -> Result<()> {
     Ok(())
 }
 
-/// Converts the state machine's reply to a retried write into the return value of `Store::resolve`.
+/// Converts the state machine's reply into a `ResolvedWrite`: the final result of a write that was
+/// retried because its outcome was unknown.
 fn to_resolved_write(retried_action: &Action, reply: CommandResult) -> Result<ResolvedWrite> {
     // We return what the original call would have returned, had it received this reply.
     if let CommandResult::Refused(rejection) = &reply {
@@ -274,18 +281,18 @@ fn to_resolved_put_or_delete(write: &Write, result: WriteResult) -> Result<Resol
     }
 }
 
-/// Returns the error for a write id (an error's `details.operation`) from another store.
+/// Returns the error for an attempt to retry a write that was made through a different store.
 fn write_of_other_store_error() -> Error {
     Error::invalid("details.operation: the write belongs to another store")
 }
 
-/// Returns a snapshot of a node's state machine. The snapshot contains every write that was
+/// Returns an in-memory copy of a node's state machine. The copy contains every write that was
 /// acknowledged before this call.
 async fn read_current_state_machine(node: &NodeHandle) -> Result<StateMachine> {
     node.read(TIMEOUT).await.map_err(|failure| failure.to_error())
 }
 
-/// Source of changes for a watch, fed by the Raft node in this process.
+/// Reads key changes from the Raft node in this process, on behalf of one watcher.
 struct LocalChangeSource {
     /// Channel on which the node publishes its latest state machine.
     state_updates: watch::Receiver<PublishedState>,
@@ -295,10 +302,11 @@ struct LocalChangeSource {
 }
 
 impl LocalChangeSource {
-    /// Returns the next change without waiting, or None if the watch has caught up.
+    /// Returns the next change without waiting, or None if there is no new change yet.
     ///
     /// # Errors
-    /// `CANCELED` if the node has stopped and the watch has returned all changes.
+    /// Fails with `CANCELED` instead of returning None if the node has stopped, because no change
+    /// can follow.
     fn next_available(&mut self) -> Result<Option<Change>> {
         // Copy the node's latest state machine. A long borrow would block the node's updates.
         let (machine, is_stopped) = {
@@ -325,9 +333,10 @@ impl ChangeSource for LocalChangeSource {
     }
 }
 
-/// Source of changes for a watch, fed by a remote node.
+/// Receives key changes from a remote node, on behalf of one watcher.
 ///
-/// The node does not know the caller's rights, so this source drops the events of unreadable keys.
+/// The node does not check the watcher's permissions, so this type drops the changes to keys that
+/// the watcher may not read.
 struct RemoteChangeSource {
     watch: ClientWatch,
     filter: WatchFilter,

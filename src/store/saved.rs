@@ -16,9 +16,9 @@ use crate::policy::Rights;
 
 /// Read-only copy of a store, loaded from the files of a node.
 pub(crate) enum SavedStore {
-    /// Keyspace of a Raft state machine.
+    /// Data of a Raft store: the loaded state machine, and the keyspace to read from it.
     Raft(Box<StateMachine>, Keyspace),
-    /// Keyspace of a CRDT replica.
+    /// Data of a CRDT store: the loaded replica, and the keyspace to read from it.
     Crdt(Box<Replica>, Keyspace),
 }
 
@@ -59,7 +59,7 @@ impl SavedStore {
     }
 }
 
-/// Returns one page of the entries in a CRDT replica that the caller may read.
+/// Lists one page of entries from a CRDT replica. Skips entries that the caller may not read.
 async fn list_readable_in_replica(
     replica: Box<Replica>,
     keyspace: Keyspace,

@@ -40,11 +40,13 @@ pub struct SqlOptions {
 }
 
 impl SqlOptions {
-    /// Returns the default options for a table: the columns are `key`, `value` and `expires_at`,
-    /// expired rows stay in the table, and the table must exist.
+    /// Returns the default options for a table.
+    ///
+    /// The columns are named `key`, `value` and `expires_at`. The store does not create a missing
+    /// table, and does not delete expired rows in the background.
     ///
     /// # Panics
-    /// Never.
+    /// Does not panic, because the default column names are valid.
     #[must_use]
     pub fn new(table: Identifier) -> Self {
         let column = |name| Identifier::new(name).expect("a valid name");
@@ -63,9 +65,9 @@ impl SqlOptions {
 /// What to do if the table does not exist.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum IfMissing {
-    /// Create the table if `create_table` is set, and fail otherwise.
+    /// If the SQL table is missing, create it. Fail instead if `SqlOptions::create_table` is false.
     CreateOrFail,
-    /// Return None, and create nothing.
+    /// If the SQL table is missing, return None instead of creating the table.
     ReturnNone,
 }
 
@@ -73,22 +75,24 @@ enum IfMissing {
 pub struct SqlStore {
     database: Database,
     options: TableOptions,
-    /// True if a write that creates the table also creates the folder of the database file.
+    /// True if the first write must also create the folder for the SQLite file, in case it is
+    /// missing.
     creates_folder: bool,
-    /// The open table. Empty until an attempt to open it succeeds.
+    /// Handle to the store's SQL table. It is set once the table has been opened successfully.
     table: OnceLock<Table>,
     open_attempts: OpenAttempts,
 }
 
 impl SqlStore {
-    /// Opens a store. Creates its table if it does not exist and `create_table` is set.
+    /// Opens a store. Creates its SQL table if the table is missing and `options.create_table` is
+    /// set.
     ///
-    /// Succeeds even if the database is down. The operations of the store then fail until it is
-    /// back.
+    /// If the database is unreachable, the table is opened at first use instead. Operations fail
+    /// until the database is reachable again.
     ///
     /// # Errors
-    /// `INVALID` if the table does not exist or has unsuitable columns; `INTERNAL` if the database
-    /// is damaged.
+    /// If the database is reachable, fails with `INVALID` if the table is still missing or has
+    /// unsuitable columns, and with `INTERNAL` if the database is damaged.
     pub async fn open(database: impl Into<Database>, options: SqlOptions) -> Result<Arc<Self>> {
         let store = Arc::new(Self::new(database.into(), options));
         let attempt = store.table_for_write().await.map(drop);
@@ -96,12 +100,12 @@ impl SqlStore {
         Ok(store)
     }
 
-    /// Opens a store like [`SqlStore::open`], but creates nothing yet.
+    /// Opens a store like [`SqlStore::open`], but only uses what already exists in the database.
     ///
-    /// A missing table or database folder is not created until the first write.
+    /// If the table or the database's folder is missing, creating it is left to the first write.
     ///
     /// # Errors
-    /// Returns the errors of [`SqlStore::open`].
+    /// Fails in the same cases as [`SqlStore::open`].
     pub async fn open_existing(
         database: impl Into<Database>,
         options: SqlOptions,
@@ -133,15 +137,17 @@ impl SqlStore {
         }
     }
 
-    /// Returns the table for a write. Creates it if it does not exist and `create_table` is set.
+    /// Returns the store's SQL table, so that the caller can write to it.
+    ///
+    /// If the table is missing, creates it, or fails if `SqlOptions::create_table` is false.
     async fn table_for_write(&self) -> Result<&Table> {
         let table = self.get_or_open_table(IfMissing::CreateOrFail).await?;
         Ok(table.expect("a missing table has been created or is an error"))
     }
 
-    /// Returns the table without creating it, or None if a later write has yet to create it.
+    /// Returns the store's SQL table if it exists. Never creates the table.
     ///
-    /// If the store may not create tables, a missing table is an error.
+    /// A missing table gives None if `SqlOptions::create_table` is true, and an error otherwise.
     async fn existing_table(&self) -> Result<Option<&Table>> {
         let if_missing =
             if self.options.create_table { IfMissing::ReturnNone } else { IfMissing::CreateOrFail };
@@ -260,7 +266,9 @@ impl Store for SqlStore {
         }
     }
 
-    /// Stops the removal of expired rows. The database stays open for its other stores.
+    /// Stops this store's background task, which deletes expired rows.
+    ///
+    /// The database connection stays open, because other stores may share it.
     async fn close(&self) {
         if let Some(table) = self.table.get() {
             table.stop_cleanup();
@@ -268,27 +276,34 @@ impl Store for SqlStore {
     }
 }
 
-/// Attempts to open a table. Callers take turns, so that only one attempt runs at a time.
+/// Coordinator for concurrent callers that want to open the store's SQL table. Only one tries at a
+/// time.
 #[derive(Default)]
 struct OpenAttempts {
-    /// Number of completed attempts.
+    /// Number of finished attempts to open the SQL table, whether they succeeded or failed.
     completed: AtomicU64,
-    /// Lock that a caller holds for the whole of its turn. It guards the last attempt's error.
+    /// Lock that a caller holds while it tries to open the SQL table. It contains the error of the
+    /// previous try, if that failed.
     turn_lock: Mutex<Option<Error>>,
 }
 
-/// One caller's turn to open the table. Dropping it ends the turn.
+/// Exclusive right to try to open the SQL table, while all other callers wait. Dropping it lets the
+/// next caller in.
 struct Turn<'a> {
+    /// Shared count of the attempts to open the table. Recording a result increments it.
     completed_attempts: &'a AtomicU64,
-    /// Guard of the turn lock, through which the caller reaches the last attempt's error.
+    /// Guard that keeps other callers from opening the SQL table. It holds the last error from
+    /// opening it.
     lock_guard: MutexGuard<'a, Option<Error>>,
-    /// True if another caller completed an attempt while this caller waited for its turn.
+    /// True if another caller tried to open the SQL table while this caller was waiting for the
+    /// lock.
     was_attempted_while_waiting: bool,
 }
 
 impl OpenAttempts {
     async fn wait_for_turn(&self) -> Turn<'_> {
-        // Callers take turns at attempting to open the table. Our turn begins when we get the lock.
+        // Concurrent callers take turns at opening the store's SQL table. Our turn begins when we
+        // get the lock. Each caller increments `completed` when it finishes an attempt.
         let completed_before = self.completed.load(Ordering::Acquire);
         let lock_guard = self.turn_lock.lock().await;
 
@@ -303,7 +318,8 @@ impl OpenAttempts {
 }
 
 impl Turn<'_> {
-    /// Returns the error of the last attempt, if it failed while this caller waited for its turn.
+    /// Returns the error of another caller that failed to open the SQL table while this caller was
+    /// waiting.
     fn error_while_waiting(&self) -> Option<&Error> {
         let last_error = self.lock_guard.as_ref();
         if self.was_attempted_while_waiting { last_error } else { None }

@@ -40,16 +40,16 @@ pub(super) fn to_put_write(
     Ok(Write::Put { key, value, ttl: options.ttl, condition: options.condition })
 }
 
-/// Converts the operations of a transaction to one action that the state machine can execute.
-/// Returns an error if a value is invalid.
+/// Converts a caller's transaction to an `Action::Transact`, which the state machine can execute.
+///
+/// Fails if a value cannot be encoded.
 pub(super) fn to_transaction(keyspace: &Keyspace, operations: &[Operation]) -> Result<Action> {
     let writes = operations.iter().map(|operation| to_write(keyspace, operation));
     let writes = writes.collect::<Result<Vec<_>>>()?;
     Ok(Action::Transact { writes, make_room: false })
 }
 
-/// Builds the new entry from a put's key and value, and from the version and deadline in the state
-/// machine's reply.
+/// Builds the entry that a successful put returns. `reply` supplies its version and expiry time.
 pub(super) fn entry_from_put_reply(key: Key, value: Value, reply: CommandResult) -> Result<Entry> {
     match reply {
         CommandResult::Written(WriteResult::Put { version, deadline }) => {
@@ -91,7 +91,8 @@ pub(super) fn to_operation_result(write: &Write, result: WriteResult) -> Operati
         (_, WriteResult::Deleted(was_present)) => OperationResult::Deleted(was_present),
         // A check only tests a condition, so its result carries no data.
         (_, WriteResult::Checked) => OperationResult::Checked,
-        // Only a put has a put's result. Rather than panic, we return the result without data.
+        // This case is impossible: a write that isn't a put never has a put's result. Rather than
+        // panic, we return `Checked`, the only result that needs no data.
         (_, WriteResult::Put { .. }) => OperationResult::Checked,
     }
 }

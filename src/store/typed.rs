@@ -51,8 +51,8 @@ impl StoreHandle {
     /// Writes a value of any type that serde can serialize. Without `ttl` the entry never expires.
     ///
     /// # Errors
-    /// Returns the errors of [`StoreHandle::set`], and `INVALID` if a part of the value cannot be
-    /// stored. The message then names that part.
+    /// Fails in the same cases as [`StoreHandle::set`]. Also fails with `INVALID` if the value
+    /// cannot be converted to the store's data model. The message then names the offending field.
     pub async fn set_as<T: Serialize + ?Sized>(
         &self,
         key: &str,
@@ -79,7 +79,8 @@ impl StoreHandle {
         self.put(key, value, options).await
     }
 
-    /// Serializes a value that is about to be written. Fails first if this handle was released.
+    /// Serializes a value for a write. Fails if this handle was released, or if serialization
+    /// fails.
     fn serialize_for_write<T: Serialize + ?Sized>(&self, value: &T) -> Result<Value> {
         let serialized = self.check_released().and_then(|()| to_value(value));
         // After an error, nothing was written.

@@ -15,12 +15,13 @@ pub struct WatchQuery {
     pub after: Option<Version>,
 }
 
-/// Future of the next change, returned by [`ChangeSource::next`].
+/// Boxed future that [`ChangeSource::next`] returns. It resolves to the next change in the store.
 pub type NextChange<'a> = Pin<Box<dyn Future<Output = Result<Change>> + Send + 'a>>;
 
 /// Source of the changes of a [`Watch`]. Each kind of store implements it.
 pub trait ChangeSource: Send {
-    /// Waits for the next change. If the future is dropped, the next call returns the same change.
+    /// Waits for the next change. This method is cancel-safe: dropping the future never loses a
+    /// change.
     ///
     /// # Errors
     /// `INVALID` with `details.reason = "compacted"` if the reader was so slow that the store no

@@ -16,27 +16,33 @@ use crate::policy::Rights;
 /// Position of a watch in the history of a state machine.
 pub(crate) struct WatchCursor {
     filter: WatchFilter,
-    /// Random id of the state machine when the watch started.
+    /// Epoch of the state machine when the watch started.
     ///
-    /// Restoring a backup changes the id, which ends the watch.
+    /// The epoch is a random number that changes when a backup is restored. Such a change ends the
+    /// watch.
     epoch: u64,
-    /// Last revision that the watch has examined, even if it changed no watched key.
+    /// Last revision that the watch has examined. Revisions that changed no watched key count too.
     last_scanned_revision: u64,
-    /// Last version that the watch has returned, or the version after which it started.
+    /// Version of the last change that the watch has returned.
+    ///
+    /// Before the first change, this is the version from which the caller asked to resume, if any.
     last_delivered_version: Option<Version>,
 }
 
 impl WatchCursor {
-    /// Creates a cursor that starts after the version `query.after`. Returns an error if the state
-    /// machine no longer has the changes after that version.
+    /// Creates the cursor for a new watch, at the version from which `query` resumes, or else at
+    /// the present.
+    ///
+    /// Fails if the state machine has already discarded the changes since that version.
     pub fn new(
         machine: &StateMachine,
         keyspace: &Keyspace,
         query: &WatchQuery,
         rights: &Rights,
     ) -> Result<Self> {
-        // A caller that resumes a watch passes the last version it has seen, and we start after the
-        // revision number in that version. Otherwise, we start after the current revision.
+        // A version consists of an epoch (the state machine's random id) and a revision (its count
+        // of changes). A caller that resumes a watch passes the last version it has seen, and we
+        // start after that revision. Otherwise, we start after the current revision.
         let start_after_revision = match query.after {
             Some(version) => revision_to_resume_after(machine, version)?,
             None => machine.revision(),
@@ -62,16 +68,19 @@ impl WatchCursor {
         Version::Numbered { epoch: self.epoch, revision: self.last_scanned_revision }
     }
 
-    /// Returns the next change to a watched key, or None if the cursor has caught up.
+    /// Returns the next change to a watched key, or None if there is no new change yet.
     ///
     /// # Errors
-    /// `INVALID` if the state machine no longer has the next change, or was restored from a backup.
+    /// Fails with `INVALID` if changes that the watch has not seen were discarded, either because
+    /// they were too old or because a backup was restored.
     pub fn next(&mut self, machine: &StateMachine) -> Result<Option<Change>> {
-        // Both a restore from a backup and compaction discard old changes.
+        // Restoring a backup changes the epoch, and discards all earlier changes.
         let was_restored = machine.epoch() != self.epoch;
         if was_restored {
             return Err(self.missed_changes_error());
         }
+
+        // Only recent changes are kept. We get None if some that we need were already discarded.
         let Some(changes) = machine.changes_after(self.last_scanned_revision) else {
             return Err(self.missed_changes_error());
         };
@@ -86,7 +95,7 @@ impl WatchCursor {
         Ok(None)
     }
 
-    /// Returns the error for a watch whose next changes were discarded.
+    /// Returns the error for a watch that has missed changes, because the store has discarded them.
     ///
     /// The error includes the last version that the watch has delivered, if any.
     fn missed_changes_error(&self) -> Error {
@@ -109,7 +118,10 @@ impl WatchFilter {
         Self { keyspace: keyspace.clone(), prefix: query.prefix.clone(), rights: rights.clone() }
     }
 
-    /// Returns the events of one revision that pass this filter, or None if no event passes.
+    /// Filters the key changes of one command, and converts them for the watcher. Returns None if
+    /// none remain.
+    ///
+    /// `epoch` is the state machine's random id, which becomes part of the change's version.
     pub fn apply(&self, change: &RevisionChange, epoch: u64) -> Option<Change> {
         let matching = change.events.iter().filter(|event| self.matches(&event.key));
         let events: Vec<_> = matching.map(KeyEvent::to_event).collect();
@@ -127,10 +139,13 @@ impl WatchFilter {
     }
 }
 
-/// Checks that a watch can resume after a version, and returns the revision number in the version.
+/// Validates the version from which a watch resumes, and returns its revision.
+///
+/// A version consists of the state machine's random id and a revision, which counts its changes.
 ///
 /// # Errors
-/// `INVALID` if the version belongs to another store, or if the changes after it are gone.
+/// Fails with `INVALID` if the version is from another store, or if the later changes were
+/// discarded.
 fn revision_to_resume_after(machine: &StateMachine, after: Version) -> Result<u64> {
     // A watch resumes with the changes that follow the version `after`. This store only has
     // numbered versions, so any other version must come from another kind of store.
@@ -160,7 +175,7 @@ fn future_version_error(version: Version) -> Error {
     Error::invalid(format!("{version} is no version of this store yet"))
 }
 
-/// Returns the error for a watch that needs changes that the store no longer has.
+/// Returns the error for a watch that starts too far back: the store has discarded those changes.
 fn changes_gone_error() -> Error {
     Error::invalid(
         "the changes after this version are no longer kept: list the keys and watch from now",

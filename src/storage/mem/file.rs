@@ -67,7 +67,8 @@ impl File {
         // A power failure keeps the durable content. Some unsynced data may have reached the disk
         // too, and `survives` decides which.
         let mut bytes_after_crash = if self.has_sync_failed {
-            // A failed sync clears `unsynced_writes`, so we must find the changes by comparison.
+            // The failed sync has discarded our list of unsynced writes. Instead, we consider every
+            // sector that differs from the durable content.
             self.durable_bytes_with_surviving_sectors(name, survives)
         } else {
             self.durable_bytes_with_surviving_writes(name, survives)
@@ -119,7 +120,8 @@ impl File {
             let durable_bytes = self.durable_bytes.get(offset..offset + current_bytes.len());
             let has_changed = durable_bytes != Some(current_bytes);
 
-            // We treat all changed sectors as parts of a single write, which has index 0.
+            // `write` normally identifies which unsynced write has changed the sector. We no longer
+            // know that, so we always pass 0.
             let change = UnsyncedChange::Sector { name: file_name, write: 0, sector };
             if has_changed && survives_crash(change) {
                 write_at(&mut bytes_after_crash, offset, current_bytes);
@@ -129,7 +131,8 @@ impl File {
     }
 }
 
-/// Writes bytes at an offset of a file. A gap between the file and the new bytes becomes zeros.
+/// Writes bytes at an offset of a file. If the offset is past the file's end, fills the gap with
+/// zeros.
 fn write_at(shared_bytes: &mut Arc<Vec<u8>>, offset: usize, new: &[u8]) {
     let bytes = Arc::make_mut(shared_bytes);
     let end = offset + new.len();
