@@ -111,9 +111,9 @@ impl Backup {
     async fn receive_frame_with_keepalives(&mut self, deadline: Instant) -> Result<Bytes> {
         let Connection { sender, receiver, .. } = &mut self.connection;
         loop {
+            // Check the branches in order, so that a frame that has already arrived is
+            // returned even if the deadline has passed.
             tokio::select! {
-                // Check the branches in order, so that a frame that has already arrived is
-                // returned even if the deadline has passed.
                 biased;
 
                 // Return the next frame, or an error if the node has closed the connection.

@@ -3,7 +3,14 @@
 use bytes::Bytes;
 
 use super::disk::Disk;
-use super::{Damage, SnapshotMeta, StorageError, blob, repair, segment, wal};
+use super::{Damage, SnapshotMeta, StorageError, blob, segment, wal};
+
+/// Name of the marker file that exists while recovery cuts off a half-written end of the log, by
+/// overwriting it with zeros.
+///
+/// If syncing the zeros fails, they may exist only in the page cache, so the log merely looks
+/// clean. After a restart, the marker shows that the zeros must be written again.
+pub(super) const ZEROING_MARKER: &str = "cutting.new";
 
 /// Names of unfinished files. Such files are removed when the folder is opened.
 const TEMPORARY_NAMES: [&str; 5] = [
@@ -11,7 +18,7 @@ const TEMPORARY_NAMES: [&str; 5] = [
     blob::SNAPSHOT_TEMP,
     blob::BACKGROUND_SNAPSHOT_TEMP,
     wal::SPARE,
-    repair::ZEROING_MARKER,
+    ZEROING_MARKER,
 ];
 
 /// Purpose of a file in a data folder. The file's name determines it.
@@ -75,7 +82,7 @@ impl Files {
     ///
     /// The marker exists while recovery overwrites half-written log data with zeros.
     pub fn has_zeroing_marker(&self) -> bool {
-        self.temporary.iter().any(|name| name == repair::ZEROING_MARKER)
+        self.temporary.iter().any(|name| name == ZEROING_MARKER)
     }
 
     pub fn load_identity<D: Disk>(&self, disk: &D) -> Result<Option<Bytes>, StorageError> {

@@ -4,17 +4,10 @@
 
 use super::StorageError;
 use super::disk::{Disk, sync_folder};
-use super::files::Files;
+use super::files::{Files, ZEROING_MARKER};
 use super::recovery::{LastBatch, RecoveredLog};
 use super::segment::{FIRST_SEGMENT, segment_name};
 use super::wal::{Wal, remove_segment_durably, sector_offset, write_zeros};
-
-/// Name of the marker file that exists while recovery cuts off a half-written end of the log, by
-/// overwriting it with zeros.
-///
-/// If syncing the zeros fails, they may exist only in the page cache, so the log merely looks
-/// clean. After a restart, the marker shows that the zeros must be written again.
-pub(super) const ZEROING_MARKER: &str = "cutting.new";
 
 /// Removes temporary files and half-written log data left by a crash, and opens the log for
 /// writing.
