@@ -4,9 +4,10 @@ use tokio::task::spawn_blocking;
 
 use crate::storage::{Disk, Storage, StorageError};
 
-/// Storage whose blocking operations run one at a time on a separate thread.
+/// Wrapper that runs the blocking operations of a storage on a separate thread, one at a time.
 ///
-/// Each operation moves the storage to its thread and back. A panic loses the storage.
+/// The storage moves to that thread for each operation. If the operation panics, the storage is
+/// dropped there, and the wrapper stays empty.
 pub(super) struct AsyncStorage<D>(Option<Storage<D>>);
 
 impl<D: Disk + Send + 'static> AsyncStorage<D> {
@@ -14,20 +15,23 @@ impl<D: Disk + Send + 'static> AsyncStorage<D> {
         Self(Some(storage))
     }
 
-    /// Returns the underlying storage. The caller must not use it for blocking operations.
+    /// Returns the storage, for calls that do not touch the disk.
+    ///
+    /// Disk access would block the async runtime, so it must go through `run` instead.
     pub const fn get(&mut self) -> &mut Storage<D> {
         self.0.as_mut().expect("every earlier operation has returned the storage")
     }
 
-    /// Returns the storage, or None if it was lost in a panic.
+    /// Returns the storage, or None if a disk operation has panicked and thereby dropped the
+    /// storage.
     pub fn into_inner(self) -> Option<Storage<D>> {
         self.0
     }
 
-    /// Runs an operation that blocks, such as a write to the disk.
+    /// Runs a blocking storage operation, such as a disk write, on a separate thread.
     ///
     /// # Errors
-    /// Returns the reason if the operation fails.
+    /// Returns an error message if the operation fails or panics.
     pub async fn run<T: Send + 'static>(
         &mut self,
         operation: impl FnOnce(&mut Storage<D>) -> Result<T, StorageError> + Send + 'static,

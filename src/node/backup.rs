@@ -14,7 +14,7 @@ use crate::error::{Error, Result};
 use crate::raft::{self, ClusterId, Identity, Member, Recovery};
 use crate::storage::{Disk, Recovered, Storage, StorageOptions};
 
-/// First bytes of a backup file: a magic text and the format version.
+/// First bytes of every backup file: the file signature "PLIMBK", then the format version 1.
 pub const BACKUP_HEAD: &[u8] = b"PLIMBK\x01";
 
 /// Size of the checksum at the end of a backup file, in bytes.
@@ -62,11 +62,13 @@ pub fn read_backup(bytes: &Bytes) -> Result<Bytes> {
 /// Restores a backup into an empty data directory, as a new cluster with `member` as its only
 /// member.
 ///
-/// `snapshot` is the result of [`read_backup`]. `cluster` and `epoch` must be fresh random numbers,
-/// so that the new cluster and its versions differ from the old ones.
+/// `snapshot` is the result of [`read_backup`]. `cluster` is the id of the new cluster, and `epoch`
+/// becomes part of every key's version. Both must be fresh random numbers, so that neither nodes
+/// nor clients mistake the new cluster for the old one.
 ///
 /// # Errors
-/// `INVALID` if the directory is not empty, or if `snapshot` is invalid; the errors of the disk.
+/// Fails with `INVALID` if the directory is not empty, or if `snapshot` is invalid. Also fails if
+/// the disk cannot be read or written.
 pub fn restore_to<D: Disk>(
     disk: D,
     member: Member,
@@ -89,11 +91,13 @@ pub fn restore_to<D: Disk>(
 /// Starts a new cluster with the data of one member, and returns this member. Use it only if a
 /// majority of the old cluster is lost for good.
 ///
-/// The new cluster rejects messages from the other old members. `cluster` and `epoch` must be fresh
-/// random numbers, so that the new cluster and its versions differ from the old ones.
+/// The new cluster rejects messages from the other old members. `cluster` is the id of the new
+/// cluster, and `epoch` becomes part of every key's version. Both must be fresh random numbers, so
+/// that neither nodes nor clients mistake the new cluster for the old one.
 ///
 /// # Errors
-/// `INVALID` if the directory does not belong to a member of a cluster; the errors of the disk.
+/// Fails with `INVALID` if the directory does not belong to a member of a cluster. Also fails if
+/// the disk cannot be read or written.
 pub fn recover_alone<D: Disk>(disk: D, cluster: ClusterId, epoch: u64) -> Result<Member> {
     // When most members of a cluster are lost for good, a survivor can start a new cluster from its
     // own data. First find out from the data directory which member the survivor is.
@@ -128,9 +132,10 @@ fn open<D: Disk>(disk: D) -> Result<(Storage<D>, Recovered)> {
     Storage::open(disk, StorageOptions::default()).map_err(|error| storage_error(&error))
 }
 
-/// Writes the snapshot and the log of a new cluster to a data directory, then the node's identity.
+/// Writes the initial data of a new cluster to a node's data directory.
 ///
-/// The identity names the cluster, so a crash before that last step keeps the old cluster id.
+/// The node's identity, which contains the new cluster id, is written last. A crash therefore never
+/// leaves the new cluster id on disk without the snapshot and the log.
 fn save_new_cluster<D: Disk>(mut storage: Storage<D>, recovery: Recovery) -> Result<()> {
     let Recovery { snapshot: (meta, bytes), batch, identity } = recovery;
     let saved = storage

@@ -16,7 +16,7 @@ use crate::raft::{BootstrapStatus, Envelope, Failure, Hello, RaftId, Request, Su
 pub(super) enum Input {
     /// Raft message from a member.
     Message(Envelope),
-    /// Message of a node that looks for a cluster, or a member's response to such a message.
+    /// Introduction from another node, by which new nodes find each other or an existing cluster.
     Hello(Hello),
     /// Request of another node to join the cluster.
     JoinRequest(JoinRequest),
@@ -30,7 +30,7 @@ pub(super) enum Input {
     Request(PendingRequest),
     /// Request for the status and the metrics of the node.
     Status(oneshot::Sender<DetailedStatus>),
-    /// The task of the CRDT replicas has failed, with this reason.
+    /// The background task that runs the CRDT replicas has failed. Contains the error message.
     ReplicasFailed(String),
     Stop,
 }
@@ -53,8 +53,8 @@ pub struct DetailedStatus {
     /// Difference between the clock of each other member and the node's own clock, in milliseconds.
     /// Positive if the other clock is ahead.
     pub clock_offsets_ms: BTreeMap<RaftId, i64>,
-    /// True if the node cannot become leader because its clock differs too much from those of the
-    /// other members.
+    /// True if the cluster refuses to rely on this node's clock, because it is too far from the
+    /// other members' clocks. The node then cannot become leader.
     pub is_clock_refused: bool,
     /// Size of the log entries in memory, in bytes.
     pub log_bytes: usize,

@@ -24,24 +24,24 @@ pub(super) const CRDT: &str = "plimsoll::crdt";
 
 /// Logs and counts events of the Raft node, for example that there is a new leader.
 ///
-/// An event is a difference between the current state and the last observed one, which is stored
-/// here.
+/// It detects events by remembering the node's state and comparing it with the next state.
 #[derive(Debug)]
 pub(super) struct RaftEvents {
     /// Name of this node.
     name: String,
     previous_role: Role,
     previous_term: u64,
-    has_leader: bool,
+    had_leader: bool,
     /// Term and id of the most recent leader. They are kept while the cluster has no leader.
     last_leader: Option<(u64, RaftId)>,
-    /// Members at the last tick. None before the first tick.
+    /// Cluster members as of the previous Raft tick. None before the first tick.
     members: Option<BTreeMap<RaftId, ObservedMember>>,
-    /// True if the cluster has removed this node.
-    is_removed: bool,
-    /// True if this node's clock differed too much from most other clocks at the last tick.
+    /// True if the cluster had already removed this node at the previous Raft tick.
+    was_removed: bool,
+    /// True if this node's clock was too far from most members' clocks at the previous Raft tick.
     was_clock_wrong: bool,
-    /// True if this node has warned that it leads although no majority of the clocks agrees.
+    /// True if this node has already warned that it became leader while the voters' clocks were too
+    /// far apart.
     has_warned_of_disagreeing_clocks: bool,
 }
 
@@ -54,16 +54,16 @@ struct ObservedMember {
 impl RaftEvents {
     /// Starts to observe a Raft node from its current role and term.
     pub fn new(node: &Node, name: String) -> Self {
-        // We log an event whenever the Raft node's state differs from what we last saw. These
-        // fields hold that last seen state.
+        // We log an event whenever the Raft node's state differs from what we saw before. At first,
+        // we know only its role and term: we've seen no leader, no members and no problems yet.
         Self {
             name,
             previous_role: node.role(),
             previous_term: node.term(),
-            has_leader: false,
+            had_leader: false,
             last_leader: None,
             members: None,
-            is_removed: false,
+            was_removed: false,
             was_clock_wrong: false,
             has_warned_of_disagreeing_clocks: false,
         }
@@ -116,16 +116,16 @@ impl RaftEvents {
     fn report_leader(&mut self, node: &Node, metrics: &Metrics) {
         let term = node.term();
         let Some(leader) = node.leader_id() else {
-            if self.has_leader {
+            if self.had_leader {
                 warn!(target: RAFT, node = self.name, term, "has lost the leader");
             }
-            self.has_leader = false;
+            self.had_leader = false;
             return;
         };
 
         // A leader that was unreachable for some time may continue in the same term.
         let is_new = self.last_leader != Some((term, leader));
-        let has_returned = !is_new && !self.has_leader;
+        let has_returned = !is_new && !self.had_leader;
         if is_new {
             metrics.leader_changes.add(1);
         }
@@ -134,27 +134,31 @@ impl RaftEvents {
             let leader_name = member.map_or("?", |member| member.name.as_str());
             info!(target: RAFT, node = self.name, term, %leader, leader_name, "follows a leader");
         }
-        self.has_leader = true;
+        self.had_leader = true;
         self.last_leader = Some((term, leader));
     }
 
-    /// Logs membership changes, and changes in whether this node's clock agrees with the other clocks.
+    /// Logs changes of the cluster's members, and problems with the members' clocks.
     ///
-    /// These checks are too expensive to run after every input, so they run once per tick.
+    /// Finding these changes is expensive, so the node calls this only once per Raft tick.
     pub fn log_member_and_clock_changes(&mut self, node: &Node, now: Now) {
         let status = node.status();
-        self.report_members(node.members(), &status);
-        if status.is_removed && !self.is_removed {
+        self.log_member_changes(node.members(), &status);
+
+        let is_newly_removed = status.is_removed && !self.was_removed;
+        if is_newly_removed {
             let id = status.id;
             warn!(target: RAFT, node = self.name, %id, "has been removed from the cluster");
         }
-        self.is_removed = status.is_removed;
-        self.report_wrong_clock(node.is_clock_wrong(now));
+        self.was_removed = status.is_removed;
+        self.log_clock_change(node.is_clock_wrong(now));
         self.warn_if_elected_while_clocks_disagreed(&status);
     }
 
-    /// Logs when the wall clock starts or stops disagreeing with the clocks of the other members.
-    fn report_wrong_clock(&mut self, is_clock_wrong: bool) {
+    /// Logs a message if this node's clock has just become wrong, or has just become right again.
+    ///
+    /// A clock counts as wrong if it is too far from the clocks of most other members.
+    fn log_clock_change(&mut self, is_clock_wrong: bool) {
         // We check the clock at every tick, so log only when the result changes.
         let node = &self.name;
         if is_clock_wrong && !self.was_clock_wrong {
@@ -167,19 +171,21 @@ impl RaftEvents {
     }
 
     fn warn_if_elected_while_clocks_disagreed(&mut self, status: &Status) {
-        // A new leader takes the time from the voters' wall clocks, which works only if most of
-        // those clocks are close together. If they weren't, `clock_unresolved` is true for as long
-        // as this node leads. We warn only once.
-        if status.clock_unresolved && !self.has_warned_of_disagreeing_clocks {
+        // At an election, the voters' wall clocks should show about the same time. If they didn't,
+        // the Raft status reports that for as long as we remain leader.
+        let did_clocks_disagree = status.clock_unresolved;
+        if did_clocks_disagree && !self.has_warned_of_disagreeing_clocks {
             let node = &self.name;
             let term = status.term;
             warn!(target: CLOCK, node, term, "leads although no majority of the clocks agrees");
         }
-        self.has_warned_of_disagreeing_clocks = status.clock_unresolved;
+
+        // Don't repeat the warning while the problem lasts, but warn again if it comes back.
+        self.has_warned_of_disagreeing_clocks = did_clocks_disagree;
     }
 
     /// Logs which members were added, changed or removed since the last tick.
-    fn report_members(&mut self, members: &BTreeMap<RaftId, Member>, status: &Status) {
+    fn log_member_changes(&mut self, members: &BTreeMap<RaftId, Member>, status: &Status) {
         let mut current = BTreeMap::new();
         for (id, member) in members {
             let is_voter = status.voters.contains(id);
@@ -189,7 +195,7 @@ impl RaftEvents {
         // At the first tick there is nothing to compare with, and no member is new.
         if let Some(previous) = &self.members {
             for (id, member) in &current {
-                self.report_member(*id, previous.get(id), member);
+                self.log_member_change(*id, previous.get(id), member);
             }
             for (id, ObservedMember { member, .. }) in previous {
                 if !current.contains_key(id) {
@@ -202,7 +208,7 @@ impl RaftEvents {
     }
 
     /// Logs how a member has changed. A new member has no `previous` state.
-    fn report_member(
+    fn log_member_change(
         &self,
         id: RaftId,
         previous: Option<&ObservedMember>,

@@ -19,7 +19,7 @@ use super::driver_inbox::{DetailedStatus, Input, PendingRequest};
 use super::metrics::Metrics;
 use super::replica_driver::CrdtHandle;
 
-/// True if a command may have been proposed to Raft more than once.
+/// True if the node may have repeated a write, so that the write is in the Raft log more than once.
 type MayHaveBeenRepeated = bool;
 
 /// Handle of a running node. Clones refer to the same node.
@@ -99,10 +99,10 @@ impl NodeHandle {
         command: Command,
         timeout: Duration,
     ) -> (Result<AppliedWrite, Failure>, MayHaveBeenRepeated) {
-        // The node proposes a command again and again, until it sees the command in its log. A
-        // snapshot from the leader replaces part of the log, so it can hide that the command has
-        // already run. If the node installs a snapshot while we wait, the command may thus have
-        // been repeated.
+        // Our node retries a command until it sees the command in its log. But the leader may send
+        // us a snapshot instead of the log entry with the command. Our node then never sees that
+        // entry, and retries a command that has already run. So we check whether a snapshot arrives
+        // while we wait.
         let snapshots_before = self.installed_snapshots();
         let response = self.request(Request::Write(command), timeout).await;
         let may_have_been_repeated = self.installed_snapshots() != snapshots_before;
@@ -138,8 +138,8 @@ impl NodeHandle {
         Ok(self.published.borrow().clone())
     }
 
-    /// Returns a channel with the latest published state of this node, which may lag behind the
-    /// cluster.
+    /// Returns a channel that always holds a copy of this node's latest state, such as its keys and
+    /// values. The state may lag behind the cluster.
     #[must_use]
     pub fn published(&self) -> watch::Receiver<PublishedState> {
         self.published.clone()

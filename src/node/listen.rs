@@ -28,7 +28,7 @@ use crate::limits::{CONNECTIONS_MAX, HANDSHAKE_MS_MAX};
 use crate::transport::{FrameReceiver, Greeting, Role, Secret, accept, turn_away};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(HANDSHAKE_MS_MAX);
-/// Time without a frame after which the connection of another node is closed.
+/// This node closes an incoming connection from a peer if nothing arrives for this long.
 const SILENCE_TIMEOUT: Duration = KEEPALIVE_INTERVAL.saturating_mul(4);
 /// Maximum number of rejected connections to which the node is sending a "busy" notice at one time.
 ///
@@ -42,7 +42,7 @@ const LISTENERS: usize = 2;
 const RESERVED_FILES: usize = 256;
 /// Minimum time between two warnings about rejected connections.
 const WARNING_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause after the operating system could not accept a connection.
+/// Time to wait before trying again when accepting a connection has failed.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Accepts and serves the incoming connections of a node.
@@ -53,7 +53,7 @@ pub(super) struct Acceptor {
     pub node: NodeHandle,
     /// Latest cluster id and member list, published by the Raft driver.
     pub members: watch::Receiver<ClusterMembers>,
-    /// Limits the warnings about rejected connections, across all listening sockets.
+    /// Rate limiter for warnings about rejected connections. All listening sockets share it.
     pub warning_limiter: Arc<WarningLimiter>,
 }
 
@@ -76,7 +76,7 @@ impl WarningLimiter {
 }
 
 impl Acceptor {
-    /// Accepts connections until the future is dropped, which also closes them.
+    /// Accepts and serves connections in an endless loop. Dropping the future closes all of them.
     pub async fn run(self, listener: TcpListener) {
         let connections_max = max_connections(max_open_files());
         let connection_permits = Arc::new(Semaphore::new(connections_max));
@@ -159,7 +159,7 @@ impl Acceptor {
         let metrics = &self.node.metrics;
         let _open_connection = metrics.track_open_connection(ConnectionKind::FromMember);
 
-        // Report the connection to our node. The id is optional only because clients have none.
+        // Notify our Raft task that this peer has connected, and pass on the peer's address.
         if let Some(id) = peer.id {
             let connected = Input::Connected(id, peer.address);
             if self.node.inbox.send(connected).await.is_err() {
@@ -200,8 +200,8 @@ async fn next_frame(receiver: &mut FrameReceiver) -> Option<Bytes> {
 
 /// Returns the maximum number of connections per listening socket.
 ///
-/// Each connection is an open file for the operating system. If no files were left for storage, the
-/// node would have to stop.
+/// Each connection uses a file descriptor. The limit leaves enough descriptors for the storage,
+/// because the node must stop if it cannot open its data files.
 fn max_connections(max_open_files: Option<usize>) -> usize {
     let Some(max_open_files) = max_open_files else { return CONNECTIONS_MAX };
     let files_per_listener = max_open_files.saturating_sub(RESERVED_FILES) / LISTENERS;

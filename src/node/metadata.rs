@@ -21,7 +21,8 @@ use crate::limits::GOSSIP_METADATA_BYTES_MAX;
 use crate::protocol::{Decoded, read_flag};
 use crate::raft::RaftId;
 
-/// Settings that the leader considers when it chooses voters.
+/// Settings of one node that determine its suitability as a voter. The leader uses them to choose
+/// the voters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NodeMetadata {
     /// True if the node may become a voter.
@@ -38,15 +39,15 @@ pub(super) struct NodeMetadata {
 pub(super) struct PublishedMetadata {
     pub name: String,
     pub node: NodeMetadata,
-    /// For each CRDT namespace, whether the node is configured to store it on disk. See
-    /// [`published_settings`].
+    /// The node's CRDT namespaces, each packed into one number: a hash of the namespace's name, and
+    /// a bit that is set if the namespace is configured to be stored on disk.
     pub namespaces: Vec<PackedSetting>,
 }
 
 /// Status of all other nodes, as gossip on this node reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct GossipView {
-    /// Time since which gossip has been running on this node, on the monotonic clock.
+    /// Time at which this node started to gossip, on the monotonic clock.
     pub since_ms: u64,
     pub nodes: BTreeMap<RaftId, GossipPeer>,
 }
@@ -57,9 +58,10 @@ pub(super) struct GossipPeer {
     pub address: Arc<str>,
     /// False if the node does not respond to gossip.
     pub is_up: bool,
-    /// Time of the last change of `is_up`, on the monotonic clock.
+    /// Time at which the node last came up or went down, on the monotonic clock.
     pub since_ms: u64,
-    /// Metadata that the node has published. None if this version cannot decode it.
+    /// Metadata that the node has published. None if it cannot be decoded, for example because the
+    /// node runs another software version.
     pub metadata: Option<PublishedMetadata>,
 }
 

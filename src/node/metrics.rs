@@ -64,7 +64,7 @@ impl Gauge {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Increases the gauge until the returned guard is dropped.
+    /// Adds 1 to the gauge. Dropping the returned guard subtracts 1 again.
     #[must_use]
     pub fn hold(&self) -> GaugeGuard {
         self.0.fetch_add(1, Ordering::Relaxed);
@@ -86,7 +86,7 @@ impl Drop for GaugeGuard {
 #[derive(Debug)]
 pub struct Histogram {
     bounds: &'static [u64],
-    /// One bucket for each bound, and one for values above all bounds.
+    /// Number of values in each bucket. The last bucket counts values too large for the others.
     counts: Box<[AtomicU64]>,
     sum: AtomicU64,
 }
@@ -96,7 +96,7 @@ pub struct Histogram {
 pub struct HistogramSnapshot {
     /// Inclusive upper bounds of the buckets.
     pub bounds: &'static [u64],
-    /// Number of values in each bucket. The last bucket is for values above all bounds.
+    /// Number of values in each bucket. The last bucket counts values too large for the others.
     pub counts: Vec<u64>,
     /// Sum of all values.
     pub sum: u64,
@@ -140,27 +140,28 @@ pub struct Metrics {
     rejections: [Counter; ConnectionRejection::ALL.len()],
     /// Failed attempts to connect to a member.
     pub connects_failed: Counter,
-    /// Number of running watches, both of remote clients and of this process.
+    /// Number of open watches (subscriptions to key changes), whether remote or in this process.
     pub watches: Gauge,
     /// Number of commands that this node has applied to its state machine.
     pub applied: Counter,
     /// Number of elections that this node has started. Repeated attempts in one election count once.
     pub elections_started: Counter,
-    /// Elections that this node won.
+    /// Number of elections that this node has won.
     pub elections_won: Counter,
     /// Number of times that this node has seen a new leader, or the same leader in a new term.
     pub leader_changes: Counter,
-    /// Snapshots that this node saved.
+    /// Number of snapshots that this node has saved.
     pub snapshots_taken: Counter,
-    /// Snapshots that other members completely received from this node.
+    /// Number of snapshots that this node has completely sent to other members.
     pub snapshots_sent: Counter,
-    /// Snapshots that replaced the state machine of this node.
+    /// Number of snapshots that this node has received from the leader and installed.
     pub snapshots_installed: Counter,
     /// Time to write a batch of log entries to disk and sync it.
     pub durable_times: Histogram,
-    /// Number of log entries in a batch. Empty batches do not count.
+    /// Histogram of the number of Raft log entries per disk write. Writes without entries are
+    /// omitted.
     pub batch_entries: Histogram,
-    /// Time that the node took to handle an event, for those events that made it apply log entries.
+    /// Histogram of the time taken to handle an event, such as a message, that applies log entries.
     pub apply_times: Histogram,
 }
 

@@ -98,7 +98,7 @@ pub struct ClusterNode {
     driver: JoinHandle<Result<(), String>>,
     /// Tasks that accept connections, one for each address.
     listeners: Vec<JoinHandle<()>>,
-    /// Task that runs gossip and the CRDT replicas.
+    /// Background task that runs this node's CRDT replicas and syncs them with other nodes.
     replicas: JoinHandle<()>,
 }
 
@@ -109,8 +109,9 @@ pub struct Disks<D> {
     pub raft: D,
     /// Disk for the CRDT replicas, or None to run without replicas.
     ///
-    /// Either all members of a cluster must have replicas, or none. Replicas wait for every member:
-    /// before they accept the first request in a new cluster, and before they forget a deleted key.
+    /// Either all members of a cluster must have replicas, or none. The replicas sometimes need a
+    /// response from every member, so one member without replicas would block the others. They
+    /// could neither start serving in a new cluster, nor forget deleted keys.
     pub crdt: Option<D>,
 }
 
@@ -121,7 +122,7 @@ pub struct RandomNumbers {
     pub id: RaftId,
     /// Cluster id, used only if this node bootstraps a new cluster.
     pub cluster: ClusterId,
-    /// Random number that a new cluster includes in the version of each key.
+    /// Random tag that a new cluster includes in the version of each key, called the epoch.
     ///
     /// It ensures that versions from different clusters never match.
     pub epoch: u64,
@@ -130,7 +131,7 @@ pub struct RandomNumbers {
 }
 
 impl RandomNumbers {
-    /// Returns random numbers from the operating system.
+    /// Fills every field with a random number from the operating system.
     ///
     /// # Panics
     /// If the operating system provides no random numbers.
@@ -143,10 +144,11 @@ impl RandomNumbers {
 }
 
 impl ClusterNode {
-    /// Like [`ClusterNode::open_on`], but starts a node without CRDT replicas.
+    /// Starts a node that has only a Raft log, on a single disk. The node has no CRDT replicas.
     ///
     /// # Errors
-    /// Returns the errors of [`ClusterNode::open_on`].
+    /// Fails if the data directory or a network address cannot be used. [`ClusterNode::open_on`]
+    /// lists the errors.
     pub async fn open<D: SharedDisk + Send + 'static>(
         disk: D,
         options: NodeOptions,
@@ -280,11 +282,12 @@ impl Drop for ClusterNode {
 
 /// Logs the start of a node, with its ids and addresses.
 fn log_node_start(options: &NodeOptions, identity: &Identity) {
+    // Log a line such as "starts node=n1 ...", with the addresses on which the node listens.
     let network = options.network.as_ref();
-    let address_for_members = network.and_then(NetworkOptions::member_listen_address);
-    let address_for_clients = network.and_then(|network| network.listen_clients.as_deref());
+    let listen_address_for_members = network.and_then(NetworkOptions::member_listen_address);
+    let listen_address_for_clients = network.and_then(|network| network.listen_clients.as_deref());
 
-    // A node counts its starts on disk, so the log shows how often it has been restarted.
+    // The node's identity on disk counts how often the node has started.
     let start_count = identity.start;
     info!(
         target: NODE,
@@ -292,14 +295,13 @@ fn log_node_start(options: &NodeOptions, identity: &Identity) {
         id = %identity.id,
         start = start_count,
         cluster = identity.cluster.map(|cluster| cluster.to_string()),
-        // The next two fields are the addresses on which the node listens.
-        members = address_for_members,
-        clients = address_for_clients,
+        members = listen_address_for_members,
+        clients = listen_address_for_clients,
         "starts"
     );
 }
 
-/// Opens the storage of the Raft log, and increments the saved count of this node's starts.
+/// Opens the storage of the Raft log, and records on disk that the node has started once more.
 ///
 /// A node that starts for the first time gets the id `new_id`.
 async fn open_storage<D: SharedDisk + Send + 'static>(

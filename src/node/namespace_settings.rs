@@ -15,16 +15,18 @@ use crate::gossip::ReplicaKind;
 use crate::keyspace::Keyspace;
 use crate::limits::CRDT_CLAIMS_MAX;
 
-/// Hash of a namespace's name. The bit [`DURABLE_FLAG`] is always clear.
+/// Hash of a CRDT namespace's name. The lowest bit is always 0, to leave room for a flag.
 pub(super) type NameHash = u64;
 
-/// Setting of one CRDT namespace as a single number: a hash of its name, and one bit for "stored on disk".
+/// Number that states whether one CRDT namespace is stored on disk.
+///
+/// The upper 63 bits are a hash of the namespace's name. The lowest bit is 1 for "on disk".
 pub(super) type PackedSetting = u64;
 
-/// Bit that is set in the packed setting of a durable namespace.
+/// Flag bit that is added to the hash of a namespace's name if the namespace is stored on disk.
 const DURABLE_FLAG: u64 = 1;
 
-/// Encodes which of a node's CRDT namespaces are durable, to send this to other nodes.
+/// Encodes this node's CRDT namespaces for other nodes, each as a name hash and an "on disk" bit.
 pub(super) fn published_settings(
     namespaces: &BTreeMap<Keyspace, ReplicaKind>,
 ) -> Vec<PackedSetting> {
@@ -32,7 +34,8 @@ pub(super) fn published_settings(
     published.map(|(name, durability)| pack(hash_name(name.as_str()), *durability)).collect()
 }
 
-/// Returns the namespaces for which [`published_settings`] has no room.
+/// Returns the namespaces that this node does not announce to other nodes, because the number of
+/// namespaces in a gossip message is limited.
 pub(super) fn unpublished_namespaces(
     namespaces: &BTreeMap<Keyspace, ReplicaKind>,
 ) -> impl Iterator<Item = &Keyspace> {
@@ -52,7 +55,8 @@ pub(super) const fn pack(name_hash: NameHash, durability: ReplicaKind) -> Packed
     }
 }
 
-/// Splits a packed setting into the namespace's name hash and its durability.
+/// Splits an encoded namespace setting into its two parts: the hash of the namespace's name, and
+/// the kind of replica (durable or volatile) that stores the namespace.
 pub(super) const fn unpack(setting: PackedSetting) -> (NameHash, ReplicaKind) {
     let is_durable = setting & DURABLE_FLAG != 0;
     let durability = if is_durable { ReplicaKind::Durable } else { ReplicaKind::Volatile };

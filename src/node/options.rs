@@ -25,15 +25,15 @@ pub struct NodeOptions {
     pub name: String,
     /// Wall clock. It may go back when the system time is corrected.
     pub clock: Arc<dyn Clock>,
-    /// Monotonic clock, from the async runtime or from a test.
+    /// Monotonic clock, used for timeouts. Tests can substitute a clock that they control.
     pub monotonic: Arc<dyn Clock>,
     /// Addresses and secret for connections. None if the node is the only member of its cluster.
     pub network: Option<NetworkOptions>,
     /// Number of nodes that create a new cluster together.
     pub bootstrap_expect: usize,
-    /// True if the node may bootstrap (found) a new cluster, false if it only joins one.
+    /// True if the node may be a founder of a new cluster, false if it only joins an existing one.
     pub may_found: bool,
-    /// True if the node may become a voter.
+    /// True if the leader is allowed to make this node a voter.
     pub is_eligible: bool,
     /// Failure domain of the node, such as a data center.
     ///
@@ -62,12 +62,13 @@ pub struct NodeOptions {
     pub probe: Option<Arc<dyn NodeObserver>>,
 }
 
-/// Observer of a node in the same process, for simulations.
+/// Hooks through which a simulator observes a node and injects faults.
 ///
-/// It can also simulate a slow disk and lost messages. It has no other influence on the node.
+/// The only possible faults are a slow disk and lost messages.
 pub trait NodeObserver: Send + Sync {
-    /// Called after the state machine has changed, before the node publishes the change or sends
-    /// responses.
+    /// Reports that the state machine has applied a log entry or installed a snapshot.
+    ///
+    /// The node calls this before any client can see the change.
     fn progress(&self, progress: &StateChange);
 
     /// Called after a CRDT replica of this node has executed a write. A delete has no `value`.
@@ -82,10 +83,10 @@ pub trait NodeObserver: Send + Sync {
     ) {
     }
 
-    /// Called with the node's CRDT replicas after each batch of events, before readers or clients
-    /// see the changes.
+    /// Lets a simulator inspect the node's CRDT replicas after each batch of events, before any
+    /// client can see the changes.
     ///
-    /// `list` contains the members of the cluster, once the replicas know them.
+    /// `list` is the cluster's member list, or None if the replicas have not started yet.
     fn replicas(
         &self,
         _me: MemberId,
@@ -132,7 +133,7 @@ impl NetworkOptions {
 }
 
 impl NodeOptions {
-    /// Returns the options of a node without a network, which is a cluster of its own.
+    /// Returns the options for a standalone node: a single-member cluster that uses no network.
     #[must_use]
     pub fn alone(name: impl Into<String>, clock: Arc<dyn Clock>) -> Self {
         // These options are for a standalone node: it has no network, so it creates a cluster by
@@ -163,7 +164,7 @@ impl NodeOptions {
         self.may_found
     }
 
-    /// Returns the observer through which a test or simulator follows the node.
+    /// Returns the hooks through which a simulator observes this node, or None in production.
     pub(super) fn observer(&self) -> Option<&Arc<dyn NodeObserver>> {
         self.probe.as_ref()
     }
@@ -174,7 +175,7 @@ impl NodeOptions {
         Duration::from_millis(timeout_ms).max(CONNECTION_TIMEOUT_MIN)
     }
 
-    /// Returns the address at which other nodes reach this one, or an empty text without a network.
+    /// Returns the address at which other nodes reach this one. It is empty for a standalone node.
     pub(super) fn address(&self) -> String {
         self.network.as_ref().map_or_else(String::new, |network| network.advertise.clone())
     }
@@ -201,11 +202,13 @@ impl Clock for RuntimeClock {
     }
 }
 
-/// Time after which an unresponsive connection counts as dead, in Raft election timeouts.
+/// Number of Raft election timeouts after which an unresponsive connection counts as dead.
 ///
-/// The factor lets Raft notice a failed member before the connection is replaced.
+/// Waiting this long lets Raft notice a failed member before the connection is replaced.
 const CONNECTION_TIMEOUT_ELECTIONS: u64 = 2;
-/// Lower bound for the connection timeout, so that a busy machine keeps its working connections.
+/// Minimum time after which an unresponsive connection counts as dead.
+///
+/// A busy machine responds late, so a shorter timeout would close connections that still work.
 const CONNECTION_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 const VOTERS_MAX_DEFAULT: usize = 5;

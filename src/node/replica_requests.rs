@@ -17,13 +17,16 @@ use crate::kv::{KeyPage, PageQuery, QualifiedKey};
 use crate::protocol::{ClientResponse, ReplicaRequest, ReplicaWriteResult};
 use crate::raft::{Failure, FailureReason};
 
-/// Maximum number of deleted or filtered-out keys that a scan may skip while it runs on the async runtime.
+/// Threshold above which a key scan moves to a separate thread, so as not to stall the async
+/// runtime.
 ///
-/// This takes about a millisecond. A longer scan runs on a blocking thread.
+/// It counts the deleted or filtered-out keys that the scan may have to skip. Skipping this many
+/// keys takes about a millisecond.
 const INLINE_SKIPPED_KEYS_MAX: usize = 1_000;
 
-/// Executes a client's request on the durable or the volatile replica of this node, and returns the
-/// response.
+/// Executes a client's request on one of this node's CRDT replicas, and returns the response.
+///
+/// `kind` selects the replica: durable (stored on disk) or volatile (only in memory).
 pub(super) async fn respond(
     replicas: &CrdtHandle,
     kind: ReplicaKind,
@@ -33,11 +36,11 @@ pub(super) async fn respond(
     execute(replicas, kind, request, timeout).await.unwrap_or_else(error_response)
 }
 
-/// Executes a client's request.
+/// Executes a client's request on one of this node's CRDT replicas.
 ///
 /// # Errors
-/// Returns the errors of the replica, and `INVALID` if the request is for the durable replica but
-/// the cluster keeps the keyspace in the volatile one, or the other way round.
+/// Fails if the replica rejects the request or times out. Fails with `INVALID` if the client and
+/// the cluster disagree on whether the keyspace is stored on disk.
 async fn execute(
     replicas: &CrdtHandle,
     kind: ReplicaKind,
@@ -114,10 +117,9 @@ pub(crate) async fn read_page(
     query: ListQuery,
     filter: Option<impl Fn(&str) -> bool + Send + 'static>,
 ) -> Result<KeyPage<VisibleValue>> {
-    // We scan a copy of the replica. The scan omits expired values, so it needs the current time,
-    // which `wall` reads from the node's wall clock.
+    // We scan a copy of the replica. The scan omits expired values, so it needs the current time.
     let replica = replicas.replica(kind).await?;
-    let now = replicas.wall();
+    let wall_clock_time = replicas.wall();
 
     // To fill the page, the scan must skip tombstones. With a filter, it may have to skip any key.
     let map = replica.map();
@@ -130,7 +132,7 @@ pub(crate) async fn read_page(
     };
     let scan = move || {
         let page_query = PageQuery { keyspace: keyspace.as_str(), query: &query };
-        replica.page(page_query, now, passes_filter).map_err(rejection_error)
+        replica.page(page_query, wall_clock_time, passes_filter).map_err(rejection_error)
     };
 
     // Run a short scan right here. A long one would stall the async runtime, so it gets a thread.

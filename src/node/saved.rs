@@ -11,24 +11,24 @@ use crate::kv::StateMachine;
 use crate::raft::load_single_node_state;
 use crate::storage::{Disk, Storage, StorageOptions};
 
-/// State machine that was read from the data directory of a node.
+/// Result of trying to read the state machine from a node's files, without starting the node.
 #[derive(Clone, Debug)]
 pub enum SavedMachine {
-    /// No data, because the node has not bootstrapped (founded) or joined a cluster yet.
+    /// There is no state machine yet, because the node has not created or joined a cluster.
     Unfounded,
-    /// The whole state machine, with every acknowledged write. Only a single-member cluster can be
-    /// read this way.
+    /// The node is the only member of its cluster, so its files contain every acknowledged write.
+    /// Holds the state machine that was rebuilt from these files.
     Whole(Box<StateMachine>),
-    /// The state cannot be read, because the cluster has other members.
-    ///
-    /// One node's directory does not show which log entries are committed.
+    /// The node shares the data with other members, so its files alone are not enough to rebuild
+    /// the state machine. They do not show which log entries are committed.
     Shared,
 }
 
 /// Reads the state machine from the directory of a node's Raft log.
 ///
 /// # Errors
-/// `INVALID` if the directory has another format version; the errors of [`storage_error`].
+/// Fails with `INVALID` if the directory has another format version. Also fails if the directory is
+/// damaged or cannot be read; see [`storage_error`].
 pub fn read_machine(disk: impl Disk) -> Result<SavedMachine> {
     // We rebuild a node's Raft state machine from its files, without starting the node.
     let opened = Storage::open(disk, StorageOptions::default());
@@ -52,11 +52,11 @@ pub fn read_machine(disk: impl Disk) -> Result<SavedMachine> {
     }
 }
 
-/// Reads the durable CRDT replica from the directory of a node. Returns None if the replica has
-/// never saved anything.
+/// Reads a node's saved CRDT replica from disk, without starting the node. Returns None if the
+/// replica has never saved anything.
 ///
 /// # Errors
-/// Returns the errors of [`read_machine`].
+/// Fails if the directory has another format version, is damaged, or cannot be read.
 pub fn read_replica(disk: impl Disk, options: crdt::Options) -> Result<Option<Replica>> {
     // We rebuild a node's CRDT replica from its files, without starting the node.
     let saved = read_durable_replica(disk, options.clock_bound_ms)?;
@@ -64,11 +64,10 @@ pub fn read_replica(disk: impl Disk, options: crdt::Options) -> Result<Option<Re
 
     let start_options = StartOptions {
         member: metadata.member,
-        // This number counts the node's restarts. Reading is no restart, so we keep the saved
-        // number.
+        // A node numbers its starts. Reading is not a new start, so we reuse the saved number.
         number: saved_start_number(&saved_state),
         members: metadata.member_list,
-        // The node reserves timestamps in advance. All of its writes are at or before this time.
+        // The time at which the replica's clock starts. No saved write is later than this.
         reserved: metadata.reserved_until,
         // The saved replica is durable, but our copy lives in memory and must not write to disk.
         is_durable: false,
@@ -77,7 +76,10 @@ pub fn read_replica(disk: impl Disk, options: crdt::Options) -> Result<Option<Re
     Ok(Some(Replica::resume(start_options, saved_state)))
 }
 
-/// Returns the start number under which a saved replica was writing, which is its incarnation.
+/// Returns the start number to use when loading a saved CRDT replica.
+///
+/// A node numbers its starts 1, 2, 3, and so on. The replica's "incarnation" is the number of the
+/// last start at which the replica was new or may have lost data.
 fn saved_start_number(saved_state: &SavedState) -> u64 {
     let Incarnation(start_number) = saved_state.author().incarnation;
     start_number

@@ -13,7 +13,8 @@ use crate::raft::RaftId;
 
 /// Minimum number of unanswered Raft messages before a connection counts as dead.
 ///
-/// One is not enough: a member that has a leader ignores a vote request.
+/// A single message can go unanswered even on a working connection. For example, a member ignores a
+/// vote request while it has a leader.
 const UNANSWERED_THRESHOLD: u32 = 2;
 
 /// Detects dead connections by counting the Raft messages that each member has not answered.
@@ -21,7 +22,8 @@ const UNANSWERED_THRESHOLD: u32 = 2;
 pub(super) struct DeadConnectionDetector {
     /// Number of Raft ticks without an answer after which a connection counts as dead.
     timeout_ticks: u64,
-    /// Members that have not answered the latest messages, with the number of these messages.
+    /// Unanswered Raft messages of each member. A member's entry is removed when the member
+    /// answers.
     silent_members: BTreeMap<RaftId, UnansweredMessages>,
 }
 
@@ -29,7 +31,7 @@ pub(super) struct DeadConnectionDetector {
 #[derive(Debug, Default)]
 struct UnansweredMessages {
     messages: u32,
-    /// Number of ticks of the Raft node since the first unanswered message.
+    /// Number of Raft ticks since we sent the member the oldest message that is still unanswered.
     ticks: u64,
 }
 
@@ -38,7 +40,8 @@ impl DeadConnectionDetector {
         Self { timeout_ticks, silent_members: BTreeMap::new() }
     }
 
-    /// Counts a Raft message that the member must answer.
+    /// Records that a Raft message was sent to a member. It counts as unanswered until the member
+    /// responds.
     pub fn record_sent_message(&mut self, member: RaftId) {
         self.silent_members.entry(member).or_default().messages += 1;
     }

@@ -74,9 +74,8 @@ struct RequestPermits {
     _size: OwnedSemaphorePermit,
 }
 
-/// Receiving side of a client connection.
-///
-/// The semaphores enforce its limits: each running request holds permits until it ends.
+/// Receiving side of a client connection. It starts a task for each request, and limits the number
+/// and the total size of the running requests.
 struct ClientConnection {
     node: NodeHandle,
     responses: ResponseQueue,
@@ -93,13 +92,13 @@ struct ClientConnection {
     tasks: BTreeMap<u64, OwnedTask>,
 }
 
-/// Report that the task of a request has ended.
+/// Notification that the task for a client request has ended.
 struct FinishedRequest {
     id: u64,
     has_panicked: bool,
 }
 
-/// Reports the end of a request when it is dropped, even if the task of the request has panicked.
+/// Drop guard that notifies the connection when the task for a request ends, even by a panic.
 struct FinishGuard {
     id: u64,
     sender: mpsc::UnboundedSender<FinishedRequest>,

@@ -15,14 +15,14 @@ use crate::node::metrics::{ConnectionKind, Metrics};
 use crate::protocol::{ClientResponse, NodeFrame};
 use crate::transport::FrameSender;
 
-/// Maximum number of responses that the node sends together.
-const FLUSH_FRAMES_MAX: usize = 256;
+/// Maximum number of responses that the node sends to a client in one batch.
+const RESPONSES_PER_BATCH_MAX: usize = 256;
 /// Time for which a client may leave its responses unread before the node closes the connection.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which the node sends a keepalive if it has had nothing to send to the client.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Error after which the node closes the connection to the client, if it is still open.
+/// Error that makes the node stop serving a client and close the connection.
 pub(super) struct CloseConnection;
 
 /// Queue of encoded responses. A semaphore limits its size in bytes.
@@ -32,9 +32,10 @@ pub(super) struct ResponseQueue {
     free_bytes: Arc<Semaphore>,
 }
 
-/// Encoded response that waits to be sent to the client. Its permit reserves room in the queue.
+/// Encoded response that waits in a size-limited queue until it is sent to the client.
 pub(super) struct QueuedResponse {
     bytes: Bytes,
+    /// Room that the response takes up in the queue. Dropping the permit frees that room.
     permit: OwnedSemaphorePermit,
 }
 
@@ -63,11 +64,11 @@ pub(super) async fn send_responses(
     mut queue: mpsc::UnboundedReceiver<QueuedResponse>,
     metrics: &Metrics,
 ) {
-    let mut batch = Vec::with_capacity(FLUSH_FRAMES_MAX);
+    let mut batch = Vec::with_capacity(RESPONSES_PER_BATCH_MAX);
     loop {
         // Wait for a batch of responses. If none arrives in time, we send a keepalive instead, so
         // that the client knows that the connection still works.
-        let receiving = queue.recv_many(&mut batch, FLUSH_FRAMES_MAX);
+        let receiving = queue.recv_many(&mut batch, RESPONSES_PER_BATCH_MAX);
         let received = timeout(KEEPALIVE_INTERVAL, receiving).await;
         let sent = match received {
             Err(_timed_out) => send_keepalive(&mut sender).await,

@@ -23,7 +23,7 @@ use crate::protocol::ClientResponse;
 use crate::protocol::time_left;
 use crate::raft::{Failure, FailureReason};
 
-/// Maximum number of changes that the node copies from the state machine at once.
+/// Maximum number of changes that a watch (a client's subscription to key changes) reads at once.
 const BATCH_MAX: usize = 256;
 /// Interval at which a watch with no changes to send reports the latest revision to the client.
 ///
@@ -32,16 +32,16 @@ const PROGRESS_UPDATE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Reason why a watch ends.
 enum WatchEnd {
-    /// The node could not confirm that its state machine is up to date.
+    /// The watch could not start, because its initial read of the state machine failed.
     ReadFailed(Failure),
-    /// The changes that the client asked for are not in the state machine's history.
+    /// The client has asked for changes that this node does not have, for example very old ones.
     ChangesUnavailable(Error),
     /// The node has stopped, or the connection to the client is closed.
     Stopped,
 }
 
 impl WatchEnd {
-    /// Returns the last response of the watch, which reports to the client why the watch has ended.
+    /// Returns the final response to the watching client, which explains why the watch has ended.
     fn into_response(self) -> ClientResponse {
         match self {
             Self::ReadFailed(failure) => ClientResponse::Failed(failure),
@@ -76,24 +76,25 @@ pub(super) async fn watch(
     }
 }
 
-/// Running watch. It scans all changes of the state machine, and sends those of the watched keys.
+/// A client's subscription to changes of certain keys.
+///
+/// The watch scans every change of the state machine, and sends the matching changes to the client.
 struct Watch<'a> {
     request: &'a RunningRequest,
     state_updates: Receiver<PublishedState>,
     epoch: u64,
-    /// Last revision that the watch has scanned for changes of the watched keys.
+    /// Revision (sequence number) of the last change that was checked for watched keys.
     last_scanned_revision: u64,
-    /// Last revision that the watch has sent to the client.
+    /// Revision (sequence number) of the last change that was sent to the client.
     last_sent_revision: u64,
     last_sent_at: Instant,
 }
 
 impl<'a> Watch<'a> {
-    /// Starts a watch.
+    /// Subscribes a client to key changes after the version `after`, or by default from now on.
     async fn start(request: &'a RunningRequest, after: Option<Version>) -> Result<Self, WatchEnd> {
-        // Find the position at which the watch begins. The revision counts the changes to the data.
-        // A restore from backup sets that count back, so the epoch tells which history it refers
-        // to.
+        // Find the position at which the watch begins. A position consists of a revision, which
+        // counts the changes to the data, and an epoch, which changes when a backup is restored.
         let state = request.linearizable_state().await.map_err(WatchEnd::ReadFailed)?;
         let epoch = state.machine.epoch();
         let revision =
@@ -105,8 +106,7 @@ impl<'a> Watch<'a> {
         let response = ClientResponse::Watching { epoch, revision };
         request.respond(response).await.map_err(|_| WatchEnd::Stopped)?;
 
-        // `published` subscribes us to a channel with the node's latest state. We scan every
-        // revision, but send only those that change a watched key, so we track the two separately.
+        // Subscribe to the states that the node publishes, so that we notice new changes.
         let state_updates = request.node.published();
         Ok(Self {
             request,
@@ -149,9 +149,9 @@ impl<'a> Watch<'a> {
         Ok(())
     }
 
-    /// Sends a change to the client, or skips it if it concerns no watched key.
+    /// Sends a change to the watching client if the change affects a watched key.
     ///
-    /// After a long pause, even such a change is sent, so that the client learns the latest revision.
+    /// If the client has received nothing for a while, any change is sent as a progress update.
     async fn send_or_skip(&mut self, change: RevisionChange) -> Result<(), WatchEnd> {
         let is_progress_due = self.last_sent_at.elapsed() >= PROGRESS_UPDATE_PERIOD;
         if change.events.is_empty() && !is_progress_due {
@@ -220,7 +220,8 @@ fn start_revision(machine: &StateMachine, after: Option<Version>) -> Result<u64>
 
 /// Returns up to [`BATCH_MAX`] changes that follow the revision `after`.
 ///
-/// Returns None if the state machine no longer has them, or if its epoch differs, as after a restore.
+/// Returns None if the state machine has discarded these changes. Also returns None if `epoch`, the
+/// id of the data's history, is outdated because a backup was restored.
 fn next_changes(machine: &StateMachine, epoch: u64, after: u64) -> Option<Vec<RevisionChange>> {
     if machine.epoch() != epoch {
         return None;

@@ -9,35 +9,35 @@ use std::fmt;
 use crate::node::metadata::NodeMetadata;
 use crate::raft::{Member, Now};
 
-/// Time after which a join request and its rejection expire, in milliseconds.
+/// Time in milliseconds for which nodes remember a join request, or that a request was rejected.
 ///
-/// A node that still wants to join has repeated its request by then.
+/// A node that still wants to join repeats its request within this time.
 pub const JOIN_EXPIRY_MS: u64 = 3_000;
-/// Time in milliseconds after which a joining node gives up replacing a member of the same name.
+/// Time in milliseconds after which a joining node concludes that another live member has its name.
 ///
-/// The leader must reject the name for this whole time. A shorter rejection may only mean that the
-/// leader has not yet noticed the loss of the old member.
+/// A new node may replace a lost member of the same name, once the leader has noticed the loss. If
+/// the leader still rejects the name after this time, that member is evidently not lost.
 const NAME_CONFLICT_MS: u64 = 30_000;
 
-/// Request to join the cluster, or to update the sender's name or address in the Raft log.
+/// Request that a node sends to the leader to join the cluster.
 ///
-/// A node repeats the request until it becomes a voter. A voter sends the request only while the
-/// log has an outdated name or address for it.
+/// The node repeats the request until it becomes a voter. Members also use this request to report
+/// that their name or address has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinRequest {
     /// The sender, with its current name and address.
     pub member: Member,
     pub metadata: NodeMetadata,
-    /// Last log index that the sender has applied; 0 if it was never a member.
+    /// Last Raft log index that the sender has applied. It is 0 for a new node, which has no log.
     pub applied_index: u64,
     /// True if the sender may take the place of an unreachable member that has the same name.
     pub may_replace_member: bool,
 }
 
-/// Response to a join request.
+/// Result of handling another node's request to join the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinResponse {
-    /// The leader has not decided yet. The joining node gets no response, and asks again.
+    /// The request is still undecided. Nothing is sent back, and the joining node asks again.
     Pending,
     /// This node is not the leader, and must forward the join request to the leader.
     Forward {
@@ -59,11 +59,13 @@ pub enum JoinRejection {
 impl fmt::Display for JoinRejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            // The setting `max_standbys` limits how many members wait to become voters.
             Self::ClusterFull => f.write_str(
                 "the cluster is full; remove a member, or raise `cluster.raft.max_standbys`",
             ),
-            // A joining node may replace a lost member of the same name. But it gives up that right
-            // after being rejected for long, and only a restart restores it.
+            // The other member may be lost by now, in which case this node could replace it. But a
+            // node that keeps being rejected stops asking to replace the member. Restarting the
+            // node makes it ask again.
             Self::NameTaken(address) => write!(
                 f,
                 "`cluster.name`: the member at {address} has the same name; rename this node, or \
@@ -116,10 +118,9 @@ impl JoinAttempts {
             _ => now_ms,
         };
 
-        // A new node may replace a lost member that has the same name. The leader reports
-        // `NameTaken` until it notices the loss, which doesn't take long. So if the streak goes on,
-        // the member is alive, and the shared name is a configuration mistake. We then give up on
-        // replacing it.
+        // We may replace a lost member that has our name, once the leader has noticed the loss.
+        // That takes only a moment. If the leader keeps rejecting our name for much longer, the
+        // member is alive and we have its name by mistake, so we must never replace it.
         let is_name_taken = matches!(reason, JoinRejection::NameTaken(_));
         let streak_duration_ms = now_ms - started_ms;
         if is_name_taken && streak_duration_ms >= NAME_CONFLICT_MS {
@@ -129,7 +130,8 @@ impl JoinAttempts {
         self.rejections = Some(RejectionStreak { reason, started_ms, last_rejected_ms: now_ms });
     }
 
-    /// Returns the reason for the last rejection, or None if that rejection has expired.
+    /// Returns why the leader has rejected this node's join request, or None if there was no
+    /// rejection in the last few seconds.
     pub fn recent_rejection(&self, now: Now) -> Option<&JoinRejection> {
         self.current_streak(now).map(|streak| &streak.reason)
     }

@@ -8,11 +8,11 @@ use crate::raft::{Failure, FailureReason, Request, Success};
 pub enum RequestKind {
     /// Command for the state machine.
     Write,
-    /// Linearizable read.
+    /// Request to read the latest data, including every write acknowledged so far.
     Read,
-    /// Membership change.
+    /// Request to add, remove or update members of the cluster.
     Change,
-    /// Transfer of leadership to another member.
+    /// Request to transfer leadership to another member.
     Transfer,
 }
 
@@ -48,9 +48,9 @@ pub enum RequestResult {
     Done,
     /// The request was rejected: it is not allowed, or the condition of a conditional write was false.
     Refused,
-    /// The deadline passed.
+    /// The request timed out.
     Timeout,
-    /// The deadline passed without a known leader.
+    /// The request timed out while the node knew no leader.
     NoLeader,
     /// Too many requests were waiting.
     Busy,
@@ -117,7 +117,7 @@ impl ConnectionKind {
     /// All kinds of connections.
     pub const ALL: [Self; 3] = [Self::ToMember, Self::FromMember, Self::FromClient];
 
-    /// Returns the value of the metric label `side`.
+    /// Returns the name of this connection kind in exported metrics, as in `side="to_member"`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -135,7 +135,7 @@ pub enum ConnectionRejection {
     Full,
     /// The handshake failed: the secret or the protocol differs, or the other side did not respond.
     Handshake,
-    /// The other side belongs to another cluster.
+    /// The connecting node or client belongs to another cluster.
     Foreign,
 }
 
@@ -143,7 +143,8 @@ impl ConnectionRejection {
     /// All reasons for rejecting a connection.
     pub const ALL: [Self; 3] = [Self::Full, Self::Handshake, Self::Foreign];
 
-    /// Returns the value of the metric label `reason`.
+    /// Returns the name of this reason in the metric of rejected connections, as in
+    /// `reason="full"`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

@@ -23,7 +23,7 @@ use crate::storage::{Recovered, SharedDisk, SnapshotMeta, Storage, StorageOption
 
 /// Time between two messages in which this node introduces itself to the others, in milliseconds.
 const HELLO_INTERVAL_MS: u64 = 100;
-/// Time in milliseconds after which a silent node is considered gone while a cluster is being formed.
+/// Time in milliseconds after which a node that is forming a cluster gives up on a silent peer.
 const PEER_TIMEOUT_MS: u64 = 2_000;
 
 /// Everything that a node needs to start as a member of its cluster.
@@ -31,9 +31,11 @@ pub(super) struct MemberStart<D> {
     pub storage: Storage<D>,
     /// Snapshot and log entries that were read from the storage.
     pub recovered: Recovered,
-    /// Address of a member to send the join request to. None unless this node has just found its cluster.
+    /// Address of a member that this node can ask to join the cluster.
+    ///
+    /// None if this node has created the cluster, or has restarted.
     pub join_address: Option<String>,
-    /// Requests that arrived before the node had a cluster.
+    /// Client requests that arrived while the node was still creating or looking for a cluster.
     pub pending_requests: Vec<PendingRequest>,
 }
 
@@ -49,7 +51,7 @@ struct BootstrapResult {
     identity: Identity,
     /// First snapshot of a new cluster. None if the cluster exists already.
     snapshot: Option<(SnapshotMeta, Bytes)>,
-    /// Address of the member that reported an existing cluster. None if the cluster is new.
+    /// Address of a member of the existing cluster to join. None if the cluster is new.
     join_address: Option<String>,
 }
 
@@ -149,7 +151,8 @@ impl Driver {
         }
     }
 
-    /// Returns the result of the bootstrap, or None while it is still in progress.
+    /// Returns the cluster that this new node has created or discovered, or None if it has none
+    /// yet.
     fn bootstrap_result(
         &self,
         bootstrap: &Bootstrap,
@@ -176,7 +179,8 @@ impl Driver {
     }
 
     fn log_bootstrap_status(&self, status: &BootstrapStatus) {
-        // Each message goes to the log target for node events, and carries this node's name.
+        // A new node either creates a cluster together with other new nodes, or joins an existing
+        // cluster. We log how far this node has got.
         let node = &self.options.name;
         match status {
             // We have seen only some of the nodes that are expected to create the cluster.
@@ -184,12 +188,13 @@ impl Driver {
                 let expected = self.options.bootstrap_expect;
                 info!(target: NODE, node, seen, expected, "waits for other nodes to bootstrap a cluster");
             }
-            // We have pledged to create one specific cluster. `agreed` is the number of nodes that
-            // have made the same pledge.
+            // We have agreed with other nodes on which cluster to create. `agreed` is the number of
+            // nodes that have agreed so far.
             BootstrapStatus::Pledged { agreed } => {
                 info!(target: NODE, node, agreed, "bootstraps a cluster with other nodes");
             }
-            // A pledge is final, so only an operator can resolve conflicting ones.
+            // Nodes have agreed to different clusters. A node never takes back its agreement, so
+            // only an operator can resolve this.
             BootstrapStatus::Split => error!(
                 target: NODE,
                 node,
@@ -203,7 +208,7 @@ impl Driver {
         }
     }
 
-    /// Sends a hello to every known peer and seed address.
+    /// Introduces this new node to every other node whose address it knows.
     fn send_hellos(&mut self, bootstrap: &mut Bootstrap) {
         // Nodes find each other by regularly sending hellos with their name and address. On each
         // tick, the bootstrap protocol queues a hello for every peer it knows, and we send them.
@@ -222,9 +227,11 @@ impl Driver {
         }
     }
 
-    /// Returns the configured join addresses and the addresses that gossip has discovered.
+    /// Returns the addresses at which a new node looks for other nodes: the configured ones, and
+    /// those discovered through gossip.
     ///
-    /// Thanks to gossip, one address that all nodes have configured is enough to connect them all.
+    /// For example, if A and B are both configured with only C's address, they discover each other
+    /// through C.
     fn seed_addresses(&self) -> BTreeSet<String> {
         let mut addresses = BTreeSet::new();
         if let Some(network) = &self.options.network {
@@ -253,7 +260,7 @@ fn fail_requests(requests: impl IntoIterator<Item = PendingRequest>, reason: &Fa
     }
 }
 
-/// Saves the snapshot, if there is one, and then this node's identity (such as its node and cluster ids).
+/// Saves an optional snapshot and this node's identity (its node id and cluster id) to disk.
 async fn save<D: SharedDisk + Send + 'static>(
     mut storage: Storage<D>,
     identity: Identity,

@@ -33,20 +33,20 @@ pub(super) enum DiskWork {
     Compact(u64),
 }
 
-/// Report of the disk task to the driver.
+/// Notification that the disk-writing task sends to the task that runs Raft.
 #[derive(Debug)]
 pub(super) enum DiskEvent {
     /// All disk writes up to this [`DiskWrite::number`] are durable.
     Persisted(u64),
     SnapshotSaved(SavedSnapshot),
-    /// An operation has failed, with this reason. The task does nothing more.
+    /// A disk operation has failed with this error message. No further writes will be made.
     Failed(String),
 }
 
-/// Handle of the task that writes the Raft log and the snapshots to disk.
+/// Handle for sending work to the background task that writes the Raft log and snapshots to disk.
 ///
-/// The channels are unbounded, because the Raft node itself limits its pending writes
-/// ([`crate::limits::RAFT_UNSYNCED_WRITES_MAX`]) and saves one snapshot at a time.
+/// The work queue needs no size limit. The Raft node already limits its pending writes
+/// ([`crate::limits::RAFT_UNSYNCED_WRITES_MAX`]), and saves only one snapshot at a time.
 pub(super) struct DiskTask {
     pub work_sender: mpsc::UnboundedSender<DiskWork>,
     pub events: mpsc::UnboundedReceiver<DiskEvent>,
@@ -82,7 +82,7 @@ struct Worker<D> {
     background: BackgroundJobs,
 }
 
-/// Jobs that run while the disk task writes log entries, such as saving a snapshot.
+/// Slow disk jobs, such as saving a snapshot, that run in parallel with writes to the Raft log.
 struct BackgroundJobs {
     /// Channel on which each job reports its result.
     result_sender: mpsc::UnboundedSender<Result<JobResult, String>>,
@@ -204,10 +204,10 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
         });
     }
 
-    /// Handles the end of a background job.
+    /// Handles the result of a background job that has written a snapshot or an empty log file.
     fn handle_job_result(&mut self, result: Result<JobResult, String>) -> Result<(), String> {
-        // A background job writes a file directly to the disk, bypassing the storage. The storage
-        // must therefore adopt the finished file before it can use it.
+        // The job has created its file without involving `storage`, which manages our files. So we
+        // now let `storage` adopt the file.
         let storage = self.storage.get();
         match result? {
             JobResult::SnapshotSaved(saved) => {
@@ -272,7 +272,8 @@ fn pop_merged_work(queue: &mut VecDeque<DiskWork>) -> Option<DiskWork> {
     Some(DiskWork::Write(merged))
 }
 
-/// Makes a received snapshot and log entries durable, in this order.
+/// Writes Raft log entries and syncs them to disk. If `write` also contains a snapshot from the
+/// leader, the snapshot is saved first.
 fn write_durably<D: Disk>(
     storage: &mut Storage<D>,
     write: &DiskWrite,

@@ -9,8 +9,8 @@ use crate::node::membership::{JoinRejection, JoinRequest, JoinResponse, Proposed
 use crate::raft::{Body, Envelope, Hello, Member, Now, Request};
 
 impl RunningMember {
-    /// Proposes the next membership change if this node is the leader. Otherwise sends a join
-    /// request if needed.
+    /// Runs the periodic membership work. A leader proposes the next membership change, and a node
+    /// that is not a voter yet asks the leader to let it join.
     pub(super) fn manage_membership(&mut self, now: Now) {
         // The membership controller decides what to do, and we carry out its actions.
         let actions = {
@@ -42,7 +42,8 @@ impl RunningMember {
         self.node.handle_request(id, Request::Change(changes), deadline_ms, now);
     }
 
-    /// Responds with this node's cluster id to a node that is looking for a cluster to join.
+    /// Handles a hello: the message with which a new node looks for a cluster. We respond with the
+    /// id of our cluster.
     pub(super) fn handle_hello(&mut self, hello: Hello, now: Now) {
         // A hello that names a cluster is already a response, so do not respond again.
         let is_response = hello.cluster.is_some();

@@ -63,7 +63,7 @@ pub(super) struct Driver {
     pub random: RandomNumbers,
     /// Nodes that gossip has discovered. None until gossip has started.
     pub gossip: watch::Receiver<Option<GossipView>>,
-    /// Members of the cluster, for the tasks that accept connections and for the CRDT replicas.
+    /// Channel that publishes the cluster's current members to the other tasks of this node.
     pub members: watch::Sender<ClusterMembers>,
 }
 
@@ -84,7 +84,7 @@ struct RunningMember {
 
 /// Event that wakes the main loop of a member.
 enum Event<'a> {
-    /// Report of the disk task, or None if the task has ended.
+    /// The task that writes to disk has sent a notification. None means that the task has ended.
     Disk(Option<DiskEvent>),
     Tick,
     /// Batch of messages and requests that the node has received.
@@ -103,10 +103,11 @@ impl Driver {
         Member { id: self.identity.id, name: self.options.name.clone(), address }
     }
 
-    /// Runs the node until it is stopped or fails, then publishes the reason.
+    /// Runs the node until it is stopped or fails. Afterwards, the node's handles can read why it
+    /// has stopped.
     ///
     /// # Errors
-    /// Returns the reason for a failure.
+    /// Returns an error message if the node has failed, for example because of a broken disk.
     pub async fn run<D: SharedDisk + Send + 'static>(
         self,
         storage: Storage<D>,
@@ -178,15 +179,15 @@ impl RunningMember {
         recovered: Recovered,
         join_address: Option<String>,
     ) -> Result<Self, String> {
-        // The driver is the node's main task. It runs a Raft node, which we create from the state
-        // that was recovered from disk.
+        // Create the Raft node from the state that was recovered from disk. `driver` provides the
+        // node's options, identity and clocks.
         let Driver { options, identity, random, metrics, .. } = &driver;
         let node =
             raft::Node::new(identity, options.raft.clone(), recovered, random.seed, driver.now())
                 .map_err(|error| error.to_string())?;
 
-        // A connection counts as dead if a member leaves our messages unanswered for too long. The
-        // detector measures that time in Raft ticks.
+        // We consider a connection dead if a member leaves our messages unanswered for too long. We
+        // measure that time in Raft ticks, so convert the timeout.
         let connection_timeout_ms = options.connection_timeout().as_millis() as u64;
         let connection_timeout_ticks = connection_timeout_ms.div_ceil(options.raft.tick_ms);
 
@@ -266,7 +267,7 @@ impl RunningMember {
         self.manage_membership(now);
     }
 
-    /// Closes the connections to members that have stopped responding.
+    /// Forces a reconnect to each member that has stopped responding.
     fn reconnect_to_silent_members(&mut self, now: Now) {
         // A connection can die without an error, for example if a firewall drops its packets. So if
         // a member stops responding, we reconnect: we close the connection here, and the next
@@ -317,10 +318,11 @@ impl RunningMember {
         }
     }
 
-    /// Passes inputs to the Raft node: messages one by one, then all requests together.
+    /// Passes a batch of received messages and client requests to the Raft node.
     fn handle_inputs(&mut self, inputs: impl IntoIterator<Item = Input>) {
         let now = self.driver.now();
-        // Requests that arrive together share one disk write and one round of messages.
+        // We collect the requests and submit them together at the end, so that they share one disk
+        // write and one round of messages.
         let mut requests = Vec::new();
         for input in inputs {
             match input {

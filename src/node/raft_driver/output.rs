@@ -15,7 +15,7 @@ use crate::node::replica_driver::ClusterMembers;
 use crate::raft::{Envelope, RaftId, StateChange};
 
 impl RunningMember {
-    /// Carries out all output of the Raft node: disk writes, messages, snapshots and responses.
+    /// Does the work that the Raft node has queued: disk writes, messages, snapshots and responses.
     pub(super) fn process_output(&mut self) {
         // Queue the disk writes, and send the messages without waiting for the disk. This is safe:
         // if a message depends on a write, the node hands it out only after that write is durable.
@@ -69,7 +69,7 @@ impl RunningMember {
         info!(target: SNAPSHOT, node, %to, name, "a member has received a snapshot");
     }
 
-    /// Reports an applied log entry or an installed snapshot to the metrics and to a simulator.
+    /// Updates the metrics after the state machine has applied a log entry or installed a snapshot.
     fn report_state_change(&mut self, change: &StateChange) {
         match change {
             StateChange::Applied(_) => self.driver.metrics.applied.add(1),
@@ -107,7 +107,8 @@ impl RunningMember {
         self.driver.published.send_replace(self.current_state());
     }
 
-    /// Gives readers a final copy of the state machine, together with the reason why the node has stopped.
+    /// Publishes the final state of a stopping node to its handles: a copy of the state machine,
+    /// and the reason for the stop.
     pub(super) fn publish_final_state(&self, why: String) {
         let state = PublishedState { stopped: Some(why), ..self.current_state() };
         self.driver.published.send_replace(state);

@@ -15,13 +15,12 @@ impl RunningMember {
             crdt: None,
         };
 
-        // The cluster refuses to take its time from a wrong clock: one that is far from the clocks
-        // of most voters. A node with such a clock may not lead.
-        let is_clock_refused = self.node.is_clock_wrong(now);
         DetailedStatus {
             status,
             clock_offsets_ms: self.node.clock_offsets(now),
-            is_clock_refused,
+            // A clock is wrong if it is far from most voters' clocks. The cluster refuses to use
+            // such a clock, so this node may not become leader.
+            is_clock_refused: self.node.is_clock_wrong(now),
             log_bytes: self.node.log().bytes(),
         }
     }
@@ -34,20 +33,23 @@ impl RunningMember {
         // It also shows what blocks the next membership change, such as a learner that lags.
         let gossip = self.driver.gossip.borrow();
         let member_states = self.membership.member_states(node, gossip.as_ref(), now);
-        let blockers = self.membership.describe_what_blocks_changes(node, gossip.as_ref(), now);
+        let what_blocks_changes =
+            self.membership.describe_what_blocks_changes(node, gossip.as_ref(), now);
 
+        let key_count = state_machine.len();
         MemberStatus {
             cluster: self.driver.identity.cluster.expect("a member has a cluster"),
             raft: node.status(),
             members: node.members().clone(),
+            // A hash of the data in the state machine, by which members can be compared.
             digest: format!("{:032x}", state_machine.digest().0),
             revision: state_machine.revision(),
-            entries: state_machine.len(),
+            entries: key_count,
             wall_ms: now.wall.0,
             // The state machine's own clock: the greatest timestamp of the applied log entries.
             log_time_ms: state_machine.log_time().0,
             standings: member_states,
-            waits_for: blockers,
+            waits_for: what_blocks_changes,
         }
     }
 }

@@ -32,9 +32,9 @@ use crate::storage::{
 pub(super) enum DiskCommand {
     /// Overwrites the saved metadata of the replicas.
     SaveMetadata(ReplicaMetadata),
-    /// Starts a new log with a snapshot of the replica. Any old log is discarded.
+    /// Discards any old log, and saves a snapshot of the CRDT replica as the base of a new log.
     StartLog(Box<SnapshotSource>),
-    /// Appends an entry with changes of the replica to the log.
+    /// Appends one record (a batch of the CRDT replica's changes) to the on-disk log.
     AppendRecord(StoredEntry),
     /// Replaces the whole log with a snapshot of the replica's newest state.
     ReplaceLog(Box<SnapshotSource>),
@@ -45,12 +45,14 @@ pub(super) enum DiskCommand {
 /// Copy of a CRDT replica, to be written to disk as a snapshot.
 pub(super) struct SnapshotSource {
     pub replica: Replica,
-    /// Offset between the numbers of the replica's change records and their indexes in the on-disk log.
+    /// Number to add to a record's sequence number to get its index in the on-disk log.
+    ///
+    /// A record is a batch of the replica's changes. With a base of 100, record 3 is at index 103.
     pub log_base_index: u64,
 }
 
 impl SnapshotSource {
-    /// Encodes the replica with all of its changes, even those that are not in the log yet.
+    /// Encodes a snapshot of the CRDT replica. It includes changes that are not on disk yet.
     fn encode_newest_state(&self) -> (SnapshotMeta, Bytes) {
         // The replica numbers its batches of changes, called records. The last record in the
         // snapshot determines the snapshot's position in the log.
@@ -59,15 +61,16 @@ impl SnapshotSource {
         (self.snapshot_meta(last_record), content)
     }
 
-    /// Encodes the replica with only those changes that are already on disk in the log.
+    /// Encodes a snapshot of the CRDT replica. It omits changes that are not on disk yet.
     fn encode_logged_state(&self) -> (SnapshotMeta, Bytes) {
         let (last_record, content) = self.replica.snapshot();
         (self.snapshot_meta(last_record), content)
     }
 
-    /// Returns the log position (index and term) of a snapshot that ends with the given log record.
+    /// Returns the metadata for a snapshot that includes all log records up to `last_record`.
     fn snapshot_meta(&self, last_record: u64) -> SnapshotMeta {
-        // The log has Raft's format, and stores the replica's incarnation as the term.
+        // We reuse Raft's log format, but have no terms. The term field instead holds the replica's
+        // incarnation, a number that grows each time the replica may have lost data.
         let term = self.replica.author().incarnation.0;
         SnapshotMeta { index: self.log_base_index + last_record, term }
     }
@@ -77,13 +80,13 @@ impl SnapshotSource {
 pub(super) enum DiskEvent {
     /// The metadata of the CRDT replicas has been synced to disk.
     MetadataSaved(ReplicaMetadata),
-    /// A new log has been saved, beginning with a snapshot of `snapshot_bytes` bytes.
+    /// A new, empty log is on disk. It builds on a snapshot whose size is `snapshot_bytes`.
     LogStarted { snapshot_bytes: u64 },
-    /// The log has been synced to disk up to `last_index`.
+    /// All log records up to the index `last_index` have been saved and synced to disk.
     RecordsSaved { last_index: u64 },
     /// A snapshot has been saved. `bytes` is its size.
     SnapshotSaved { bytes: u64 },
-    /// An operation has failed, with this reason. The task does nothing more.
+    /// A disk operation has failed with this error message. No further writes will be made.
     Failed(String),
 }
 
@@ -102,7 +105,9 @@ struct SavedSnapshot {
 }
 
 impl DiskTask {
-    /// Starts the background task that writes to the disk. `metadata` is the saved metadata.
+    /// Starts the background task that writes the CRDT replicas to disk.
+    ///
+    /// `metadata` must be the replica metadata that `storage` currently contains.
     pub fn spawn<D: SharedDisk + Send + 'static>(
         storage: Storage<D>,
         metadata: ReplicaMetadata,
@@ -218,7 +223,10 @@ impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
         }
     }
 
-    /// Executes the next queued disk command. Consecutive commands share one write where possible.
+    /// Executes the next queued disk command.
+    ///
+    /// Consecutive log appends are merged into one disk write, and so are consecutive metadata
+    /// updates.
     async fn execute_next(&mut self, backlog: &mut VecDeque<DiskCommand>) -> Result<(), String> {
         let Some(command) = backlog.pop_front() else { return Ok(()) };
         match command {
@@ -257,10 +265,12 @@ impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
         Ok(())
     }
 
-    /// Replaces the whole log with a snapshot, and reports all writes in the snapshot as durable.
+    /// Replaces the CRDT replica's whole log with a snapshot, and notifies the replica's task that
+    /// its changes are on disk.
     async fn replace_log(&mut self, source: Box<SnapshotSource>) -> Result<(), String> {
-        // Wait for a snapshot in progress, so that the older snapshot is not saved after the newer
-        // one.
+        // We're about to save a new snapshot, but a background job may still be saving an older
+        // one. That job must not finish after us, so we wait for it and complete it as usual, by
+        // compacting the log.
         if self.snapshot_job.is_some() {
             let older_snapshot = wait_for_snapshot_job(&mut self.snapshot_job).await?;
             self.compact_log(older_snapshot).await?;
@@ -317,7 +327,7 @@ impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
         Ok(())
     }
 
-    /// Ends the worker after a disk operation has failed.
+    /// Records a disk failure on the disk, if still possible, and reports it to the replicas' task.
     async fn record_and_report_failure(self, reason: String) {
         // Try to mark the disk as failed, so that the next start knows that data may be missing.
         // We can't if a panic has destroyed the storage, or if the disk rejects this write too.
@@ -356,10 +366,10 @@ async fn wait_for_snapshot_job(running: &mut Option<SnapshotJob>) -> Result<Save
     result.map_err(|error| error.to_string())?
 }
 
-/// Wraps an encoded batch of the replica's changes in a log entry.
+/// Wraps an encoded batch of the CRDT replica's changes in an entry for the on-disk log.
 pub(super) fn log_entry(index: u64, replica: &Replica, data: Bytes) -> StoredEntry {
-    // The log has Raft's format. The term holds the replica's incarnation; kind and context are
-    // unused.
+    // We reuse Raft's log format, but need no kind, context or term. The term field instead holds
+    // the replica's incarnation, a number that grows each time the replica may have lost data.
     let Incarnation(incarnation) = replica.author().incarnation;
     StoredEntry { index, term: incarnation, kind: 0, context: Bytes::new(), data }
 }

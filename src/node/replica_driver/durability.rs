@@ -31,38 +31,43 @@ use crate::protocol::DurabilityConflict;
 #[cfg(test)]
 mod tests;
 
-/// The members' settings for which CRDT namespaces are stored on disk (durable) or only in memory.
+/// Inputs for deciding whether each CRDT namespace is stored on disk (durable) or only in memory
+/// (volatile). The main input is what each member has configured.
 #[derive(Debug)]
 pub(super) struct MemberSettings<'a> {
     pub own_id: MemberId,
-    /// CRDT namespaces in this node's configuration, each durable or volatile.
+    /// This node's configured setting for each CRDT namespace (keyspace): durable or volatile.
     pub own_settings: &'a BTreeMap<Keyspace, ReplicaKind>,
     /// Namespace settings (durable or volatile) received from each of the other members.
     pub other_settings: BTreeMap<MemberId, &'a [PackedSetting]>,
-    /// Number of other members from which this node has received no namespace settings since it started.
-    pub unheard_members: usize,
-    /// This node's saved decisions on which CRDT namespaces are stored on disk.
-    pub earlier_decisions: &'a BTreeSet<PackedSetting>,
-    /// True if this node has joined an existing cluster, and has not yet received every member's
-    /// settings.
+    /// Number of members that have not yet sent us which of their CRDT namespaces are durable.
     ///
-    /// A newcomer defers to the other members, because they may already have data.
+    /// The count starts over when this node restarts.
+    pub unheard_members: usize,
+    /// Storage mode (on disk or in memory) that this node has previously chosen for each namespace.
+    pub earlier_decisions: &'a BTreeSet<PackedSetting>,
+    /// True if this node has joined an existing cluster, and has not heard from every member yet.
+    ///
+    /// The other members may already have data. A newcomer therefore follows their choice of
+    /// storing a namespace on disk or in memory.
     pub is_newcomer: bool,
 }
 
-/// The decision for each CRDT namespace: stored on disk (durable) or only in memory (volatile).
+/// Records for each CRDT namespace whether the cluster stores it on disk or only in memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::node) struct DurabilityDecisions {
     by_namespace: BTreeMap<NameHash, Decision>,
 }
 
-/// Result of the majority vote on whether one CRDT namespace is durable or volatile.
+/// Decision to store one CRDT namespace on disk (durable) or only in memory (volatile).
+///
+/// Each member's configuration counts as one vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Decision {
     votes: Votes,
-    /// The replica that stores the namespace.
+    /// Chosen way to store the data: on disk (durable) or only in memory (volatile).
     chosen_kind: ReplicaKind,
-    /// True if this node saves the decision to disk, so that it still applies after a restart.
+    /// True if the choice between disk and memory is saved, so that it survives a restart.
     is_saved: bool,
 }
 
@@ -70,9 +75,10 @@ struct Decision {
 type Votes = BTreeMap<MemberId, ReplicaKind>;
 
 impl MemberSettings<'_> {
-    /// Decides by majority vote whether each CRDT namespace is durable or volatile.
+    /// Decides whether each CRDT namespace is stored on disk or only in memory. Each member's
+    /// configuration counts as one vote, and the majority wins.
     ///
-    /// A tie keeps the earlier decision, so that existing data stays accessible.
+    /// A tie keeps the earlier decision, because switching would hide the data stored so far.
     pub fn decide_by_majority(&self) -> DurabilityDecisions {
         let mut by_namespace = BTreeMap::new();
         for (name_hash, votes) in self.votes_by_namespace() {
@@ -83,58 +89,61 @@ impl MemberSettings<'_> {
         DurabilityDecisions { by_namespace }
     }
 
-    /// Returns the votes of all members, for each namespace that this node decides on.
+    /// Collects for each CRDT namespace which members want it on disk, and which want it in memory.
     fn votes_by_namespace(&self) -> BTreeMap<NameHash, Votes> {
-        // Each member publishes one vote for each of its namespaces: durable or volatile.
-        let own_votes = published_settings(self.own_settings);
-        let mut votes_by_member = self.other_settings.clone();
-        votes_by_member.insert(self.own_id, &own_votes);
+        // Each member publishes a setting for each of its namespaces: durable or volatile. A
+        // setting counts as that member's vote. We regroup the settings by namespace.
+        let own_settings = published_settings(self.own_settings);
+        let mut settings_by_member = self.other_settings.clone();
+        settings_by_member.insert(self.own_id, &own_settings);
 
         let mut votes_by_namespace: BTreeMap<NameHash, Votes> = BTreeMap::new();
-        for (member, packed_votes) in votes_by_member {
-            for packed_vote in packed_votes {
-                let (name_hash, vote) = unpack(*packed_vote);
+        for (member, settings) in settings_by_member {
+            for setting in settings {
+                let (name_hash, vote) = unpack(*setting);
                 votes_by_namespace.entry(name_hash).or_default().insert(member, vote);
             }
         }
 
-        // If we have very many namespaces, we can't publish a vote for each. We don't decide on a
-        // namespace of ours without our own vote, so we discard the others' votes on it too.
+        // We can publish only a limited number of settings. For any further namespaces of ours, our
+        // own vote is missing above. We leave those namespaces out, so they stay undecided.
         for namespace in unpublished_namespaces(self.own_settings) {
             votes_by_namespace.remove(&hash_name(namespace.as_str()));
         }
         votes_by_namespace
     }
 
-    /// Decides whether one CRDT namespace is durable or volatile.
+    /// Decides whether one CRDT namespace is stored on disk (durable) or only in memory (volatile).
     ///
-    /// Returns None if there is no clear majority for a namespace that only other members use.
+    /// May return None, for "undecided", but only if this node does not use the namespace itself.
     fn decide_namespace(&self, name_hash: NameHash, votes: Votes) -> Option<Decision> {
-        // Each member that has configured the namespace votes for durable or volatile. There is
-        // only a winner if the members that we haven't heard from could not overturn the majority.
+        // Each member that has configured the namespace votes for durable or volatile. To win, a
+        // side must lead by more votes than there are members that we haven't heard from.
         let winner = majority(&votes, self.unheard_members);
 
-        let have_we_configured_it = votes.contains_key(&self.own_id);
+        let do_we_use_namespace = votes.contains_key(&self.own_id);
         match winner {
-            // We save decisions on our own namespaces, so that they still apply after a restart.
-            Some(kind) if have_we_configured_it => Some(Decision::saved(kind, votes)),
+            // If we use the namespace, we save the decision, so that it survives a restart.
+            Some(kind) if do_we_use_namespace => Some(Decision::saved(kind, votes)),
             Some(kind) => Some(Decision::unsaved(kind, votes)),
 
-            // Our own namespaces need a decision even without a winner, while others can wait.
-            None if have_we_configured_it => Some(self.decide_without_winner(name_hash, votes)),
+            // Without a winner, we still need a decision if we use the namespace. If we don't use
+            // it, the decision can wait.
+            None if do_we_use_namespace => Some(self.decide_without_winner(name_hash, votes)),
             None => None,
         }
     }
 
     fn decide_without_winner(&self, name_hash: NameHash, votes: Votes) -> Decision {
-        // The votes don't settle whether the durable or the volatile replica stores the namespace.
-        // If we've decided on a replica before, it may already have data, so we stay with it.
+        // The members vote on whether the durable or the volatile replica stores the namespace, but
+        // the vote is tied or still open. If we've chosen a replica before, it may already have
+        // data, so we stay with it.
         if let Some(kind) = self.earlier_decision(name_hash) {
             return Decision::saved(kind, votes);
         }
 
-        // The namespace is new to us, so we choose by the votes so far. More votes could change our
-        // choice, so we only save it to disk once we've heard from all members.
+        // The namespace is new to us, and we need some choice now, so we go with whichever side is
+        // ahead. Missing votes could change that, so we save it only if no votes are missing.
         let kind = self.replica_kind_for_new_namespace(&votes);
         if self.unheard_members == 0 {
             Decision::saved(kind, votes)
@@ -143,7 +152,8 @@ impl MemberSettings<'_> {
         }
     }
 
-    /// Returns whether this node last decided to keep a namespace on disk or in memory, or None if it is new.
+    /// Returns this node's earlier choice for a CRDT namespace: durable (on disk) or volatile (in
+    /// memory). Returns None if no choice was saved.
     fn earlier_decision(&self, name_hash: NameHash) -> Option<ReplicaKind> {
         let is_saved = |durability: &ReplicaKind| {
             self.earlier_decisions.contains(&pack(name_hash, *durability))
@@ -151,11 +161,11 @@ impl MemberSettings<'_> {
         [ReplicaKind::Durable, ReplicaKind::Volatile].into_iter().find(is_saved)
     }
 
-    /// Chooses the replica that stores a new namespace, from the votes known so far.
+    /// Chooses whether a new CRDT namespace is stored on disk (durable) or in memory (volatile).
     fn replica_kind_for_new_namespace(&self, votes: &Votes) -> ReplicaKind {
-        // The members vote on whether the durable or the volatile replica stores the namespace. If
-        // we've only just joined the cluster, the others may already have stored data. Our vote
-        // must not overrule where they keep that data, so we first count only their votes.
+        // Each member votes for the durable or the volatile replica. If we've only just joined the
+        // cluster, the other members may already have data in the replica that they voted for. So
+        // we follow their majority, without counting our own vote.
         if self.is_newcomer {
             let mut other_votes = votes.clone();
             other_votes.remove(&self.own_id);
@@ -164,21 +174,22 @@ impl MemberSettings<'_> {
             }
         }
 
-        // We're not a newcomer, or the others have no majority. So we count all votes, including
-        // ours. In a tie we choose the durable replica, as the safer one.
+        // Otherwise, we count all votes, including ours. A tie yields no majority, and we then
+        // choose the durable replica, because it doesn't lose data in a restart.
         majority_so_far(votes).unwrap_or(ReplicaKind::Durable)
     }
 }
 
-/// Returns the setting (on disk or in memory) that has the most votes so far, or None for a tie.
+/// Returns the storage mode (durable or volatile) that most of the members heard so far have voted
+/// for. Returns None for a tie.
 fn majority_so_far(votes: &Votes) -> Option<ReplicaKind> {
     let outstanding_votes = 0;
     majority(votes, outstanding_votes)
 }
 
-/// Returns the setting (on disk or in memory) that most members have configured for a namespace.
+/// Counts the members' votes on a namespace, and returns the winner: durable or volatile.
 ///
-/// Returns None in case of a tie, or if the outstanding votes could change the result.
+/// Returns None for a tie, or if the votes that have not arrived yet could change the result.
 fn majority(votes: &Votes, outstanding_votes: usize) -> Option<ReplicaKind> {
     let durable_votes = votes.values().filter(|vote| **vote == ReplicaKind::Durable).count();
     let volatile_votes = votes.len() - durable_votes;
@@ -192,12 +203,12 @@ fn majority(votes: &Votes, outstanding_votes: usize) -> Option<ReplicaKind> {
 }
 
 impl Decision {
-    /// Creates a decision that this node saves to disk.
+    /// Creates a decision on where to store a namespace. The decision survives a restart.
     const fn saved(chosen_kind: ReplicaKind, votes: Votes) -> Self {
         Self { votes, chosen_kind, is_saved: true }
     }
 
-    /// Creates a decision that this node forgets when it restarts.
+    /// Creates a decision on where to store a namespace. The decision is forgotten at a restart.
     const fn unsaved(chosen_kind: ReplicaKind, votes: Votes) -> Self {
         Self { votes, chosen_kind, is_saved: false }
     }
@@ -209,16 +220,18 @@ impl Decision {
 }
 
 impl DurabilityDecisions {
-    /// Returns the durability decisions that must survive a restart, encoded for the disk.
+    /// Encodes this node's choice (on disk or in memory) for each CRDT namespace, so that the
+    /// choices can be saved. Omits choices that need not survive a restart.
     pub fn decisions_to_save(&self) -> BTreeSet<PackedSetting> {
         let decisions = self.by_namespace.iter().filter(|(_, decision)| decision.is_saved);
         decisions.map(|(name_hash, decision)| pack(*name_hash, decision.chosen_kind)).collect()
     }
 
-    /// Checks that a request uses a namespace with the durability that the cluster has decided on.
+    /// Checks that a request agrees with the cluster on whether a namespace is stored on disk.
     ///
     /// # Errors
-    /// `INVALID` if the request uses a durable namespace as volatile, or vice versa.
+    /// Fails with `INVALID` if the request expects the namespace on disk but the cluster keeps it
+    /// only in memory, or vice versa.
     pub fn check(&self, requested: ReplicaKind, namespace: &str) -> Result<(), Error> {
         match self.decision_for(namespace) {
             Some(decision) if decision.chosen_kind != requested => {
@@ -228,8 +241,8 @@ impl DurabilityDecisions {
         }
     }
 
-    /// Returns the namespaces that this node is configured to keep on disk and other members in
-    /// memory, or vice versa.
+    /// Returns the CRDT namespaces for which this node and other members disagree on whether to
+    /// store the data on disk.
     pub fn conflicts(
         &self,
         own_votes: &BTreeMap<Keyspace, ReplicaKind>,
@@ -240,7 +253,8 @@ impl DurabilityDecisions {
         for (keyspace, &own_vote) in own_votes {
             let Some(decision) = self.decision_for(keyspace.as_str()) else { continue };
 
-            // It's a conflict if any member has voted differently, or the decision went against us.
+            // Usually, a conflict shows in the votes of other members. But a decision from before
+            // our restart can also go against us, even before we've received any opposing vote.
             let disagreeing_members = decision.members_voting_against(own_vote);
             let is_decided_against_us = decision.chosen_kind != own_vote;
             if is_decided_against_us || !disagreeing_members.is_empty() {
@@ -249,6 +263,7 @@ impl DurabilityDecisions {
                     keyspace: keyspace.clone(),
                     durable: have_we_voted_durable,
                     others: disagreeing_members,
+                    // If the decision is against us, we refuse requests for the keyspace.
                     is_refused: is_decided_against_us,
                 });
             }
@@ -261,7 +276,8 @@ impl DurabilityDecisions {
     }
 }
 
-/// Returns the error for a call that uses a volatile namespace as durable, or the other way round.
+/// Returns the error for a request that disagrees with the cluster on whether a namespace is stored
+/// on disk.
 fn wrong_durability_error(kind_in_cluster: ReplicaKind, namespace: &str) -> Error {
     // The caller treats a namespace as durable although the cluster keeps it volatile, or vice
     // versa. We quote both settings as a configuration file spells them.
@@ -273,8 +289,8 @@ fn wrong_durability_error(kind_in_cluster: ReplicaKind, namespace: &str) -> Erro
         "the namespace {namespace} has {cluster_setting} in this cluster, and {caller_setting} here"
     );
 
-    // The user must write the same setting into the configuration of every node. The command line
-    // has no such setting, and uses a prefix such as "crdt-durable:" before the name instead.
+    // Suggest a fix for both kinds of callers. A configuration file must use the cluster's setting.
+    // On the command line, a prefix before the namespace's name selects the setting.
     let prefixed_name = match kind_in_cluster {
         ReplicaKind::Durable => format!("crdt-durable:{namespace}"),
         ReplicaKind::Volatile => format!("crdt:{namespace}"),
@@ -282,6 +298,6 @@ fn wrong_durability_error(kind_in_cluster: ReplicaKind, namespace: &str) -> Erro
     let fix =
         format!("write the same in all configurations, and {prefixed_name} on the command line");
 
-    // Programs can recognize this error by its detail `reason=durable`, which names the setting.
+    // Add a machine-readable detail, so that programs can recognize this error.
     Error::invalid(format!("{problem}; {fix}")).with_detail("reason", "durable")
 }

@@ -19,14 +19,13 @@ const CLOCK_WARNING_INTERVAL_MS: u64 = 10_000;
 
 /// Logs events of the CRDT replicas and of gossip, for example that a node no longer responds.
 ///
-/// An event is a difference between the current status and the last observed one, which is stored
-/// here.
+/// It detects events by remembering the status and comparing it with the next status.
 #[derive(Debug)]
 pub(super) struct EventLogger {
     /// Name of this node.
     name: String,
     replicas: BTreeMap<ReplicaKind, ObservedReplica>,
-    /// Last observed liveness of each other node.
+    /// For each other node, whether it was up at the previous check.
     was_up: BTreeMap<MemberId, bool>,
     /// Number of writes that this node has rejected because clocks differ too much.
     clock_rejections: u64,
@@ -42,7 +41,8 @@ struct ObservedReplica {
     divergences: u64,
     /// Number of times that two different writes had the same version.
     version_collisions: u64,
-    /// Number of timestamps rejected as too far in the future.
+    /// Number of received writes that were ignored because their timestamps were too far in the
+    /// future.
     writes_from_future: u64,
 }
 
@@ -69,7 +69,8 @@ impl EventLogger {
         }
     }
 
-    /// Logs what has changed in the replicas and in gossip since the last call.
+    /// Logs what has happened since the last call: writes rejected because of clock skew, changes
+    /// in the status of the CRDT replicas, and peers that came up or went down.
     pub fn log_changes(&mut self, gossip: &Node, clock_rejections: u64, now: Now) {
         self.log_clock_rejections(clock_rejections, now);
         for kind in REPLICA_KINDS {
@@ -80,7 +81,8 @@ impl EventLogger {
         self.log_liveness_changes(gossip);
     }
 
-    /// Logs a rate-limited warning if further writes were rejected because of clock skew.
+    /// Warns if clock skew has caused writes to be rejected since the last warning. The warnings
+    /// are rate-limited.
     fn log_clock_rejections(&mut self, clock_rejections: u64, now: Now) {
         let has_new_rejections = clock_rejections > self.clock_rejections;
         if !has_new_rejections || now.monotonic_ms < self.next_clock_warning_ms {
@@ -91,8 +93,7 @@ impl EventLogger {
         self.clock_rejections = clock_rejections;
     }
 
-    /// Logs when a replica becomes ready to serve requests, and when one of its error counters
-    /// grows.
+    /// Writes a log message if a CRDT replica has just become ready, or has detected new errors.
     fn log_replica_changes(&mut self, kind: ReplicaKind, status: &Status) {
         // We detect changes by comparing the replica's status with the one from the previous call.
         let current = ObservedReplica::from_status(status);
@@ -115,7 +116,7 @@ impl EventLogger {
         );
     }
 
-    /// Logs each error counter of a replica that has grown.
+    /// Logs each kind of error that a CRDT replica has detected since the previous check.
     fn log_new_errors(
         &self,
         kind: ReplicaKind,
@@ -144,7 +145,7 @@ impl EventLogger {
         }
     }
 
-    /// Logs which other nodes have started or stopped to respond to gossip.
+    /// Logs each peer that has come up or gone down since the previous check.
     fn log_liveness_changes(&mut self, gossip: &Node) {
         let node = &self.name;
         let mut current = BTreeMap::new();

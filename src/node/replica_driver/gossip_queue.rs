@@ -14,7 +14,9 @@ use crate::limits::CRDT_INBOX_BYTES_MAX;
 /// Memory that a queued message needs in addition to its data, in bytes.
 const OVERHEAD_BYTES: usize = 256;
 
-/// Adds received gossip messages to their queue. Each connection has a clone.
+/// Sending end of the queue that carries incoming gossip messages to the CRDT replicas.
+///
+/// Each connection from another node has a clone.
 #[derive(Clone, Debug)]
 pub(in crate::node) struct GossipSender {
     sender: mpsc::UnboundedSender<Bytes>,

@@ -26,9 +26,11 @@ use crate::value::Encoded;
 #[derive(Clone)]
 pub struct CrdtHandle {
     pub(super) requests: mpsc::Sender<Request>,
-    /// Signal that stops the replicas. It works even if the request queue is full.
+    /// Signal that shuts down the background task of the CRDT replicas.
+    ///
+    /// It is separate from the `requests` channel, so that it works even if that channel is full.
     pub(super) close_signal: Arc<Notify>,
-    /// Queue for gossip messages of other nodes.
+    /// Queue that passes gossip messages received from other nodes to the CRDT replicas.
     pub(in crate::node) gossip: GossipSender,
     pub(super) published: watch::Receiver<PublishedReplicas>,
     pub(super) clock: Arc<dyn Clock>,
@@ -42,11 +44,13 @@ pub(super) enum Request {
     Status(oneshot::Sender<Box<CrdtStatus>>),
 }
 
-/// Copies of the CRDT replicas for readers. They are replaced after each change.
+/// Read-only copies of the CRDT replicas, from which client reads are served.
+///
+/// The task that owns the replicas publishes new copies after each change.
 #[derive(Clone, Debug, Default)]
 pub(in crate::node) struct PublishedReplicas {
     pub replicas: BTreeMap<ReplicaKind, Replica>,
-    /// The decision for each CRDT namespace: stored on disk (durable) or only in memory (volatile).
+    /// Records for each CRDT namespace whether the cluster stores it on disk or only in memory.
     pub durability: Arc<DurabilityDecisions>,
     /// Reason why the replicas have stopped. None while they run.
     pub stop_reason: Option<String>,
@@ -83,10 +87,10 @@ impl CrdtHandle {
         self.write(kind, key, WriteAction::Put(value, ttl), timeout).await
     }
 
-    /// Deletes a key, even if this node does not know it.
+    /// Deletes a key. The deletion is replicated even if this node's replica does not have the key.
     ///
     /// # Errors
-    /// The same as for [`CrdtHandle::put`].
+    /// Fails in the same cases as [`CrdtHandle::put`].
     pub async fn delete(
         &self,
         kind: ReplicaKind,
@@ -109,7 +113,8 @@ impl CrdtHandle {
         self.check_node_has_replicas().map_err(not_executed)?;
         let deadline = Instant::now() + time_limit;
 
-        // Send the write to the replica driver. The queue closes when the node stops.
+        // Queue the write for the background task that owns the replicas. The queue closes when the
+        // node stops.
         let (result_sender, result_receiver) = oneshot::channel();
         let request = Request::Write(Write { replica_kind: kind, key, action, result_sender });
         match timeout(time_limit, self.requests.send(request)).await {
@@ -130,22 +135,26 @@ impl CrdtHandle {
         match received {
             Ok(Ok(written)) => Ok(written),
             Ok(Err(rejection)) => Err(not_executed(rejection_error(rejection))),
-            Err(_driver_stopped) => Err(maybe_executed(stopped_error(&self.published.borrow()))),
+            Err(_task_stopped) => Err(maybe_executed(stopped_error(&self.published.borrow()))),
         }
     }
 
-    /// Returns a copy of the durable or the volatile replica, with all acknowledged writes.
+    /// Returns a copy of this node's durable or volatile CRDT replica, with all acknowledged
+    /// writes.
     ///
     /// # Errors
-    /// `UNAVAILABLE` before the replica has received the other nodes' data, after this node has
-    /// been removed from the cluster, and after it has stopped.
+    /// Fails with `UNAVAILABLE` in each of these cases:
+    /// - The replica has not received the other nodes' data yet.
+    /// - This node has been removed from the cluster.
+    /// - This node has stopped.
     pub async fn replica(&self, kind: ReplicaKind) -> Result<Replica> {
         self.with_replica(kind, Replica::clone)
     }
 
-    /// Reads from a replica without copying it. The errors are those of [`CrdtHandle::replica`].
+    /// Calls `read` on a CRDT replica, without copying the replica. Fails in the same cases as
+    /// [`CrdtHandle::replica`].
     ///
-    /// `read` must be quick, because the node cannot publish new writes while it runs.
+    /// `read` must be quick, because new writes cannot become visible until `read` returns.
     pub(crate) fn with_replica<T>(
         &self,
         kind: ReplicaKind,
@@ -168,11 +177,11 @@ impl CrdtHandle {
         Ok(read(replica))
     }
 
-    /// Checks that the cluster stores a namespace in the given kind of replica (durable or
-    /// volatile).
+    /// Checks that the caller agrees with the cluster on whether a CRDT namespace is stored on
+    /// disk.
     ///
     /// # Errors
-    /// `INVALID` if the cluster stores the namespace in the other kind.
+    /// Fails with `INVALID` if `kind` is durable but the namespace is volatile, or vice versa.
     pub(crate) fn check_durability(&self, kind: ReplicaKind, namespace: &str) -> Result<()> {
         self.published.borrow().durability.check(kind, namespace)
     }
@@ -216,7 +225,7 @@ impl CrdtHandle {
         while published.changed().await.is_ok() {}
     }
 
-    /// Returns an error if the node has no disk for CRDT replicas, and therefore no replicas.
+    /// Returns an error if the node was started without CRDT replicas.
     fn check_node_has_replicas(&self) -> Result<()> {
         if self.has_disk {
             return Ok(());
@@ -237,7 +246,7 @@ fn stopped_error(published: &PublishedReplicas) -> Error {
     Error::unavailable(format!("the node has stopped: {why}"))
 }
 
-/// Returns the error for a call that a replica rejects.
+/// Converts a CRDT replica's reason for rejecting a read or write into an error for the user.
 pub(crate) fn rejection_error(rejection: ReplicaRejection) -> Error {
     let (reason, message) = match rejection {
         ReplicaRejection::NotJoined => {

@@ -76,7 +76,7 @@ const REPLICA_KINDS: [ReplicaKind; 2] = [ReplicaKind::Volatile, ReplicaKind::Dur
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ClusterMembers {
     pub cluster: Option<ClusterId>,
-    /// Members, with an epoch that grows whenever a member is added or removed.
+    /// Ids of the members, with a version number that grows whenever a member is added or removed.
     pub list: MemberList,
     pub addresses: BTreeMap<MemberId, Arc<str>>,
 }
@@ -110,18 +110,18 @@ pub(super) struct Channels {
     requests: mpsc::Receiver<Request>,
     gossip_messages: GossipReceiver,
     close_signal: Arc<Notify>,
-    /// Copies of the replicas for readers.
+    /// Channel that publishes read-only copies of the CRDT replicas, to serve client reads.
     published: watch::Sender<PublishedReplicas>,
 }
 
-/// Opened disk of the CRDT replicas, with the running background task that writes to it.
+/// Access to the on-disk storage of the CRDT replicas. A background task does the writing.
 pub(super) struct ReplicaDisk {
     persister: Persister,
 }
 
 /// Creates the channels to the task that runs the CRDT replicas.
 ///
-/// Returns the handle for callers, and the channel ends for the task.
+/// Returns both sides: a handle for the callers, and the `Channels` for the task.
 pub(super) fn channels(options: &NodeOptions, has_disk: bool) -> (CrdtHandle, Channels) {
     let (request_sender, request_receiver) = mpsc::channel(CRDT_INBOX_MAX);
     let (gossip_sender, gossip_receiver) = gossip_queue::channel();

@@ -31,21 +31,24 @@ pub(super) struct Persister {
     pub metadata_on_disk: ReplicaMetadata,
     /// Newest metadata of the replicas. It was sent to the disk task, and may not be durable yet.
     newest_metadata: ReplicaMetadata,
-    /// Replica state that was read from disk at startup. None once the replica has taken it over.
+    /// State of the CRDT replica as read from disk at startup. None once the replica has started.
     recovered: Option<ReplayedLog>,
-    /// CRDT replica that cannot start until its new log file has been written to disk.
+    /// Holds the CRDT replica during its start, while a new log for it is being written to disk.
     starting_replica: Option<Replica>,
-    /// Offset between the numbers of the replica's change records and their indexes in the on-disk log.
+    /// Number to add to a record's sequence number to get its index in the on-disk log.
+    ///
+    /// A record is a batch of the replica's changes. With a base of 100, record 3 is at index 103.
     log_base_index: u64,
-    /// Number of the last record that was sent to the disk task.
+    /// Sequence number of the last record (batch of changes) that was queued for writing to disk.
     last_record_sent_to_disk: u64,
-    /// Number of the last record that is durable.
+    /// Sequence number of the last record (batch of changes) that has been synced to disk.
     last_durable_record: u64,
     /// Size of the last snapshot, in bytes.
     snapshot_bytes: u64,
     /// Size of the log records written since the last snapshot, in bytes.
     log_bytes: u64,
-    /// Number of log bytes that the snapshot being saved will replace. None if no snapshot is being saved.
+    /// Size of the log in bytes when the current snapshot began. None unless a snapshot is being
+    /// saved.
     log_bytes_at_snapshot_start: Option<u64>,
     /// Size in bytes that the log must reach before a snapshot replaces it.
     snapshot_threshold_bytes_min: u64,
@@ -65,8 +68,7 @@ impl Persister {
             newest_metadata: metadata_on_disk.clone(),
             metadata_on_disk,
 
-            // The replica's changes are saved as numbered records, each at the log index
-            // `log_base_index + record number`. `start_replica` sets these numbers as needed.
+            // These positions in the log of changes are placeholders until the replica starts.
             log_base_index: 0,
             last_record_sent_to_disk: 0,
             last_durable_record: 0,
@@ -77,14 +79,18 @@ impl Persister {
             log_bytes_at_snapshot_start: None,
             snapshot_threshold_bytes_min,
 
-            // `start_replica` will create the replica from what was recovered from disk.
+            // The replica starts later, from the state that was recovered from disk. Until then,
+            // there is no replica.
             recovered: Some(recovered),
             starting_replica: None,
         }
     }
 
-    /// Starts the durable replica. Returns None if it must wait for a new log, in which case
-    /// [`Persister::handle_log_started`] returns it later.
+    /// Starts the CRDT replica that is stored on disk, and returns it if it is ready at once.
+    ///
+    /// At the first start or after a disk failure, there is no usable log, so a new log must be
+    /// written first. This method then returns None, and [`Persister::handle_log_started`] returns
+    /// the replica later.
     pub fn start_replica(&mut self, options: StartOptions) -> Option<Replica> {
         let recovered = self.recovered.take().expect("the replica starts once");
 
@@ -100,7 +106,7 @@ impl Persister {
         None
     }
 
-    /// Restores the replica from an intact log, and continues that log.
+    /// Restores the CRDT replica from an intact log. New changes will be appended to the same log.
     fn resume_log(
         &mut self,
         options: StartOptions,
@@ -120,7 +126,7 @@ impl Persister {
         Replica::resume(options, saved_state)
     }
 
-    /// Starts a new log, beginning with a snapshot, for a replica that is new or may have lost data.
+    /// Creates a new on-disk log for a CRDT replica, at its first start or after a disk failure.
     fn start_new_log(
         &mut self,
         options: StartOptions,
@@ -134,16 +140,17 @@ impl Persister {
             None => begin_empty_replica(options),
         };
 
-        // A new log begins with a snapshot of the replica. We never reuse a log index, so the
-        // snapshot gets the first index after the old log.
+        // A new log begins with a snapshot of the replica, stored at the log's base index. We never
+        // reuse a log index, so we set the base index to the first index after the old log.
         self.log_base_index = old_last_index + 1;
         self.disk_task.send(DiskCommand::StartLog(self.copy_for_snapshot(&replica)));
 
-        // We hold the replica back until the disk task reports that the new log is on disk.
+        // The replica must not serve requests until the new log is on disk, so we keep it here.
         self.starting_replica = Some(replica);
     }
 
-    /// Handles the report that a new log is on disk. Returns the replica that has waited for it.
+    /// Finishes the start of the CRDT replica, now that its new log is on disk. Returns the
+    /// replica, which is ready to run.
     pub fn handle_log_started(&mut self, snapshot_bytes: u64) -> Replica {
         // So far, the new log consists only of the snapshot with which it begins.
         self.snapshot_bytes = snapshot_bytes;
@@ -154,7 +161,7 @@ impl Persister {
         self.take_starting_replica()
     }
 
-    /// Returns the replica that was held back until its new log was on disk.
+    /// Returns the CRDT replica that is being started. Call this only once its log is on disk.
     fn take_starting_replica(&mut self) -> Replica {
         let mut replica = self.starting_replica.take().expect("a replica waits for its new log");
 
@@ -191,8 +198,9 @@ impl Persister {
             return;
         }
 
-        // If we become a member of a cluster that already existed, we're a newcomer. The other
-        // members may already have data, so a newcomer follows their choice of where to store it.
+        // If this is our first list, and the cluster existed before it, we've just joined that
+        // cluster. We save this fact together with the list, so that we remember it after a
+        // restart.
         let is_becoming_member = !self.has_ever_been_member();
         if is_becoming_member && !is_list_of_new_cluster(member_list) {
             self.newest_metadata.is_newcomer = true;
@@ -202,30 +210,36 @@ impl Persister {
         self.save_metadata();
     }
 
-    /// Returns the saved durability (durable or volatile) of each CRDT namespace.
+    /// Returns this node's saved choice for each CRDT namespace: on disk or only in memory.
+    ///
+    /// Each choice is packed into one number, together with a hash of the namespace's name.
     pub const fn durability_decisions(&self) -> &BTreeSet<PackedSetting> {
         &self.newest_metadata.durability_decisions
     }
 
-    /// Returns true if this node has joined an existing cluster, and has not yet received every
-    /// member's namespace settings.
+    /// Returns true if this node has joined an existing cluster, and has not yet learned from every
+    /// member which CRDT namespaces that member stores on disk.
     pub const fn is_newcomer(&self) -> bool {
         self.newest_metadata.is_newcomer
     }
 
-    /// Saves the decisions on which namespaces are durable, and whether this node is a newcomer.
+    /// Saves this node's choice (on disk or only in memory) for each CRDT namespace.
+    ///
+    /// Once this node has heard from all members, also records that it is no longer new to the
+    /// cluster.
     pub fn save_decisions_and_newcomer_flag(
         &mut self,
         decisions: BTreeSet<PackedSetting>,
         has_heard_all_members: bool,
     ) {
-        // The decisions say for each namespace whether it is durable or volatile. We save them in
-        // the metadata, so that they still apply after a restart.
+        // Each decision states whether one namespace is durable or volatile, packed into a number.
+        // We save the decisions in the metadata, so that they still apply after a restart.
         let metadata = &mut self.newest_metadata;
         let have_decisions_changed = decisions != metadata.durability_decisions;
         metadata.durability_decisions = decisions;
 
-        // A node that joins a cluster is a newcomer until it has heard every member's settings.
+        // A newcomer has just joined the cluster, so it follows the other members' settings in
+        // these decisions. Once it has heard from all members, its own settings count too.
         let stops_being_newcomer = metadata.is_newcomer && has_heard_all_members;
         if stops_being_newcomer {
             metadata.is_newcomer = false;
@@ -237,18 +251,20 @@ impl Persister {
         }
     }
 
-    /// Reserves timestamps up to `limit` for future writes, by saving the limit to disk.
+    /// Saves a higher upper limit for the timestamps of this node's writes.
     ///
-    /// A restarted node continues at the saved limit, so no timestamp is used twice.
+    /// Writes only use timestamps below the saved limit. After a restart, the node's clock starts
+    /// at the limit, so no timestamp is used twice.
     pub fn raise_timestamp_limit(&mut self, limit: UnixMillis) {
         let metadata = &mut self.newest_metadata;
         metadata.reserved_until = metadata.reserved_until.max(limit);
         self.save_metadata();
     }
 
-    /// Releases reserved but unused timestamps at shutdown, by lowering the limit that is saved on disk.
+    /// Lowers the saved upper limit for the timestamps of this node's writes, at shutdown.
     ///
-    /// `limit` must be later than every timestamp used so far.
+    /// After a restart, the node's clock starts at the saved limit, so a lower limit avoids a jump
+    /// ahead. `limit` must be later than every timestamp used so far.
     pub fn lower_timestamp_limit(&mut self, limit: UnixMillis) {
         if limit < self.newest_metadata.reserved_until {
             self.newest_metadata.reserved_until = limit;
@@ -256,18 +272,21 @@ impl Persister {
         }
     }
 
-    /// Returns true while a changed upper limit for write timestamps is being saved to disk.
+    /// Returns true while a new value of `reserved_until` is being written to disk.
+    ///
+    /// That value is the upper limit for write timestamps, at which the clock resumes after a
+    /// restart.
     pub fn is_saving_timestamp_limit(&self) -> bool {
         self.newest_metadata.reserved_until != self.metadata_on_disk.reserved_until
     }
 
-    /// Returns true if another log record may be queued for the disk, because few enough are in flight.
+    /// Returns true if the disk queue has room for another log record.
     pub const fn accepts_record(&self) -> bool {
         self.last_record_sent_to_disk - self.last_durable_record < RECORDS_IN_FLIGHT_MAX
     }
 
-    /// Appends a record of changes to the log, or saves a snapshot instead if the record is very
-    /// large.
+    /// Saves a record (a batch of the CRDT replica's changes) to disk, normally by appending it to
+    /// the log.
     pub fn save_record(&mut self, record_number: u64, record: Bytes, replica: &Replica) {
         self.last_record_sent_to_disk = record_number;
 
@@ -294,7 +313,10 @@ impl Persister {
         self.disk_task.send(DiskCommand::ReplaceLog(self.copy_for_snapshot(replica)));
     }
 
-    /// Notes that the log is on disk up to `last_index`. Returns the number of the last saved change record.
+    /// Records that the log is on disk up to `last_index`.
+    ///
+    /// Each log entry holds a numbered batch of changes, called a record. Returns the sequence
+    /// number of the record at `last_index`.
     pub const fn handle_records_saved(&mut self, last_index: u64) -> u64 {
         self.last_durable_record = last_index - self.log_base_index;
         self.last_durable_record
@@ -309,9 +331,9 @@ impl Persister {
         }
     }
 
-    /// Handles the report that a snapshot of the durable replica is on disk.
+    /// Updates the tracked sizes of the snapshot and the log, after a new snapshot has been saved.
     ///
-    /// The log now contains only the records that were added while the snapshot was being saved.
+    /// The log now contains only the changes that were added while the snapshot was being saved.
     pub fn handle_snapshot_saved(&mut self, snapshot_bytes: u64) {
         self.snapshot_bytes = snapshot_bytes;
         self.log_bytes -= self.log_bytes_at_snapshot_start.take().unwrap_or(0);
@@ -334,14 +356,15 @@ impl Persister {
     }
 }
 
-/// Creates a replica without any data.
+/// Creates a CRDT replica without any data.
 pub(super) fn begin_empty_replica(options: StartOptions) -> Replica {
-    // Incarnations number the lives of a replica. Without saved state, no earlier life matters.
+    // A replica gets a new incarnation number each time it loses data. The previous number only
+    // matters for reusing saved state, and we have none.
     const NO_PREVIOUS_INCARNATION: Incarnation = Incarnation(0);
     Replica::begin(options, None, NO_PREVIOUS_INCARNATION)
 }
 
-/// Creates a replica from saved state that may lack some of its writes.
+/// Creates a CRDT replica from the state that survived a disk failure. Some writes may be missing.
 fn begin_replica_with_salvaged_state(options: StartOptions, state: SavedState) -> Replica {
     // Each time a replica may have lost data, it begins a new life, called an incarnation. It only
     // reuses state from its previous incarnation, and our disk never holds any older state.

@@ -33,30 +33,31 @@ use crate::storage::{Disk, Recovered, Storage, StorageError, StorageOptions};
 
 const FORMAT_VERSION: u8 = 2;
 
-/// State of a node's CRDT replicas that is saved apart from their keys and values.
+/// Metadata of a node's CRDT replicas. It is saved on disk, separately from the keys and values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::node) struct ReplicaMetadata {
     /// Id of the node to which the directory belongs.
     pub member: MemberId,
     /// Upper limit for the timestamps of this node's writes.
     ///
-    /// A restarted node continues at this limit, so no timestamp is used twice.
+    /// After a restart, the node's clock starts at this limit. All earlier timestamps lie below it,
+    /// so no timestamp is used twice.
     pub reserved_until: UnixMillis,
     /// True after a disk failure. The saved data may be incomplete, so the next start fetches data
     /// from other members.
     pub has_disk_failed: bool,
     /// Latest member list of the cluster.
     pub member_list: MemberList,
-    /// True if the node has joined an existing cluster, and has not yet received every member's
-    /// namespace settings.
+    /// True if the node has joined an existing cluster, and has not heard from every member yet.
     pub is_newcomer: bool,
-    /// The durability (durable or volatile) that applies to each of this node's CRDT namespaces.
+    /// Storage mode (on disk or in memory) of each CRDT namespace, packed into one number each.
     ///
-    /// It may differ from this node's configuration, because the majority of the members decides.
+    /// The mode is the one that most members have configured, so it may differ from this node's own
+    /// configuration.
     pub durability_decisions: BTreeSet<PackedSetting>,
 }
 
-/// Content of the directory of the CRDT replicas, as read at the start.
+/// Opened storage of the CRDT replicas, with the data that was read from it at startup.
 #[derive(Debug)]
 pub(super) struct OpenedDisk<D> {
     pub storage: Storage<D>,
@@ -169,7 +170,7 @@ pub(super) fn open<D: Disk>(
     own_id: MemberId,
     clock_skew_max_ms: u64,
 ) -> Result<OpenedDisk<D>> {
-    // `disk` is the replica directory, in which this node saves the data that it gossips.
+    // Open the directory in which this node saves its CRDT replicas.
     let opened = Storage::open(disk, options);
     let (storage, recovered) = opened.map_err(|error| storage_error(&error))?;
 
@@ -187,17 +188,18 @@ pub(super) fn open<D: Disk>(
         )));
     }
 
-    // Restore the durable replica from its last snapshot and the changes after it.
+    // Restore the replica's data by replaying its log: the last snapshot, and the later changes.
     let log = replay(recovered, own_id, clock_skew_max_ms).map_err(|error| unreadable(&error))?;
     Ok(OpenedDisk { storage, metadata, log })
 }
 
-/// Reads the durable replica and its metadata from a disk, whichever node the disk belongs to.
+/// Reads a saved CRDT replica and its metadata from a disk. Does not check which node owns the
+/// disk.
 ///
 /// Returns None if the replica was never saved.
 ///
 /// # Errors
-/// See [`open`].
+/// Fails if the data is damaged, has an unknown format, or cannot be read. See [`open`].
 pub(in crate::node) fn read_durable_replica<D: Disk>(
     disk: D,
     clock_skew_max_ms: u64,
@@ -210,9 +212,10 @@ pub(in crate::node) fn read_durable_replica<D: Disk>(
     Ok(log.saved_state.map(|saved_state| (metadata, saved_state)))
 }
 
-/// Decodes the replica metadata in recovered storage. Returns None if no metadata was ever saved.
+/// Decodes the CRDT replicas' metadata as read from disk. Returns None if none was ever saved.
 fn decode_metadata(recovered: &Recovered) -> Result<Option<ReplicaMetadata>> {
-    // The metadata is stored in the storage's slot for one small value, called its identity.
+    // The storage has one slot for a small value. The slot is named `identity` because Raft keeps
+    // the node's identity there, but we use it for the metadata.
     let Some(bytes) = recovered.identity.clone() else { return Ok(None) };
     let metadata = ReplicaMetadata::decode(bytes).map_err(|_| {
         Error::invalid(
@@ -226,7 +229,7 @@ fn unreadable(error: &DecodeError) -> Error {
     Error::internal(format!("cannot read the durable replica: {error}"))
 }
 
-/// Restores the durable replica from its snapshot and the records after it.
+/// Restores a CRDT replica from disk: decodes its snapshot, and applies the changes logged later.
 fn replay(
     recovered: Recovered,
     member: MemberId,
@@ -236,10 +239,11 @@ fn replay(
     let Some((meta, snapshot)) = recovered.snapshot else { return Ok(ReplayedLog::default()) };
     let mut saved_state = SavedState::decode(&snapshot, clock_skew_max_ms)?;
 
-    // Each time a replica may have lost data, it begins a new life, called an incarnation. We reuse
-    // Raft's log format, whose `term` field holds the number of the incarnation. We must not mix
-    // data from different members or incarnations.
+    // A replica gets a new incarnation number each time it may have lost data. Our log borrows
+    // Raft's format, and stores that number in the `term` field.
     let incarnation = Incarnation(meta.term);
+
+    // The snapshot must have been written by this member, in that incarnation.
     let snapshot_author = saved_state.author();
     if snapshot_author.member != member || snapshot_author.incarnation != incarnation {
         return Err(expected("a snapshot of this member's latest incarnation"));
@@ -261,16 +265,18 @@ fn replay(
     Ok(ReplayedLog { saved_state: Some(saved_state), last_index, snapshot_bytes, record_bytes })
 }
 
-/// Returns the error for a snapshot or record that is not the expected one.
+/// Returns a decoding error for saved data that belongs to another node or another log.
+///
+/// `what` describes the data that was expected instead.
 const fn expected(what: &'static str) -> DecodeError {
     // The data is wrong as a whole and not at a particular byte, so we point to its start.
     DecodeError { what, offset: 0 }
 }
 
-/// Saves a flag that the disk has failed, so that the next start treats the log as incomplete.
+/// Saves a flag that the disk has failed, so that the next start knows that data may be missing.
 ///
-/// This is best effort: a failed disk may reject this write too. The next start then uses all
-/// undamaged records.
+/// A failed disk may reject this write too. The next start then cannot know of the failure, and
+/// continues with whatever undamaged log records it finds.
 pub(super) fn mark_failed<D: Disk>(
     disk: D,
     options: StorageOptions,

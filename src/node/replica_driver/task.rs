@@ -32,36 +32,40 @@ use crate::crdt::MemberList;
 use crate::gossip::{Node, Peer, ReplicaKind};
 use crate::node::driver_inbox;
 
-/// Maximum number of client requests that the driver handles in one batch.
+/// Maximum number of client requests that the CRDT replicas handle in one batch.
 const REQUESTS_PER_BATCH_MAX: usize = 1_024;
-/// Maximum number of gossip messages that the driver handles in one batch.
+/// Maximum number of gossip messages that the CRDT replicas handle in one batch.
 const MESSAGES_PER_BATCH_MAX: usize = 64;
-/// Minimum time between two status reports (log events, and which peers are up), in milliseconds.
-const REPORT_INTERVAL_MS: u64 = 100;
-/// Time in milliseconds for which a stopping node stays up after its last write, to replicate that write.
+/// Minimum time between two status reports of the CRDT replicas, in milliseconds.
 ///
-/// The slowest case is a large value, which other nodes request after about 0.6 s.
+/// A report logs recent events, and informs the Raft task which peers are up.
+const REPORT_INTERVAL_MS: u64 = 100;
+/// Time in milliseconds for which a stopping node stays up after its last write, so that the write
+/// can reach other nodes.
+///
+/// Large values take longest. The node only announces them, and its peers fetch them about 0.6 s
+/// later.
 const SHUTDOWN_LINGER_MS: u64 = 1_500;
 
 /// Background task that runs gossip and the CRDT replicas of a node.
 pub(super) struct ReplicaDriver {
     context: Context,
     channels: Channels,
-    /// Owns the replicas, and exchanges their writes with other nodes.
+    /// State machine of the gossip protocol. It owns the CRDT replicas and syncs them with peers.
     gossip_node: Node,
     /// Saves the replicas to disk. None if the node runs without CRDT replicas.
     persister: Option<Persister>,
     /// Member list that the replicas use. None until they start.
     member_list_in_use: Option<MemberList>,
     writes: PendingWrites,
-    /// The decision for each CRDT namespace: stored on disk (durable) or only in memory (volatile).
+    /// Records for each CRDT namespace whether the cluster stores it on disk or only in memory.
     durability: Arc<DurabilityDecisions>,
     logger: EventLogger,
     /// Time at which gossip started, on the monotonic clock.
     started_ms: u64,
     /// Earliest time of the next status report, on the monotonic clock.
     next_status_report_ms: u64,
-    /// Time of the last write by a client of this node, on the monotonic clock.
+    /// Monotonic time at which a client last wrote to this node's CRDT replicas.
     last_write_ms: Option<u64>,
     /// Time at which the driver stops, on the monotonic clock. None until shutdown begins.
     shutdown_deadline_ms: Option<u64>,
@@ -75,9 +79,11 @@ impl ReplicaDriver {
         let me = Peer::new(context.own_id, context.start_number, &options.address(), metadata);
         Self {
             gossip_node: Node::new(me, context.seed),
-            persister,
+            persister, // Saves the replicas to disk.
             member_list_in_use: None,
+            // In a simulation, an observer is notified of each write.
             writes: PendingWrites::new(options.observer().cloned()),
+            // We haven't yet decided which namespaces are durable and which are volatile.
             durability: Arc::default(),
             logger: EventLogger::new(options.name.clone()),
             started_ms: context.monotonic_ms(),
@@ -89,11 +95,12 @@ impl ReplicaDriver {
         }
     }
 
-    /// Runs gossip and the CRDT replicas until the node is closed, the Raft driver has stopped, or
-    /// the disk fails.
+    /// Runs gossip and the CRDT replicas. Ends when the node closes, its Raft task stops, or the
+    /// disk fails.
     pub async fn run(mut self) {
-        // This task runs the node's CRDT replicas. A separate task, the Raft driver, must stop the
-        // whole node if the replicas fail. If we panic, the guard notifies the Raft driver.
+        // If the CRDT replicas fail, the Raft driver (another task) must stop the whole node. So we
+        // create a guard that notifies the Raft driver if we panic. `context.driver` is a weak
+        // sender to its inbox.
         let weak_raft_driver = self.context.driver.clone();
         let _panic_guard = PanicGuard(weak_raft_driver.clone());
         let result = self.run_event_loop().await;
@@ -173,7 +180,7 @@ impl ReplicaDriver {
         }
     }
 
-    /// Returns true if the driver can take another client request from its queue.
+    /// Returns true if the CRDT replicas can take another client request from their queue.
     fn accepts_requests(&self) -> bool {
         let is_shutting_down = self.shutdown_deadline_ms.is_some();
         // While writes are blocked, new writes would only pile up behind them.
@@ -211,22 +218,23 @@ impl ReplicaDriver {
         }
     }
 
-    /// Runs the gossip timers if they are due. Ticks missed during a pause are not made up for.
+    /// Runs the gossip timers if they are due. After a long pause, the timers fire only once.
     fn tick_if_due(&mut self, now: Now) {
         if self.gossip_node.due_ms() > now.monotonic_ms {
             return;
         }
         self.gossip_node.tick(now);
 
-        // While clients write, the node ticks up to 100 times per second. With thousands of known
-        // nodes, a report after each tick would take too long.
+        // We also log recent events and report which peers are up. That is slow with thousands of
+        // peers, and we may tick 100 times per second, so we limit how often we do it.
         if now.monotonic_ms >= self.next_status_report_ms {
             self.next_status_report_ms = now.monotonic_ms + REPORT_INTERVAL_MS;
             self.report_status(now);
         }
     }
 
-    /// Logs new events of the replicas, and reports to the Raft driver which nodes are up.
+    /// Logs status changes of the CRDT replicas, and informs the task that runs Raft which peers
+    /// are up.
     fn report_status(&mut self, now: Now) {
         self.logger.log_changes(&self.gossip_node, self.writes.clock_rejections, now);
         self.publish_peers(now);
@@ -237,7 +245,9 @@ impl ReplicaDriver {
         self.logger.log_new_conflicts(conflicts);
     }
 
-    /// Handles a report of the disk task. Returns the reason if the disk has failed.
+    /// Handles the notification that a background disk write has finished or failed.
+    ///
+    /// Returns an error message if the write has failed.
     fn handle_disk_event(&mut self, event: DiskEvent) -> Result<(), String> {
         // Our persister writes to disk in the background, and reports each finished write with an
         // event. We now do whatever had to wait for that write.
@@ -271,19 +281,20 @@ impl ReplicaDriver {
     }
 
     fn handle_metadata_saved(&mut self, metadata: ReplicaMetadata, now: Now) {
-        // Writes may only use timestamps that are reserved on disk, so that a restart never repeats
-        // one. The gossip node owns our replicas, so we pass the saved reservation to that node.
+        // The metadata holds an upper limit for write timestamps. Our clock resumes at the saved
+        // limit after a restart, so staying below it ensures that no timestamp repeats. The limit
+        // is now on disk, so the replicas may use timestamps up to it.
         self.gossip_node.reserve(metadata.reserved_until);
 
         // The metadata also holds the member list, which we may use now that it's on disk.
         self.persister_mut().metadata_on_disk = metadata;
         self.use_member_list_on_disk();
 
-        // Writes that were blocked for lack of a reserved timestamp may be able to proceed now.
+        // Writes that were blocked by the old timestamp limit may be able to proceed now.
         self.writes.retry_blocked_writes(&mut self.gossip_node, now);
     }
 
-    /// Stops accepting requests, and sets the time at which the driver stops.
+    /// Makes the CRDT replicas stop accepting requests, and schedules the end of their task.
     fn begin_shutdown(&mut self) {
         const IMMEDIATELY: u64 = 0;
 
@@ -304,8 +315,9 @@ impl ReplicaDriver {
         // We're shutting down, but each write that we've accepted should still get its result.
         self.process_output();
         while self.writes.has_unfinished_writes() {
-            // A write is blocked if its timestamp would exceed a limit that we keep on disk. Unless
-            // we're already saving a higher limit, the write would wait forever, so we reject it.
+            // Write timestamps must stay below a limit on disk, so that none repeats after a
+            // restart. A blocked write is waiting for a higher limit. If we aren't saving one, the
+            // write would wait forever, so we reject it.
             if self.writes.has_blocked_writes() && !self.is_saving_timestamp_limit() {
                 self.writes.reject_blocked_writes();
                 continue;
@@ -317,11 +329,11 @@ impl ReplicaDriver {
             self.process_output();
         }
 
-        // We had raised the limit in advance for future writes, which now won't come.
+        // After a restart, our clock resumes at the limit. No more writes will come, so we lower
+        // the limit to keep the clock from jumping ahead.
         self.lower_timestamp_limit_at_shutdown().await
     }
 
-    /// Saves the first unused timestamp as the limit, so that a restarted node continues there.
     async fn lower_timestamp_limit_at_shutdown(&mut self) -> Result<(), String> {
         // While running, we keep a limit on disk that is ahead of every timestamp we've used. After
         // a restart, our clock resumes at that limit, so it never repeats a timestamp.
@@ -343,7 +355,9 @@ impl ReplicaDriver {
         Ok(())
     }
 
-    /// Returns the time below which writes may use timestamps, or 0 if the node has no replicas.
+    /// Returns the saved upper limit for the timestamps of this node's writes.
+    ///
+    /// Returns 0 if the node has no CRDT replicas.
     fn timestamp_limit_on_disk(&self) -> UnixMillis {
         match &self.persister {
             Some(persister) => persister.metadata_on_disk.reserved_until,
@@ -364,8 +378,9 @@ impl ReplicaDriver {
     }
 }
 
-/// Stops the node if the background task of the CRDT replicas panics. Raft must not continue
-/// without them.
+/// Drop guard that stops the whole node if the background task of the CRDT replicas panics.
+///
+/// Otherwise, the node would remain a cluster member whose replicas never respond.
 struct PanicGuard(mpsc::WeakSender<driver_inbox::Input>);
 
 impl Drop for PanicGuard {

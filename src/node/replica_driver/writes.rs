@@ -19,7 +19,7 @@ use crate::kv::QualifiedKey;
 use crate::node::options::NodeObserver;
 use crate::value::Encoded;
 
-/// Write to a CRDT replica, with the channel for its result.
+/// A client's request to put or delete a key in a CRDT replica, with the channel for the result.
 pub(super) struct Write {
     pub replica_kind: ReplicaKind,
     pub key: QualifiedKey,
@@ -47,7 +47,10 @@ pub(super) type ResultSender = oneshot::Sender<Result<WriteResult, ReplicaReject
 /// Holds client writes from their arrival until their result is sent.
 #[derive(Default)]
 pub(super) struct PendingWrites {
-    /// Writes that wait for a timestamp, because the node must first reserve more timestamps on disk.
+    /// Writes that cannot execute yet, because the clock has reached the timestamp limit.
+    ///
+    /// Timestamps must stay below a limit that is saved on disk, so that none repeats after a
+    /// restart.
     blocked_writes: VecDeque<Write>,
     /// Executed writes that are not on disk yet, oldest first.
     waiting_for_disk: VecDeque<UnsyncedWrite>,
@@ -71,7 +74,7 @@ impl PendingWrites {
         Self { observer, ..Self::default() }
     }
 
-    /// Executes a write. If no timestamp is available for it yet, queues the write for a retry.
+    /// Executes a client's write on a CRDT replica, or queues it for a retry if it cannot run yet.
     pub fn execute(&mut self, write: Write, node: &mut gossip::Node, now: Now) {
         let has_caller_left = write.result_sender.is_closed();
         if has_caller_left {
@@ -81,13 +84,15 @@ impl PendingWrites {
         match self.apply_to_replica(&write, node, now) {
             Ok(result) => self.finish_when_durable(write.result_sender, result),
 
-            // We reserve timestamps on disk before we use them, so that a restart never repeats
-            // one. We've run out, so the write is blocked until we've reserved more.
+            // Timestamps must stay below a limit that is saved on disk, so that none repeats after
+            // a restart. `Unreserved` means that we've reached the limit, so the write must wait
+            // until a higher limit is saved.
             Err(ReplicaRejection::Clock(ClockRejection::Unreserved)) => {
                 self.blocked_writes.push_back(write);
             }
 
-            // Any other rejection is final. We count those due to clock skew, for monitoring.
+            // Any other rejection is final, so we queue it as the write's result. We count the
+            // rejections due to clock skew, for monitoring.
             Err(rejection) => {
                 if matches!(rejection, ReplicaRejection::Clock(ClockRejection::Ahead { .. })) {
                     self.clock_rejections += 1;
@@ -137,14 +142,18 @@ impl PendingWrites {
         Ok(result)
     }
 
-    /// Retries the writes that could not get a timestamp earlier.
+    /// Retries the blocked writes.
+    ///
+    /// A write is blocked while its timestamp would exceed the upper limit that is saved on disk.
     pub fn retry_blocked_writes(&mut self, node: &mut gossip::Node, now: Now) {
         for write in std::mem::take(&mut self.blocked_writes) {
             self.execute(write, node, now);
         }
     }
 
-    /// Rejects the writes that are still waiting for a timestamp when the node stops.
+    /// Rejects all writes that are still blocked, because the node is stopping.
+    ///
+    /// These writes have not been executed, so they have no effect.
     pub fn reject_blocked_writes(&mut self) {
         let no_timestamp = ReplicaRejection::Clock(ClockRejection::Unreserved);
         for write in std::mem::take(&mut self.blocked_writes) {
@@ -153,8 +162,8 @@ impl PendingWrites {
         self.respond();
     }
 
-    /// Marks the writes in all log records up to `last_record` as successful, now that they are on
-    /// disk.
+    /// Completes the writes that were waiting for the disk, now that the log is saved up to
+    /// `last_record`.
     pub fn handle_durable(&mut self, last_record: u64) {
         let is_durable = |write: &mut UnsyncedWrite| write.log_record <= last_record;
         while let Some(write) = self.waiting_for_disk.pop_front_if(is_durable) {
@@ -162,9 +171,10 @@ impl PendingWrites {
         }
     }
 
-    /// Sends the results of finished writes to their callers.
+    /// Sends the results of finished writes to their clients.
     ///
-    /// Readers must already see these writes, so that each caller can read its own write.
+    /// Call this only after the writes are visible to reads, so that a client can read its own
+    /// write.
     pub fn respond(&mut self) {
         for (result_sender, result) in self.finished.drain(..) {
             // The caller may have gone away.

@@ -5,8 +5,7 @@ use crate::limits::RAFT_MEMBERS_MAX;
 use crate::raft::RaftId;
 
 impl ClusterView<'_> {
-    /// Returns a message about all problems that delay membership changes, or None without
-    /// problems.
+    /// Describes for operators what is delaying membership changes. Returns None if nothing is.
     pub fn describe_what_blocks_changes(&self) -> Option<String> {
         let messages = [
             self.name_conflict_message(),
@@ -40,7 +39,8 @@ impl ClusterView<'_> {
         Some(format!("{name} is unreachable and loses its vote in {remaining_s} s"))
     }
 
-    /// Returns a message if a learner must catch up before it can fill a voter's vacancy.
+    /// Returns a status message if the cluster needs another voter, but a suitable learner must
+    /// first catch up with the log.
     fn lagging_learner_message(&self) -> Option<String> {
         // A lagging learner is only worth reporting if the cluster is waiting for another voter.
         let needs_another_voter = self.voters.len() < self.config.max_voters;
@@ -63,10 +63,10 @@ impl ClusterView<'_> {
         self.reachability.get(&id).is_some_and(|member| member.is_caught_up)
     }
 
-    /// Returns a status message if a learner has been unreachable for the failure timeout.
+    /// Returns a status message if a learner has been unreachable for too long.
     ///
-    /// Such a learner costs memory: CRDT stores keep deleted keys until every member has the
-    /// delete.
+    /// Such a learner costs memory on the other nodes. Their CRDT replicas must remember each
+    /// deleted key until all members have learned of the deletion.
     fn unreachable_learner_message(&self) -> Option<String> {
         let (id, _) = self.longest_unreachable(self.learners)?;
         if !self.exceeds_failure_timeout(id) {

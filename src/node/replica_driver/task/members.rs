@@ -24,19 +24,20 @@ impl ReplicaDriver {
         seeds.extend(members.addresses.values().map(Arc::clone));
         self.gossip_node.set_seeds(seeds);
 
-        // A node without a persister has no replicas, and only replicas need the member list.
+        // The rest is only for the CRDT replicas. A node that runs without them has no persister.
         let Some(persister) = &mut self.persister else { return };
 
-        // Save the list to disk, from where it reaches our replicas. We also save it if we've been
-        // removed from the cluster, because our replicas must learn of the removal.
+        // Save the member list. The replicas start using it once it is on disk. If we're not in the
+        // list, we either haven't joined yet or were removed. Our replicas must learn of a removal.
         let is_member = members.list.members.contains(&self.context.own_id);
-        if is_member || persister.has_ever_been_member() {
+        let was_removed = !is_member && persister.has_ever_been_member();
+        if is_member || was_removed {
             persister.save_member_list(&members.list);
         }
     }
 
-    /// Passes the saved member list to the replicas, and starts the replicas if they are not
-    /// running.
+    /// Passes the member list on disk to this node's two CRDT replicas (durable and volatile).
+    /// Starts them first if they are not running yet.
     pub(super) fn use_member_list_on_disk(&mut self) {
         // The replicas may only use a member list once it's on disk. If there is no such list, or
         // they already use it, we have nothing to do.
@@ -75,11 +76,12 @@ impl ReplicaDriver {
     fn start_options(&self, kind: ReplicaKind, members: &MemberList) -> StartOptions {
         StartOptions {
             member: self.context.own_id,
-            // This number grows with each start, so members can tell this run from earlier runs.
+            // The number of this start of the node. It lets members tell this run from earlier
+            // runs.
             number: self.context.start_number,
             members: members.clone(),
-            // Earlier runs have reserved the timestamps below this limit, and may have used them.
-            // The replica's clock resumes at the limit, so that no timestamp repeats.
+            // The time at which the replica's clock starts. Earlier runs only used timestamps below
+            // the limit on disk, so starting there ensures that no timestamp repeats.
             reserved: self.timestamp_limit_on_disk(),
             is_durable: kind == ReplicaKind::Durable,
             options: self.context.options.crdt,

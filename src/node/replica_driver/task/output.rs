@@ -17,13 +17,13 @@ const CLOCK_CHECK_TIMEOUT_MS: u64 = 3_000;
 
 /// Time without writes, in milliseconds, after which a node counts as idle.
 ///
-/// An idle node stops raising its timestamp limit, and so needs no disk access.
+/// A busy node regularly saves an upper limit for its write timestamps. An idle node skips these
+/// disk writes.
 const IDLE_AFTER_MS: u64 = 1_000;
 
 impl ReplicaDriver {
-    /// Carries out the pending work of the CRDT replicas: disk writes, gossip messages and responses.
-    ///
-    /// Changes become visible to readers before the responses are sent.
+    /// Does the pending work of the CRDT replicas: disk writes, gossip messages and client
+    /// responses.
     pub(super) fn process_output(&mut self) {
         self.raise_timestamp_limit_if_needed();
         self.save_records();
@@ -33,7 +33,8 @@ impl ReplicaDriver {
         self.writes.respond();
     }
 
-    /// Saves a higher timestamp limit before writes reach the current one.
+    /// Saves a higher upper limit for write timestamps to disk, before writes reach the current
+    /// limit.
     fn raise_timestamp_limit_if_needed(&mut self) {
         // Writes may only use timestamps below a limit that is saved on disk, so that a restart
         // never repeats a timestamp. While clients are writing, we raise the limit in advance.
@@ -47,18 +48,19 @@ impl ReplicaDriver {
             return;
         }
 
-        // Raising the limit reserves more timestamps. Our gossip node knows how far to reserve.
+        // Ask the gossip node, which owns the replicas and their clocks, for the new limit.
         let Some(persister) = &mut self.persister else { return };
         if let Some(new_limit) = self.gossip_node.wanted_reservation(now) {
             persister.raise_timestamp_limit(new_limit);
         } else {
-            // The limit is already high enough, or our clock is wrong. Either way, no new limit is
-            // coming, so writes that are blocked on the limit must not keep waiting for one.
+            // There is no new limit, because the current one is high enough or our clock is wrong.
+            // Blocked writes would wait for a new limit forever. So we retry them now, which lets
+            // them either succeed or fail with a clock error.
             self.writes.retry_blocked_writes(&mut self.gossip_node, now);
         }
     }
 
-    /// Returns true if no client has written recently, and no write is waiting for a timestamp.
+    /// Returns true if no client has written recently, and no earlier write is waiting to execute.
     fn is_idle(&self, now: Now) -> bool {
         let has_recent_write =
             self.last_write_ms.is_some_and(|write_ms| now.monotonic_ms < write_ms + IDLE_AFTER_MS);
@@ -72,7 +74,7 @@ impl ReplicaDriver {
         !has_timed_out && !self.gossip_node.can_check_clock(now)
     }
 
-    /// Sends new changes of the durable replica to the disk task.
+    /// Queues the CRDT replica's new changes for writing to disk, in batches called records.
     fn save_records(&mut self) {
         // The gossip node owns our durable replica, which batches its changes into numbered
         // records. We hand the records to the persister, which saves them in a log on disk.
@@ -82,7 +84,8 @@ impl ReplicaDriver {
         while persister.accepts_record() {
             let Some((record_number, record)) = self.gossip_node.poll_record() else { break };
 
-            // If a record is huge, the persister saves a snapshot of the whole replica instead.
+            // We pass the replica too, because the persister may save a snapshot of the whole
+            // replica in place of a huge record.
             let Some(replica) = self.gossip_node.replica(ReplicaKind::Durable) else { break };
             persister.save_record(record_number, record, replica);
         }
@@ -104,7 +107,7 @@ impl ReplicaDriver {
         }
     }
 
-    /// Publishes copies of the replicas for readers.
+    /// Makes the latest state of the CRDT replicas visible to client reads, by publishing copies.
     fn publish_replicas(&mut self) {
         // The gossip node owns our two replicas (durable and volatile), and only this task can
         // access it. Readers get copies of the replicas, so that they never wait for this task.
@@ -120,7 +123,8 @@ impl ReplicaDriver {
             observer.replicas(self.context.own_id, self.member_list_in_use.as_ref(), &replicas);
         }
 
-        // Readers must also know which replica stores each namespace. `durability` tells them that.
+        // Publish the copies. We add the durability (durable or volatile) of each namespace, so
+        // that readers can check that they use the right replica.
         let durability = Arc::clone(&self.durability);
         self.channels.published.send_replace(PublishedReplicas {
             replicas,

@@ -20,21 +20,22 @@ impl ReplicaDriver {
         // The Raft driver uses gossip's view of the other nodes, for example to find failed ones.
         let mut nodes = BTreeMap::new();
         for known_peer in self.gossip_node.peers() {
-            nodes.insert(RaftId(known_peer.peer.id.0), status_for_raft_driver(known_peer));
+            let MemberId(id) = known_peer.peer.id;
+            nodes.insert(RaftId(id), status_for_raft_driver(known_peer));
         }
 
-        // Replace the published view. A view also says since when we've been watching the other
-        // nodes, so we carry that time over from the old view.
+        // Replace the published view. A view also contains the time at which the first view was
+        // published, so we carry that time over.
         let view_sender = &self.context.gossip;
         view_sender.send_modify(|view| {
-            let watching_since_ms = view.as_ref().map_or(now.monotonic_ms, |old| old.since_ms);
-            *view = Some(GossipView { since_ms: watching_since_ms, nodes });
+            let first_published_ms = view.as_ref().map_or(now.monotonic_ms, |old| old.since_ms);
+            *view = Some(GossipView { since_ms: first_published_ms, nodes });
         });
     }
 
     /// Decides for each CRDT namespace whether its data is stored on disk, and saves the decision.
     ///
-    /// The setting that most members have configured applies.
+    /// If the members' configurations differ, the majority wins.
     pub(super) fn decide_durability(&mut self) {
         let Some(member_list) = &self.member_list_in_use else { return };
         let Some(persister) = &mut self.persister else { return };
@@ -54,7 +55,8 @@ impl ReplicaDriver {
             }
         }
 
-        // Count the settings as votes. Our own history only matters if no clear majority emerges.
+        // Count the settings as votes. Without a clear majority, we keep our earlier decision. If
+        // we have none and are a newcomer (we've just joined), we follow the other members.
         let settings = MemberSettings {
             own_id,
             own_settings: &self.context.options.namespaces,
@@ -65,7 +67,8 @@ impl ReplicaDriver {
         };
         let decisions = settings.decide_by_majority();
 
-        // Save the decisions, so that they still apply after a restart.
+        // Save the decisions, so that they still apply after a restart. Once we've heard from all
+        // members, the persister also clears our newcomer flag.
         let has_heard_all_members = unheard_members == 0;
         let decisions_to_save = decisions.decisions_to_save();
         persister.save_decisions_and_newcomer_flag(decisions_to_save, has_heard_all_members);
@@ -92,13 +95,17 @@ impl ReplicaDriver {
             .map(|peer| PeerStatus::from_peer(peer, now.monotonic_ms))
             .collect();
 
-        // The field names are public API, so they can't follow the terms that we use here.
+        // Report the namespaces that some members have configured as durable, and others not.
+        let durability_conflicts = self.durability.conflicts(&self.context.options.namespaces);
+
         CrdtStatus {
             spaces: replicas,
             sights: peers,
-            disputes: self.durability.conflicts(&self.context.options.namespaces),
+            disputes: durability_conflicts,
+            // Write timestamps up to this limit are reserved for this node's use.
             reserved: self.timestamp_limit_on_disk(),
             clock_refusals: self.writes.clock_rejections,
+            // Gossip messages that we couldn't decode, and those lost because our queue was full.
             malformed: self.gossip_node.malformed(),
             lost: self.channels.gossip_messages.dropped(),
         }
@@ -116,7 +123,9 @@ fn status_for_raft_driver(known_peer: &KnownPeer) -> GossipPeer {
     }
 }
 
-/// Returns the namespace settings that a member last published, even if it is down by now.
+/// Returns a member's last known choice (on disk or in memory) for each of its CRDT namespaces.
+///
+/// The member does not have to be up.
 fn last_heard_settings(view: Option<&GossipView>, member: MemberId) -> Option<&[PackedSetting]> {
     let peer = view?.nodes.get(&RaftId(member.0))?;
     Some(&peer.metadata.as_ref()?.namespaces)
