@@ -426,7 +426,7 @@ pub(super) struct HashedEntry<'a> {
     pub fields: Fields<'a>,
     /// Hash of the entry's key. It determines the entry's position in the Merkle trie.
     pub key_hash: u64,
-    /// Hash of the whole entry. It changes if the key, the timestamp or the value changes.
+    /// Hash of the entry's header. It changes if the key, the timestamp or the value changes.
     pub entry_hash: u128,
 }
 

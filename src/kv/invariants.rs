@@ -133,8 +133,9 @@ impl StateMachine {
         parent_id: SessionId,
         parent: &ClientSession,
     ) -> Validation {
-        // Any command may be sent within a client session, even the command that opens a new
-        // session. We call the existing session the parent. It must have been in use at that time.
+        // The state machine accepts any command within a client session, even the command that
+        // opens a new session. We call the existing session the parent. It must have been in use at
+        // that time.
         let is_during_parent = is_index_during_session(new_id.opened_at_index(), parent_id, parent);
 
         // Restoring a backup discards all sessions. A session from before the last restore

@@ -38,7 +38,7 @@ pub(super) struct RaftEvents {
     members: Option<BTreeMap<RaftId, ObservedMember>>,
     /// True if the cluster had already removed this node at the previous Raft tick.
     was_removed: bool,
-    /// True if this node's clock was too far from most members' clocks at the previous Raft tick.
+    /// True if this node's clock was too far from most voters' clocks at the previous Raft tick.
     was_clock_wrong: bool,
     /// True if this node has already warned that it became leader while the voters' clocks were too
     /// far apart.
@@ -157,7 +157,7 @@ impl RaftEvents {
 
     /// Logs a message if this node's clock has just become wrong, or has just become right again.
     ///
-    /// A clock counts as wrong if it is too far from the clocks of most other members.
+    /// A clock counts as wrong if it is too far from the time on which most voters agree.
     fn log_clock_change(&mut self, is_clock_wrong: bool) {
         // We check the clock at every tick, so log only when the result changes.
         let node = &self.name;

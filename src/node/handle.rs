@@ -99,10 +99,10 @@ impl NodeHandle {
         command: Command,
         timeout: Duration,
     ) -> (Result<AppliedWrite, Failure>, MayHaveBeenRepeated) {
-        // Our node retries a command until it sees the command in its log. But the leader may send
-        // us a snapshot instead of the log entry with the command. Our node then never sees that
-        // entry, and retries a command that has already run. So we check whether a snapshot arrives
-        // while we wait.
+        // Our node retries a command until it has applied the command itself. But the leader may
+        // send us a snapshot instead of the log entry with the command. Our node then never sees
+        // that entry, and retries a command that has already run. So we check whether a snapshot
+        // arrives while we wait.
         let snapshots_before = self.installed_snapshots();
         let response = self.request(Request::Write(command), timeout).await;
         let may_have_been_repeated = self.installed_snapshots() != snapshots_before;

@@ -67,7 +67,7 @@ pub fn read_replica(disk: impl Disk, options: crdt::Options) -> Result<Option<Re
         // A node numbers its starts. Reading is not a new start, so we reuse the saved number.
         number: saved_start_number(&saved_state),
         members: metadata.member_list,
-        // The time at which the replica's clock starts. No saved write is later than this.
+        // The time at which the replica's clock starts. None of its own writes is later than this.
         reserved: metadata.reserved_until,
         // The saved replica is durable, but our copy lives in memory and must not write to disk.
         is_durable: false,

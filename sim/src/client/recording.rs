@@ -140,7 +140,8 @@ impl ClientHistory {
     /// Records an applied Raft command. Call this only once for each command, not once for each
     /// node.
     ///
-    /// Returns whether the command has executed a new write or only repeated an earlier one.
+    /// Returns whether the command has executed a new write, repeated an earlier one, or done
+    /// neither.
     pub fn record_command(&mut self, applied: &AppliedCommand, epoch: u64) -> Execution {
         self.recorder.applied(applied, epoch)
     }

@@ -405,7 +405,8 @@ impl SharedState {
         let (close_sender, close_receiver) = oneshot::channel();
         host.close_sender = Some(close_sender);
 
-        // Restart the host's simulated process, and run the node in it.
+        // Restart the host's simulated process. It comes back without tasks, so we then run the
+        // node in it.
         let process = host.process;
         let config = state.configure_node(host_index, self.clone());
         Handle::current().restart(process);

@@ -160,7 +160,8 @@ impl SharedState {
     /// Delivers an event to the simulated clients, then sends their requests and sets their timers.
     pub fn notify_clients(&self, deliver_event: impl FnOnce(&mut Clients, &mut Context<'_>)) {
         // The simulated clients do no IO. The closure `deliver_event` tells them what has happened,
-        // and they react with actions for us to perform.
+        // and they react with actions for us to perform. Each action locks the state, so we must
+        // not hold the lock during the loop.
         let actions = self.lock().collect_client_actions(deliver_event);
         for action in actions {
             match action {

@@ -237,7 +237,7 @@ impl Replica {
 
         // Advance our clock to the latest timestamp in the response. The clock refuses a timestamp
         // that is too far in the future. In that case, we leave the entries with such timestamps
-        // for later, merge the others, and end the exchange.
+        // for later, merge what we can use, and end the exchange.
         let clock_update = self.clock.observe(response.latest_time(), now.wall);
         if clock_update.is_err() {
             self.future_timestamp_count += 1;
@@ -316,7 +316,8 @@ impl Replica {
 
     /// Merges the entries of a response, except those with timestamps too far in the future.
     ///
-    /// The replica requests those entries again later.
+    /// The replica requests those entries again later. It merges nothing unless both replicas have
+    /// joined the cluster.
     fn merge_usable_entries(&mut self, response: &ExchangeResponse, now: Now) {
         // A replica that is still joining the cluster must not merge a partial copy of the data.
         if !self.state.has_joined {

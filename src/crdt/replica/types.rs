@@ -54,7 +54,7 @@ pub struct WriteResult {
     pub dot: WriteId,
     /// Time at which the value expires, or None if it never does.
     pub deadline: Option<UnixMillis>,
-    /// True if a read on this replica would have shown a value for the key just before the write.
+    /// True if this replica had a value for the key just before the write, on disk or not.
     pub was_shown: bool,
     /// Identifies the log record that will persist this write, or None for an in-memory replica.
     ///

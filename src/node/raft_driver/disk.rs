@@ -120,7 +120,8 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
                 backlog.push_back(work);
             }
 
-            // Handle the background jobs that have finished, such as saving a snapshot.
+            // Handle the background jobs that have finished, such as saving a snapshot. We must do
+            // it here too, because under constant load we never wait for work.
             while let Ok(result) = self.background.results.try_recv() {
                 self.handle_job_result(result)?;
             }

@@ -41,8 +41,8 @@ struct ObservedReplica {
     divergences: u64,
     /// Number of times that two different writes had the same version.
     version_collisions: u64,
-    /// Number of received writes that were ignored because their timestamps were too far in the
-    /// future.
+    /// Number of times that the replica rejected received writes, because their timestamps were too
+    /// far in the future.
     writes_from_future: u64,
 }
 

@@ -238,8 +238,9 @@ impl Persister {
         let have_decisions_changed = decisions != metadata.durability_decisions;
         metadata.durability_decisions = decisions;
 
-        // A newcomer has just joined the cluster, so it follows the other members' settings in
-        // these decisions. Once it has heard from all members, its own settings count too.
+        // A newcomer has just joined the cluster. If a namespace has neither a clear majority nor
+        // an earlier decision, it follows the other members. It stops being a newcomer once it has
+        // heard from all members.
         let stops_being_newcomer = metadata.is_newcomer && has_heard_all_members;
         if stops_being_newcomer {
             metadata.is_newcomer = false;

@@ -155,7 +155,8 @@ impl Run {
             return;
         }
 
-        // Choose the random parameters. Each kind of fault below uses only those that it needs.
+        // Choose the random parameters for all kinds of faults, so that every kind draws the same
+        // random numbers. Each kind of fault below uses only those that it needs.
         let operations_left = self.rng.below(DISK_OPERATIONS_MAX);
         let duration_ms = self.random_duration_ms(DISK_FAULT_MS);
         let delay_us = self.rng.pick(&DISK_DELAYS_US);
