@@ -23,7 +23,9 @@ use crate::scenario::Plan;
 /// First line of a schedule file. The number is the version of the file format.
 const FILE_HEADER: &str = "plimsoll schedule 1";
 
-/// Identifies the event for which the simulator makes a random choice, such as one message or node start.
+/// Identifies one simulated event, such as a message or the start of a node.
+///
+/// The simulator makes separate random choices for each event, for example whether a fault hits it.
 ///
 /// Nodes and clients are numbered from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -44,28 +46,30 @@ pub enum Subject {
         /// Sequence number of the client's operation.
         n: u32,
     },
-    /// An operation of a node's disk.
+    /// A file operation, such as a write or a sync, on the disk of a simulated node.
     File {
         /// Node that owns the disk.
         node: u8,
-        /// Sequence number of the node's disk operation.
+        /// Sequence number of this file operation among all operations on the node's disk.
         n: u32,
     },
     /// The first start or a restart of a node.
     Start {
-        /// Node that starts.
+        /// Index of the simulated node that starts or restarts.
         node: u8,
         /// Boot counter of the node, which grows with each restart.
         n: u32,
     },
-    /// A short interval of simulated time, in which the simulator may inject one fault.
+    /// A time slot: 100 ms of simulated time, in which the simulator may inject one fault.
     Slot {
-        /// Index of the time slot within the run.
+        /// Index of a 100 ms interval of simulated time, counted from the start of the simulation.
         n: u32,
     },
-    /// A membership change, such as a Raft joint consensus or a new member list of CRDT nodes.
+    /// A change of the cluster's members, among Raft nodes or CRDT nodes.
+    ///
+    /// The variant is named after joint consensus, Raft's method for changing members.
     Joint {
-        /// Sequence number of the membership change within the run.
+        /// Sequence number of the membership change, counted from the start of the simulation.
         n: u32,
     },
 }
@@ -74,15 +78,15 @@ impl Subject {
     /// Returns a unique number for this event, which seeds the event's random choices.
     #[must_use]
     pub const fn id(self) -> u64 {
-        // Each variant has its own tag, so that two variants with equal fields get different ids.
-        // We use 0 in place of a field that the variant doesn't have.
+        // Each simulated event, such as a message or a file operation, needs a unique id. Each kind
+        // of event has its own tag, and we use 0 in place of a field that it doesn't have.
         let (variant_tag, node_or_client, receiver, sequence_number) = match self {
             Self::Message { from, to, n } => (1, from, to, n),
             Self::Operation { client, n } => (2, client, 0, n),
             Self::File { node, n } => (3, node, 0, n),
             Self::Start { node, n } => (4, node, 0, n),
-            Self::Slot { n } => (5, 0, 0, n),
-            Self::Joint { n } => (6, 0, 0, n),
+            Self::Slot { n } => (5, 0, 0, n), // The n-th slot of simulated time.
+            Self::Joint { n } => (6, 0, 0, n), // The n-th membership change.
         };
 
         // Pack the four numbers into separate bits of the id.
@@ -102,9 +106,12 @@ impl fmt::Display for Subject {
                 write!(f, "message {}>{} {n}", NodeName(*from), NodeName(*to))
             }
             Self::Operation { client, n } => write!(f, "operation {client} {n}"),
+            // The n-th file operation of a node.
             Self::File { node, n } => write!(f, "file {} {n}", NodeName(*node)),
             Self::Start { node, n } => write!(f, "start {} {n}", NodeName(*node)),
+            // The n-th slot (short interval) of simulated time.
             Self::Slot { n } => write!(f, "slot {n}"),
+            // The n-th membership change, named after Raft's joint consensus.
             Self::Joint { n } => write!(f, "joint {n}"),
         }
     }
@@ -131,7 +138,9 @@ impl FromStr for Subject {
             }
             ["file", node] => Ok(Self::File { node: node_index(node)?, n }),
             ["start", node] => Ok(Self::Start { node: node_index(node)?, n }),
+            // The n-th slot (short interval) of simulated time.
             ["slot"] => Ok(Self::Slot { n }),
+            // The n-th membership change, named after Raft's joint consensus.
             ["joint"] => Ok(Self::Joint { n }),
             _ => Err(invalid()),
         }
@@ -203,20 +212,24 @@ enum FaultMode {
     Replay { remaining: BTreeMap<Subject, Fault> },
 }
 
-/// Random choices of one run, and a record of its faults.
+/// Makes the random decisions of one simulation, such as which messages are lost or delayed.
+///
+/// It records each injected fault, so that the simulation can be replayed.
 #[derive(Clone, Debug)]
 pub struct Choices {
-    /// Seed of all random choices that are not faults, such as the delays of messages.
+    /// Seed for random choices such as message delays. Faults do not use this seed.
     seed: u64,
     fault_mode: FaultMode,
-    /// Faults injected so far, keyed by the message, operation or time slot that each fault hit.
+    /// Faults injected so far. The key is the event that the fault hit, such as one message.
     faults: BTreeMap<Subject, Fault>,
     /// Number of chosen faults that could not occur, for example because their node was down.
     skipped: u32,
 }
 
 impl Choices {
-    /// Creates a source of random choices: faults from `fault_seed`, all else from `seed`.
+    /// Creates the random choices for a new simulation.
+    ///
+    /// `fault_seed` decides which faults occur. `seed` decides the rest, such as message delays.
     #[must_use]
     pub const fn random(seed: u64, fault_seed: u64) -> Self {
         Self {
@@ -227,28 +240,29 @@ impl Choices {
         }
     }
 
-    /// Creates a source of choices that replays the faults of a recorded run.
+    /// Prepares the replay of a recorded simulation: the same faults will hit the same events.
     #[must_use]
     pub fn replay(schedule: &Schedule) -> Self {
-        let Schedule { plan: Plan { natural: seed, .. }, deviations: recorded_faults } = schedule;
         Self {
-            seed: *seed,
-            fault_mode: FaultMode::Replay { remaining: recorded_faults.clone() },
+            seed: schedule.plan.fault_free_seed(),
+            fault_mode: FaultMode::Replay { remaining: schedule.faults().clone() },
             faults: BTreeMap::new(),
             skipped: 0,
         }
     }
 
-    /// Returns the random generator for ordinary choices, such as the delay of one message.
+    /// Returns the random number generator for one simulated event, such as a message.
     ///
-    /// The generator depends only on the seed and `subject`, so removing a fault from a replay does
-    /// not change these choices.
+    /// It decides details such as the message's delay, but not faults. It depends only on the seed
+    /// and the event, so it stays the same if a replay leaves out a fault.
     #[must_use]
     pub const fn rng_for(&self, subject: Subject) -> Rng {
         Rng::for_purpose(self.seed, subject.id())
     }
 
-    /// Decides whether a fault hits a message, operation or time slot, and records the fault.
+    /// Decides whether to inject a fault into one simulated event, such as a message.
+    ///
+    /// The fault is recorded, so that the simulation can be replayed.
     pub fn choose_fault(
         &mut self,
         subject: Subject,
@@ -268,7 +282,9 @@ impl Choices {
         fault
     }
 
-    /// Withdraws a chosen fault that cannot be injected, for example because its node is down.
+    /// Cancels the fault that `choose_fault` returned for the event `subject`.
+    ///
+    /// The simulator skips a fault that is impossible, such as a crash of a node that is down.
     pub fn skip(&mut self, subject: Subject) {
         self.faults.remove(&subject);
         self.skipped += 1;
@@ -280,7 +296,9 @@ impl Choices {
         &self.faults
     }
 
-    /// Returns the number of faults that could not be injected, plus those that a replay has not reached.
+    /// Returns the number of skipped faults, such as crashes of nodes that were already down.
+    ///
+    /// When a recorded simulation is replayed, each fault that has not occurred yet also counts.
     #[must_use]
     pub fn skipped(&self) -> usize {
         // After a code change, a replay may never reach some of the recorded faults.
@@ -292,9 +310,9 @@ impl Choices {
     }
 }
 
-/// Returns the generator that decides whether a fault hits `subject`.
+/// Returns the random number generator that picks the fault for one event, such as a message.
 ///
-/// Each subject has its own generator, so earlier draws do not affect its fault.
+/// Each event has its own generator, so the order of the events does not change their faults.
 const fn fault_rng(fault_seed: u64, subject: Subject) -> Rng {
     let hashed_seed = mix(fault_seed);
     Rng::for_purpose(hashed_seed, subject.id())
@@ -310,18 +328,18 @@ mod tests {
         Subject::Slot { n: number }
     }
 
-    /// Returns a schedule with five arbitrary faults.
+    /// Returns the settings and five faults of a made-up simulation.
     fn sample_schedule() -> Schedule {
         let plan = Scenario::named("elections").unwrap().plan_for_seed(7);
 
-        // The faults and their parameters are arbitrary.
+        // The faults are arbitrary. The crash has a negative `amount` to test parsing a minus sign.
         let lost = Fault::new(FaultKind::Drop);
         let sync_error = Fault { node: 1, ..Fault::new(FaultKind::SyncError) };
         let pause = Fault { for_ms: 5, ..Fault::new(FaultKind::Pause) };
         let crash = Fault { node: 2, for_ms: 300, amount: -3, ..Fault::new(FaultKind::Crash) };
 
-        // Pair each fault with the subject that it hits. For example, message number 17 from node 0
-        // to node 2 is lost, and the crash occurs in time slot number 30.
+        // Each fault hits the n-th event of some kind: a message, a client operation, a file
+        // operation, a node start or a time slot. For example, message 17 from node 0 to 2 is lost.
         let faults = [
             (Subject::Message { from: 0, to: 2, n: 17 }, lost),
             (Subject::Operation { client: 3, n: 4 }, lost),
@@ -364,18 +382,20 @@ mod tests {
         let recorded_crash = recorded_faults[&time_slot(30)];
         let mut choices = Choices::replay(&schedule);
         let never_draw = |_: &mut Rng| panic!("a replay draws no random faults");
-        let replayed_count = |choices: &Choices| choices.faults().len();
 
-        // We ask only for these two slots, so the other four faults count as skipped.
+        // The replay injects the recorded crash in slot 30, and nothing in slot 31.
         assert_eq!(choices.choose_fault(time_slot(30), never_draw), Some(recorded_crash));
         assert_eq!(choices.choose_fault(time_slot(31), never_draw), None);
-        assert_eq!(replayed_count(&choices), 1);
+
+        // One of the five faults has now been injected. The remaining four count as skipped.
+        let injected_count = |choices: &Choices| choices.faults().len();
+        assert_eq!(injected_count(&choices), 1);
         assert_eq!(choices.skipped(), 4);
 
         // A chosen fault can turn out to be impossible, such as the crash of a node that is already
-        // down. `skip` takes the fault back, so that it counts as skipped instead of replayed.
+        // down. `skip` takes the fault back, so that it counts as skipped instead of injected.
         choices.skip(time_slot(30));
-        assert_eq!(replayed_count(&choices), 0);
+        assert_eq!(injected_count(&choices), 0);
         assert_eq!(choices.skipped(), 5);
     }
 
@@ -399,8 +419,8 @@ mod tests {
         assert_eq!(backwards.choose_fault(time_slot(2), draw_pause), second_fault);
         assert_eq!(backwards.choose_fault(time_slot(1), draw_pause), first_fault);
 
-        // Although the two sources have drawn their faults in opposite orders, they still return
-        // equal generators for all other random choices.
+        // `rng_for` derives a generator from `non_fault_seed`, for choices such as message delays.
+        // The order in which we drew the faults doesn't affect this generator either.
         assert_eq!(forwards.rng_for(time_slot(1)), backwards.rng_for(time_slot(1)));
     }
 }

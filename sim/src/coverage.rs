@@ -41,16 +41,21 @@ situations! {
     SnapshotInstalled = "a snapshot is installed",
     StartedFromBoth = "a node starts from a snapshot and the log entries after it",
     CrashInFounding = "a node stops before it belongs to a cluster",
-    /// A node restarts after its durable promise (pledge) to bootstrap a cluster, but before that
-    /// cluster has started.
+    /// A node promises on disk to start a new cluster, and restarts before that cluster exists.
+    ///
+    /// This promise is called a pledge.
     PledgedStart = "a node restarts after its pledge to start a cluster",
     MemberTellsFounder = "a node that waits to start a cluster learns of an existing one",
     JoinsInstead = "a node that waits to start a cluster joins an existing one",
-    /// Nodes have promised to bootstrap different clusters, so an operator must wipe their disks.
+    /// Nodes try to start a new cluster, but commit themselves to different clusters.
+    ///
+    /// To resolve this, an operator must wipe their disks and start them again.
     FoundersSplit = "nodes have pledged to start different clusters, and must start again",
     UnsyncedLost = "an unsynced batch is lost in a crash",
     UnsyncedSurvived = "an unsynced batch survives a crash",
-    /// A process dies while the machine keeps its power, so the restarted process finds unsynced data.
+    /// A process dies and leaves unsynced writes behind.
+    ///
+    /// The machine keeps its power, so the restarted process still finds these writes.
     UnsyncedLeft = "a process stops before a sync, without a power failure",
     CrashInSnapshot = "a node crashes while it saves a snapshot",
     StorageStopped = "a failed disk stops a node",
@@ -59,13 +64,14 @@ situations! {
     /// A client repeats a command. The state machine returns the stored result and does not
     /// execute it again.
     RepeatAnswered = "a repeated command gets the stored result",
-    /// A client repeats a command with an unknown outcome, and learns that the first attempt was
-    /// applied.
+    /// A client does not know whether its command was applied, so it sends the command again. The
+    /// response shows that the first attempt was applied.
     ResolvedApplied = "an unknown outcome is resolved: the first attempt was applied",
-    /// A client repeats a command with an unknown outcome, and only the repetition is applied.
+    /// A client does not know whether its command was applied, so it sends the command again. The
+    /// first attempt had no effect, and the command is applied now.
     ResolvedNow = "an unknown outcome is resolved: only the repetition is applied",
-    /// A client retries a command that is known not to have been executed, and reuses its sequence
-    /// number.
+    /// A client learns that its command was not executed. It sends the command again, with the same
+    /// sequence number.
     SentAgain = "a command without effect is sent again with its sequence number",
     Forwarded = "a request is forwarded to the leader",
     /// A leader rejects a request that another node has forwarded to it.
@@ -74,7 +80,7 @@ situations! {
     ConnectionBroken = "a client loses the connection to its node",
     ClientGaveUp = "a client gives up because its node does not respond",
     SessionExpired = "a client session has expired",
-    /// An entry that was written under one leader expires under a later leader.
+    /// The leader changes between the write of an entry and the expiry of that entry.
     ExpiredUnderOther = "an entry expires under another leader than the one that wrote it",
     ExpiredInWrite = "a write finds an expired entry that has not been removed yet",
     ClockUnresolved = "a leader is elected although no majority of the clocks agrees",
@@ -82,7 +88,8 @@ situations! {
     /// A watch continues at another node, from its last revision.
     WatchResumed = "a watch continues on another node",
     WatchCompacted = "a watch cannot continue, because the changes that it missed are gone",
-    /// A joint configuration takes effect, which needs majorities of both the old and the new voters.
+    /// A Raft membership change enters its joint phase. In this phase, each decision needs a
+    /// majority of the old voters and a majority of the new voters.
     Joint = "a joint configuration takes effect",
     CrashInJoint = "a node crashes while a joint configuration is in effect",
     ChangeInPartition = "the membership changes during a partition",
@@ -91,14 +98,22 @@ situations! {
     ChangeRefused = "a membership change is rejected",
     Recovered = "after the loss of a majority, one node continues as a new cluster",
     RecoveredInNewerTerm = "a recovered node knows a newer term than that of its last log entry",
-    /// A new CRDT replica becomes a full member by copying the data of an existing full member.
+    /// A new CRDT replica joins the cluster, which means that it begins to serve clients.
+    ///
+    /// It had to copy the data of only one peer, because that peer had already joined.
     JoinedThroughOne = "a replica joins after copying the data of a joined replica",
-    /// A CRDT replica of a new cluster becomes a full member by copying the data of all other replicas.
+    /// A new CRDT replica joins the cluster, which means that it begins to serve clients.
+    ///
+    /// It had to copy the data of every peer, because it found no peer that had already joined.
     JoinedWithEveryone = "a replica joins after copying the data of all others",
-    /// A replica removes a deleted key from memory, because all others know that it is deleted.
+    /// A CRDT replica garbage-collects a tombstone, the marker of a deleted key.
+    ///
+    /// This is safe because all other replicas know of the delete.
     Collected = "a replica drops a tombstone",
     CollectedAfterRestart = "a replica drops a tombstone after a restart",
-    /// A replica drops an entry during a sync, because the peer has deleted it and discarded the tombstone.
+    /// Two CRDT replicas exchange their data, and one of them drops an entry.
+    ///
+    /// The other replica has deleted the entry earlier, and no longer has its tombstone.
     DroppedInExchange = "a replica drops an entry because another one has dropped its tombstone",
     FutureRefused = "a write with a timestamp too far in the future is rejected",
     RefusedByClock = "a write is rejected because a clock may be wrong",
@@ -107,12 +122,14 @@ situations! {
     RefusedRemoved = "a request is rejected because the member was removed",
     ExchangeBegunAnew = "a replica that copies missing data starts again from the beginning",
     KeyHashesCompared = "two replicas compare their hash tries to find different entries",
-    /// A replica requests a value that was too large to be pushed to it.
+    /// A CRDT replica fetches a large value from a peer. Peers send only small values unasked.
     LargeValueFetched = "a replica requests a value that is too large to be pushed",
     ReplicaResumed = "a durable replica continues after a restart without data loss",
     StartedFromOldSnapshot = "a durable replica restarts from an older snapshot",
     StartedFromFailedDisk = "a durable replica restarts from the data on a disk that had failed",
-    /// The disk fails. The node stops its durable replica and continues with the volatile one.
+    /// A disk fails, so a CRDT node stops its disk-backed replica.
+    ///
+    /// Each node also has an in-memory replica, which keeps running.
     DurableReplicaStopped = "a node stops its durable replica after a disk failure",
     /// A node crashes before a write is durable, so its client does not learn the outcome.
     WriteLost = "a node crashes during a write to a replica",
@@ -133,7 +150,9 @@ impl Situation {
     }
 }
 
-/// Number of times that each fault, situation and operation occurred in one or several runs.
+/// Counts what one or several simulations have tested.
+///
+/// It counts faults, client operations, and noteworthy situations such as a change of leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Coverage {
     faults: Vec<u64>,
@@ -160,12 +179,12 @@ impl Coverage {
         self.faults[kind as usize] += 1;
     }
 
-    /// Counts one occurrence of a situation, such as a change of leader.
+    /// Records that a simulation has reached a noteworthy situation, such as a change of leader.
     pub fn count_situation(&mut self, situation: Situation) {
         self.situations[situation as usize] += 1;
     }
 
-    /// Counts one client operation with its outcome.
+    /// Counts one finished client operation. A `Cell` names the kind of call and how it ended.
     pub fn count_operation(&mut self, operation: Cell) {
         self.operations[operation.counter_index()] += 1;
     }
@@ -208,16 +227,19 @@ impl Coverage {
         }
     }
 
-    /// Returns the coverage gaps: each fault, [`Situation`] and client operation with a count of 0.
+    /// Lists everything that never occurred in the simulations.
+    ///
+    /// The list covers kinds of faults, client operations, and situations such as a leader change.
     #[must_use]
     pub fn find_all_gaps(&self) -> Vec<String> {
         let expects_operations = true;
         self.find_gaps(|_fault| true, |_situation| true, expects_operations)
     }
 
-    /// Returns the coverage gaps among the faults and situations that the predicates select.
+    /// Lists what the simulations were expected to test, but never did.
     ///
-    /// Gaps among the client operations are included only if `expects_operations` is true.
+    /// The arguments select what is expected: which kinds of faults, which situations (such as a
+    /// change of leader), and whether client operations are expected.
     #[must_use]
     pub fn find_gaps(
         &self,
@@ -244,13 +266,15 @@ impl Coverage {
             .collect()
     }
 
-    /// Describes each expected situation that never occurred.
+    /// Lists the situations, such as a change of leader, that no simulation has reached.
+    ///
+    /// The list contains only situations for which `is_expected` returns true.
     pub(crate) fn missing_situations(
         &self,
         is_expected: impl Fn(Situation) -> bool,
     ) -> Vec<String> {
-        // List each expected situation that never occurred, such as a change of leader. In the text
-        // that users see, a situation has the label "mark".
+        // The simulations should reach certain situations, such as a change of leader. We return
+        // one line for each that never occurred, such as "mark: a second leader is elected".
         Situation::ALL
             .iter()
             .filter(|&&situation| is_expected(situation) && self.situation_count(situation) == 0)
@@ -258,7 +282,10 @@ impl Coverage {
             .collect()
     }
 
-    /// Describes each possible pair of a client operation and an outcome that never occurred.
+    /// Lists the untested outcomes of client operations, such as a `put` that fails with a
+    /// conflict.
+    ///
+    /// Impossible outcomes are left out.
     fn missing_operations(&self) -> Vec<String> {
         all_operations_with_outcomes()
             .filter(|operation| operation.why_impossible().is_none())
@@ -267,10 +294,10 @@ impl Coverage {
             .collect()
     }
 
-    /// Returns each pair of a fault and a [`Situation`] that never occurred in the same run.
+    /// Lists the combinations that no simulation has tested, such as a full disk plus a snapshot.
     ///
-    /// Some bugs need such a pair, for example a full disk during a snapshot. `is_possible` selects
-    /// the pairs that can occur.
+    /// Each combination is a fault and a [`Situation`]. Some bugs need both in the same simulation.
+    /// `is_possible` selects the combinations that can occur.
     #[must_use]
     pub fn untested_pairs(
         &self,
@@ -288,7 +315,7 @@ impl Coverage {
         missing
     }
 
-    /// Returns a table of how often each fault, [`Situation`] and client operation occurred.
+    /// Returns a text table of what the simulations have tested, and how often.
     #[must_use]
     pub fn report(&self) -> String {
         // List how often each fault, situation (such as a change of leader) and operation occurred.
@@ -317,7 +344,9 @@ impl Coverage {
     }
 }
 
-/// Returns each combination of a client operation and an outcome, including impossible ones.
+/// Returns every pair of a client operation and an outcome, such as a `put` and a conflict.
+///
+/// Each pair is one `Cell` of the coverage table, even if the operation can never end that way.
 fn all_operations_with_outcomes() -> impl Iterator<Item = Cell> {
     Cell::all()
 }

@@ -7,6 +7,8 @@ use crate::faults::Fault;
 
 impl Fault {
     /// Returns the seed that decides which unsynced data survives a crash.
+    ///
+    /// A crash stores this seed in the general-purpose field `set`.
     pub(crate) const fn crash_seed(self) -> u64 {
         self.set
     }
@@ -24,8 +26,9 @@ impl Fault {
         Self { set: links, ..self }
     }
 
-    /// Returns the nodes that learn of a member's removal at once, as a bit set. All other nodes
-    /// learn of the removal when the fault ends.
+    /// For a fault that removes a member, returns the nodes that learn of the removal at once.
+    ///
+    /// The field `set` has one bit for each of these nodes. The others learn of it after `for_ms`.
     pub(crate) const fn informed_nodes(self) -> u64 {
         self.set
     }
@@ -34,7 +37,9 @@ impl Fault {
         Self { set: node_bits, ..self }
     }
 
-    /// Returns the delay of a message, of a disk operation or of a crash, in microseconds.
+    /// Returns by how many microseconds this fault delays a message or a disk operation.
+    ///
+    /// For a fault that schedules a crash, this is the time until the crash.
     pub(crate) const fn delay_us(self) -> u64 {
         self.amount.unsigned_abs()
     }
@@ -43,8 +48,9 @@ impl Fault {
         Self { amount: delay_us.cast_signed(), ..self }
     }
 
-    /// Returns how long after its restart a crashed node crashes again, in microseconds, or None if
-    /// the node crashes only once.
+    /// Returns the time from a node's restart to its second crash, in microseconds.
+    ///
+    /// The fault stores this time in `amount`. Returns None if the node crashes only once.
     pub(crate) const fn second_crash_delay_us(self) -> Option<u64> {
         if self.amount > 0 { Some(self.delay_us()) } else { None }
     }
@@ -66,7 +72,9 @@ impl Fault {
         self.with_amount(operation_count.cast_signed())
     }
 
-    /// Returns the number of the sector in which a misdirected write lands.
+    /// For a fault that makes a disk write to the wrong place, returns that place in sectors.
+    ///
+    /// The fault stores the number in the general-purpose field `amount`.
     pub(crate) const fn wrong_sector(self) -> u64 {
         self.amount.unsigned_abs()
     }
@@ -75,7 +83,10 @@ impl Fault {
         self.with_amount(sector.cast_signed())
     }
 
-    /// Returns true if the loss of a majority of disks is to occur during the next election.
+    /// Returns true if this fault waits for the next election before it destroys a majority of
+    /// disks.
+    ///
+    /// The fault stores this flag in `amount`, as 1 or 0.
     pub(crate) const fn waits_for_election(self) -> bool {
         self.amount > 0
     }
@@ -84,7 +95,10 @@ impl Fault {
         self.with_amount(if waits_for_election { 1 } else { 0 })
     }
 
-    /// Returns true if this fault delays duplicates of messages, while the originals arrive on time.
+    /// Returns true if this fault holds back copies of messages, while the originals arrive on
+    /// time.
+    ///
+    /// The fault stores this flag in `amount`, as 1 or 0.
     pub(crate) const fn holds_copies(self) -> bool {
         self.amount > 0
     }
@@ -102,7 +116,7 @@ impl Fault {
         self.with_amount(jump_ms)
     }
 
-    /// Returns how much too fast a clock runs, in parts per million. A negative drift is too slow.
+    /// Returns the drift of a clock in parts per million: positive if fast, negative if slow.
     pub(crate) const fn clock_drift_ppm(self) -> i64 {
         self.amount
     }
@@ -111,17 +125,21 @@ impl Fault {
         self.with_amount(drift_ppm)
     }
 
-    /// Makes a message fault also crash the sender, which restarts after `down_ms` milliseconds.
+    /// Extends a fault that hits a message, so that the sender of the message also crashes.
+    ///
+    /// The sender restarts after `down_ms`. `crash_seed` decides which unsynced data survives.
     pub(crate) const fn with_sender_crash(self, crash_seed: u64, down_ms: u64) -> Self {
         self.with_crash_seed(crash_seed).lasting(down_ms)
     }
 
-    /// Returns true if a message fault also crashes the sender.
+    /// For a fault that hits a message, returns true if the sender of the message also crashes.
+    ///
+    /// `for_ms` is the sender's downtime, so 0 means that there is no crash.
     pub(crate) const fn crashes_sender(self) -> bool {
         self.for_ms > 0
     }
 
-    /// Hashes the fault, for the check that two simulations with the same seed are identical.
+    /// Returns a cheap hash of the fault. The simulator compares hashes to check its determinism.
     pub(crate) const fn fingerprint(self) -> u64 {
         let Self { set: links_or_seed, for_ms: duration_ms, .. } = self;
         links_or_seed ^ duration_ms

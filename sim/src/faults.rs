@@ -12,9 +12,9 @@ use crate::rng::Rng;
 
 /// Probability that a simulation enables a given kind of fault, in parts per million.
 const KIND_ENABLED_PER_MILLION: u32 = 650_000;
-/// Lower limit for the random factor by which a simulation scales each fault rate, in percent.
+/// Each simulation scales its fault rates at random, to at least this percentage of the usual rate.
 const RATE_PERCENT_MIN: u64 = 30;
-/// Upper limit for the random factor by which a simulation scales each fault rate, in percent.
+/// Each simulation scales its fault rates at random, to at most this percentage of the usual rate.
 const RATE_PERCENT_MAX: u64 = 200;
 /// A probability of 100 %, in parts per million.
 const CERTAIN_PER_MILLION: u32 = 1_000_000;
@@ -42,6 +42,7 @@ macro_rules! fault_kinds {
     };
 }
 
+// Each line defines a variant and its name in schedules and reports.
 fault_kinds! {
     /// A message is lost.
     Drop = "drop",
@@ -59,7 +60,9 @@ fault_kinds! {
     Clog = "clog",
     /// A link is slow for a while.
     SlowLink = "slow-link",
-    /// Messages of a node, or copies of them, arrive only after the receiver has restarted.
+    /// The messages that one node sends are held back until their receivers have restarted.
+    ///
+    /// Alternatively, the messages arrive on time, and copies of them are held back.
     Straggle = "straggle",
     /// A node stops for a while; its clocks continue.
     Pause = "pause",
@@ -69,7 +72,9 @@ fault_kinds! {
     CrashAll = "crash-all",
     /// A node loses its disk and restarts with an empty one.
     LostDisk = "lost-disk",
-    /// A node restarts from an older snapshot of its CRDT data, and knows that the snapshot is outdated.
+    /// A CRDT node is set back to older data: it restarts from an earlier snapshot.
+    ///
+    /// The node knows that its data is outdated.
     SetBack = "set-back",
     /// A sync fails.
     SyncError = "sync-error",
@@ -79,9 +84,11 @@ fault_kinds! {
     SlowDisk = "slow-disk",
     /// A node crashes during a file operation.
     CrashInWrite = "crash-in-write",
-    /// A synced sector is damaged; the node must refuse to start.
+    /// The disk corrupts data that a node has already synced. The node must then refuse to start.
     Corruption = "corruption",
-    /// A write lands at the wrong offset of its file; the node must refuse to start again.
+    /// The disk puts a write at the wrong offset of a file.
+    ///
+    /// At its next start, the node must detect the damage and refuse to run.
     Misdirection = "misdirection",
     /// A wall clock jumps.
     ClockStep = "clock-step",
@@ -93,7 +100,8 @@ fault_kinds! {
     Remove = "remove",
     /// The leader transfers leadership to another node.
     Transfer = "transfer",
-    /// A majority of nodes loses its disks, and an operator recovers one survivor as a new cluster.
+    /// A majority of the nodes lose their disks. An operator then starts a new cluster from the
+    /// data of one surviving node.
     LostMajority = "lost-majority",
 }
 
@@ -127,11 +135,12 @@ impl FromStr for FaultKind {
 pub struct Fault {
     /// Kind of fault.
     pub kind: FaultKind,
-    /// Node that the fault affects.
+    /// Index of the simulated node that the fault affects.
     pub node: u8,
-    /// Bit set of the links or of the nodes that the fault affects.
-    ///
-    /// For a crash, this is instead the seed that decides which unsynced data survives.
+    /// Parameter whose meaning depends on the kind of fault:
+    /// - For a network fault, it is the set of affected links, with one bit for each link.
+    /// - For the removal of a member, it is the set of nodes that learn of the removal at once.
+    /// - For a crash, it is no set, but the seed that decides which unsynced data survives.
     pub set: u64,
     /// Duration of the fault in milliseconds.
     pub for_ms: u64,
@@ -141,7 +150,7 @@ pub struct Fault {
 }
 
 impl Fault {
-    /// Creates a fault without parameters.
+    /// Creates a fault of the given kind. All other fields, such as the duration, are 0.
     #[must_use]
     pub const fn new(kind: FaultKind) -> Self {
         Self { kind, node: 0, set: 0, for_ms: 0, amount: 0 }
@@ -154,7 +163,7 @@ impl Fault {
         self
     }
 
-    /// Sets the links or nodes that the fault affects, as a bit set.
+    /// Sets the network links or the nodes on which the fault acts. `set` has one bit for each.
     #[must_use]
     pub const fn on(mut self, set: u64) -> Self {
         self.set = set;
@@ -178,17 +187,17 @@ impl Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Write the kind of fault and its parameters, as in `pause node=n2 for_ms=900`. Unused
-        // parameters are 0. The meaning of `set` and `amount` depends on the kind of fault.
+        // Write the kind of fault and its nonzero parameters, as in `pause node=n2 for_ms=900`.
         let Self { kind, node, set, for_ms, amount } = *self;
         write!(f, "{}", kind.as_str())?;
 
-        // We write each parameter that isn't 0. But 0 is also a valid node, so we write node 0 too
-        // if this kind of fault takes a node.
-        if node != 0 || kind.has_node_parameter() {
+        // A node of 0 is ambiguous: it means the first node if this kind of fault takes a node, and
+        // "unused" otherwise.
+        let is_node_used = node != 0 || kind.has_node_parameter();
+        if is_node_used {
             write!(f, " node={}", NodeName(node))?;
         }
-        // `set` is usually a bitmask, such as the links that a partition cuts, so we use hex.
+        // We write `set` in hex. It is usually a bit set, such as the links that a partition cuts.
         if set != 0 {
             write!(f, " set={set:x}")?;
         }
@@ -241,7 +250,7 @@ pub struct Rates {
 }
 
 impl Rates {
-    /// Returns rates without any faults.
+    /// Returns fault rates that are all 0, so that no fault ever occurs.
     #[must_use]
     pub const fn none() -> Self {
         Self { per_million: Vec::new() }
@@ -255,7 +264,7 @@ impl Rates {
         self
     }
 
-    /// Returns the probability of a kind of fault, in parts per million.
+    /// Returns how often a kind of fault occurs, per million chances. For example, 10,000 is 1 %.
     #[must_use]
     pub fn per_million(&self, kind: FaultKind) -> u32 {
         self.per_million.iter().find(|(other, _)| *other == kind).map_or(0, |(_, rate)| *rate)
@@ -266,8 +275,9 @@ impl Rates {
         self.per_million.iter().filter(|(_, rate)| *rate > 0).map(|(kind, _)| *kind)
     }
 
-    /// Picks the fault rates for one simulation: a random subset of the kinds, at 30 % to 200 % of their
-    /// rates.
+    /// Picks random fault rates for one simulation.
+    ///
+    /// Only some kinds of faults stay enabled. Each gets 30 % to 200 % of its usual rate.
     ///
     /// Some bugs appear only while many other faults are absent (Groce and others: "Swarm testing", 2012).
     #[must_use]

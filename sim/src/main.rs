@@ -16,7 +16,9 @@ fn madsim_main() -> ExitCode {
     plimsoll_sim::production::cli::main(std::env::args().skip(1))
 }
 
-/// Stub for the command `cargo madsim` in builds without the cfg `madsim`. Prints an error.
+/// Prints an error, because this build lacks madsim, the simulated async runtime.
+///
+/// The command `cargo madsim` needs that runtime, which the compiler flag `--cfg madsim` enables.
 #[cfg(not(madsim))]
 fn madsim_main() -> ExitCode {
     eprintln!(

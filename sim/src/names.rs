@@ -11,7 +11,7 @@ use crate::world::host_of;
 
 /// Maximum number of nodes in a simulated cluster.
 pub(crate) const NODES_MAX: u8 = 8;
-/// Highest number of a node's disk. The number grows each time a lost disk is replaced.
+/// A node's first disk has the number 1, its replacement 2, and so on, up to this limit.
 const DISK_NUMBER_MAX: u64 = 0xffff;
 
 /// Displays the name of the node with this index.
@@ -24,9 +24,10 @@ impl fmt::Display for NodeName {
     }
 }
 
-/// Displays a member id as a node name, such as `n1` or `n1 (disk 2)`.
+/// Displays the id of a cluster member as the name of its simulated node, such as `n1`.
 ///
-/// An id that encodes no node, such as the random id of a production node, is displayed in hex.
+/// A node that loses its disk gets a new id, which is displayed as `n1 (disk 2)`, and so on. Other
+/// ids, such as the random ids of production nodes, are displayed in hex.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MemberName(pub u64);
 
@@ -45,7 +46,9 @@ impl fmt::Display for MemberName {
     }
 }
 
-/// Returns the node and the disk number in a simulated member id, or None for any other id.
+/// Splits a member id into its simulated node and its disk number, which is 1 for the first disk.
+///
+/// Returns None if the id does not have the simulator's format.
 fn decode_node_and_disk(id: u64) -> Option<(NodeName, u64)> {
     // The lowest byte identifies the simulated host, whose index is also that of its only node. The
     // higher bytes count the disks that the node has had, because each new disk gets a new id.

@@ -26,7 +26,7 @@ pub use crate::trace::EventKind as What;
 #[deprecated(note = "renamed to `RunOptions`")]
 pub type Manner = RunOptions;
 
-/// Deprecated alias of [`RaftMessage`].
+/// Deprecated name of [`RaftMessage`], which describes a message between simulated Raft nodes.
 #[deprecated(note = "renamed to `RaftMessage`")]
 pub type Said = RaftMessage;
 
@@ -78,7 +78,7 @@ impl Scenario {
 }
 
 impl RaftMessage {
-    /// Deprecated alias of [`RaftMessage::fingerprint`].
+    /// Returns a cheap hash of the message. Deprecated: use [`RaftMessage::fingerprint`].
     #[must_use]
     #[deprecated(note = "renamed to `fingerprint`")]
     pub const fn number(&self) -> u64 {
@@ -102,13 +102,17 @@ impl Coverage {
         self.count_fault(kind);
     }
 
-    /// Deprecated alias of [`Coverage::count_situation`].
+    /// Records that a simulation has reached a noteworthy situation, such as a change of leader.
+    ///
+    /// Deprecated: use [`Coverage::count_situation`].
     #[deprecated(note = "renamed to `count_situation`")]
     pub fn mark(&mut self, situation: Situation) {
         self.count_situation(situation);
     }
 
-    /// Deprecated alias of [`Coverage::count_operation`].
+    /// Counts one client operation in its cell of the coverage table.
+    ///
+    /// Deprecated: use [`Coverage::count_operation`].
     #[deprecated(note = "renamed to `count_operation`")]
     pub fn cell(&mut self, operation: Cell) {
         self.count_operation(operation);
@@ -128,14 +132,18 @@ impl Coverage {
         self.situation_count(situation)
     }
 
-    /// Deprecated alias of [`Coverage::find_all_gaps`].
+    /// Lists everything that occurred zero times in the simulations, such as a kind of fault.
+    ///
+    /// Deprecated: use [`Coverage::find_all_gaps`].
     #[must_use]
     #[deprecated(note = "renamed to `find_all_gaps`")]
     pub fn zeros(&self) -> Vec<String> {
         self.find_all_gaps()
     }
 
-    /// Deprecated alias of [`Coverage::find_gaps`].
+    /// Lists what was expected in the simulations but occurred zero times, such as a kind of fault.
+    ///
+    /// Deprecated: use [`Coverage::find_gaps`].
     #[must_use]
     #[deprecated(note = "renamed to `find_gaps`")]
     pub fn zeros_among(
@@ -156,7 +164,9 @@ impl Coverage {
 }
 
 impl Cell {
-    /// Deprecated alias of [`Cell::why_impossible`].
+    /// Returns the reason why this outcome of a client operation is impossible, or None.
+    ///
+    /// Deprecated: use [`Cell::why_impossible`].
     #[must_use]
     #[deprecated(note = "renamed to `why_impossible`")]
     pub fn excluded(self) -> Option<&'static str> {
@@ -181,14 +191,16 @@ impl Choices {
         Self::random(seed, fault_seed)
     }
 
-    /// Deprecated alias of [`Choices::replay`].
+    /// Prepares the replay of a recorded simulation. Deprecated: use [`Choices::replay`].
     #[must_use]
     #[deprecated(note = "renamed to `replay`")]
     pub fn recorded(schedule: &Schedule) -> Self {
         Self::replay(schedule)
     }
 
-    /// Deprecated alias of [`Choices::rng_for`].
+    /// Returns the random number generator for the natural, fault-free course of one event.
+    ///
+    /// Deprecated: use [`Choices::rng_for`].
     #[must_use]
     #[deprecated(note = "renamed to `rng_for`")]
     pub const fn natural(&self, subject: Subject) -> Rng {
@@ -214,21 +226,23 @@ impl Choices {
 }
 
 impl HostClock {
-    /// Former name of [`HostClock::accurate`].
+    /// Returns clocks that show the right time. Deprecated: use [`HostClock::accurate`].
     #[must_use]
     #[deprecated(note = "renamed to `accurate`")]
     pub const fn right() -> Self {
         Self::accurate()
     }
 
-    /// Former name of [`HostClock::timer_expiry_us`].
+    /// Returns the simulated time at which a timer fires, given its start and its duration.
+    ///
+    /// Deprecated: use [`HostClock::timer_expiry_us`].
     #[must_use]
     #[deprecated(note = "renamed to `timer_expiry_us`")]
     pub fn after(&self, true_us: u64, monotonic_us: u64) -> u64 {
         self.timer_expiry_us(true_us, monotonic_us)
     }
 
-    /// Former name of [`HostClock::set_drift`].
+    /// Makes the clocks run fast or slow. Deprecated: use [`HostClock::set_drift`].
     #[deprecated(note = "renamed to `set_drift`")]
     pub fn drift(&mut self, true_us: u64, ppm: i64) {
         self.set_drift(true_us, ppm);
@@ -241,13 +255,17 @@ impl Situation {
     /// Deprecated alias of [`Situation::KeyHashesCompared`].
     #[deprecated(note = "renamed to `KeyHashesCompared`")]
     pub const WalkTaken: Self = Self::KeyHashesCompared;
-    /// Deprecated alias of [`Situation::LargeValueFetched`].
+    /// A replica fetches a large value from a peer.
+    ///
+    /// Deprecated: use [`Situation::LargeValueFetched`].
     #[deprecated(note = "renamed to `LargeValueFetched`")]
     pub const LargeBrought: Self = Self::LargeValueFetched;
     /// Deprecated alias of [`Situation::StartedFromOldSnapshot`].
     #[deprecated(note = "renamed to `StartedFromOldSnapshot`")]
     pub const BegunOlder: Self = Self::StartedFromOldSnapshot;
-    /// Deprecated alias of [`Situation::StartedFromFailedDisk`].
+    /// A replica restarts from doubtful data, because its disk had failed.
+    ///
+    /// Deprecated: use [`Situation::StartedFromFailedDisk`].
     #[deprecated(note = "renamed to `StartedFromFailedDisk`")]
     pub const BegunDoubtful: Self = Self::StartedFromFailedDisk;
     /// Deprecated alias of [`Situation::DurableReplicaStopped`].
@@ -263,13 +281,18 @@ impl Situation {
 }
 
 impl ReplicaPair {
-    /// Former name of [`ReplicaPair::measure_repair_of_missed_writes`].
+    /// Lets a replica miss `differing` writes, and measures the cost of catching up.
+    ///
+    /// Deprecated: use [`ReplicaPair::measure_repair_of_missed_writes`].
     #[deprecated(note = "renamed to `measure_repair_of_missed_writes`")]
     pub fn by_coverage(&mut self, differing: usize) -> Repair {
         self.measure_repair_of_missed_writes(differing)
     }
 
-    /// Former name of [`ReplicaPair::measure_repair_after_restore`].
+    /// Measures the cost of repairing a replica that was restored from an old snapshot.
+    ///
+    /// `differing` is the number of keys that were deleted after the snapshot. Deprecated: use
+    /// [`ReplicaPair::measure_repair_after_restore`].
     #[deprecated(note = "renamed to `measure_repair_after_restore`")]
     pub fn by_trie(&mut self, differing: usize) -> Repair {
         self.measure_repair_after_restore(differing)
@@ -277,20 +300,24 @@ impl ReplicaPair {
 }
 
 impl Swarm {
-    /// Deprecated alias of [`Swarm::from_single_nodes`].
+    /// Starts each node alone, and then puts all nodes together into one cluster.
+    ///
+    /// Deprecated: use [`Swarm::from_single_nodes`].
     #[must_use]
     #[deprecated(note = "renamed to `from_single_nodes`")]
     pub fn put_together(nodes: u64, seed: u64) -> Self {
         Self::from_single_nodes(nodes, seed)
     }
 
-    /// Deprecated alias of [`Swarm::set_members`].
+    /// Gives all nodes a new list of members. Deprecated: use [`Swarm::set_members`].
     #[deprecated(note = "renamed to `set_members`")]
     pub fn relist(&mut self, members: impl IntoIterator<Item = u64>) {
         self.set_members(members);
     }
 
-    /// Deprecated alias of [`Swarm::start_parameters`].
+    /// Returns the options for starting the in-memory replica of the node `id`.
+    ///
+    /// Deprecated: use [`Swarm::start_parameters`].
     #[must_use]
     #[deprecated(note = "renamed to `start_parameters`")]
     pub fn start_of(&self, id: u64, number: u64) -> StartOptions {

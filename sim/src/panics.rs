@@ -17,10 +17,10 @@ const FRAMES_MAX: usize = 8;
 /// Source location and backtrace of a panic.
 #[derive(Clone, Debug, Default)]
 struct PanicSite {
-    /// Simulated process that panicked, or None if the simulator itself did.
+    /// Simulated process that panicked, or None if the panic was in the simulator itself.
     #[cfg(madsim)]
     process: Option<madsim::task::NodeId>,
-    /// File, line and column.
+    /// Place of the panic in the source code, as `file:line:column`.
     location: String,
     /// Function names of the stack frames in the crate `plimsoll`, innermost first.
     frames: Vec<String>,
@@ -49,7 +49,9 @@ pub fn quiet_panics() {
     }));
 }
 
-/// Returns the running simulated process, or None if the panic is in the simulated runtime.
+/// Returns the simulated process that is panicking.
+///
+/// Returns None if the panic comes from the simulator itself, such as from its runtime, madsim.
 #[cfg(madsim)]
 fn panicking_process(panic_location: &str) -> Option<madsim::task::NodeId> {
     let has_runtime = madsim::runtime::Handle::try_current().is_ok();
@@ -66,9 +68,9 @@ pub(crate) fn last_panicked_process() -> Option<madsim::task::NodeId> {
     LAST_PANIC.with_borrow(|site| site.process)
 }
 
-/// Returns the violation for a panic that was caught on this thread.
+/// Converts a panic that this thread has caught into a violation of the invariant "no panic".
 ///
-/// `node` is the node whose event was processed, if it is known.
+/// `node` is the simulated node that was running at the time of the panic, if it is known.
 pub(crate) fn violation(panic: &(dyn Any + Send), node: Option<u8>) -> Violation {
     let PanicSite { location, frames, .. } = LAST_PANIC.take();
     let culprit = node.map_or_else(|| "the run".to_owned(), |node| NodeName(node).to_string());
@@ -91,7 +93,9 @@ fn panic_message(panic: &(dyn Any + Send)) -> &str {
     }
 }
 
-/// Returns the innermost function names in a backtrace that belong to the crate `plimsoll`.
+/// Extracts the names of the engine's functions from a backtrace, innermost first.
+///
+/// The engine is the crate `plimsoll`. At most `FRAMES_MAX` names are returned.
 fn extract_engine_frames(backtrace: &str) -> Vec<String> {
     // A frame looks like `12: plimsoll::raft::start`.
     backtrace

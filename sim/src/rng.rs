@@ -12,19 +12,21 @@
 pub struct Rng(u64);
 
 impl Rng {
-    /// Returns a generator for a seed.
+    /// Creates a random number generator from a seed.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// Returns an independent generator for one of several purposes that share a seed.
+    /// Creates a random number generator from a seed and a number that names its purpose.
+    ///
+    /// With the same seed, different purposes get independent random numbers.
     #[must_use]
     pub const fn for_purpose(seed: u64, purpose: u64) -> Self {
         Self(mix(seed ^ mix(purpose)))
     }
 
-    /// Returns the next random number, which uses all 64 bits.
+    /// Returns the next random number, from the full range of `u64`.
     pub const fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(GOLDEN_GAMMA);
         mix(self.0)

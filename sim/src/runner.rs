@@ -27,7 +27,7 @@ const FAULT_RATES_SALT: u64 = 0x7261_7465;
 /// Stack size of the thread that runs a simulation, in bytes.
 const STACK_BYTES: usize = 8 << 20;
 
-/// Invariant that the simulator is deterministic.
+/// Invariant: the simulator is deterministic. (`Promise` is the type of all invariants.)
 pub(crate) const REPEATABLE: Promise = Promise {
     name: "repeatable",
     sentence: "two runs of the same seed have exactly the same effects",
@@ -36,7 +36,7 @@ pub(crate) const REPEATABLE: Promise = Promise {
 /// One simulation to run.
 #[derive(Clone, Debug)]
 pub enum Job {
-    /// Simulates a cluster with random settings and random faults.
+    /// Simulates a cluster whose settings and faults are drawn at random from a seed.
     Seed {
         /// Scenario that defines how often each kind of fault occurs.
         scenario: Scenario,
@@ -76,7 +76,7 @@ impl Job {
 pub struct RunOptions {
     /// Filter for the events to print; None prints nothing.
     pub printed: Option<Filter>,
-    /// Name of the deliberate bug to enable in the engine, or None.
+    /// Name of a mutant to enable: a deliberate bug in Plimsoll, which the simulator should find.
     pub mutant: Option<String>,
     /// True to run the simulation twice, and to report a violation if the two runs differ.
     pub is_repeated: bool,
@@ -107,13 +107,17 @@ impl RunOptions {
 pub struct Report {
     /// Summary of the clients' operations, or the first violated invariant.
     pub result: Result<Summary, Violation>,
-    /// Hash of all effects of the run, such as sent messages. A repetition of the run has the same hash.
+    /// Hash of everything that happened in the simulation, such as each sent message.
+    ///
+    /// Repeating the simulation gives the same hash.
     pub hash: u64,
     /// Number of simulated events.
     pub steps: u64,
     /// Simulated duration of the run.
     pub simulated: Duration,
-    /// Wall-clock time of the run, not counting a repetition that checks determinism.
+    /// Wall-clock duration of the simulation.
+    ///
+    /// If the simulation runs twice to check determinism, only the first run counts.
     pub wall: Duration,
     /// Counts of what the run has tested, such as crashes and changes of leader.
     pub coverage: Coverage,
@@ -121,9 +125,9 @@ pub struct Report {
     pub schedule: Schedule,
     /// Number of faults that were skipped, for example because their node was already down.
     pub skipped: usize,
-    /// Descriptions of the last events.
+    /// Newest events of the simulation, as one line of text each.
     pub newest: Vec<String>,
-    /// Description of all nodes at the end.
+    /// Text that describes the state of each node at the end of the simulation.
     pub overview: String,
     /// Relevant events and final node states of a failed run; None if the run succeeded.
     pub failure: Option<Failure>,
@@ -138,7 +142,7 @@ impl Report {
         self.wall
     }
 
-    /// Collects the results of a simulated cluster that has run to its end.
+    /// Creates the report of a finished simulation. `world` is the simulated cluster.
     fn from_world(
         world: &impl Simulated,
         result: Result<Summary, Violation>,
@@ -146,7 +150,6 @@ impl Report {
         real_time: Duration,
     ) -> Self {
         let run = world.state();
-        let skipped_fault_count = run.choices.skipped();
         Self {
             // If the run failed, `result` names the violated invariant, and `failure` lists the
             // events that led to the violation.
@@ -156,7 +159,7 @@ impl Report {
             steps: run.steps,
             coverage: run.coverage.clone(),
 
-            // The duration of the run on the simulated clock, and on the real wall clock.
+            // The duration of the run in simulated time, and in wall-clock time.
             simulated: Duration::from_micros(run.now_us),
             wall: real_time,
 
@@ -165,7 +168,9 @@ impl Report {
 
             // The settings and faults that are needed to replay the run.
             schedule: run.schedule(),
-            skipped: skipped_fault_count,
+
+            // The number of skipped faults, such as crashes of nodes that were already down.
+            skipped: run.choices.skipped(),
 
             // The newest events and the final state of each node, as text.
             newest: run.trace.newest(),
@@ -177,9 +182,9 @@ impl Report {
         SimTime { step: self.steps, at_us: self.simulated.as_micros() as u64 }
     }
 
-    /// Returns true if the run succeeded but tested little.
+    /// Returns true if the simulation passed, but is weak evidence that the code is correct.
     ///
-    /// This is the case if no fault occurred, or if fewer than half of the operations have a known outcome.
+    /// Either no fault was injected, or most client operations ended with an unknown outcome.
     #[must_use]
     pub fn is_weak(&self) -> bool {
         let Ok(summary) = self.result else { return false };
@@ -190,16 +195,16 @@ impl Report {
     }
 }
 
-/// Runs a simulation with the simulator's own clients.
+/// Runs a simulation with the default clients. For custom clients, use `run_with`.
 #[must_use]
 pub fn run(job: &Job, options: &RunOptions) -> Report {
     run_with(job, options, |plan| Box::new(Clients::new(plan)), |_| {})
 }
 
-/// Runs a simulation with custom clients, which `new_workload` creates.
+/// Runs a simulation with custom clients.
 ///
-/// `prepare` can change the cluster before it starts. CRDT scenarios ignore both closures, because
-/// they always use the built-in clients.
+/// The closure `new_workload` creates the clients. The closure `prepare` can change the cluster
+/// before it starts. CRDT simulations ignore both closures, and always use the default clients.
 #[must_use]
 pub fn run_with(
     job: &Job,
@@ -217,23 +222,25 @@ pub fn run_with(
     fail_if_runs_differ(first, &second)
 }
 
-/// Returns the report of the first run, turned into a failure if its repetition had other effects.
+/// Compares two runs of the same simulation, and returns the report of the first run.
+///
+/// If the runs differ, the simulator is not deterministic, so the report is marked as failed.
 fn fail_if_runs_differ(first: Report, second: &Report) -> Report {
     // The hash covers all effects of a run, such as sent messages.
     if (first.hash, first.steps) == (second.hash, second.steps) {
         return first;
     }
 
-    // The runs differ, which breaks the invariant that each run is repeatable.
+    // The runs differ, so we report the invariant `REPEATABLE` as broken.
     let violation = REPEATABLE.broken(format!(
         "hash {:016x} after {} steps, and {:016x} after {} steps",
         first.hash, first.steps, second.hash, second.steps
     ));
 
-    // Besides the violation, a failed report has details such as the time and the relevant events.
-    // We don't know where the runs diverged, so we give the end time and list no events.
-    let details = Failure { time: first.end_time(), ..Failure::default() };
-    Report { result: Err(violation), failure: Some(details), ..first }
+    // In the report, `result` states what went wrong, and `failure` states when, with the events
+    // that led there. We don't know where the runs diverged, so we give the end time and no events.
+    let failure = Failure { time: first.end_time(), ..Failure::default() };
+    Report { result: Err(violation), failure: Some(failure), ..first }
 }
 
 /// Runs a simulation once, without checking that it is deterministic.

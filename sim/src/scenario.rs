@@ -23,7 +23,7 @@ use rates::{
 };
 
 /// Constant mixed into a simulation's seed to derive a separate seed for its settings.
-const PLAN_SALT: u64 = 0x706c_616e;
+const SETTINGS_SEED_SALT: u64 = 0x706c_616e;
 /// Smallest number of nodes that tolerates the failure of one node.
 const FAULT_TOLERANT_NODES_MIN: u64 = 3;
 /// Bytes in a kibibyte.
@@ -75,7 +75,7 @@ impl Scenario {
         Self::all().into_iter().find(|scenario| scenario.name == name)
     }
 
-    /// Returns a custom scenario, whose runs have the default settings.
+    /// Creates a scenario with custom fault rates. It keeps the defaults for all other settings.
     #[must_use]
     pub fn custom(name: &'static str, about: &'static str, rates: Rates) -> Self {
         Self { name, about, rates, override_defaults: overrides::none }
@@ -93,7 +93,8 @@ impl Scenario {
         self.rates.per_million(fault) > 0
     }
 
-    /// Returns true if the scenario runs the kind of node that the situation needs.
+    /// Returns true if a situation, such as a change of leader, can occur in this kind of
+    /// simulation.
     pub(crate) fn can_reach(&self, situation: Situation) -> bool {
         // A scenario runs either CRDT nodes or Raft nodes, and each situation needs one of the two.
         self.is_crdt() == situation.is_crdt()
@@ -107,14 +108,18 @@ impl Scenario {
 
     /// Picks random settings for one simulation, such as the number of clients and the timeouts.
     ///
-    /// `requested_nodes` overrides the drawn number of nodes, unless the scenario needs more.
+    /// `requested_nodes` sets the size of the cluster, and None picks a random size. Some kinds of
+    /// simulations need a larger cluster, so a request for 1 or 2 nodes may be raised.
     #[must_use]
     pub fn plan(&self, seed: u64, requested_nodes: Option<u64>) -> Plan {
         // A plan holds the settings of one run. We draw random defaults, and then let the scenario
         // override some of them.
-        let mut rng = Rng::for_purpose(seed, PLAN_SALT);
+        let mut rng = Rng::for_purpose(seed, SETTINGS_SEED_SALT);
         let mut plan = self.draw_default_plan(requested_nodes, &mut rng);
         (self.override_defaults)(&mut plan, &mut rng);
+
+        // The default plan had the requested number of nodes, but the scenario may have changed
+        // that number. Decide which of the two numbers applies.
         plan.nodes = choose_node_count(requested_nodes, plan.nodes);
 
         // Spare nodes may join during the run, and each needs a free host.
@@ -191,7 +196,7 @@ fn row(
     Scenario { name, about, rates, override_defaults }
 }
 
-/// Chooses between the number of nodes that the user has requested and the scenario's number.
+/// Returns the cluster size that the user has requested if it is 3 or more, else `scenario_nodes`.
 const fn choose_node_count(requested_nodes: Option<u64>, scenario_nodes: u64) -> u64 {
     // The user's request wins if it is large enough for every scenario. Some scenarios need a
     // cluster that survives the failure of a node, so the scenario may overrule a smaller request.
@@ -201,7 +206,7 @@ const fn choose_node_count(requested_nodes: Option<u64>, scenario_nodes: u64) ->
     }
 }
 
-/// Picks the size of a cluster: usually 3 nodes, and in one of six runs each, 5 nodes or 1.
+/// Picks a random cluster size: usually 3 nodes, and sometimes 5 nodes or a single node.
 fn draw_node_count(rng: &mut Rng) -> u64 {
     // Listing a size several times makes it more likely.
     rng.pick(&[3, 3, 3, 3, 5, 1])

@@ -3,7 +3,7 @@
 /// Name of the scenario with CRDT nodes.
 pub(super) const CRDT_SCENARIO: &str = "crdt";
 
-/// Pairs of a deliberate bug and the scenario that finds this bug fastest.
+/// Maps the name of a deliberate bug to the simulation scenario that finds the bug fastest.
 const FASTEST_SCENARIOS: &[(&str, &str)] = &[
     ("cluster starts before all have pledged", "founding"),
     ("configuration missing in the snapshot", "membership"),
@@ -26,11 +26,14 @@ const FASTEST_SCENARIOS: &[(&str, &str)] = &[
     ("unknown session is opened silently", "lost-majority"),
 ];
 
-/// Deliberate bug that has no visible effect in a simulated cluster.
+/// Bug that we planted to check our tests, but that the simulator cannot find.
+///
+/// The bug has no visible effect in a simulated cluster, so another test must find it.
 pub(super) struct InvisibleBug {
     pub name: &'static str,
     pub why_invisible: &'static str,
-    /// Test that finds the bug instead, as `file::function`.
+    /// Test that finds this deliberate bug, which the simulator misses. The form is
+    /// `file::function`.
     pub test: &'static str,
 }
 
@@ -178,11 +181,12 @@ mod tests {
         let source = std::fs::read_to_string(workspace_root().join(file)).unwrap_or_default();
         let test_exists = source.contains(&format!("#[test]\nfn {function}()"));
         let names_bug = source.contains(&format!("\"{bug}\""));
-        test_exists && (names_bug || names_list_with_bug(&source, bug))
+        test_exists && (names_bug || mentions_list_with_bug(&source, bug))
     }
 
-    /// Returns true if Rust source code names a list that contains the deliberate bug.
-    fn names_list_with_bug(source: &str, bug: &str) -> bool {
+    /// Returns true if `source` mentions a list of bugs, such as `mutant::RAFT`, that contains
+    /// `bug`.
+    fn mentions_list_with_bug(source: &str, bug: &str) -> bool {
         let bug_file = format!("{}.bug", bug.replace(' ', "-"));
         let folders = workspace_root().join("bugs").read_dir().expect("the folder `bugs` exists");
         folders.map_while(Result::ok).any(|folder| {

@@ -10,18 +10,22 @@ use super::{Args, EXIT_CANNOT_START};
 use crate::runner::{self, RunOptions};
 use crate::scenario::Scenario;
 
-/// Default number of seeds after which a deliberate bug counts as not found.
+/// Default number of simulations to run in search of one deliberate bug, each with a new seed.
 const DEFAULT_SEEDS_PER_BUG: u64 = 3_000;
-/// Header of the result table: the bug, the scenario, the seeds tried and the violated invariant.
+/// Header of the Markdown table that shows how quickly the simulator finds each deliberate bug.
+///
+/// In the output, "mutant" means a deliberate bug, and "broken promise" a violated invariant.
 const TABLE_HEADER: &str =
     "| mutant | scenario | seeds to catch | broken promise |\n|---|---|---|---|";
 
-/// Row of the result table. A cell that does not apply is empty.
+/// Row of the table that shows how quickly the simulator finds each deliberate bug.
+///
+/// A cell that does not apply is empty.
 #[derive(Default)]
 struct TableRow<'a> {
     bug: &'a str,
     scenario: &'a str,
-    /// Number of seeds that it took to find the bug, or the reason why it was not found.
+    /// Number of simulations that it took to find the bug, or the reason why it was not found.
     result: String,
     violated_invariant: &'a str,
 }
@@ -40,13 +44,13 @@ impl fmt::Display for TableRow<'_> {
     }
 }
 
-/// How the simulator has found a deliberate bug.
+/// Result of a successful search for a deliberate bug.
 struct Detection {
     seeds_tried: u64,
     violated_invariant: &'static str,
 }
 
-/// Rebuilds this program with the feature `mutants`, and runs it with the same arguments.
+/// Rebuilds the simulator with the deliberate bugs compiled in, and reruns the same command line.
 ///
 /// The build goes to `target_dir`, so that it does not replace the usual build.
 pub(crate) fn rebuild_with_bugs_and_rerun(target_dir: &str, extra_cargo_args: &[&str]) -> ExitCode {
@@ -115,7 +119,7 @@ fn row_for_invisible_bug(bug: &InvisibleBug) -> TableRow<'_> {
     TableRow { bug: name, result, ..TableRow::default() }
 }
 
-/// Returns the text with which the result table names the searched scenarios.
+/// Returns the name of the only scenario, or "all in turn" if there are several.
 const fn scenario_label(scenarios: &[Scenario]) -> &'static str {
     match scenarios {
         [only_scenario] => only_scenario.name,
@@ -124,7 +128,7 @@ const fn scenario_label(scenarios: &[Scenario]) -> &'static str {
     }
 }
 
-/// Returns false if the scenario runs Raft nodes and the bug is in CRDT code, or the reverse.
+/// Returns true if the scenario and the deliberate bug are both for Raft, or both for CRDTs.
 fn runs_code_with_bug(scenario_name: &str, bug: &str) -> bool {
     let is_crdt_scenario = scenario_name == CRDT_SCENARIO;
     is_crdt_scenario == known_bugs::is_crdt_bug(bug)

@@ -90,7 +90,9 @@ fn replay_command(args: &Args, schedule_path: &str) -> String {
     format!("cargo sim --replay {schedule_path}{}", mutant_argument(args))
 }
 
-/// Returns the `--mutant` argument of the command line, or an empty string if it has no such argument.
+/// Returns the argument ` --mutant "name"`, which enables a deliberate bug in the simulator.
+///
+/// Returns an empty string if the user has enabled no bug.
 fn mutant_argument(args: &Args) -> String {
     args.deliberate_bug.as_ref().map_or(String::new(), |name| format!(" --mutant {name:?}"))
 }
@@ -138,10 +140,11 @@ pub(super) fn print_summary(args: &Args, totals: &Totals, elapsed: Duration) -> 
     if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-/// Returns everything that the runs should have tested but did not, such as a kind of fault.
+/// Lists what the simulations should have tested but did not, such as a kind of fault.
 fn coverage_gaps(args: &Args, coverage: &Coverage) -> Vec<String> {
-    // A gap is a fault or a situation that the runs should have tested, but that never occurred.
-    // If only a CRDT scenario ran, we expect only its faults and the situations of CRDT nodes.
+    // The simulations should inject each kind of fault and reach each noteworthy situation, such as
+    // a change of leader. Whatever never occurred is a gap. But if the user ran only the CRDT
+    // scenario, we expect only its faults, and no situations that need Raft.
     if let Some(scenario) = args.single_scenario()
         && scenario.is_crdt()
     {
@@ -154,15 +157,17 @@ fn coverage_gaps(args: &Args, coverage: &Coverage) -> Vec<String> {
     coverage.find_all_gaps()
 }
 
-/// Returns each possible pair of a fault and a [`Situation`] that never occurred in the same run.
+/// Lists the combinations that no simulation has tested, such as a full disk plus a snapshot.
 fn untested_combinations(args: &Args, coverage: &Coverage) -> Vec<String> {
+    // A scenario is a kind of simulation. The user has run either one scenario or all of them.
     let scenarios = match args.single_scenario() {
         Some(scenario) => vec![scenario],
         None => Scenario::all(),
     };
 
-    // Some bugs need a fault (such as a full disk) and a situation (such as taking a snapshot) in
-    // the same run. We report an untested pair only if one scenario could have produced both.
+    // Some bugs need a pair: a fault, such as a full disk, and a situation, such as a node taking a
+    // snapshot. We list the pairs that no run has tested, but only if some scenario makes the pair
+    // possible.
     let is_possible = |fault, situation| {
         scenarios.iter().any(|scenario| scenario.can_inject(fault) && scenario.can_reach(situation))
     };

@@ -10,9 +10,13 @@ use super::run_name;
 use crate::coverage::Coverage;
 use crate::runner::{Job, Report};
 
-/// Maximum number of weak runs (see [`Report::is_weak`]) that the summary lists by name.
+/// Maximum number of weak runs that the summary of `cargo sim` lists by name.
+///
+/// A weak run is a simulation that passes but proves little, for example because it had no faults.
 const WEAK_EXAMPLES_MAX: usize = 20;
-/// Percentage of weak runs (see [`Report::is_weak`]) above which `cargo sim` fails.
+/// `cargo sim` fails if more than this percentage of its simulations are weak.
+///
+/// A weak simulation passes but proves little, for example because it had no faults.
 const WEAK_PERCENT_MAX: u64 = 5;
 
 /// Totals of all runs.
@@ -20,16 +24,20 @@ const WEAK_PERCENT_MAX: u64 = 5;
 pub(super) struct Totals {
     pub runs: u64,
     pub failed_runs: u64,
-    /// Number of successful runs without faults, or with mostly unknown outcomes.
+    /// Number of simulations that passed but proved little.
+    ///
+    /// Either no fault was injected, or most client operations ended with an unknown outcome.
     pub weak_runs: u64,
     steps: u64,
     operations: u64,
     faults: u64,
     simulated_time: Duration,
-    /// Real time of all runs, summed over all threads. Repeats that check determinism do not count.
+    /// Sum of the wall-clock durations of all simulations.
+    ///
+    /// If a simulation runs twice to check determinism, only the first run counts.
     real_time: Duration,
     pub coverage: Coverage,
-    /// Names of a few runs that had no faults or mostly unknown outcomes.
+    /// Names of the first few weak runs: simulations that passed but proved little.
     pub weak_run_examples: Vec<String>,
 }
 
@@ -62,7 +70,7 @@ impl Totals {
         self.weak_runs * 100 > self.runs * WEAK_PERCENT_MAX
     }
 
-    /// Returns the simulated time divided by the real time that one processor needs for it.
+    /// Returns how many times faster than real time the simulations ran, on one thread.
     fn speedup_over_real_time(&self) -> f64 {
         self.simulated_time.as_secs_f64() / self.real_time.as_secs_f64().max(1e-9)
     }

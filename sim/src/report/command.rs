@@ -6,7 +6,9 @@ use plimsoll::entry::Condition;
 use plimsoll::kv::{Action, KeyEvent, LogEntry, StateMachine, Write};
 use plimsoll::raft::Node;
 
-/// Describes the command at a log index, or returns None if that index holds no command.
+/// Returns a readable text for the command in the Raft log entry at `index`.
+///
+/// Returns None if the entry is missing, empty or not a command.
 pub(crate) fn command_at(node: &Node, index: u64) -> Option<String> {
     let entry = node.log().entry(index).filter(|entry| !entry.data.is_empty())?;
     let decoded = LogEntry::decode(Bytes::copy_from_slice(&entry.data)).ok()?;
@@ -41,7 +43,9 @@ fn write_text(write: &Write) -> String {
     }
 }
 
-/// Describes the latest change of a state machine: its revision, its changed keys and the log time.
+/// Describes the latest change of a state machine: its revision and its changed keys.
+///
+/// The text ends with the log time, the clock that the state machine derives from the Raft log.
 pub(crate) fn last_change(machine: &StateMachine) -> String {
     let revision = machine.revision();
     let previous_revision = revision.saturating_sub(1);

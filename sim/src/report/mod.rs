@@ -21,7 +21,7 @@ use timeline::{Event, NumbersInViolation};
 pub struct Failure {
     /// Time at which the violation was found.
     pub time: SimTime,
-    /// True if the invariant violation was found by the checks at the end of the simulation.
+    /// True if the failed check examines the whole simulation, and therefore ran only at its end.
     pub is_whole_run: bool,
     /// Selected events that explain the violation, one line each.
     pub events: Vec<String>,
@@ -30,23 +30,23 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Collects the relevant events and the node states from a simulated cluster that has failed.
+    /// Creates the failure report of a simulated cluster (`world`) that has violated an invariant.
     pub(crate) fn from_world(
         world: &impl Simulated,
         violation: &Violation,
         replacements: &Replacements,
     ) -> Self {
-        // A failure report lists only the events that are relevant to the violation. We find them
-        // through the numbers in the error message: "request 17" leads to that request's events.
+        // The simulated cluster (`world`) has violated an invariant. We report only the relevant
+        // events, which we find through numbers in the error message, such as "request 17".
         let run = world.state();
-        let notes = run.trace.notes();
-        let all_events: Vec<_> = notes.iter().map(Event::from).collect();
+        let traced_events = run.trace.notes();
+        let all_events: Vec<_> = traced_events.iter().map(Event::from).collect();
         let mentioned_numbers = NumbersInViolation::in_text(&violation.details);
 
-        // The trace has one note for each event, and we show that note as the event's line. The
-        // replacements make the line easier to read, for example by shortening Unix timestamps.
+        // Each reported event becomes a line of text. We make the line easier to read, for example
+        // by replacing Unix timestamps with the time since the start.
         let format_event = |position: usize| {
-            let line = notes[position].format_line(|payload| world.describe(payload));
+            let line = traced_events[position].format_line(|payload| world.describe(payload));
             replacements.apply(&line)
         };
 
@@ -76,6 +76,8 @@ impl Failure {
         let positions =
             timeline::select_relevant_events(all_events, mentioned_numbers, is_found_at_end_of_run);
         let events = positions.into_iter().map(format_event_at_position).collect();
+
+        // A violation is found at the end of the run if its check has to examine the whole run.
         Self { time, is_whole_run: is_found_at_end_of_run, events, nodes: node_states }
     }
 

@@ -3,18 +3,18 @@
 
 use std::collections::BTreeMap;
 
-/// Number of characters of a quoted value that a report shows.
+/// Maximum length of a string in quotes that a failure report shows in full, in characters.
 const VALUE_CHARS_MAX: usize = 24;
 /// Number of characters of a line that a report shows.
 const LINE_CHARS_MAX: usize = 600;
 /// Milliseconds in a day.
 const DAY_MS: u64 = 86_400_000;
-/// Numbers up to this value are counts or indexes, not Unix timestamps.
+/// A failure report treats a number as a Unix timestamp only if it is larger than this.
 const LARGEST_ORDINARY_NUMBER: u64 = 86_400_000;
 
-/// Replaces numbers in the report of a failed run by text that is easier to read.
+/// Rules that make the report of a failed simulation easier to read.
 ///
-/// The ids of members become names, and clock times become the time since the start of the run.
+/// They replace member ids by node names, and timestamps by the time since the simulation began.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Replacements {
     /// Time that the clocks show at the start of the run, in milliseconds since the Unix epoch.
@@ -24,12 +24,15 @@ pub(crate) struct Replacements {
 }
 
 impl Replacements {
-    /// Returns replacements that show timestamps as the time since `clock_start_ms`.
+    /// Creates rules that rewrite each Unix timestamp in a text as the time since `clock_start_ms`.
     pub fn for_timestamps_since(clock_start_ms: u64) -> Self {
         Self { clock_start_ms, names: BTreeMap::new() }
     }
 
-    /// Replaces member ids by names and timestamps by relative times, and shortens long values.
+    /// Returns a more readable version of `text`, for the report of a failed simulation.
+    ///
+    /// Member ids become node names, and long values are shortened. Timestamps become the time
+    /// since the simulation began.
     pub fn apply(&self, text: &str) -> String {
         let readable_word =
             |word: &str| self.names.get(word).cloned().or_else(|| self.relative_time(word));
@@ -78,7 +81,7 @@ fn shorten_values(line: &str) -> String {
     parts.join("\"")
 }
 
-/// Splits a line at its quotes, except at those that a backslash precedes.
+/// Splits a line at each unescaped double quote.
 fn split_quotes(line: &str) -> impl Iterator<Item = &str> {
     let mut is_escaped = false;
     line.split(move |character| {

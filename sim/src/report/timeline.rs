@@ -10,15 +10,15 @@ use std::collections::BTreeSet;
 use super::text::numbers_after;
 use crate::trace::{Importance, Note, SimTime};
 
-/// Maximum number of events that a failure report shows because the error message mentions them.
+/// An error message can mention many events. A failure report shows at most this number of them.
 const MENTIONED_EVENTS_MAX: usize = 24;
-/// Maximum number of direct effects, such as sent messages, that a report shows for one request.
+/// Maximum number of events, such as sent messages, shown as the effects of one client request.
 const EFFECTS_MAX: usize = 3;
-/// Number of most recent events that a failure report shows at most.
+/// Maximum number of events that a failure report shows from just before the failure.
 const RECENT_EVENTS_MAX: usize = 16;
-/// Maximum number of earlier major events (faults, restarts, leader changes) in a report.
+/// Maximum number of major events that a failure report shows as possible causes of a later event.
 ///
-/// The limit applies twice: before the last mentioned event, and before the last selected event.
+/// Major events are faults, restarts and leader changes.
 const MAJOR_EVENTS_MAX: usize = 9;
 
 /// Summary of a simulated event, used to decide whether a failure report shows the event.
@@ -34,24 +34,26 @@ pub(crate) struct Event {
 }
 
 impl Event {
-    /// Returns true if an error message mentions the log index, request or step of this event.
-    fn is_mentioned(&self, mentioned: &NumbersInViolation) -> bool {
-        // An error message can mention an event by its log index, its request or its simulation
-        // step. If the event applies a command, we only compare the log index. Comparing the step
-        // would match too many events, because one step can apply hundreds of commands.
+    /// Returns true if this event is mentioned in the error message of a failed simulation.
+    ///
+    /// `in_error` holds the numbers from that message, such as the 17 of "request 17".
+    fn is_mentioned(&self, in_error: &NumbersInViolation) -> bool {
+        // The error message of a violation can mention an event by its log index, its request or
+        // its simulation step. If the event applies a command, we only compare the log index. The
+        // step would match too many events, because one step can apply hundreds of commands.
         if let Some(index) = self.applied_index {
-            return mentioned.log_indexes.contains(&index);
+            return in_error.log_indexes.contains(&index);
         }
 
         // If both the event and the error message name a request, we only compare the requests.
         if let Some(request) = self.request
-            && !mentioned.requests.is_empty()
+            && !in_error.requests.is_empty()
         {
-            return mentioned.requests.contains(&request);
+            return in_error.requests.contains(&request);
         }
 
         // Otherwise, we compare the step, but ignore unimportant events such as timer ticks.
-        mentioned.steps.contains(&self.time.step) && self.importance >= Importance::Normal
+        in_error.steps.contains(&self.time.step) && self.importance >= Importance::Normal
     }
 
     const fn is_request_or_applied_command(&self) -> bool {
@@ -95,7 +97,9 @@ impl NumbersInViolation {
     }
 }
 
-/// Selects the events that explain a violation, and returns their positions in ascending order.
+/// Selects the events that help to explain why a simulation has violated an invariant.
+///
+/// Returns their positions in `events`, in ascending order.
 pub(crate) fn select_relevant_events(
     events: &[Event],
     mentioned_numbers: &NumbersInViolation,
@@ -110,30 +114,32 @@ pub(crate) fn select_relevant_events(
         selected.extend(positions_of_request_effects(events, position));
     }
 
-    // Add the most recent events, except for routine ones such as timer ticks.
-    let has_mentioned_events = !mentioned.is_empty();
-    let recent_count = recent_event_count(has_mentioned_events, is_found_at_end_of_run);
+    // Add the most recent events, except for routine ones such as timer ticks. We may need none: a
+    // violation that is only found at the end of the run can have happened long before.
+    let error_mentions_events = !mentioned.is_empty();
+    let recent_count = recent_event_count(error_mentions_events, is_found_at_end_of_run);
     let is_not_routine = |&position: &usize| events[position].importance != Importance::Routine;
     selected.extend((0..events.len()).rev().filter(is_not_routine).take(recent_count));
 
     // A major event, such as a fault or a leader change, can cause a violation much later. So we
-    // add the major events that led up to the last selected event.
+    // add the last few major events before the newest event that we have selected.
     if let Some(&last_selected) = selected.last() {
         selected.extend(major_events_before(events, last_selected));
     }
 
-    // The mentioned events may be much older, so we also add the major events that led up to them.
+    // That may not be enough. If we selected up to event 9000, but the error message mentions event
+    // 100, the cause lies before event 100. So we add the major events before that one, too.
     if let Some(&last_mentioned) = mentioned.last() {
         selected.extend(major_events_before(events, last_mentioned));
     }
     selected.into_iter().collect()
 }
 
-/// Returns how many of the most recent events a failure report shows.
-const fn recent_event_count(has_mentioned_events: bool, is_found_at_end_of_run: bool) -> usize {
+/// Returns how many of a simulation's last events to show in its failure report.
+const fn recent_event_count(error_mentions_events: bool, is_found_at_end_of_run: bool) -> usize {
     // To explain a violated invariant, we print the events that its error message mentions, and
     // some recent events. If the message mentions no events, the recent ones get all the space.
-    if !has_mentioned_events {
+    if !error_mentions_events {
         return RECENT_EVENTS_MAX;
     }
 
@@ -147,13 +153,15 @@ const fn recent_event_count(has_mentioned_events: bool, is_found_at_end_of_run: 
     RECENT_EVENTS_MAX / 2
 }
 
-/// Returns the positions of the last few major events before `end`, latest first.
+/// Finds the faults, restarts and leader changes that precede `events[end]`.
+///
+/// Returns their positions in `events`, latest first, and at most `MAJOR_EVENTS_MAX` of them.
 fn major_events_before(events: &[Event], end: usize) -> impl Iterator<Item = usize> {
     let is_major = |&position: &usize| events[position].importance == Importance::Major;
     (0..end).rev().filter(is_major).take(MAJOR_EVENTS_MAX)
 }
 
-/// Returns the positions of the events whose request, step or log index the violation mentions.
+/// Finds the events that an error message mentions, and returns their positions in `events`.
 fn positions_of_mentioned_events(events: &[Event], violation: &NumbersInViolation) -> Vec<usize> {
     // The text of a violated invariant mentions events by number, as in "request 17", "step 900" or
     // "index 120". We find these events, so that the failure report can show them.
@@ -175,7 +183,9 @@ fn positions_of_mentioned_events(events: &[Event], violation: &NumbersInViolatio
     positions
 }
 
-/// Returns the positions of the events that a request directly causes, such as sent messages.
+/// Finds the direct effects of a client request, such as sent messages.
+///
+/// Returns their positions in `events`. The request itself is `events[request_position]`.
 fn positions_of_request_effects(events: &[Event], request_position: usize) -> Vec<usize> {
     // We look for the direct effects of a client request, such as sent messages. If the given event
     // concerns no request, there is nothing to find.
@@ -207,7 +217,9 @@ mod tests {
     const RESPONSE_STEP: usize = 110;
     const LAST_STEP: usize = 999;
 
-    /// Returns one event for each step, including a fault and the arrival and response of request 7.
+    /// Returns the events of a made-up simulation, with one event in each of its 1,000 steps.
+    ///
+    /// One event is a fault, and two belong to client request number 7.
     fn sample_events() -> Vec<Event> {
         let event_at = |step: usize| {
             let (importance, request) = match step {
@@ -248,12 +260,14 @@ mod tests {
         let events = sample_events();
         let fault_position = FAULT_STEP;
 
-        // This error message contains no number that would lead to an event, such as "request 7".
+        // An error message can mention events, as in "request 7". This message mentions none.
         let numbers = NumbersInViolation::in_text("the replicas differ");
+
+        // A violation that is found at the end of the run usually gets no recent events.
         let is_found_at_end_of_run = true;
         let positions = select_relevant_events(&events, &numbers, is_found_at_end_of_run);
 
-        // So the selection consists of the fault, followed by the most recent events.
+        // But here there is little else to show, so we get the fault and the most recent events.
         let (first_position, recent_positions) = positions.split_first().unwrap();
         assert_eq!(*first_position, fault_position);
         assert_eq!(recent_positions.len(), RECENT_EVENTS_MAX);

@@ -7,17 +7,21 @@ use super::{FAULT_TOLERANT_NODES_MIN, KIB};
 use crate::rng::Rng;
 
 /// Probability that a CRDT run lasts four minutes instead of one, in parts per million.
-const LONG_RUN_PER_MILLION: u32 = 40_000;
-/// Probability that nodes may join the cluster during a CRDT run, in parts per million.
-const SPARE_NODES_PER_MILLION: u32 = 400_000;
-/// Probability that a CRDT run repartitions its network every few seconds, in parts per million.
-const SHIFTING_PARTITIONS_PER_MILLION: u32 = 500_000;
-/// Limit for the tombstones of a CRDT replica that is high enough to rarely reject a write.
+const LONG_RUN_PROBABILITY_PPM: u32 = 40_000;
+/// Probability that a CRDT simulation has spare nodes, in parts per million.
+///
+/// Spare nodes start outside the cluster, and may join it while the simulation runs.
+const SPARES_PROBABILITY_PPM: u32 = 400_000;
+/// Probability that a CRDT simulation hunts for deleted values that reappear, in parts per million.
+const RESURRECTION_TEST_PROBABILITY_PPM: u32 = 500_000;
+/// Generous limit for the number of tombstones in a CRDT replica.
+///
+/// A replica that reaches its limit rejects writes. With this limit, that rarely happens.
 const AMPLE_TOMBSTONES_MAX: u64 = 1_000;
 /// Milliseconds in a minute.
 const MINUTE_MS: u64 = 60_000;
 
-/// Keeps the default settings of a run.
+/// Overrides nothing. Scenarios that keep the default settings use this as their callback.
 pub(super) fn none(_: &mut Plan, _: &mut Rng) {}
 
 pub(super) fn frequent_ttls(plan: &mut Plan, rng: &mut Rng) {
@@ -89,7 +93,7 @@ pub(super) fn switch_to_crdt(plan: &mut Plan, rng: &mut Rng) {
     if plan.nodes < FAULT_TOLERANT_NODES_MIN {
         plan.nodes = rng.pick(&[4, 7]);
     }
-    plan.spares = if rng.chance(SPARE_NODES_PER_MILLION) { rng.between(1, 2) } else { 0 };
+    plan.spares = if rng.chance(SPARES_PROBABILITY_PPM) { rng.between(1, 2) } else { 0 };
 
     // Clients use few keys, so that their writes conflict, and TTLs that expire during the run.
     plan.keys = rng.pick(&[1, 2, 3, 8, 30]);
@@ -98,15 +102,17 @@ pub(super) fn switch_to_crdt(plan: &mut Plan, rng: &mut Rng) {
 
     // Pick the replicas' limits, such as the maximum number of tombstones, and the run's duration.
     pick_replica_limits(plan, rng);
-    plan.duration_ms = if rng.chance(LONG_RUN_PER_MILLION) { 4 * MINUTE_MS } else { MINUTE_MS };
+    plan.duration_ms = if rng.chance(LONG_RUN_PROBABILITY_PPM) { 4 * MINUTE_MS } else { MINUTE_MS };
 
     // Some runs focus on a classic CRDT bug: a deleted value that reappears.
-    if rng.chance(SHIFTING_PARTITIONS_PER_MILLION) {
+    if rng.chance(RESURRECTION_TEST_PROBABILITY_PPM) {
         try_to_resurrect_deleted_values(plan, rng);
     }
 }
 
-/// Picks the limits of the CRDT replicas, including tiny ones that a short run can reach.
+/// Picks random limits for the CRDT replicas, such as the maximum number of tombstones.
+///
+/// Some limits are tiny, so that even a short simulation reaches them.
 fn pick_replica_limits(plan: &mut Plan, rng: &mut Rng) {
     // The largest difference between two clocks that replicas tolerate.
     plan.clock_bound_ms = rng.pick(&[3_000, 5_000]);
@@ -119,23 +125,28 @@ fn pick_replica_limits(plan: &mut Plan, rng: &mut Rng) {
     // Replicas send their entries in chunks. With a limit of 1 byte, each entry gets its own chunk.
     plan.chunk_bytes = rng.pick(&[1, 256, 64 * KIB]);
 
-    plan.snapshot_when_log_reaches(rng.pick(&[KIB, 16 * KIB, 256 * KIB]));
+    // A replica saves a snapshot when its log reaches this size.
+    plan.set_snapshot_threshold_bytes(rng.pick(&[KIB, 16 * KIB, 256 * KIB]));
 }
 
-/// Tunes a CRDT run to expose resurrections: deleted values that reappear.
+/// Tunes a simulation to expose a classic CRDT bug: a deleted value that reappears.
 fn try_to_resurrect_deleted_values(plan: &mut Plan, rng: &mut Rng) {
     // A deleted value is resurrected if one replica drops its tombstone while another replica still
     // has the value. So we want replicas to drop tombstones often, which is easier in a small
-    // cluster: fewer nodes have to acknowledge each delete. Up to two spare nodes may join later.
+    // cluster: fewer nodes have to acknowledge each delete.
     plan.nodes = rng.pick(&[3, 3, 3, 4]);
+
+    // Spare nodes may join later. A join changes which nodes have to acknowledge a delete.
     plan.spares = rng.pick(&[0, 1, 1, 2]);
 
-    // Delete often, and read often to notice a resurrected value. Each delete leaves a tombstone,
-    // so we allow many of them: a replica that reaches its tombstone limit rejects writes.
+    // Three in four operations are reads, so that we notice a resurrected value. Of the remaining
+    // writes, half are deletes, and few or none have a time to live (TTL).
     plan.keys = rng.pick(&[4, 8]);
     plan.read_percent = 75;
     plan.ttl_percent = rng.pick(&[0, 0, 10]);
     plan.delete_percent = 50;
+
+    // Each delete leaves a tombstone. A replica with too many rejects writes, so we allow plenty.
     plan.tombstones_max = AMPLE_TOMBSTONES_MAX;
 
     // Keep switching to new keys, so that no later write hides a resurrected value.

@@ -12,14 +12,18 @@ use plimsoll::storage::StorageOptions;
 /// With this limit, a set of directed links between the nodes fits into 64 bits.
 pub const HOSTS_MAX: u64 = 8;
 
-/// When the nodes of a simulated run form their cluster. Schedule files contain these numbers.
+/// Determines whether the simulated nodes form their cluster before or during the simulation.
+///
+/// Recorded simulations store the discriminant, so the values must not change.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum BootstrapMode {
     /// The cluster already exists when the run starts.
     BeforeRun = 0,
-    /// The nodes bootstrap the cluster during the run.
+    /// The cluster does not exist yet when the simulation starts. The nodes must form it.
     DuringRun = 1,
-    /// The nodes bootstrap the cluster during the run, with one more node than they expect.
+    /// The nodes form the cluster during the simulation, and one node too many takes part.
+    ///
+    /// For example, four nodes start, although each expects a cluster of three.
     DuringRunWithExtraNode = 2,
 }
 
@@ -28,8 +32,9 @@ macro_rules! plan {
         /// Settings of one simulated run, such as the number of nodes.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub struct Plan {
-            /// Name of the scenario.
+            /// Name of the kind of simulation, such as `elections`.
             pub scenario: String,
+            // Each setting becomes a public `u64` field with its doc comment.
             $($(#[doc = $doc])+ pub $name: u64,)+
         }
 
@@ -59,28 +64,33 @@ macro_rules! plan {
 }
 
 plan! {
-    /// Seed of all random choices except faults, such as message delays and keys.
+    /// Seed for the natural randomness of a simulation, such as message delays and keys.
+    ///
+    /// Injected faults do not use this seed.
     natural,
     /// Number of nodes that bootstrap the cluster.
     nodes,
-    /// Number of nodes that may join later.
+    /// Number of spare nodes. They start outside the cluster, and may join it during the
+    /// simulation.
     spares,
-    /// How the cluster is bootstrapped: 0 before the run, 1 during the run, 2 during the run with
-    /// one more node than expected.
+    /// Code for when the simulated nodes form their cluster:
+    /// - `0`: The cluster already exists when the simulation starts.
+    /// - `1`: The nodes form the cluster during the simulation.
+    /// - `2`: Like `1`, but one extra node takes part, such as a fourth in a cluster of three.
     founding,
     /// Time until the simulator repairs all faults, in milliseconds.
     duration_ms,
     /// Number of clients.
     clients,
-    /// Maximum number of operations that a client starts at once before it pauses.
+    /// Maximum number of operations in a burst. A client starts them together, and then pauses.
     burst_max,
     /// Average time between two bursts of operations of a client, in milliseconds.
     burst_period_ms,
-    /// Number of keys in each keyspace.
+    /// Number of different keys that the simulated clients use in each keyspace.
     keys,
     /// Number of open watches.
     watches,
-    /// Longest timeout of an operation, in milliseconds.
+    /// Upper limit for how long a simulated client waits for a response, in milliseconds.
     patience_ms,
     /// Percentage of writes that have a time to live.
     ttl_percent,
@@ -98,7 +108,8 @@ plan! {
     tick_ms,
     /// Number of ticks between heartbeats.
     heartbeat_ticks,
-    /// Shortest election timeout, in ticks.
+    /// Minimum Raft election timeout in ticks. Each node picks a random timeout of up to twice
+    /// this.
     election_ticks,
     /// Largest difference between two nodes' clocks that still counts as agreement, in milliseconds.
     clock_bound_ms,
@@ -126,14 +137,20 @@ plan! {
     record_bytes_max,
     /// Percentage of writes to CRDT replicas that are deletes.
     delete_percent,
-    /// Time after which CRDT clients move on to a new key, in milliseconds; 0 keeps the keys forever.
+    /// Lifetime of the keys in a CRDT simulation, in milliseconds; 0 means unlimited.
+    ///
+    /// After this time, the clients abandon their keys and use new ones.
     key_life_ms,
-    /// Interval at which the CRDT network is repartitioned, in milliseconds; 0 disables this.
+    /// Time between two shifts of the network partitions in a CRDT simulation, in milliseconds.
+    ///
+    /// Each shift changes which nodes can reach each other. 0 disables the shifts.
     shift_ms,
 }
 
 impl Plan {
-    /// Returns the seed of all random choices except faults, such as message delays and keys.
+    /// Returns the seed for the simulation's natural randomness, such as message delays and keys.
+    ///
+    /// Injected faults do not use this seed.
     pub(crate) const fn fault_free_seed(&self) -> u64 {
         self.natural
     }
@@ -143,7 +160,8 @@ impl Plan {
         self
     }
 
-    /// Parses the settings of a run from the lines of a schedule file.
+    /// Parses the settings of a recorded simulation. Each line is a name and a value, as in
+    /// `nodes 3`.
     pub(crate) fn parse(lines: &[&str]) -> Result<Self, String> {
         let mut plan = Self::zeroed(String::new());
         for line in lines {
@@ -181,17 +199,21 @@ impl Plan {
         self.founding = mode as u64;
     }
 
-    /// Makes a CRDT replica save a snapshot when its log reaches this size.
-    pub(super) const fn snapshot_when_log_reaches(&mut self, log_bytes: u64) {
+    /// Sets the size of the log at which a CRDT replica saves a snapshot.
+    ///
+    /// The field `record_bytes_max` limits the total size of all records in the log.
+    pub(super) const fn set_snapshot_threshold_bytes(&mut self, log_bytes: u64) {
         self.record_bytes_max = log_bytes;
     }
 
-    /// Makes CRDT clients move on to new keys at this interval.
+    /// Makes the clients of a CRDT simulation abandon their keys and use new ones at this interval.
     pub(super) const fn switch_keys_every_ms(&mut self, interval_ms: u64) {
         self.key_life_ms = interval_ms;
     }
 
-    /// Makes a CRDT run repartition its network at this interval.
+    /// Makes the network partitions of a CRDT simulation shift at this interval.
+    ///
+    /// Each shift changes which nodes can reach each other.
     pub(super) const fn repartition_every_ms(&mut self, interval_ms: u64) {
         self.shift_ms = interval_ms;
     }

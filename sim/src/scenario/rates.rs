@@ -19,7 +19,7 @@ pub(super) const NETWORK: &[(FaultKind, RatePerMillion)] = &[
     (F::SlowLink, 8_000),
 ];
 
-/// Faults of the scenario `elections`: leaders pause, crash, are cut off or hand over.
+/// Faults of the scenario `elections`: leaders pause, crash, are cut off or transfer leadership.
 pub(super) const ELECTIONS: &[(FaultKind, RatePerMillion)] = &[
     (F::Pause, 15_000),
     (F::Transfer, 20_000),
@@ -106,7 +106,9 @@ pub(super) const RESTARTS: &[(FaultKind, RatePerMillion)] = &[
 pub(super) const CALM: &[(FaultKind, RatePerMillion)] =
     &[(F::Drop, 700), (F::Reorder, 400), (F::Transfer, 4_000), (F::SlowDisk, 4_000)];
 
-/// Faults of the scenario `races`: messages are lost and repeated, so that clients repeat their writes.
+/// Faults of the scenario `races`, in which clients compete to write the same keys.
+///
+/// Crashes and lost messages make the clients repeat their writes.
 pub(super) const RACES: &[(FaultKind, RatePerMillion)] = &[
     (F::Crash, 10_000),
     (F::Pause, 10_000),
@@ -167,7 +169,9 @@ pub(super) const CRDT: &[(FaultKind, RatePerMillion)] = &[
     (F::Remove, 5_000),
 ];
 
-/// Faults that the scenario `everything` has in addition to [`NETWORK`].
+/// Faults of nodes, disks and clocks, and changes of members and leaders.
+///
+/// The scenario that injects all kinds of Raft faults combines these with the network faults.
 pub(super) const NON_NETWORK: &[(FaultKind, RatePerMillion)] = &[
     (F::Pause, 6_000),
     (F::Crash, 8_000),

@@ -18,17 +18,17 @@ pub enum EventKind {
     Receive(RaftMessage),
     /// A Raft node sends a message.
     Send(RaftMessage),
-    /// A Raft node sends a message over a link that a fault has cut.
+    /// A Raft node sends a message, but the message is lost in a network partition.
     SendLost(RaftMessage),
-    /// A fault drops, duplicates or delays a Raft message.
+    /// A Raft message runs into trouble: an injected fault drops, duplicates or delays it.
     Troubled(RaftMessage, Fault),
-    /// A CRDT node receives a message.
+    /// A node of a CRDT cluster receives ("hears") a message from another node.
     Hear(CrdtMessage),
-    /// A CRDT node sends a message.
+    /// A node of a CRDT cluster sends ("says") a message to another node.
     Say(CrdtMessage),
-    /// A CRDT node sends a message over a link that a fault has cut.
+    /// A node of a CRDT cluster sends ("says") a message, which is lost in a network partition.
     SayLost(CrdtMessage),
-    /// A fault drops, duplicates or delays a CRDT message.
+    /// An injected fault disturbs a CRDT message: the message is dropped, duplicated or delayed.
     Disturbed(CrdtMessage, Fault),
     /// A CRDT replica accepts a write from a client.
     Put {
@@ -36,19 +36,19 @@ pub enum EventKind {
         is_durable: bool,
         /// Wall-clock part of the timestamp of the write, in milliseconds.
         wall: u64,
-        /// Sequence number of the write at the replica that accepted it.
+        /// Sequence number of this write. Each CRDT replica numbers the writes of its own clients.
         counter: u64,
     },
     /// A node writes a batch of changes to its disk, without syncing it yet.
     Write {
-        /// Sequence number of the last change in the batch.
+        /// Sequence number of this disk write. If it covers several changes, the last one's number.
         number: u64,
         /// Index of the last log entry in the batch, or 0 if it contains none.
         last: u64,
     },
     /// A node has synced its disk, so a batch of written changes is durable.
     Sync {
-        /// Sequence number of the last change that is now durable.
+        /// Sequence number of the last disk write that this sync has made durable.
         number: u64,
     },
     /// A node has saved a snapshot.
@@ -65,7 +65,7 @@ pub enum EventKind {
     Apply {
         /// Log index of the command.
         index: u64,
-        /// Term of the command.
+        /// Raft term of the log entry that the node applies.
         term: u64,
     },
     /// A node becomes the leader.
@@ -73,7 +73,7 @@ pub enum EventKind {
         /// Term of the new leader.
         term: u64,
     },
-    /// A client sends a request, and the node receives it.
+    /// A client's request arrives at a node.
     Ask {
         /// Id of the client request.
         request: u64,
@@ -82,28 +82,29 @@ pub enum EventKind {
     Answer {
         /// Id of the client request.
         request: u64,
-        /// Outcome of the request: `done`, `none` if it had no effect, or `unknown`.
+        /// How the request ended, as one of three strings: "done" for success, "none" for a failure
+        /// without effect, or "unknown".
         how: &'static str,
     },
     /// A node starts.
     Start {
-        /// Boot counter of the node, which grows with each restart.
+        /// Number of this start of the node. The number grows with each restart.
         start: u64,
         /// Index of the last log entry on the disk of the node.
         last: u64,
     },
-    /// The process of a node ends, or its computer loses power.
+    /// A node crashes: its process is killed, or its machine loses power.
     Crash(Crash),
-    /// A fault is injected.
+    /// The simulator injects a fault, such as a network partition.
     Fault(Fault),
-    /// A fault of links or disks ends.
+    /// A temporary fault ends: for example, a network partition heals, or a slow disk recovers.
     FaultEnds {
-        /// Kind of the fault that ends.
+        /// Kind of the temporary fault that is now over, such as a network partition.
         kind: FaultKind,
-        /// Bit set of the links that the fault affected; 0 for a fault of a disk.
+        /// Network links that the ending fault had hit, with one bit each; 0 for a disk fault.
         links: u64,
     },
-    /// An important event that is described only by a short text.
+    /// An important event that the trace records only in words, such as "end of the run".
     Word(&'static str),
     /// A minor event that is described only by a short text.
     Detail(&'static str),
@@ -114,7 +115,7 @@ pub enum EventKind {
 pub struct Crash {
     /// True if the power failed. Otherwise only the process ended, and the disk kept everything written.
     pub is_power_lost: bool,
-    /// Last log index that the node had written, synced or not.
+    /// Last log index that the node had written to disk before it crashed, whether synced or not.
     pub written: u64,
     /// Last log index on the disk after the crash.
     pub kept: u64,
@@ -125,25 +126,27 @@ pub struct Crash {
 /// Importance of an event for a reader who looks for the cause of a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Importance {
-    /// Unimportant events, which occur all the time: ticks and heartbeats.
+    /// No importance, as for timer ticks and heartbeats, which occur all the time.
     Routine,
-    /// Events of low importance: messages between nodes.
+    /// Low importance, as for most messages between nodes.
     Minor,
-    /// Events of medium importance: disk operations, client requests and applied commands.
+    /// Medium importance, as for disk operations, client requests and applied commands.
     Normal,
-    /// Events of high importance: faults, node starts and leader changes.
+    /// High importance, as for faults, node starts and leader changes.
     ///
     /// A failure report shows these events even if they happened long before the failure.
     Major,
 }
 
 impl EventKind {
-    /// Returns the event of a node's start. `last_log_index` is 0 if the node has no log.
+    /// Creates a trace event which records that a node starts.
+    ///
+    /// `start_number` grows with each restart. `last_log_index` is 0 if the node has no log.
     pub(crate) const fn node_start(start_number: u64, last_log_index: u64) -> Self {
         Self::Start { start: start_number, last: last_log_index }
     }
 
-    /// Returns the event of a disk write that is not synced yet.
+    /// Creates a trace event which records that a node writes to its disk, without syncing yet.
     pub(crate) const fn disk_write(write_number: u64, last_log_index: u64) -> Self {
         Self::Write { number: write_number, last: last_log_index }
     }
@@ -162,19 +165,21 @@ impl EventKind {
             Self::Tick => Importance::Routine,
             // A fault without effect, such as a partition that cuts no links, explains nothing.
             _ if self.is_fault_without_effect() => Importance::Routine,
-            // These events often cause a failure.
+            // These events often cause a failure: a node installs a snapshot, becomes the leader,
+            // starts or crashes, or a fault begins or ends.
             Self::Install { .. }
             | Self::Lead { .. }
             | Self::Start { .. }
             | Self::Crash(_)
             | Self::Fault(_)
             | Self::FaultEnds { .. } => Importance::Major,
+            // Other important events are only recorded as free text, such as "end of the run".
             _ if self.is_important_text() => Importance::Major,
             _ => Importance::Normal,
         }
     }
 
-    /// Returns true for an important event that is recorded only as a short text.
+    /// Returns true for a `Word` event: an important note in free text, such as "end of the run".
     const fn is_important_text(&self) -> bool {
         matches!(self, Self::Word(_))
     }
@@ -194,7 +199,7 @@ impl EventKind {
         }
     }
 
-    /// Returns true if the event begins or ends a network fault whose set of links is empty.
+    /// Returns true if this event concerns a fault without effect, such as a partition of no links.
     fn is_fault_without_effect(&self) -> bool {
         let (kind, link_bits) = match *self {
             Self::Fault(fault) => (fault.kind, fault.links()),
@@ -213,7 +218,7 @@ impl EventKind {
         }
     }
 
-    /// Returns the log index of the command that the event applies.
+    /// If this event is a node applying a command, returns the log index of that command.
     pub(crate) const fn applied_index(&self) -> Option<u64> {
         match self {
             Self::Apply { index, .. } => Some(*index),
@@ -292,8 +297,8 @@ impl fmt::Display for Crash {
             write!(f, " and lost {unsynced}, written but not synced")?;
         }
 
-        // Usually, `kept` is at most `written`. But suppose that the node truncates its log from
-        // index 9 to 7, and the crash undoes the truncation. Then `written` is 7, but `kept` is 9.
+        // Entries that never reached the disk are lost too. We take the maximum because `kept` can
+        // exceed `written`: a crash can undo a truncation of the log, and so bring entries back.
         let last_on_disk = written.max(kept);
         if in_memory > last_on_disk {
             let unwritten = IndexRange { first: last_on_disk + 1, last: in_memory };

@@ -77,7 +77,9 @@ impl fmt::Display for FaultText {
 pub(super) struct Links(pub u64);
 
 impl Links {
-    /// Returns all links from the senders to the receivers. Both arguments are bit sets of nodes.
+    /// Returns the set of network links that lead from any of the senders to any of the receivers.
+    ///
+    /// Both arguments are sets of nodes, with one bit for each node.
     const fn from_to(senders: u64, receivers: u64) -> Self {
         Self(links_between(senders, receivers))
     }
@@ -90,7 +92,7 @@ impl Links {
         from != to && self.0 & link(from, to) != 0
     }
 
-    /// Returns the receivers of all links that start at `sender`, with one bit for each node.
+    /// Returns a bitmask of the nodes to which `sender` has a link in this set. Bit 2 is node 2.
     fn receivers_of(&self, sender: u8) -> u64 {
         node_set(|receiver| self.contains(sender, receiver))
     }
@@ -104,7 +106,10 @@ impl Links {
         (0..NODES_MAX).all(|from| self.receivers_of(from) == other.receivers_of(from))
     }
 
-    /// Guesses two groups of nodes between which the links run. Returns None if there is no link.
+    /// Tries to summarize this set of network links as a group of senders and a group of receivers.
+    ///
+    /// Each group is a bitmask of nodes. The groups are only a guess, which the caller must check.
+    /// Returns None if the set is empty.
     fn guess_two_groups(&self) -> Option<(u64, u64)> {
         // If the links run from one group to another, all nodes of the first group send to the same
         // receivers. So we take any sender, and group it with the nodes that share its receivers.
@@ -115,7 +120,9 @@ impl Links {
         Some((senders, receivers))
     }
 
-    /// Writes each link: `n0-n2` for both directions, `n0>n2` for one.
+    /// Formats the network links as a list, such as `on n0>n1, n0-n2`.
+    ///
+    /// `>` marks a one-way link, and `-` a two-way link.
     fn write_each_link(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut separator = "on ";
         for from in 0..NODES_MAX {
@@ -133,17 +140,20 @@ impl Links {
         Ok(())
     }
 
-    /// Returns true if the set contains no link between two different nodes.
+    /// Returns true if this set of network links is empty. A link from a node to itself is ignored.
     pub fn is_empty(&self) -> bool {
         !(0..NODES_MAX).any(|sender| self.has_links_from(sender))
     }
 }
 
-/// Displays the links as `between n0 and n1, n2` or `from n0 to n1` if possible, and otherwise one by one.
+/// Displays a set of network links, preferably as two groups of nodes, such as `from n0, n1 to n2`.
+///
+/// If the links do not form two groups, each link is listed.
 impl fmt::Display for Links {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // We complete a phrase such as "messages wait for 2s between n0 and n1". Most faults hit
-        // all links between two groups of nodes, so we guess the groups and then check our guess.
+        // `self` is the set of network links that a fault hits. Most faults hit all links between
+        // two groups of nodes, which we can write briefly, as in "between n0 and n1, n2". So we
+        // guess two groups, and then check whether the links between them are exactly our links.
         let Some((group_a, group_b)) = self.guess_two_groups() else {
             // The set of links is empty, so the fault has hit no link at all.
             return f.write_str("on no link");
@@ -168,7 +178,7 @@ fn node_set(is_member: impl Fn(u8) -> bool) -> u64 {
     (0..NODES_MAX).filter(|node| is_member(*node)).fold(0, |bits, node| bits | 1 << node)
 }
 
-/// Returns the names of a bit set of nodes.
+/// Converts a bitmask of nodes to a list of their names. For example, `0b101` becomes `n0, n2`.
 fn node_names(nodes: u64) -> String {
     let nodes = (0..NODES_MAX).filter(|node| nodes >> node & 1 == 1);
     nodes.map(|node| NodeName(node).to_string()).collect::<Vec<_>>().join(", ")

@@ -7,7 +7,7 @@ use plimsoll::raft::{Body, Envelope, Hello, RaftId};
 use crate::names::NodeName;
 use crate::world::{Packet, hello_fingerprint, host_of};
 
-/// Summary of a message between Raft nodes.
+/// A message between Raft nodes, reduced to the few fields that the simulator's trace records.
 #[derive(Clone, Copy, Debug)]
 pub struct RaftMessage {
     pub(crate) from: u8,
@@ -16,23 +16,26 @@ pub struct RaftMessage {
     contents: Contents,
 }
 
-/// Fields of a message between Raft nodes that a trace records.
+/// The fields that the simulator's trace records for each kind of Raft message.
 #[derive(Clone, Copy, Debug)]
 enum Contents {
     /// A message of the Raft protocol itself, such as an append or a vote.
     Raft { term: u64, log_index: u64, commit_index: u64, entry_count: usize, is_rejection: bool },
-    /// A chunk of the snapshot at `log_index`, or the acknowledgement of a chunk.
+    /// A message of a snapshot transfer: either a chunk of the snapshot, or its acknowledgement.
+    ///
+    /// `log_index` is the last log index that the snapshot covers.
     SnapshotChunk { log_index: u64, byte_offset: u64 },
-    /// A notice that the receiver is not a member of the cluster.
+    /// A notice to a node that it is no longer a member of the cluster, as of `log_index`.
     NotMember { log_index: u64 },
-    /// A message with which nodes find each other to bootstrap a cluster.
+    /// A greeting with which nodes find each other to start a cluster. `hash` covers its contents.
     BootstrapHello { hash: u64 },
-    /// A forwarded request, or the rejection of one. The trace records none of its fields.
+    /// A message whose contents the trace omits, such as a request forwarded to the leader.
     Omitted,
 }
 
 impl Contents {
-    /// Returns a cheap hash of the fields.
+    /// Returns a cheap hash of the message's fields. The simulator uses it to check its
+    /// determinism.
     const fn fingerprint(&self) -> u64 {
         // We XOR the message's fields into a cheap hash, with which we check that two runs are
         // equal. Each field gets a different shift, so that equal values rarely cancel out.
@@ -51,7 +54,7 @@ impl Contents {
         }
     }
 
-    /// Returns the names and values of the terms, indexes and offsets that a trace prints.
+    /// Returns the numbers that the trace prints for this Raft message, such as `("term", 4)`.
     fn labeled_numbers(&self) -> Vec<(&'static str, u64)> {
         match *self {
             Self::Raft { term, log_index, commit_index, .. } => {
@@ -67,7 +70,7 @@ impl Contents {
 }
 
 impl RaftMessage {
-    /// Returns the summary of a message.
+    /// Extracts the fields that the trace records from a network packet, such as sender and term.
     #[must_use]
     pub(crate) fn from_packet(packet: &Packet) -> Self {
         match packet {
@@ -80,9 +83,11 @@ impl RaftMessage {
         Self { from: host_of(from), to: host_of(to), kind, contents }
     }
 
-    /// Summarizes a hello, the message with which nodes find each other to bootstrap a cluster.
+    /// Extracts the fields that the trace records from a `Hello`.
+    ///
+    /// Nodes send this greeting to find each other and start a cluster.
     fn from_hello(to: RaftId, hello: &Hello) -> Self {
-        // A pledge is the sender's promise to bootstrap a certain new cluster.
+        // The sender is a member of a cluster, has pledged (promised) to start one, or neither.
         let kind = match (&hello.cluster, &hello.pledge) {
             (Some(_), _) => "hello-of-member",
             (None, Some(_)) => "hello-of-pledged",
@@ -128,7 +133,7 @@ impl RaftMessage {
         matches!(self.kind, "heartbeat" | "heartbeat-response")
     }
 
-    /// Appends the nonzero fields of the message to its name, as in `append: term 4, index 120`.
+    /// Formats the nonzero fields of this message after a colon, as in `: term 4, index 120`.
     fn write_contents(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut parts = Vec::new();
         for (label, number) in self.contents.labeled_numbers() {
@@ -150,7 +155,7 @@ impl RaftMessage {
     }
 }
 
-/// Summary of a message between CRDT nodes.
+/// A message between CRDT nodes, reduced to the few fields that the simulator's trace records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CrdtMessage {
     /// Sender and receiver of the message.
@@ -160,9 +165,9 @@ pub struct CrdtMessage {
     /// True if the message is for the node's disk-backed replica, false for its in-memory replica.
     pub is_durable: bool,
     /// Header fields of the message, in this order:
-    /// 1. the sender's incarnation, which identifies one life of its replica
+    /// 1. the sender's incarnation, a number that grows each time the sender loses data
     /// 2. the version of the sender's member list
-    /// 3. the id of the anti-entropy exchange, or 0 outside of an exchange
+    /// 3. the id of the exchange in which two replicas sync their data, or 0 for other messages
     /// 4. the position of the message in that exchange
     pub numbers: [u64; 4],
     /// Length of the message in bytes.
@@ -171,12 +176,12 @@ pub struct CrdtMessage {
 
 /// Header fields of a [`CrdtMessage`].
 struct CrdtHeader {
-    /// Identifies one life of the sender's replica.
+    /// Number that grows each time the sending replica restarts after losing data.
     sender_incarnation: u64,
     member_list_version: u64,
-    /// Id of the anti-entropy exchange, or 0 outside of an exchange.
+    /// Id of the exchange in which two replicas sync their data, or 0 for other messages.
     exchange_id: u64,
-    /// Position of the message in its exchange.
+    /// Position of this message among the messages that two replicas exchange to sync their data.
     exchange_part: u64,
 }
 
@@ -206,7 +211,7 @@ impl CrdtMessage {
         self.kind == "swim"
     }
 
-    /// Returns a cheap hash of the message, which serves to check that two runs are equal.
+    /// Returns a cheap hash of the message. The simulator uses it to check its determinism.
     #[must_use]
     pub const fn fingerprint(&self) -> u64 {
         // This hash only serves to check that two runs are equal, so it can be cheap. We shift each
@@ -224,9 +229,9 @@ impl CrdtMessage {
         self.is_failure_detection()
     }
 
-    /// Appends the header fields and the size of the message to its name, after a colon.
+    /// Formats the header fields and the size of this CRDT message, starting with a colon.
     fn write_contents(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // For example: "durable, incarnation 2, member list 3, exchange 7, part 1, 90 bytes".
+        // For example, ": durable, incarnation 2, member list 3, exchange 7, part 1, 90 bytes".
         let header = self.header();
         f.write_str(": ")?;
 
@@ -252,10 +257,10 @@ pub(crate) const fn replica_name(is_durable: bool) -> &'static str {
     if is_durable { "durable" } else { "volatile" }
 }
 
-/// Displays a message from the view of its receiver, for example `append from n0: term 4`.
+/// Displays a received message with the node that sent it, such as `heartbeat from n0: term 4`.
 pub(super) struct Received<'a, M>(pub &'a M);
 
-/// Displays a message from the view of its sender, for example `append to n1: term 4`.
+/// Displays a sent message with its destination node, such as `heartbeat to n1: term 4`.
 pub(super) struct Sent<'a, M>(pub &'a M);
 
 impl fmt::Display for Received<'_, RaftMessage> {

@@ -21,7 +21,7 @@ pub use crate::old_names::{Said, Saying, What};
 /// Maximum number of events in a trace; the oldest are dropped first.
 ///
 /// A run of one simulated minute has about 100,000 events.
-const NOTES_MAX: usize = 500_000;
+const EVENTS_MAX: usize = 500_000;
 /// Maximum number of events that [`Trace::newest`] returns.
 const NEWEST_MAX: usize = 40;
 
@@ -50,7 +50,9 @@ impl fmt::Display for Seconds {
     }
 }
 
-/// Id of a client request or a replicated command, with which the trace looks up its text.
+/// Refers to the payload of a traced event: a client request or a replicated command.
+///
+/// The trace stores only this id, and looks up the payload when it prints the event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Payload {
     /// A client request, identified by its number.
@@ -59,14 +61,14 @@ pub(crate) enum Payload {
     Command(u64),
 }
 
-/// One recorded event.
+/// A note in the simulator's trace. It records one event, with its time and its node.
 #[derive(Clone, Copy, Debug)]
 pub struct Note {
     /// Number of the simulation step in which the event occurred.
     pub step: u64,
     /// Simulated time at which the event occurred, in microseconds.
     pub at_us: u64,
-    /// Node of the event, or None if it concerns no single node.
+    /// Index of the node on which the event occurred, or None if it concerns no single node.
     pub node: Option<u8>,
     /// Kind of the event, with its details.
     pub what: EventKind,
@@ -121,7 +123,8 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// Returns true if the filter selects an event, given its step and its node.
+    /// Returns true if the trace should print an event that occurs in simulation step `step` on
+    /// `node`.
     pub(crate) fn selects(&self, step: u64, node: Option<u8>) -> bool {
         let matches_step = (self.from..=self.to).contains(&step);
         let matches_node = self.node.is_none() || node == self.node;
@@ -150,7 +153,7 @@ impl Trace {
         look_up_contents: impl FnOnce(Payload) -> Option<String>,
     ) {
         // A note records one simulated event. If the trace is full, we drop the oldest note.
-        if self.notes.len() == NOTES_MAX {
+        if self.notes.len() == EVENTS_MAX {
             self.notes.pop_front();
         }
         self.notes.push_back(note);
