@@ -183,29 +183,21 @@ impl Node {
         if voters_after.is_empty() {
             return Err("a cluster needs a voter".to_owned());
         }
-        let mut reachable = BTreeSet::new();
-        for voter in voters_before.union(&voters_after) {
-            if *voter == self.id || self.is_recently_active(*voter) {
-                reachable.insert(*voter);
+
+        // While the change is in progress, every decision needs a majority of the new voters and a
+        // majority of the old voters.
+        let is_reachable = |voter: &&RaftId| **voter == self.id || self.is_recently_active(**voter);
+        for voters in [voters_after, voters_before] {
+            let reachable_count = voters.iter().filter(is_reachable).count();
+            let quorum_size = voters.len() / 2 + 1;
+            if reachable_count < quorum_size {
+                return Err(format!(
+                    "it would lose the quorum: {reachable_count} of {quorum_size} needed voters \
+                     can be reached"
+                ));
             }
         }
-
-        // While the change is in progress, every decision needs a majority of the old voters and a
-        // majority of the new ones.
-        let joint_voters = Voters { current: voters_after, outgoing: voters_before };
-        if joint_voters.has_quorum(&reachable) {
-            return Ok(());
-        }
-
-        // The error describes only the new voters, since they are what the client can choose. If we
-        // can't reach a majority of the old voters, we'll soon step down as leader anyway.
-        let new_voters = joint_voters.current;
-        let reachable_count = new_voters.intersection(&reachable).count();
-        let quorum_size = new_voters.len() / 2 + 1;
-        Err(format!(
-            "it would lose the quorum: {reachable_count} of {quorum_size} needed voters \
-             can be reached"
-        ))
+        Ok(())
     }
 
     /// Returns the leader's view of which other members respond and keep up with the log.
