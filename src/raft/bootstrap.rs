@@ -51,14 +51,15 @@ use peers::{Peers, ReceivedHello};
 pub struct Bootstrap {
     own_member: Member,
     identity: Identity,
-    /// Settings for the new cluster, or None if this node only joins an existing one.
+    /// Settings for forming a new cluster, or None if this node only joins an existing cluster.
     founder_settings: Option<FounderSettings>,
     peers: Peers,
-    /// Proposal for the new cluster that this node has accepted, but not saved to disk yet.
+    /// Agreement to form a new cluster, while this node is still saving it to disk.
     ///
-    /// Peers must not learn of the acceptance before it is durable.
+    /// Peers must not learn that this node has agreed before the agreement is durable.
     agreement_being_saved: Option<BootstrapAgreement>,
-    /// New content of the node's identity file, which [`Bootstrap::poll_save`] returns next.
+    /// New content of the node's identity file. The caller has yet to fetch it and write it to
+    /// disk.
     identity_to_save: Option<Identity>,
     /// Messages that [`Bootstrap::poll_transmit`] returns next, each with its receiver.
     unsent_hellos: VecDeque<(Member, Hello)>,
@@ -69,9 +70,12 @@ pub struct Bootstrap {
 struct FounderSettings {
     /// Number of nodes that form the cluster, including this node.
     founder_count: usize,
-    /// Random id for the cluster, used if this node is the one that proposes it.
+    /// Random id that the new cluster gets if the other nodes accept this node's proposal.
     cluster: ClusterId,
-    /// Random number that becomes part of every key's version, if this node proposes the cluster.
+    /// Random number that the new cluster gets if the other nodes accept this node's proposal.
+    ///
+    /// Every version of a key contains the epoch, so that two clusters never issue the same
+    /// version.
     epoch: u64,
 }
 
@@ -80,34 +84,39 @@ struct FounderSettings {
 pub enum BootstrapStatus {
     /// The node waits until it sees all expected nodes.
     Waiting {
-        /// Number of nodes seen, including this one.
+        /// Number of reachable nodes that want to form the new cluster. This node counts if it
+        /// wants to.
         seen: usize,
     },
     /// The node has agreed to form a new cluster, and waits for the other founding members to agree.
     Pledged {
-        /// Number of founding members that have agreed, including this node.
+        /// Number of founding members that have agreed to form the new cluster, including this
+        /// node.
         agreed: usize,
     },
     /// The bootstrap has failed permanently, because two nodes have agreed to form different clusters.
     Split,
     /// A cluster exists already, and this node must join it.
     Join {
-        /// Id of the existing cluster.
+        /// Id of the cluster that this node must join.
         cluster: ClusterId,
-        /// Member of the existing cluster that this node has heard from.
+        /// Member through which this node has learned of the cluster.
         via: Member,
     },
 }
 
 impl Bootstrap {
-    /// Starts the bootstrap of a new cluster with `founder_count` nodes, including this node.
+    /// Prepares this node to form a new cluster of `founder_count` nodes, including itself.
     ///
-    /// The random cluster id and epoch are used if this node proposes the cluster. A peer that is
-    /// silent for `peer_timeout_ms` counts as unreachable.
+    /// The caller supplies two random numbers: a cluster id, and an *epoch* that makes the versions
+    /// of keys unique to the cluster. They are used only if this node proposes the cluster to its
+    /// peers.
+    ///
+    /// A peer that is silent for `peer_timeout_ms` counts as unreachable.
     ///
     /// # Panics
-    /// If `founder_count` is 0 or more than [`RAFT_FOUNDERS_MAX`], or if the node already belongs
-    /// to a cluster.
+    /// Panics if `founder_count` is 0 or more than [`RAFT_FOUNDERS_MAX`], or if the node already
+    /// belongs to a cluster.
     #[must_use]
     pub fn new(
         own_member: Member,
@@ -116,11 +125,12 @@ impl Bootstrap {
         random_cluster_id_and_epoch: (ClusterId, u64),
         peer_timeout_ms: u64,
     ) -> Self {
-        // We set up the bootstrap of a founder: one of the nodes that together form a new cluster.
+        // The founders are the nodes that together form a new cluster. This node is one of them.
         assert!((1..=RAFT_FOUNDERS_MAX).contains(&founder_count), "founder count is out of range");
 
-        // Two random numbers set the new cluster apart from all others. The id identifies the
-        // cluster itself, and the epoch goes into the version numbers of the data that it stores.
+        // Two random numbers set the new cluster apart from all others. One is the cluster's id.
+        // The other, the epoch, becomes part of each key's version, so no two clusters issue the
+        // same version.
         let (cluster, epoch) = random_cluster_id_and_epoch;
         let settings = FounderSettings { founder_count, cluster, epoch };
 
@@ -130,10 +140,11 @@ impl Bootstrap {
         Self { founder_settings: Some(settings), ..joining_node }
     }
 
-    /// Starts the bootstrap of a node that never forms a new cluster, and only looks for one to join.
+    /// Prepares this node to look for an existing cluster to join. The node never forms a new
+    /// cluster.
     ///
     /// # Panics
-    /// If the node already belongs to a cluster.
+    /// Panics if the node already belongs to a cluster.
     #[must_use]
     pub fn joining(own_member: Member, identity: Identity, peer_timeout_ms: u64) -> Self {
         assert!(identity.cluster.is_none(), "the node must not belong to a cluster yet");
@@ -166,7 +177,8 @@ impl Bootstrap {
         self.agree_if_possible(now);
     }
 
-    /// Advances the bootstrap if possible, and sends a [`Hello`] message to each known peer.
+    /// Agrees to form a new cluster if this node can do so now, and sends a [`Hello`] message to
+    /// each known peer.
     pub fn handle_tick(&mut self, now: Now) {
         self.agree_if_possible(now);
         let hello = self.hello(now);
@@ -175,9 +187,11 @@ impl Bootstrap {
         }
     }
 
-    /// Reports that the data from [`Bootstrap::poll_save`] is durable.
+    /// Notifies this node that the caller has saved the identity from [`Bootstrap::poll_save`] to
+    /// disk.
     ///
-    /// The node may then announce to its peers which new cluster it has agreed to form.
+    /// The saved identity contains the node's promise to form a new cluster. Now that the promise
+    /// survives a crash, the node may announce it to its peers.
     pub fn handle_saved(&mut self, now: Now) {
         if let Some(agreement) = self.agreement_being_saved.take() {
             self.identity = self.identity.with_bootstrap_agreement(agreement);
@@ -185,10 +199,10 @@ impl Bootstrap {
         self.agree_if_possible(now);
     }
 
-    /// Returns the message with which this node introduces itself to others (its *hello*).
+    /// Returns the message with which this node introduces itself to other nodes.
     ///
-    /// The caller sends it to addresses at which no node has responded yet. Hellos to known nodes
-    /// come from [`Bootstrap::poll_transmit`].
+    /// The caller sends this message to addresses at which no node has responded yet. For known
+    /// peers, the caller gets the messages from [`Bootstrap::poll_transmit`] instead.
     #[must_use]
     pub fn hello(&self, now: Now) -> Hello {
         let agreement = self.identity.bootstrap_agreement().cloned();
@@ -205,14 +219,16 @@ impl Bootstrap {
         self.unsent_hellos.pop_front()
     }
 
-    /// Returns the node's updated [`Identity`] if the caller must save it to disk, or None.
+    /// Returns new content for the node's identity file, or None if there is nothing to save.
     ///
-    /// The identity changes when the node agrees to form a new cluster.
+    /// Besides the node's id, this file stores the node's promise to form a new cluster. The caller
+    /// must save the file so that the promise survives a crash.
     pub fn poll_save(&mut self) -> Option<Identity> {
         self.identity_to_save.take()
     }
 
-    /// Returns the identity and the snapshot with which this node starts as a member of the new cluster.
+    /// Returns the data that this node needs to start as a member of the new cluster: its own
+    /// updated identity, and the cluster's first snapshot.
     ///
     /// Returns None until all founding members have agreed to form the cluster.
     #[must_use]
@@ -241,11 +257,11 @@ impl Bootstrap {
         self.has_any_founder_started(agreement)
     }
 
-    /// Returns the progress of the bootstrap.
+    /// Returns how far this node has got in forming or finding a cluster.
     #[must_use]
     pub fn status(&self, now: Now) -> BootstrapStatus {
-        // An agreement is a promise to form one specific cluster, which each founder (initial
-        // member) must make. If we have no agreement yet, we join an existing cluster or wait for
+        // Each founder (initial member) of a new cluster pledges itself to an agreement, which
+        // describes the cluster. If we haven't pledged yet, we join an existing cluster or wait for
         // more founders.
         let Some(own_agreement) = self.identity.bootstrap_agreement() else {
             return match self.peers.existing_cluster(now) {
@@ -254,18 +270,17 @@ impl Bootstrap {
             };
         };
 
-        // A node never changes its agreement. So if a peer has a different one, we are split for
-        // good.
+        // If a peer has pledged itself to a different agreement, the founders are split. This is
+        // permanent, because a node never takes back its pledge.
         if self.peers.agreements().any(|agreement| agreement != own_agreement) {
             return BootstrapStatus::Split;
         }
 
-        // Otherwise, we've pledged ourselves to the new cluster. This is the last status: the
-        // bootstrap ends once all founders have agreed.
+        // Otherwise, report how many founders have pledged themselves to our agreement so far.
         BootstrapStatus::Pledged { agreed: self.agreed_founder_count(own_agreement) }
     }
 
-    /// Accepts a peer's proposal for the new cluster, or makes a proposal, and starts to save it.
+    /// Agrees to form a new cluster, if this node can do so now.
     fn agree_if_possible(&mut self, now: Now) {
         // The nodes that form a new cluster must all accept the same agreement, which describes the
         // cluster. We accept at most one, so that we can never end up in two clusters.
@@ -290,7 +305,8 @@ impl Bootstrap {
         !self.is_founder()
     }
 
-    /// Returns true if this node has accepted an agreement, even if it is not durable yet.
+    /// Returns true if this node has agreed to form a new cluster, even if the agreement is not on
+    /// disk yet.
     fn has_accepted_agreement(&self) -> bool {
         self.identity.bootstrap_agreement().is_some() || self.agreement_being_saved.is_some()
     }
@@ -304,7 +320,9 @@ impl Bootstrap {
         self.agreement_being_saved = Some(agreement);
     }
 
-    /// Returns a reachable peer's proposal for a new cluster that includes this node, or None.
+    /// Returns an agreement to form a new cluster that a reachable peer has reported, or None.
+    ///
+    /// Only agreements that list this node as a founding member count.
     fn agreement_from_peers(&self, now: Now) -> Option<BootstrapAgreement> {
         self.peers
             .recent_hellos(now)
@@ -313,10 +331,11 @@ impl Bootstrap {
             .cloned()
     }
 
-    /// Creates this node's proposal for the new cluster: its id, start time and founding members.
+    /// Drafts the agreement to form a new cluster: the cluster's id, start time and founding
+    /// members.
     ///
-    /// Returns None unless exactly the configured number of founding nodes is reachable, and this
-    /// node has the lowest id among them.
+    /// Returns None if too few or too many founding members are reachable, or if one of them has a
+    /// lower id than this node.
     fn propose_agreement(&self, now: Now) -> Option<BootstrapAgreement> {
         // The founders are the nodes that together form a new cluster. One of them proposes the
         // agreement, which describes that cluster, once exactly the expected number is reachable.
@@ -336,7 +355,8 @@ impl Bootstrap {
         Some(BootstrapAgreement { cluster, epoch, at: start_time, founders })
     }
 
-    /// Returns the median wall clock time of the reachable nodes that form the cluster, including this node.
+    /// Returns the median wall clock time of the reachable founders, including this node. Founders
+    /// are the nodes that want to form a new cluster.
     fn median_founder_clock(&self, now: Now) -> UnixMillis {
         let mut clocks = vec![now.wall];
         for ReceivedHello { hello, received_ms } in self.peers.recent_hellos(now) {
@@ -366,7 +386,8 @@ impl Bootstrap {
         founders
     }
 
-    /// Returns how many founding members, including this node, are known to have agreed to the new cluster.
+    /// Returns how many initial members of a new cluster are known to have accepted `agreement`.
+    /// This node counts too.
     fn agreed_founder_count(&self, agreement: &BootstrapAgreement) -> usize {
         let has_agreed = |founder: &Member| {
             *founder == self.own_member || self.peers.agreement_of(founder.id) == Some(agreement)
@@ -374,7 +395,8 @@ impl Bootstrap {
         agreement.founders.iter().filter(|founder| has_agreed(founder)).count()
     }
 
-    /// Returns true if another founder reports that it already runs as a member of the new cluster.
+    /// Returns true if one of the new cluster's initial members (its founders) reports that it
+    /// already runs in that cluster.
     fn has_any_founder_started(&self, agreement: &BootstrapAgreement) -> bool {
         agreement
             .founders

@@ -27,8 +27,8 @@ pub struct ClientSession {
     id: Option<SessionId>,
     /// Sequence number of the next new write.
     next_seq: u64,
-    /// Writes that are running or have an unknown outcome, by sequence number. The client may send
-    /// them again.
+    /// All writes that the client may send again, by sequence number. Each is still running, or has
+    /// ended with an unknown outcome.
     retryable_writes: BTreeMap<u64, WriteState>,
 }
 
@@ -59,12 +59,16 @@ impl ClientSession {
         self.id
     }
 
-    /// Starts numbering writes in a newly opened session.
+    /// Records that the cluster has opened a session for this client. Its first write gets number
+    /// 0.
     pub fn mark_opened(&mut self, id: SessionId) {
         *self = Self { id: Some(id), next_seq: 0, retryable_writes: BTreeMap::new() };
     }
 
-    /// Discards the session after the cluster has expired it. Running writes keep an unknown outcome.
+    /// Records that the cluster has expired this client's session.
+    ///
+    /// The client can no longer retry the session's unfinished writes, so their outcome stays
+    /// unknown.
     pub fn mark_expired(&mut self) {
         *self = Self::default();
     }
@@ -90,10 +94,11 @@ impl ClientSession {
     }
 
     fn make_room_for_write(&mut self) -> Result<()> {
-        // A write is retryable while it's running, and also after it has ended with an unknown
-        // outcome. To answer retries, the cluster stores a limited number of replies. For example,
-        // if we've sent writes 1-9 and write 5 is the oldest retryable one, it stores replies 5-9.
-        while self.writes_since_oldest_retryable() >= SESSION_REPLIES_MAX {
+        // To answer retries, the cluster stores the replies to our writes, up to a limit. We may
+        // retry a write while it's running, or after it has ended with an unknown outcome. We
+        // report only the oldest such write, so the cluster must store every reply from that write
+        // on.
+        while self.stored_reply_count() >= SESSION_REPLIES_MAX {
             // If the oldest write is still running, we need its reply, so we reject the new write.
             let oldest = self.retryable_writes.first_entry().expect("a full session has a write");
             if *oldest.get() == WriteState::Running {
@@ -106,14 +111,19 @@ impl ClientSession {
         Ok(())
     }
 
-    /// Returns the number of started writes from the oldest retryable one on, finished or not.
-    fn writes_since_oldest_retryable(&self) -> u64 {
+    /// Returns how many replies the cluster must be able to store for this client.
+    ///
+    /// For example, if the client has sent writes 1-9 and may still retry write 5, the cluster
+    /// stores the five replies 5-9.
+    fn stored_reply_count(&self) -> u64 {
         self.next_seq - self.lowest_retryable_seq()
     }
 
-    /// Returns the stamp (session id and sequence number) to send with the retry of a write.
+    /// Returns the session id and sequence number (together, the *stamp*) to send with a retried
+    /// write.
     ///
-    /// The stamp also carries the lowest sequence number that the client may still retry.
+    /// The retry keeps the numbers of the original write. The stamp also names the oldest write
+    /// that the client may still retry, and this part is brought up to date.
     ///
     /// Returns None if the write is finished or abandoned, or if it belongs to an earlier session.
     #[must_use]
@@ -125,15 +135,16 @@ impl ClientSession {
         Some(SessionStamp { low: self.lowest_retryable_seq(), ..original })
     }
 
-    /// Records that a write has ended. The client must not send it again.
+    /// Records that the client is done with a write, and must not send it again. `stamp` identifies
+    /// the write by session id and sequence number.
     pub fn finish(&mut self, stamp: SessionStamp) {
         if self.id == Some(stamp.session) {
             self.retryable_writes.remove(&stamp.seq);
         }
     }
 
-    /// Records that a write has ended with an unknown outcome, so that the client can send it
-    /// again.
+    /// Keeps a write available for a retry, because the client does not know whether it took
+    /// effect.
     pub fn keep_for_retry(&mut self, stamp: SessionStamp) {
         if self.id == Some(stamp.session)
             && let Some(state) = self.retryable_writes.get_mut(&stamp.seq)
@@ -142,7 +153,8 @@ impl ClientSession {
         }
     }
 
-    /// Returns the lowest sequence number that a retry or a new write may still use.
+    /// Returns the sequence number of the oldest write that the client may still retry. If there is
+    /// no such write, returns the number of the next new write.
     fn lowest_retryable_seq(&self) -> u64 {
         self.retryable_writes.first_key_value().map_or(self.next_seq, |(seq, _)| *seq)
     }
@@ -172,7 +184,8 @@ mod tests {
         write.low
     }
 
-    /// Returns the sequence number with which a write is retried, or None if it cannot be retried.
+    /// Returns the sequence number that a retry of `write` would carry, or None if no retry is
+    /// allowed.
     fn seq_of_retry(session: &ClientSession, write: SessionStamp) -> Option<u64> {
         session.stamp_for_retry(write).map(|retry| retry.seq)
     }
@@ -213,7 +226,8 @@ mod tests {
         assert_eq!(error.kind(), ErrorKind::RateLimited);
         assert_eq!(error.outcome(), Some(Outcome::None), "the write must have had no effect");
 
-        // The oldest write stops running, say after a timeout, and is only kept for a retry.
+        // The oldest write stops running, say after a timeout. We don't know whether it took
+        // effect, so the session keeps it in case we want to retry it.
         let oldest = running[0];
         session.keep_for_retry(oldest);
 
@@ -222,8 +236,8 @@ mod tests {
         let can_retry_oldest = session.stamp_for_retry(oldest).is_some();
         assert!(!can_retry_oldest);
 
-        // Each write tells the cluster the lowest sequence number that we may still retry. That
-        // number has now moved past the oldest write.
+        // Writes are numbered in sequence, and each one carries the number of the oldest write that
+        // we may still retry. That is now the second write.
         assert_eq!(lowest_retryable_seq(new_write), oldest.seq + 1);
     }
 

@@ -30,12 +30,13 @@ struct ClockReading {
     received_ms: u64,
 }
 
-/// Limits for deciding whether the voters' clocks agree: how far apart and how old the readings may be.
+/// Limits for comparing the voters' wall clocks: how far two clocks may differ, and how long a
+/// reported time stays usable.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClockLimits {
-    /// Largest difference between two clocks that count as agreeing.
+    /// Two clocks agree if they differ by at most this many milliseconds.
     pub max_difference_ms: u64,
-    /// Age after which a reading of another member's clock is ignored.
+    /// Maximum age of the time that another member has reported. Older reports are ignored.
     pub max_reading_age_ms: u64,
 }
 
@@ -46,12 +47,12 @@ struct VoterClock {
     voter: RaftId,
 }
 
-/// Voters of the current configuration.
+/// Members that vote in Raft elections and commits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Voters {
-    /// Current voters. While the voters are being changed, the new voters.
+    /// Members that vote. During a membership change, this is the new set of voters.
     pub current: BTreeSet<RaftId>,
-    /// Previous voters while the voters are being changed, otherwise empty.
+    /// Old set of voters during a membership change. Empty at all other times.
     pub outgoing: BTreeSet<RaftId>,
 }
 
@@ -76,7 +77,7 @@ impl Clocks {
         self.readings.clear();
     }
 
-    /// Stores the wall clock from a message that has just arrived.
+    /// Records the wall clock time that a member has reported in a message that has just arrived.
     pub fn record(&mut self, member: RaftId, wall: UnixMillis, now: Now) {
         self.readings.insert(member, ClockReading { wall, received_ms: now.monotonic_ms });
     }
@@ -94,10 +95,10 @@ impl Clocks {
         Some(reading.wall.after(age_ms))
     }
 
-    /// Returns the time on which the clocks of a majority of the voters agree.
+    /// Returns the current time according to a majority of the voters.
     ///
-    /// Clocks agree if they are close to each other, and their median counts as the time. Returns None
-    /// if no such majority is known.
+    /// Looks for a majority whose wall clocks are close to each other, and returns the median of
+    /// these clocks. Returns None if no such majority is known.
     pub fn agreed_time(
         &self,
         voters: &Voters,
@@ -122,10 +123,10 @@ impl Clocks {
     }
 }
 
-/// Returns the median time of a majority of voters whose clocks agree, or None if there is no such majority.
+/// Finds a majority of the voters whose clocks agree, and returns the median of these clocks.
 ///
-/// Clocks agree if they differ by at most `max_difference_ms`. If several groups of clocks qualify,
-/// the largest wins, and among equally large groups the one with the earliest time.
+/// Clocks agree if they differ by at most `max_difference_ms`. If several majorities agree, the
+/// largest wins, and a tie goes to the earliest time. Returns None if no majority agrees.
 fn median_of_agreeing_majority(
     sorted_clocks: &[VoterClock],
     voters: &Voters,
@@ -162,20 +163,21 @@ mod tests {
     }
 
     /// Returns the voters of a cluster in which no membership change is in progress.
-    fn stable_voters(numbers: &[u64]) -> Voters {
+    fn voters_with_ids(numbers: &[u64]) -> Voters {
         Voters { current: ids(numbers), outgoing: BTreeSet::new() }
     }
 
-    fn voter_clock(voter: u64, time_ms: u64) -> VoterClock {
+    fn clock_of(voter: u64, time_ms: u64) -> VoterClock {
         VoterClock { voter: RaftId(voter), time: UnixMillis(time_ms) }
     }
 
-    /// Returns the time on which three voters agree. `times_ms` lists the clocks that are known.
+    /// Takes the known clocks of three voters, and returns the median of those that are close to
+    /// each other. Returns None unless at least two clocks are close.
     fn agreed_ms(times_ms: &[u64]) -> Option<u64> {
         let ids = [1, 2, 3];
-        let clocks: Vec<_> =
-            ids.iter().zip(times_ms).map(|(id, ms)| voter_clock(*id, *ms)).collect();
-        let agreed = median_of_agreeing_majority(&clocks, &stable_voters(&ids), MAX_DIFFERENCE_MS);
+        let clocks: Vec<_> = ids.iter().zip(times_ms).map(|(id, ms)| clock_of(*id, *ms)).collect();
+        let agreed =
+            median_of_agreeing_majority(&clocks, &voters_with_ids(&ids), MAX_DIFFERENCE_MS);
         agreed.map(|UnixMillis(ms)| ms)
     }
 
@@ -190,15 +192,17 @@ mod tests {
         assert_eq!(agreed_ms(&[1_000, 1_005]), Some(1_000));
         assert_eq!(agreed_ms(&[1_000, 1_010, 9_000]), Some(1_000));
 
-        // There is no majority if the clocks are 11 ms apart, or if only one of three is known.
+        // There is no majority if every two clocks are more than 10 ms apart, or if only one of the
+        // three clocks is known.
         assert_eq!(agreed_ms(&[1_000, 1_011]), None);
         assert_eq!(agreed_ms(&[1_000, 1_011, 1_022]), None);
         assert_eq!(agreed_ms(&[1_000]), None);
 
-        // The clock of a non-voter does not count towards the majority.
-        let voters = stable_voters(&[1, 2, 3]);
-        let (voter, non_voter) = (1, 9);
-        let clocks = [voter_clock(voter, 1_000), voter_clock(non_voter, 1_000)];
+        // Nodes 1 and 9 have the same time. But node 9 is not a voter, so they are no majority.
+        let voters = voters_with_ids(&[1, 2, 3]);
+        let voter_id = 1;
+        let non_voter_id = 9;
+        let clocks = [clock_of(voter_id, 1_000), clock_of(non_voter_id, 1_000)];
         assert_eq!(median_of_agreeing_majority(&clocks, &voters, MAX_DIFFERENCE_MS), None);
     }
 
@@ -208,7 +212,7 @@ mod tests {
         let voters = Voters { current: ids(&[1, 2, 3]), outgoing: ids(&[3, 4, 5]) };
         let same_time_ms = 7;
         let is_majority = |agreeing_nodes: [u64; 3]| {
-            let clocks = agreeing_nodes.map(|id| voter_clock(id, same_time_ms));
+            let clocks = agreeing_nodes.map(|id| clock_of(id, same_time_ms));
             median_of_agreeing_majority(&clocks, &voters, MAX_DIFFERENCE_MS).is_some()
         };
         assert!(is_majority([1, 3, 4]));
@@ -222,7 +226,7 @@ mod tests {
         // are within 200 ms of each other. The agreed time is then the earlier of the two.
         const OWN: RaftId = RaftId(1);
         const PEER: RaftId = RaftId(2);
-        let voters = stable_voters(&[OWN.0, PEER.0]);
+        let voters = voters_with_ids(&[OWN.0, PEER.0]);
         let limits = ClockLimits { max_difference_ms: 200, max_reading_age_ms: 50 };
 
         // At monotonic time 0, our own clock shows 400, and we learn that the peer's clock shows
@@ -240,7 +244,8 @@ mod tests {
         assert_eq!(agreed_time(30, own_clock_close), Some(own_clock_close));
         assert_eq!(agreed_time(30, own_clock_far), None);
 
-        // At monotonic time 51, the reading is more than 50 ms old and no longer counts.
+        // At monotonic time 51, we'd estimate the peer's clock at 551, which is still within 200 ms
+        // of 430. But the peer's reading is now more than 50 ms old, and no longer counts.
         assert_eq!(agreed_time(51, own_clock_close), None);
     }
 }

@@ -30,14 +30,14 @@ use crate::storage::SnapshotMeta;
 pub struct Identity {
     /// Raft id of the node that uses this directory.
     pub id: RaftId,
-    /// Counter that grows by one each time the node starts.
+    /// Number of the node's current start. It grows by one each time the node starts.
     pub start: u64,
     /// Cluster of the node, or None before the node has started or joined one.
     pub cluster: Option<ClusterId>,
-    /// New cluster that this node has agreed to form with its peers, or None.
+    /// This node's promise to form a specific new cluster with its peers, or None.
     ///
-    /// The agreement is stored so that the node cannot agree to a different cluster after a crash.
-    /// It is removed once the cluster exists.
+    /// The promise is stored so that the node cannot agree to a different cluster after a crash. It
+    /// is removed once the cluster exists.
     pub pledge: Option<BootstrapAgreement>,
 }
 
@@ -49,37 +49,43 @@ pub struct Identity {
 pub struct BootstrapAgreement {
     /// Id of the new cluster.
     pub cluster: ClusterId,
-    /// Random number that becomes part of every key's version in the new cluster.
+    /// Random number that every version of a key contains, so that the new cluster never issues the
+    /// same version as another cluster.
     pub epoch: u64,
-    /// Time at which the clock of the new cluster starts: the median clock of its founding members.
+    /// Initial value of the new cluster's clock. It is the median of the founding members' wall
+    /// clocks.
     pub at: UnixMillis,
     /// Founding members, sorted by id.
     pub founders: Vec<Member>,
 }
 
 impl Identity {
-    /// Returns the identity for a node that starts on an empty data directory. `id` must be random.
+    /// Creates the identity of a brand-new node, which has no cluster yet. `id` must be random.
     #[must_use]
     pub const fn new(id: RaftId) -> Self {
         Self { id, start: 0, cluster: None, pledge: None }
     }
 
-    /// Returns the new cluster that this node has agreed to form with its peers, or None.
+    /// Returns this node's agreement to form a new cluster with its peers, or None if it has none.
     pub(super) const fn bootstrap_agreement(&self) -> Option<&BootstrapAgreement> {
         self.pledge.as_ref()
     }
 
-    /// Returns a copy of this identity for a node that has agreed to form a new cluster.
+    /// Returns a copy of this identity that also stores the node's pledge (its agreement) to form a
+    /// new cluster.
     pub(super) fn with_bootstrap_agreement(&self, agreement: BootstrapAgreement) -> Self {
         Self { pledge: Some(agreement), ..self.clone() }
     }
 
-    /// Returns a copy of this identity for a node that has finished bootstrap as a member of `cluster`.
+    /// Returns a copy of this identity in which the node belongs to `cluster`.
+    ///
+    /// The copy drops the node's pledge (its agreement) to form a cluster, which is no longer
+    /// needed.
     pub(super) const fn as_member_of(&self, cluster: ClusterId) -> Self {
         Self { id: self.id, start: self.start, cluster: Some(cluster), pledge: None }
     }
 
-    /// Encodes the identity. Equal identities have equal bytes.
+    /// Encodes this node identity for storage on disk. The encoding is deterministic.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::with_capacity(64);
@@ -126,7 +132,7 @@ impl Identity {
 }
 
 impl BootstrapAgreement {
-    /// Returns the snapshot from which all founders of the new cluster start.
+    /// Returns the snapshot from which all initial members of the new cluster start.
     pub(super) fn first_snapshot(&self) -> (SnapshotMeta, Bytes) {
         let Self { cluster, epoch, at: start_time, founders } = self;
         first_snapshot(*cluster, *epoch, *start_time, founders)

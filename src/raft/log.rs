@@ -30,7 +30,7 @@ pub struct Log {
     last_compacted_term: u64,
     /// Latest timestamp of the commands that compaction has removed from the log.
     last_compacted_timestamp: UnixMillis,
-    /// Size of the entries in bytes.
+    /// Estimated memory that all entries in this log use, in bytes.
     bytes: usize,
     hard_state: HardState,
     configuration: ConfState,
@@ -51,17 +51,18 @@ pub(super) struct SendableSnapshot {
 }
 
 impl Log {
-    /// Returns an empty log that continues after the state in a snapshot.
+    /// Creates an empty log. Its first entry will directly follow the last entry that `snapshot`
+    /// covers.
     fn empty_after(snapshot: &SnapshotState) -> Self {
-        // The snapshot replaces all entries up to its index, so they count as compacted. Commands
-        // in the log carry timestamps, and the state machine's log time is the latest of them.
+        // The snapshot replaces all entries up to its index, so they count as compacted.
         Self {
             entries: VecDeque::new(),
             last_compacted_index: snapshot.index,
             last_compacted_term: snapshot.term,
+            // The log time is the latest timestamp of the commands that the snapshot covers.
             last_compacted_timestamp: snapshot.machine.log_time(),
             bytes: 0,
-            // Raft's hard state is the term, the vote and the commit index.
+            // The node starts with the snapshot's term and commit index, and without a vote.
             hard_state: snapshot.initial_hard_state(),
             configuration: snapshot.configuration.clone(),
             sendable_snapshot: None,
@@ -69,7 +70,8 @@ impl Log {
         }
     }
 
-    /// Returns the log of a node that restarts from a snapshot and the entries after it.
+    /// Rebuilds the log after a restart, from the snapshot and the entries that the node has on
+    /// disk.
     pub(super) fn recover(
         snapshot: &SnapshotState,
         hard_state: HardState,
@@ -103,8 +105,8 @@ impl Log {
 
     /// Returns the term of the entry at an index, or None if the entry is not in the log.
     ///
-    /// The term of the last compacted entry is still known, because Raft compares it when it
-    /// appends the first entry after it.
+    /// As an exception, the log remembers the term of the last compacted entry. Raft needs that
+    /// term to check that the next entry fits.
     #[must_use]
     pub fn term_at(&self, index: u64) -> Option<u64> {
         if index == self.last_compacted_index {
@@ -126,10 +128,12 @@ impl Log {
         self.bytes
     }
 
-    /// Returns the timestamp of the newest command. A new leader never uses an earlier timestamp.
+    /// Returns the timestamp (*stamp*) of the newest command in the log, including compacted
+    /// commands.
     #[must_use]
     pub fn newest_stamp(&self) -> UnixMillis {
-        // Membership changes and the empty first entry of a leader have no timestamp.
+        // Search backwards for a command. We skip the entries that have no timestamp: membership
+        // changes, and the empty entry that each leader appends when it is elected.
         for entry in self.entries.iter().rev() {
             if entry.entry_type == EntryType::EntryNormal
                 && let Some(timestamp) = LogEntry::peek_stamp(&entry.data)
@@ -190,17 +194,20 @@ impl Log {
             self.last_compacted_index = entry.index;
             self.last_compacted_term = entry.term;
 
-            // Remember the latest timestamp of the removed commands, because the timestamps of a
-            // new leader must not be earlier.
-            if entry.entry_type == EntryType::EntryNormal {
+            // Commands carry timestamps, which must never decrease along the log. So we remember
+            // the latest timestamp that we remove, and a future leader can continue from it.
+            let is_membership_change = entry.entry_type != EntryType::EntryNormal;
+            if !is_membership_change {
                 let timestamp = LogEntry::peek_stamp(&entry.data).unwrap_or_default();
                 self.last_compacted_timestamp = self.last_compacted_timestamp.max(timestamp);
             }
         }
     }
 
-    /// Returns the first index that stays in the log when a snapshot covers the log up to
-    /// `snapshot_index`. At most `max_entries` covered entries with `max_bytes` bytes stay.
+    /// Returns the index of the oldest entry to keep when the log is compacted after a snapshot.
+    ///
+    /// The log keeps a tail of the entries up to `snapshot_index`. The tail has at most
+    /// `max_entries` entries, and at most `max_bytes` bytes.
     pub(super) fn first_index_to_retain(
         &self,
         snapshot_index: u64,
@@ -237,7 +244,7 @@ impl Log {
         self.sendable_snapshot = None;
     }
 
-    /// Returns true if a follower needs a snapshot and none is ready.
+    /// Returns true if a follower needs a snapshot, and this node has no suitable snapshot to send.
     pub(super) const fn follower_needs_snapshot(&self) -> bool {
         self.follower_needs_snapshot.get()
     }
@@ -259,7 +266,10 @@ impl Storage for Log {
         Ok(RaftState { hard_state, conf_state: self.configuration.clone() })
     }
 
-    /// Returns the entries from `low` up to but not including `high`, within a limit in bytes.
+    /// Returns the log entries in the index range `low..high`.
+    ///
+    /// Stops early if their total size would exceed `max_size` bytes, but always includes the first
+    /// entry.
     fn entries(
         &self,
         low: u64,
@@ -302,9 +312,10 @@ impl Storage for Log {
         Ok(Self::last_index(self))
     }
 
-    /// Returns the snapshot for a follower that needs entries from before the start of the log.
+    /// Returns the id and metadata of a snapshot, for a follower whose missing entries were
+    /// compacted.
     ///
-    /// The result contains only the id of the snapshot. The node sends the data separately.
+    /// The node sends the snapshot's data separately.
     fn snapshot(&self, min_requested_index: u64, _follower_id: u64) -> raft::Result<Snapshot> {
         // raft-rs requests a snapshot for a follower, and gives the minimum index it must cover.
         // The snapshot must also cover the last compacted index. For example, if we've compacted

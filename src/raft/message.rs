@@ -28,16 +28,17 @@ pub struct Envelope {
 }
 
 impl Envelope {
-    /// Returns true if this message makes the receiver install a snapshot. The data of the snapshot
-    /// has arrived before, in messages of the kind [`Body::Chunk`].
+    /// Returns true if this message instructs the receiver to install a snapshot.
+    ///
+    /// The leader sends the snapshot's data ahead, in [`Body::Chunk`] messages.
     #[must_use]
     pub fn is_snapshot(&self) -> bool {
         let Body::Raft(message) = &self.body else { return false };
         message.get_msg_type() == MessageType::MsgSnapshot
     }
 
-    /// Returns true if the receiver responds to every message of this kind, unless it ignores the
-    /// sender.
+    /// Returns true if the receiver normally responds to this message: a heartbeat or a vote
+    /// request.
     #[cfg(feature = "node")]
     pub(crate) fn expects_answer(&self) -> bool {
         use MessageType::{MsgHeartbeat, MsgRequestPreVote, MsgRequestVote};
@@ -61,7 +62,9 @@ impl Envelope {
         }
     }
 
-    /// Returns the approximate payload size in bytes: entries, commands and chunks.
+    /// Returns the weight of this message: the approximate size of its payload in bytes.
+    ///
+    /// The payload consists of log entries, a forwarded command or a part of a snapshot.
     #[must_use]
     pub fn weight(&self) -> usize {
         match &self.body {
@@ -80,25 +83,30 @@ impl Envelope {
 pub enum Body {
     /// Message of the Raft protocol.
     Raft(Box<Message>),
-    /// Request to the leader to propose a command that another node has received from a client.
+    /// Client command that a follower forwards to the leader, so that the leader appends it to the
+    /// log.
     Forward {
-        /// Node that received the request, and the id of the request there.
+        /// Follower that received the client's request, and the id that the request has on that
+        /// follower.
         origin: RequestOrigin,
         /// Encoded command.
         command: Bytes,
     },
     /// Request to the leader to change the membership.
     ForwardChange {
-        /// Node that received the request, and the id of the request there.
+        /// Follower that received the client's request, and the id that the request has on that
+        /// follower.
         origin: RequestOrigin,
-        /// Requested changes.
+        /// Members to add, remove, promote, demote or update.
         changes: Vec<MemberChange>,
     },
-    /// Rejection of a forwarded request: the sender has not appended the request to its log.
+    /// Rejection of a request that a follower has forwarded. The rejecting node has not appended
+    /// the request to its log.
     Decline {
-        /// Restart counter that the follower had when it forwarded the request.
+        /// Number of the start (process run) in which the follower forwarded its request.
         ///
-        /// The follower ignores the rejection if it has restarted since.
+        /// The number grows with each restart, so the follower can ignore responses meant for an
+        /// earlier run.
         start: u64,
         /// Id of the rejected request.
         request: RequestId,
@@ -124,19 +132,20 @@ pub enum Body {
     },
     /// Notice that the receiver of this message is no longer a member of the cluster.
     NotMember {
-        /// Last log index that the sender has applied. At this index, the receiver is not a member.
+        /// Log index as of which the receiver of this removal notice is not a member. It is the
+        /// last index that the sender has applied.
         index: u64,
     },
 }
 
 impl Body {
-    /// Creates the message that rejects a request that another member has forwarded to this node.
+    /// Creates the `Decline` message, with which this node rejects a forwarded request.
     pub(super) const fn rejection(origin: RequestOrigin, reason: ForwardRejection) -> Self {
         Self::Decline { start: origin.start, request: origin.request, why: reason }
     }
 }
 
-/// Reason why a node did not propose a forwarded request.
+/// Reason why a node did not append a forwarded client request to its Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ForwardRejection {
     /// The node is not the leader. It names the leader if it knows one.
@@ -166,7 +175,8 @@ pub struct SnapshotId {
 const SNAPSHOT_ID_BYTES_MAX: usize = 40;
 
 impl SnapshotId {
-    /// Computes the id of an encoded snapshot that covers the log up to `index` and `term`.
+    /// Computes the id of an encoded snapshot. `index` and `term` belong to the last log entry that
+    /// the snapshot covers.
     pub(super) fn new(index: u64, term: u64, encoded_snapshot: &[u8]) -> Self {
         let digest = xxhash_rust::xxh3::xxh3_64(encoded_snapshot);
         Self { index, term, bytes: encoded_snapshot.len() as u64, digest }
@@ -177,7 +187,9 @@ impl SnapshotId {
         self.bytes
     }
 
-    /// Returns a raft-rs `Snapshot` that contains only this id.
+    /// Converts this snapshot id to a placeholder `Snapshot` for the raft-rs library.
+    ///
+    /// The placeholder lists the members in `configuration`, but lacks the snapshot's data.
     pub(super) fn to_raft_snapshot(self, configuration: ConfState) -> Snapshot {
         // We turn this snapshot id into a `Snapshot` for raft-rs, with the id as its only data.
         // The real data may be too large for one message, so it travels separately, in chunks.

@@ -16,17 +16,17 @@ pub struct Options {
     /// A follower that hears no leader for this time starts an election. A leader that hears no
     /// quorum for this time steps down.
     pub election_ticks: usize,
-    /// Largest difference between two clocks that count as agreeing, in milliseconds.
+    /// Largest tolerated difference between the wall clocks of two members, in milliseconds.
     pub clock_bound_ms: u64,
     /// Minimum number of log entries that the node applies between two regular snapshots.
     ///
     /// Snapshots of a large state are expensive, so the node also waits until the log is about half
     /// as large as the last snapshot.
     pub snapshot_threshold: u64,
-    /// Size of the log in memory, in bytes, at which the node takes a snapshot regardless of the
-    /// number of entries.
+    /// Size limit for the in-memory log, in bytes. Above this size, the node takes a snapshot even
+    /// if it has applied fewer than `snapshot_threshold` entries since the last one.
     pub log_bytes_max: usize,
-    /// Size limit in bytes up to which a snapshot stays cached in memory for lagging followers.
+    /// Maximum size of a snapshot that the node caches in memory for lagging followers, in bytes.
     ///
     /// A larger snapshot is in memory only while the node sends it.
     pub snapshot_kept_bytes: u64,

@@ -26,14 +26,16 @@ use crate::storage::{Batch, HardState, Recovered, SnapshotMeta, StoredEntry};
 ///
 /// It is used to recover from the loss of a majority, or to restore a backup.
 ///
-/// The caller must save the snapshot first, then the batch, then the identity.
+/// The caller must save the fields to disk in this order: `snapshot`, `batch`, `identity`.
 #[derive(Clone, Debug)]
 pub struct Recovery {
     /// Snapshot with the complete state.
     pub snapshot: (SnapshotMeta, Bytes),
-    /// Log write that discards the old Raft log, and sets the new term and commit index.
+    /// Disk write that empties the old cluster's Raft log, and stores the term and commit index
+    /// with which the new cluster starts.
     pub batch: Batch,
-    /// Raft id of the node and id of the new cluster.
+    /// Updated identity of the node: its Raft id, and the id of the cluster that the recovery
+    /// creates.
     pub identity: Identity,
 }
 
@@ -62,13 +64,14 @@ impl Recovery {
     }
 }
 
-/// Turns the state of one member into a new cluster in which it is the only voter.
+/// Creates a new cluster from the data of one surviving member, which becomes the only voter.
 ///
-/// `cluster` and `epoch` must be random, so that no former member and no client mistakes the new
-/// cluster for the old one.
+/// `cluster` is the new cluster's id, and `epoch` is a number that goes into the versions of its
+/// keys. Both must be random, so that no former member or client mistakes the new cluster for the
+/// old one.
 ///
 /// # Errors
-/// If the storage has no state or an unreadable one.
+/// Fails if the member's stored data is missing or unreadable.
 pub fn force_new_cluster(
     identity: &Identity,
     own_member: Member,
@@ -91,16 +94,16 @@ pub fn force_new_cluster(
     let index = old.index + 1;
     let state = SnapshotState::for_new_cluster(cluster, index, old.term, &[own_member], machine);
 
-    // A node's term must never decrease. We may have seen an election after our last log entry, so
-    // we keep the last term that we knew if it's later than the snapshot's term.
+    // A node's term must never decrease. The snapshot has the term of our last log entry, but we
+    // may have seen a later election, so we keep the higher of the two terms.
     let term = last_known_term.max(state.term);
     let hard_state = HardState { term, ..state.initial_hard_state() };
     Ok(Recovery::from_snapshot(&state, hard_state, identity))
 }
 
-/// Loads a member's newest snapshot and applies all later commands, committed or not.
+/// Loads a member's newest snapshot, and applies all commands in its Raft log, committed or not.
 ///
-/// Membership changes are skipped, because the callers need only the data.
+/// Membership changes in the log are skipped, so the result lists the members of the snapshot.
 fn replay_whole_log(recovered: Recovered) -> Result<SnapshotState, StartError> {
     let Some((_, bytes)) = recovered.snapshot else {
         return Err(StartError::new("the data directory holds no state"));
@@ -126,18 +129,18 @@ fn replay_whole_log(recovered: Recovered) -> Result<SnapshotState, StartError> {
 
 /// Rebuilds the state machine of a single-member cluster from the data on that member's disk.
 ///
-/// Returns None if the cluster has or may have other members. The storage of one member then does
-/// not show which log entries are committed.
+/// Returns None if there may be other members. In a larger cluster, the disk of a single member
+/// does not show which log entries are committed.
 ///
 /// # Errors
-/// If the storage has no state or an unreadable one.
+/// Fails if the member's stored data is missing or unreadable.
 pub fn load_single_node_state(
     identity: &Identity,
     recovered: Recovered,
 ) -> Result<Option<StateMachine>, StartError> {
     // We can rebuild a cluster's state machine from one node's disk only if the cluster has no
-    // other member, which could have newer data. So we return None if we find another member,
-    // either in the log or in the snapshot. First, check the membership changes in the log.
+    // other member, which could have newer data. So we return None if the log mentions another
+    // member.
     if recovered.entries.iter().any(|entry| may_involve_other_members(entry, identity.id)) {
         return Ok(None);
     }
@@ -146,8 +149,8 @@ pub fn load_single_node_state(
     // all of its entries count as committed.
     let state = replay_whole_log(recovered)?;
 
-    // Second, check the snapshot's members. The replay skips membership changes, so `state` still
-    // lists exactly these members.
+    // The log has added no other member, but the cluster may have had others from the start. So we
+    // also check the member list, which `state` has taken over from the snapshot.
     if !state.is_single_node_cluster_of(identity.id) {
         return Ok(None);
     }
@@ -156,7 +159,7 @@ pub fn load_single_node_state(
 
 /// Returns true if a log entry changes the membership of a node other than `own_id`.
 ///
-/// A membership change that cannot be decoded also counts.
+/// Also returns true for a membership change that cannot be decoded.
 fn may_involve_other_members(entry: &StoredEntry, own_id: RaftId) -> bool {
     let entry = from_stored(entry.clone());
     if entry.get_entry_type() == EntryType::EntryNormal {
@@ -172,11 +175,12 @@ fn may_involve_other_members(entry: &StoredEntry, own_id: RaftId) -> bool {
 
 /// Creates a new cluster from a backup, with this node as its only voter.
 ///
-/// `cluster` and `epoch` must be random, so that the new cluster differs from all earlier ones. The
-/// entries keep their versions, and later writes never reuse these versions.
+/// `cluster` is the new cluster's id, and `epoch` is a number that goes into the versions of its
+/// keys. Both must be random. Restored keys keep their versions, and the new epoch ensures that new
+/// writes get different ones.
 ///
 /// # Errors
-/// If the backup has no readable state machine.
+/// Fails if the backup contains no readable state machine.
 pub fn restore(
     identity: &Identity,
     own_member: Member,
@@ -184,15 +188,15 @@ pub fn restore(
     cluster: ClusterId,
     epoch: u64,
 ) -> Result<Recovery, StartError> {
-    // Load the backup under a new epoch. Each write gives its key a version, which consists of the
-    // epoch and a counter. The backup sets the counter back, so under the old epoch, new writes
-    // would repeat old versions.
+    // Each write gives its key a version, which consists of the epoch and a counter. Say that the
+    // backup was taken at counter 5, and the old cluster went on to 9. We'll use 6-9 again, so we
+    // load the backup under a new epoch to keep the versions unique.
     let machine = StateMachine::restore(backup, epoch).map_err(StartError::new)?;
 
     // Make this node the only member of a new cluster. A backup contains no Raft log, so the
     // cluster starts at the first index and term.
-    let state =
-        SnapshotState::for_new_cluster(cluster, FIRST_INDEX, FIRST_TERM, &[own_member], machine);
+    let voters = [own_member];
+    let state = SnapshotState::for_new_cluster(cluster, FIRST_INDEX, FIRST_TERM, &voters, machine);
     Ok(Recovery::from_snapshot(&state, state.initial_hard_state(), identity))
 }
 
@@ -221,9 +225,8 @@ mod tests {
         let add_voter = ConfChangeSingle { change_type, node_id, ..ConfChangeSingle::default() };
         let change = ConfChangeV2 { changes: vec![add_voter].into(), ..ConfChangeV2::default() };
 
-        // A new cluster starts from a snapshot at the first index and term, and our entry follows
-        // it. Only a leader appends entries, and electing the first leader has raised the term by
-        // one.
+        // A new cluster starts from a snapshot at `FIRST_INDEX` and `FIRST_TERM`. It then elects a
+        // leader for the next term, and that leader appends our entry at the next index.
         StoredEntry {
             index: FIRST_INDEX + 1,
             term: FIRST_TERM + 1,

@@ -19,14 +19,15 @@ pub struct RequestId(pub u64);
 /// Request to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Applies a command.
+    /// Applies a command to the replicated state machine.
     ///
-    /// The node may propose the command several times. A command that must be applied only once
-    /// needs a client session.
+    /// The node retries the command if it may have been lost, so it may reach the log several
+    /// times. To be applied only once, the command needs a sequence number from a `ClientSession`.
     Write(kv::Command),
-    /// Prepares a linearizable read, after which the caller reads from this node's state machine.
+    /// Waits until this node's state machine includes every previously acknowledged write.
     ///
-    /// The request waits until the state machine includes every previously acknowledged write.
+    /// Once the request succeeds, the caller can read from the state machine. That read is
+    /// linearizable.
     Read,
     /// Transfers leadership to the given voter.
     Transfer(RaftId),
@@ -39,7 +40,8 @@ pub enum Request {
 pub enum MemberChange {
     /// Adds a member as a learner: it replicates the log and does not vote.
     AddLearner(Member),
-    /// Turns a learner into a voter. It must have nearly the whole log.
+    /// Turns a learner into a voter. The learner may lack at most `RAFT_PROMOTION_LAG_MAX`
+    /// committed log entries.
     Promote(RaftId),
     /// Turns a voter into a learner. The member keeps its data and no longer votes.
     Demote(RaftId),
@@ -66,20 +68,22 @@ pub enum Success {
         /// Log index at which the command was executed. For a retried command, this is the index of
         /// the first execution.
         index: u64,
-        /// Clock of the state machine after the command: the highest timestamp of all commands so far.
+        /// Time on the state machine's clock after the command. The timestamps of commands advance
+        /// this clock, and it never goes back.
         log_time: UnixMillis,
         /// Reply of the state machine.
         reply: kv::CommandResult,
     },
-    /// The read may proceed: the node's state machine now includes every write that was
-    /// acknowledged before the request.
+    /// A read request has succeeded, and the caller may now read from this node's state machine.
+    ///
+    /// The state machine includes every write that was acknowledged before the read request began.
     Read {
         /// Last index that the node has applied.
         index: u64,
     },
-    /// The membership was changed. Removed members can be shut down.
+    /// The requested membership change is complete. Removed members can be shut down.
     Changed {
-        /// Log index at which the membership change took full effect.
+        /// Log index at which the membership change was completed.
         index: u64,
     },
     /// The leadership transfer has started. The node's status shows when it is complete.
@@ -91,7 +95,7 @@ pub enum Success {
 pub struct Failure {
     /// Reason for the failure.
     pub reason: FailureReason,
-    /// Whether the request may have had an effect although it failed.
+    /// What is known about the effect of the failed request: it had none, or it may have had one.
     pub outcome: Outcome,
 }
 
@@ -108,23 +112,24 @@ pub enum FailureReason {
     Refused(String),
     /// The node has stopped.
     Stopped,
-    /// No node could be reached, for the given reason.
+    /// The client could not reach any node. The string describes why.
     NoNode(String),
 }
 
 impl Failure {
-    /// Returns a failure of a request that had no effect.
+    /// Creates the failure for a request that is known to have had no effect.
     #[must_use]
     pub const fn without_effect(reason: FailureReason) -> Self {
         Self { reason, outcome: Outcome::None }
     }
 
-    /// Converts the failure to the error that the caller receives.
+    /// Converts this request failure to the error that the client receives.
     #[must_use]
     pub fn to_error(&self) -> Error {
-        // `Refused` and `Busy` normally tell the client that nothing has happened. But if a retry
-        // fails for these reasons, an earlier attempt may still have taken effect. We then report
-        // the vaguer "unavailable" error instead.
+        // The errors for `Refused` and `Busy` imply that the request had no effect. That may be
+        // untrue if the node has sent the request several times: the last attempt was rejected, but
+        // an earlier one may have taken effect. The outcome is then unknown, and we report
+        // "unavailable".
         let may_have_taken_effect = self.outcome == Outcome::Unknown;
         let error = match &self.reason {
             FailureReason::Refused(why) if may_have_taken_effect => Error::unavailable(why.clone()),
@@ -157,7 +162,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Identifies the node that received a request, and the request on that node.
+/// Identifies a client request across the cluster, by the receiving node and the request's id.
 ///
 /// The origin is stored in the request's log entry. When the receiving node applies the entry, it
 /// recognizes the request and responds to the client, even if another node was the leader.
@@ -165,8 +170,8 @@ impl fmt::Display for Failure {
 pub struct RequestOrigin {
     /// Node that received the request.
     pub node: RaftId,
-    /// Restart counter of the node when it received the request. It distinguishes requests that
-    /// have the same id before and after a restart.
+    /// Number of the start (process run) in which the node received the request. It distinguishes
+    /// requests that have the same id before and after a restart.
     pub start: u64,
     /// Id of the request.
     pub request: RequestId,
@@ -179,13 +184,14 @@ pub struct AppliedCommand {
     pub index: u64,
     /// Term of the log entry.
     pub term: u64,
-    /// Clock of the state machine after the command: the highest timestamp of all commands so far.
+    /// Time on the state machine's clock after the command. The timestamps of commands advance this
+    /// clock, and it never goes back.
     pub log_time: UnixMillis,
     /// Node and client request that the command came from, or None if no client requested it.
     pub origin: Option<RequestOrigin>,
     /// Command that was applied.
     pub command: kv::Command,
-    /// Effect of the command on the state machine.
+    /// Result of applying the command: the reply for the client, and the entries that have changed.
     pub outcome: kv::ApplyResult,
 }
 

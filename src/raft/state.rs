@@ -31,9 +31,9 @@ use crate::storage::{HardState, SnapshotMeta};
 #[derive(Clone, Debug)]
 pub(super) struct SnapshotState {
     pub cluster: ClusterId,
-    /// Last log index whose entry is included in the state.
+    /// Index of the last log entry that this snapshot covers.
     pub index: u64,
-    /// Term of the last log entry that is included in the state.
+    /// Term of the last log entry that this snapshot covers.
     pub term: u64,
     /// Ids of the voters and learners, as raft-rs represents them.
     pub configuration: ConfState,
@@ -132,9 +132,10 @@ impl SnapshotState {
         Self { cluster, index, term, configuration, members, members_changed_at: index, machine }
     }
 
-    /// Returns the state of a node that has not been added to the cluster yet.
+    /// Returns the empty state of a node that has not been added to the cluster yet.
     pub fn before_joining(cluster: ClusterId) -> Self {
-        // The state is empty until the leader sends a snapshot, which also brings the real epoch.
+        // The leader will replace this state with a snapshot. Until then, we don't know the
+        // cluster's epoch (a random number in the versions of its keys), so we use a placeholder.
         let placeholder_epoch = 0;
         Self {
             cluster,
@@ -154,7 +155,7 @@ impl SnapshotState {
         is_only_voter && !is_changing_voters && self.members.len() == 1
     }
 
-    /// Returns the term, vote and commit index of a node that has nothing but this snapshot.
+    /// Returns the term, vote and commit index with which a node starts from this snapshot.
     pub const fn initial_hard_state(&self) -> HardState {
         // The node has not voted yet, and everything in a snapshot is committed.
         HardState { term: self.term, vote: raft::INVALID_ID, commit: self.index }
@@ -169,10 +170,13 @@ impl SnapshotState {
 /// Returns the snapshot from which all founding members of a new cluster start.
 ///
 /// The snapshot lists the founders as voters, and has an empty state machine whose clock starts at
-/// `start_time`. `epoch` is a random number that becomes part of every key's version.
+/// `start_time`.
+///
+/// `epoch` must be random. Every version of a key contains it, so that two clusters never issue the
+/// same version.
 ///
 /// # Panics
-/// If `founders` is empty.
+/// Panics if `founders` is empty.
 #[must_use]
 pub fn first_snapshot(
     cluster: ClusterId,
@@ -205,10 +209,9 @@ fn read_configuration(reader: &mut Reader) -> Result<ConfState, DecodeError> {
     Ok(ConfState {
         voters: read_ids(reader)?,
         learners: read_ids(reader)?,
-        // The remaining fields describe a membership change that is still in progress. These are
-        // the voters from before the change.
+        // While a membership change is in progress, this lists the voters from before the change.
         voters_outgoing: read_ids(reader)?,
-        // These voters become learners when the change completes.
+        // This lists the voters that become learners when the change completes.
         learners_next: read_ids(reader)?,
         // If true, the leader completes the change automatically.
         auto_leave: read_flag(reader)?,

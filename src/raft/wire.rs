@@ -93,7 +93,7 @@ impl Envelope {
     /// Decodes a message from the bytes of [`Envelope::encode`].
     ///
     /// # Errors
-    /// If the bytes are not a valid message of this format version.
+    /// Fails if the bytes are not a valid message in the supported format version.
     pub fn decode(bytes: Bytes) -> Decoded<Self> {
         let mut reader = Reader::new(bytes);
         if reader.byte("a format version")? != FORMAT_VERSION {
@@ -123,10 +123,10 @@ impl Hello {
         writer.finish()
     }
 
-    /// Decodes a message from the bytes of [`Hello::encode`].
+    /// Decodes a `Hello` message. This is the inverse of [`Hello::encode`].
     ///
     /// # Errors
-    /// If the bytes are not a valid message of this format version.
+    /// Fails if the bytes are not a valid message in the supported format version.
     pub fn decode(bytes: Bytes) -> Decoded<Self> {
         // The string in each read names the expected item, for the error message if the read fails.
         let mut reader = Reader::new(bytes);
@@ -263,7 +263,7 @@ pub(crate) fn read_change(reader: &mut Reader) -> Decoded<MemberChange> {
     })
 }
 
-/// Encodes the reason why a node did not propose a forwarded request.
+/// Encodes the reason why a node rejected a client request that was forwarded to it.
 fn write_rejection(writer: &mut Writer, rejection: &ForwardRejection) {
     match rejection {
         ForwardRejection::NotLeader(None) => writer.byte(REJECTION_NO_LEADER),

@@ -14,18 +14,22 @@ use crate::raft::{ClusterId, Member, Now, RaftId};
 pub struct Hello {
     /// Sender of the message.
     pub member: Member,
-    /// Cluster of the sender, or None.
+    /// Cluster that the sender belongs to, or None if the sender has not formed or joined one yet.
     pub cluster: Option<ClusterId>,
-    /// New cluster that the sender has durably agreed to form, or None.
+    /// Sender's promise to form a specific new cluster, or None if it has made no such promise.
+    ///
+    /// The sender saves the promise to disk before it sends it.
     pub pledge: Option<BootstrapAgreement>,
     /// Sender's wall clock at the time of sending.
     pub wall: UnixMillis,
-    /// True if the sender wants to found a new cluster, false if it only joins an existing one.
+    /// True if the sender is a founder: a node that wants to form a new cluster. False if it only
+    /// wants to join an existing cluster.
     pub founds: bool,
 }
 
 impl Hello {
-    /// Creates the hello of a node that has no cluster, and has not agreed to form one.
+    /// Creates the introduction message of a node that has no cluster, and has not agreed to form
+    /// one.
     pub(in crate::raft) const fn new(
         sender: Member,
         sender_clock: UnixMillis,
@@ -34,22 +38,24 @@ impl Hello {
         Self { member: sender, cluster: None, pledge: None, wall: sender_clock, founds: is_founder }
     }
 
-    /// Sets the new cluster that the sender has durably agreed to form.
+    /// Attaches the sender's agreement to form a new cluster. The agreement must already be on
+    /// disk.
     pub(in crate::raft) fn with_agreement(self, agreement: Option<BootstrapAgreement>) -> Self {
         Self { pledge: agreement, ..self }
     }
 
-    /// Returns the new cluster that the sender has durably agreed to form, or None.
+    /// Returns the sender's agreement to form a new cluster, or None if the sender has not agreed
+    /// yet.
     pub(in crate::raft) const fn agreement(&self) -> Option<&BootstrapAgreement> {
         self.pledge.as_ref()
     }
 
-    /// Returns true if the sender helps to form a new cluster, and does not only want to join one.
+    /// Returns true if the sender is a founder: a node that wants to form a new cluster.
     pub(in crate::raft) const fn is_from_founder(&self) -> bool {
         self.founds
     }
 
-    /// Returns the hello of a node that wants to form a new cluster, and has agreed to none yet.
+    /// Creates the first message of a founder: a node that wants to form a new cluster.
     #[cfg(test)]
     pub(crate) const fn from_founder(member: Member, wall: UnixMillis) -> Self {
         let is_founder = true;
@@ -83,13 +89,14 @@ impl Peers {
         Self { by_id: BTreeMap::new(), timeout_ms }
     }
 
-    /// Adds a peer, or updates its name and address and keeps its last hello.
+    /// Adds a peer, or updates its name and address. The last message from a known peer is kept.
     pub fn add_or_update(&mut self, member: Member) {
         let last_hello = self.by_id.remove(&member.id).and_then(|peer| peer.last_hello);
         self.by_id.insert(member.id, Peer { member, last_hello });
     }
 
-    /// Stores a hello that has just arrived. An unknown sender becomes a peer.
+    /// Stores a `Hello` message that has just arrived. If the sender is unknown, adds it to the
+    /// peers.
     pub fn record_hello(&mut self, hello: Hello, now: Now) {
         let member = hello.member.clone();
         let last_hello = Some(ReceivedHello { hello, received_ms: now.monotonic_ms });
@@ -100,14 +107,16 @@ impl Peers {
         self.by_id.values().map(|peer| &peer.member)
     }
 
-    /// Returns the latest hello of each peer that has sent one within the timeout.
+    /// Returns the last `Hello` message from each peer, skipping peers that have been silent for
+    /// longer than `timeout_ms`.
     pub fn recent_hellos(&self, now: Now) -> impl Iterator<Item = &ReceivedHello> {
         let oldest_ms = now.monotonic_ms.saturating_sub(self.timeout_ms);
         let hellos = self.by_id.values().filter_map(|peer| peer.last_hello.as_ref());
         hellos.filter(move |received| received.received_ms >= oldest_ms)
     }
 
-    /// Returns an existing cluster and the member that reported it, or None.
+    /// Looks for a reachable peer that already belongs to a cluster. Returns the cluster's id and
+    /// the peer, or None.
     pub fn existing_cluster(&self, now: Now) -> Option<(ClusterId, Member)> {
         self.recent_hellos(now).find_map(|ReceivedHello { hello, .. }| {
             let cluster = hello.cluster?;
@@ -121,7 +130,8 @@ impl Peers {
         Some(&received.hello)
     }
 
-    /// Returns the new cluster that a peer has agreed to form, or None if it has reported none.
+    /// Returns a peer's agreement to form a new cluster, or None if the peer has reported no
+    /// agreement.
     pub fn agreement_of(&self, id: RaftId) -> Option<&BootstrapAgreement> {
         // An old message counts too, because a node never changes its agreement.
         self.last_hello(id)?.agreement()

@@ -43,9 +43,11 @@ impl Node {
         self.raw_node.advance_apply_to(last_index);
     }
 
-    /// Applies a command to the state machine, and responds if its client waits at this node.
+    /// Applies a command to the state machine. Responds to the client if it sent the command to
+    /// this node.
     fn apply_command(&mut self, entry: Entry) {
-        // The entry's data holds the command, and the timestamp that the leader gave it.
+        // The entry holds the command, and the timestamp that the leader gave it. Its context holds
+        // the command's origin: the node that received the client's request, and the request's id.
         let Entry { index, term, context: encoded_origin, data, .. } = entry;
         let Ok(LogEntry { stamp: timestamp, command }) = LogEntry::decode(data) else {
             return self.stop(&format!("the command at index {index} can't be read"));
@@ -62,8 +64,8 @@ impl Node {
             self.clear_pending_time_update(term);
         }
 
-        // The origin names the node and request that the command came from. If the client waits at
-        // this node, respond to it. In any case, report the applied command to our caller.
+        // If we are the command's origin, respond to the client. In any case, queue the applied
+        // command as a state change, which our caller polls for.
         let origin = decode_origin(encoded_origin);
         let applied = AppliedCommand { index, term, log_time, origin, command, outcome };
         self.respond_to_command(&applied);
@@ -107,9 +109,9 @@ impl Node {
             self.membership_change_request = Some(request);
         }
 
-        // A change of several members takes two log entries. After the first, we are in joint
-        // consensus, where both the old and the new members vote. The client must wait for the
-        // second.
+        // A change of several members takes two log entries. The first starts joint consensus,
+        // where both the old and the new members vote, and the second ends it. After the first
+        // entry, it's too early to respond. We'll get here again when we apply the second entry.
         if self.is_in_joint_consensus() {
             return;
         }
@@ -122,13 +124,14 @@ impl Node {
         }
     }
 
-    /// Returns the request that led to a log entry, if this node has received that request.
+    /// Returns the id of the client request that created a log entry. Returns None unless the
+    /// client sent the request to this node.
     fn own_request_in(&self, entry: &Entry) -> Option<RequestId> {
         let encoded_origin = entry.context.clone();
         self.own_request(decode_origin(encoded_origin))
     }
 
-    /// Returns the id of the client request behind a log entry, if this node received that request.
+    /// Returns the request id in `origin` if the client sent that request to this node.
     ///
     /// Requests from before the node's last restart do not count.
     fn own_request(&self, origin: Option<RequestOrigin>) -> Option<RequestId> {

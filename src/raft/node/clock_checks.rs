@@ -8,24 +8,25 @@ use crate::clock::UnixMillis;
 use crate::raft::clock::ClockLimits;
 use crate::raft::{Now, RaftId};
 
-/// Age, in election timeouts, after which a reading of another member's clock is ignored.
+/// The time that another member has reported stays usable for this many election timeouts.
 const CLOCK_READING_MAX_AGE_TIMEOUTS: u64 = 4;
-/// Time, in election timeouts, for which a node stops campaigning after it finds its clock wrong.
+/// A node with a wrong wall clock starts no election for this many election timeouts.
 ///
 /// The pause gives another node enough time for two election attempts.
 const CAMPAIGN_PAUSE_TIMEOUTS: u64 = 4;
 
 impl Node {
-    /// Returns true if this node's wall clock is far from the time that a majority of the voters agree on.
+    /// Returns true if this node's wall clock is far from the time that a majority of the voters
+    /// agree on.
     ///
-    /// A node with a wrong clock neither leads nor campaigns.
+    /// A node with a wrong clock gives up leadership, and does not run for election.
     #[must_use]
     pub fn is_clock_wrong(&self, now: Now) -> bool {
         let Some(agreed_time) = self.agreed_time(now) else { return false };
         !self.are_clocks_close(agreed_time, now.wall)
     }
 
-    /// Keeps this node from campaigning for a while, because it has found its wall clock wrong.
+    /// Keeps this node from running for election for a while. Called when its wall clock is wrong.
     pub(super) const fn pause_campaigning(&mut self, now: Now) {
         self.clock_found_wrong_ms = Some(now.monotonic_ms);
     }
@@ -36,17 +37,17 @@ impl Node {
         now.monotonic_ms - found_wrong_ms < pause_ms
     }
 
-    /// Returns true if another member's clock is known to be close to the clocks of a majority.
+    /// Returns true if the wall clock of `member` is known to be close to the clocks of a majority.
     pub(super) fn has_correct_clock(&self, member: RaftId, now: Now) -> bool {
         let Some(member_time) = self.clocks.estimate(member, now) else { return false };
         let Some(agreed_time) = self.agreed_time(now) else { return false };
         self.are_clocks_close(member_time, agreed_time)
     }
 
-    /// Returns the time on which the clocks of a majority of the voters agree.
+    /// Returns the current time according to a majority of the voters.
     ///
-    /// Clocks agree if they are close to each other, and their median counts as the time. Returns None
-    /// if no such majority is known.
+    /// Looks for a majority whose wall clocks are close to each other, and returns the median of
+    /// these clocks. Returns None if no such majority is known.
     pub(super) fn agreed_time(&self, now: Now) -> Option<UnixMillis> {
         let limits = ClockLimits {
             max_difference_ms: self.options.clock_bound_ms,

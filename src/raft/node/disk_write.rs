@@ -4,14 +4,16 @@ use bytes::Bytes;
 
 use crate::storage::{Batch, SnapshotMeta};
 
-/// Data that a node needs on disk: an optional snapshot, followed by a batch of log entries.
+/// Data that a Raft node asks its caller to write to disk: an optional snapshot, then log entries.
 #[derive(Clone, Debug)]
 pub struct DiskWrite {
-    /// Sequence number of this write. Once the write is durable, so are all writes with lower numbers.
+    /// Sequence number of this disk write. Disk writes must become durable in the order of their
+    /// numbers.
     pub number: u64,
     /// Snapshot received from the leader. It must be saved before the log entries of this write.
     pub snapshot: Option<(SnapshotMeta, Bytes)>,
-    /// New log entries, with the node's term, vote and commit index.
+    /// New entries to append to the Raft log on disk. The batch also saves the node's current term,
+    /// its vote and its commit index.
     pub batch: Batch,
 }
 

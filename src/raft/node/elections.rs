@@ -38,9 +38,9 @@ impl ElectionState {
 }
 
 impl Node {
-    /// Advances the heartbeat and election timers of raft-rs by one tick.
+    /// Advances Raft's heartbeat and election timers by one tick.
     ///
-    /// The timers stand still while a node cannot campaign only because it waits for its disk.
+    /// The timers pause while the node must finish a disk write before it can run for election.
     pub(super) fn tick_raft_timers(&mut self, now: Now) {
         if self.is_leader() || self.may_campaign(now) {
             self.raw_node.tick();
@@ -51,7 +51,9 @@ impl Node {
         }
     }
 
-    /// Passes a message of the Raft protocol to raft-rs, unless this node must ignore the message.
+    /// Passes a Raft message to the consensus library, raft-rs.
+    ///
+    /// Drops the message if it is invalid, or if this node cannot safely act on it at the moment.
     pub(super) fn process_raft_message(
         &mut self,
         from: RaftId,
@@ -105,7 +107,7 @@ impl Node {
         let _ = self.raw_node.step(message);
     }
 
-    /// Returns true if the sender's wall clock in a message is recent enough to record.
+    /// Returns true if a message is recent enough to estimate the sender's wall clock from it.
     fn should_record_sender_clock(&self, sender: RaftId, message: &Message) -> bool {
         // Every message carries the sender's wall clock, but a message may have been delayed for
         // any length of time. So we record the clock only from responses to our recent requests.
@@ -117,7 +119,8 @@ impl Node {
             | (Role::Candidate, MessageType::MsgRequestVoteResponse) => is_current_term,
 
             // Before an election, we ask for pre-votes: would the voters elect us in the next term?
-            // The responses need not carry our current term, so we accept them without that check.
+            // Pre-votes don't start a new term, so the term can't tell us how old a response is. We
+            // have to assume that it is recent.
             (Role::PreCandidate, MessageType::MsgRequestPreVoteResponse) => true,
 
             // This pre-vote response is late, since we've moved on to the real election. Its clock
@@ -200,15 +203,16 @@ impl Node {
             return false;
         }
 
-        // raft-rs panics if a node becomes leader before its log is on disk. A sole voter needs
-        // only its own vote and wins instantly, so it must wait for the disk before it campaigns.
-        // Any other node waits for the disk anyway before it sends its vote requests.
+        // raft-rs panics if a node becomes leader before its log is on disk. This can happen only
+        // to a sole voter, which wins instantly with its own vote, so it must wait for the disk. It
+        // needs no clock check, because there is no other voter's clock to compare with.
         if self.is_sole_voter() {
             return !self.is_waiting_for_disk();
         }
 
-        // The leader timestamps all commands, so a node with a wrong wall clock must not lead. It
-        // doesn't even campaign for a while, since its vote requests would delay other candidates.
+        // The leader timestamps all commands, so a node with a wrong wall clock must not lead. Its
+        // vote requests would only delay the other candidates, so it stays out of elections for a
+        // while.
         !self.was_clock_recently_wrong(now)
     }
 }

@@ -27,21 +27,26 @@ use crate::raft::{Now, RaftId};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Leadership {
     term: u64,
-    /// Log index of the empty entry that the leader appended when it was elected.
+    /// Index of the first log entry of this leader's term. Each leader starts its term with an
+    /// empty entry.
     first_index_of_term: u64,
-    /// Unix time of the election. The leader's timestamps count up from this time.
+    /// Unix time at which this leader was elected. The leader adds the elapsed time to it to
+    /// compute the timestamp of a command.
     start_time: UnixMillis,
     /// Monotonic time of the election in milliseconds.
     elected_ms: u64,
-    /// True if the clocks of a majority of the voters agreed on the time when this leader was elected.
+    /// True if a majority of the voters had closely matching wall clocks when they elected this
+    /// leader.
     had_agreed_time: bool,
     /// Monotonic time at which the leader last proposed a command, in milliseconds.
     last_proposal_ms: u64,
-    /// True while the leader waits for a time update (a command with only a timestamp) to be applied.
-    is_time_update_pending: bool,
-    /// Monotonic time of the leader's last attempt to hand over leadership, in milliseconds.
+    /// True while the leader waits for its last time update to be applied.
     ///
-    /// Only attempts that the leader made because its wall clock was wrong count.
+    /// A time update is a command that only advances the state machine's clock, so that keys
+    /// expire.
+    is_time_update_pending: bool,
+    /// Monotonic time in milliseconds at which the leader last tried to hand over leadership
+    /// because its wall clock was wrong.
     last_transfer_ms: Option<u64>,
 }
 
@@ -53,12 +58,13 @@ impl Leadership {
         self.start_time.after(elapsed_ms)
     }
 
-    /// Returns the data of a log entry: the current timestamp, followed by an encoded command.
+    /// Builds the data for a new log entry by putting the current timestamp before an encoded
+    /// command.
     fn add_timestamp(self, command: &[u8], now: Now) -> Vec<u8> {
         LogEntry::prepend_stamp(self.timestamp(now), command).to_vec()
     }
 
-    /// Returns true if the leader has proposed no command for so long that a time update is due.
+    /// Returns true if the leader has proposed no command for at least `RAFT_STAMP_PERIOD_MS`.
     const fn has_been_idle_too_long(self, now: Now) -> bool {
         let idle_ms = now.monotonic_ms - self.last_proposal_ms;
         idle_ms >= RAFT_STAMP_PERIOD_MS
@@ -106,7 +112,8 @@ impl Node {
         self.stop_snapshot_transfers();
     }
 
-    /// Returns true if this node is the leader, and no majority of clocks agreed on the time at its election.
+    /// Returns true if this node is the leader, and was elected without a majority of closely
+    /// matching wall clocks.
     pub(super) fn was_elected_while_clocks_disagreed(&self) -> bool {
         self.leadership.is_some_and(|leadership| !leadership.had_agreed_time)
     }
@@ -125,14 +132,16 @@ impl Node {
         command: &[u8],
         now: Now,
     ) -> Result<ProposedEntry, ForwardRejection> {
-        // Only the leader can propose. Any other node rejects the command, and names the leader.
+        // Only the leader can propose. Any other node rejects the command, and names the leader. We
+        // also check our role, because `leadership` stays set for a moment after we step down.
         let leadership = match self.leadership {
             Some(leadership) if self.is_leader() => leadership,
             _ => return Err(ForwardRejection::NotLeader(self.leader_id())),
         };
 
         // The log entry holds the command with our timestamp, so that all nodes apply it with the
-        // same time. It also holds the origin: the node and request that wait for the result.
+        // same time. If a client sent the command, the entry also holds its origin: the node and
+        // request that wait for the result.
         let timestamped_command = leadership.add_timestamp(command, now);
         let encoded_origin = origin.map_or_else(Vec::new, encode_origin);
 
@@ -142,19 +151,22 @@ impl Node {
             .propose(encoded_origin, timestamped_command)
             .map_err(|_| ForwardRejection::Busy)?;
 
-        // Note the time, so that we can tell later for how long we've been idle.
+        // Note when we last proposed. If we stay idle for long, we'll log a fresh timestamp.
         self.leadership = Some(Leadership { last_proposal_ms: now.monotonic_ms, ..leadership });
         Ok(ProposedEntry { index: self.last_log_index(), term: leadership.term })
     }
 
-    /// Returns true if this node is a new leader whose state machine is not up to date yet.
+    /// Returns true if reads must wait, because this node is a new leader and its state machine is
+    /// not up to date yet.
     pub(super) fn must_delay_reads(&self) -> bool {
         let Some(leadership) = self.leadership else { return false };
         let has_applied_earlier_terms = self.applied_index >= leadership.first_index_of_term;
         !has_applied_earlier_terms || self.has_keys_expired_before_election(leadership)
     }
 
-    /// Makes a new leader remove the keys that expired while the cluster had no leader.
+    /// On a new leader, starts to remove the keys that expired before its election.
+    ///
+    /// The leader serves no reads until these keys are gone, so that no read returns them.
     pub(super) fn expire_keys_before_first_read(&mut self, now: Now) {
         let Some(leadership) = self.leadership else { return };
         let has_applied_earlier_terms = self.applied_index >= leadership.first_index_of_term;
@@ -163,17 +175,19 @@ impl Node {
         }
     }
 
-    /// Returns true if the state machine still contains keys that expired before the election.
+    /// Returns true if the state machine still contains keys that expired before this leader's
+    /// election.
     ///
-    /// Keys that expire later do not count, because a steady stream of expiring keys would delay
-    /// reads forever.
+    /// A new leader delays reads until these keys are removed. It does not wait for keys that
+    /// expire after the election, because such keys may keep coming forever.
     fn has_keys_expired_before_election(&self, leadership: Leadership) -> bool {
         let Some(next_expiry) = self.machine.next_deadline() else { return false };
         let election_time = leadership.start_time;
         next_expiry <= election_time && self.machine.log_time() < election_time
     }
 
-    /// Proposes a time update if a key has expired, or if the leader has been idle for long.
+    /// Proposes a command that only advances the state machine's clock, if a key has expired or the
+    /// leader has been idle for long.
     fn propose_time_update_if_due(&mut self, now: Now) {
         // Keys expire by the timestamps of the commands in the log. Without writes, time would
         // stand still, so the leader proposes a time update: a command with only a timestamp.
@@ -184,9 +198,10 @@ impl Node {
             return;
         }
 
-        // An update is due when a key has expired. It's also due after a long idle period, to keep
-        // the log's last timestamp fresh. The next leader may resume counting from that timestamp,
-        // and if it were an hour old, keys would expire an hour late.
+        // An update is due when a key has expired. It's also due after a long idle period, because
+        // the next leader may have to start its clock at the last timestamp in the log. If that
+        // timestamp were an hour old, that clock would be an hour behind, and keys would expire
+        // late.
         let has_expired_key = next_expiry <= leadership.timestamp(now);
         if has_expired_key || leadership.has_been_idle_too_long(now) {
             self.propose_time_update(now);
@@ -205,7 +220,10 @@ impl Node {
         }
     }
 
-    /// Records that a time update (a command with only a timestamp) was applied, so the next may follow.
+    /// Records that the leader's pending time update was applied.
+    ///
+    /// A time update is a command that only advances the state machine's clock. The leader proposes
+    /// only one at a time.
     pub(super) fn clear_pending_time_update(&mut self, term: u64) {
         if let Some(leadership) = &mut self.leadership
             && leadership.term == term

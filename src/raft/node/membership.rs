@@ -17,7 +17,6 @@ use super::raft_rs::member_ids;
 use super::writes::ProposedEntry;
 use crate::codec::{Reader, Writer};
 use crate::limits::{RAFT_MEMBERS_MAX, RAFT_PROMOTION_LAG_MAX};
-use crate::raft::clock::Voters;
 use crate::raft::message::ForwardRejection;
 use crate::raft::request::{MemberChange, RequestOrigin};
 use crate::raft::state::{MEMBER_BYTES_MIN, read_member, write_member};
@@ -84,18 +83,19 @@ impl Node {
         self.check_quorum(self.voters().current, self.voters_after(changes))
     }
 
-    /// Returns the number of members while a membership change is in progress.
+    /// Returns the number of members once `changes` have started. Removed voters still count.
     fn member_count_midway_through(&self, changes: &[MemberChange]) -> usize {
-        // We count the members that the cluster has once the changes have begun, but before they
-        // are complete.
+        // Raft changes the voters in two phases. In the first phase, both the old and the new
+        // voters are members, and we count the members in that phase.
         let voters = self.voters();
         let mut count = self.members.len();
         for change in changes {
             match change {
-                // Learners don't vote, so they join and leave as soon as the change begins.
+                // Every new member starts as a learner. Learners don't vote, so they join and leave
+                // in the first phase.
                 MemberChange::AddLearner(_) => count += 1,
                 MemberChange::Remove(id) if !voters.contains(*id) => count -= 1,
-                // A removed voter still counts, because it keeps voting until the change is over.
+                // A removed voter still counts, because it keeps voting until the second phase.
                 MemberChange::Remove(_) => {}
                 // These changes neither add nor remove a member.
                 MemberChange::Promote(_) | MemberChange::Demote(_) | MemberChange::Move(_) => {}
@@ -120,7 +120,8 @@ impl Node {
         voters
     }
 
-    /// Checks whether the change of one member is allowed, ignoring the other changes in the same request.
+    /// Checks whether a single change, such as adding or promoting a member, is allowed. Ignores
+    /// the other changes in the same request.
     fn check_single_change(&self, change: &MemberChange) -> Result<(), String> {
         let id = change.id();
         let is_member = self.is_member(id);
@@ -220,17 +221,19 @@ impl Node {
         activity
     }
 
-    /// Returns true if this node is the leader and has applied an entry of its own term.
+    /// Returns true if this node is the leader, and has applied a log entry that it appended after
+    /// its election.
     ///
-    /// Only then is the leader sure to have applied all membership changes of earlier terms.
+    /// Only then is the leader sure to have applied all membership changes of earlier leaders.
     #[must_use]
     pub fn has_applied_own_term(&self) -> bool {
         self.is_leader() && self.term_at(self.applied_index) == Some(self.term())
     }
 
-    /// Makes a new leader finish a membership change that the previous leader left in joint consensus.
+    /// Finishes a membership change that the previous leader has only half completed.
     ///
-    /// If the leader stays the same, raft-rs leaves joint consensus automatically.
+    /// Halfway through a change, the old and the new voters decide together (*joint consensus*). If
+    /// the leader stays the same, raft-rs ends this phase automatically.
     pub(super) fn leave_joint_consensus(&mut self) {
         if self.is_leader()
             && self.is_in_joint_consensus()
@@ -296,7 +299,7 @@ impl Node {
 }
 
 impl MemberChange {
-    /// Returns the id of the member that changes.
+    /// Returns the id of the member that this change adds, removes, promotes, demotes or updates.
     #[must_use]
     pub const fn id(&self) -> RaftId {
         match self {

@@ -71,7 +71,7 @@ pub struct Node {
     /// Reason why the node has stopped, or None while it runs.
     stop_reason: Option<String>,
 
-    /// Consensus algorithm of the library raft-rs, with the log in memory.
+    /// This member's Raft state, as the raft-rs library manages it. It owns the in-memory log.
     raw_node: RawNode<Log>,
     /// State of the random number generator for election timeouts.
     random_state: u64,
@@ -94,7 +94,8 @@ pub struct Node {
 
     writes: Writes,
     reads: Reads,
-    /// Id of the client request whose membership change is in progress. The client waits at this node.
+    /// Id of the client request that started the membership change in progress. None unless the
+    /// client sent the request to this node.
     membership_change_request: Option<RequestId>,
 
     snapshots: Snapshots,
@@ -237,19 +238,20 @@ impl Node {
         if self.has_stopped() || envelope.to != self.id || envelope.cluster != self.cluster {
             return;
         }
-        let Envelope { from, wall: wall_clock, body, .. } = envelope;
+        let Envelope { from, wall: sender_clock, body, .. } = envelope;
         match body {
-            Body::Raft(message) => self.process_raft_message(from, wall_clock, *message, now),
+            Body::Raft(message) => self.process_raft_message(from, sender_clock, *message, now),
+            // A follower forwards a client's request. The origin names that follower and request.
             Body::Forward { origin, command } => {
                 self.propose_forwarded(origin, &Proposal::Command(command), now);
             }
             Body::ForwardChange { origin, changes } => {
                 self.propose_forwarded(origin, &Proposal::MembershipChange(changes), now);
             }
-            // The sender declines a request that we forwarded to it. `start` counts our restarts,
-            // and lets us ignore a message that was meant for us before a restart.
-            Body::Decline { start, request, why } => {
-                self.process_declined_forward(start, request, why, now);
+            // The sender declines a request that we forwarded to it. Its message repeats our
+            // restart count, so that we can ignore it if we have restarted since.
+            Body::Decline { start: restart_count, request, why } => {
+                self.process_declined_forward(restart_count, request, why, now);
             }
             Body::Chunk { snapshot, offset, bytes } => {
                 self.process_snapshot_chunk(from, snapshot, offset, &bytes, now);
@@ -263,7 +265,7 @@ impl Node {
         self.process_raft_output(now);
     }
 
-    /// Starts to process a client request. `id` must be unique until the node restarts.
+    /// Starts to process a client request. The caller must not reuse `id` while the node runs.
     ///
     /// A request that is still waiting at `deadline_ms` (monotonic time) fails at the next tick.
     pub fn handle_request(&mut self, id: RequestId, request: Request, deadline_ms: u64, now: Now) {
@@ -323,8 +325,9 @@ impl Node {
         self.unsent_messages.pop_front()
     }
 
-    /// Returns the next data to write to disk, or None. The data of several calls must become
-    /// durable in the order of the calls.
+    /// Returns the next data to write to disk, or None.
+    ///
+    /// The caller must make the writes durable in the order in which it receives them.
     pub fn poll_disk_write(&mut self) -> Option<DiskWrite> {
         self.disk_writes.pop_front()
     }
@@ -351,7 +354,7 @@ impl Node {
         self.applied_index
     }
 
-    /// Returns the log in memory.
+    /// Returns this node's in-memory copy of the Raft log.
     #[must_use]
     pub fn log(&self) -> &Log {
         self.raw_node.store()
@@ -390,7 +393,8 @@ impl Node {
         self.stop_reason.is_some()
     }
 
-    /// Does all work that has become possible after an input, such as a message or a tick.
+    /// Processes the output of Raft: queues disk writes and messages, applies committed entries and
+    /// answers reads. Called after an input, such as a message or a tick.
     fn process_raft_output(&mut self, now: Now) {
         // raft-rs hands us its output (entries to persist or apply, messages to send) in a `Ready`.
         // Processing one `Ready` can produce the next, so we loop until we can't take another.
@@ -398,7 +402,7 @@ impl Node {
             self.process_election_changes(now);
 
             // To avoid stale results, we answer reads only after the leader has confirmed what is
-            // committed. If we can't ask the leader yet, the next round of the loop tries again.
+            // committed. Asking the leader produces output too, so we do it inside the loop.
             self.ask_leader_to_confirm_reads(now);
 
             if !self.can_process_ready() {

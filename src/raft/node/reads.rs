@@ -16,7 +16,7 @@ use crate::codec::Writer;
 use crate::raft::Now;
 use crate::raft::request::{Failure, FailureReason, RequestId, Success};
 
-/// Number of heartbeat intervals after which an unanswered ReadIndex request counts as lost.
+/// If the leader does not confirm a read within this many heartbeat intervals, the node asks again.
 const READ_INDEX_TIMEOUT_HEARTBEATS: u64 = 2;
 
 /// Linearizable reads that wait for a response.
@@ -28,27 +28,30 @@ pub(super) struct Reads {
     waiting: BTreeMap<RequestId, u64>,
     /// Reads that will be part of the next ReadIndex request to the leader.
     queued: Vec<RequestId>,
-    /// Batches of reads that wait for the leader's ReadIndex response, by batch id.
+    /// Batches of reads for which this node has asked the leader for its commit index, by batch id.
     unconfirmed: BTreeMap<Vec<u8>, UnconfirmedBatch>,
-    /// Batches of reads that wait until this node has applied the log up to their read index.
+    /// Batches of reads for which the leader has reported its commit index. They wait until this
+    /// node has applied the log up to that index.
     confirmed: Vec<ConfirmedBatch>,
-    /// Number of ReadIndex requests that this node has sent, used to give each request a unique id.
+    /// Number of batches of reads that this node has sent to the leader. Gives each batch a unique
+    /// id.
     batch_count: u64,
 }
 
-/// Group of reads that share one ReadIndex request, which the leader has not answered yet.
+/// Group of reads that wait for the leader to report its commit index. They share one request.
 #[derive(Debug)]
 struct UnconfirmedBatch {
     requests: Vec<RequestId>,
-    /// Monotonic time at which the ReadIndex request was sent, in milliseconds.
+    /// Monotonic time at which this node asked the leader to confirm these reads, in milliseconds.
     sent_ms: u64,
 }
 
-/// Group of reads whose ReadIndex request the leader has answered.
+/// Group of reads for which the leader has reported its commit index.
 #[derive(Debug)]
 struct ConfirmedBatch {
     requests: Vec<RequestId>,
-    /// Log index that this node must apply before it responds to the reads.
+    /// Leader's commit index. This node must apply the log up to this index before it answers the
+    /// reads in this batch.
     read_index: u64,
 }
 
@@ -64,7 +67,7 @@ impl Reads {
         waiting.into_keys().collect()
     }
 
-    /// Records the leader's response to the ReadIndex request for a batch of reads.
+    /// Records the commit index (`read_index`) that the leader has reported for a batch of reads.
     pub fn confirm(&mut self, batch_id: &[u8], read_index: u64) {
         if let Some(batch) = self.unconfirmed.remove(batch_id) {
             self.confirmed.push(ConfirmedBatch { requests: batch.requests, read_index });
@@ -78,7 +81,8 @@ impl Reads {
         }
     }
 
-    /// Moves reads back to the queue if the leader has not confirmed them within `timeout_ms`.
+    /// Queues reads to be sent to the leader again, if the leader has not responded within
+    /// `timeout_ms`.
     fn requeue_timed_out(&mut self, timeout_ms: u64, now: Now) {
         let timed_out = self
             .unconfirmed
@@ -117,7 +121,8 @@ impl Reads {
         });
     }
 
-    /// Removes and returns the reads that can be answered at `applied_index`.
+    /// Removes and returns the reads that this node can answer, now that it has applied the log up
+    /// to `applied_index`.
     fn take_answerable(&mut self, applied_index: u64) -> Vec<RequestId> {
         // The leader confirms a batch of reads with a read index: its commit index at that time.
         // Once we've applied the log up to that index, the reads see all earlier writes.
@@ -146,7 +151,7 @@ impl Node {
         self.reads.queued.push(id);
     }
 
-    /// Sends one ReadIndex request for all queued reads.
+    /// Asks the leader for its commit index, with a single request for all queued reads.
     pub(super) fn ask_leader_to_confirm_reads(&mut self, now: Now) {
         // A linearizable read must see all committed writes. So we ask the leader, which may be
         // this node, to confirm its commit index. Raft calls this a ReadIndex request.
@@ -187,7 +192,7 @@ impl Node {
         writer.finish().to_vec()
     }
 
-    /// Responds to each waiting read whose read index the state machine has reached.
+    /// Responds to the waiting reads for which the state machine is now sufficiently up to date.
     pub(super) fn respond_to_reads(&mut self) {
         for request in self.reads.take_answerable(self.applied_index) {
             self.respond(request, Ok(Success::Read { index: self.applied_index }));

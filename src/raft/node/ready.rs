@@ -23,31 +23,36 @@ use crate::raft::request::{RequestId, Success};
 use crate::raft::{Now, RaftId};
 use crate::storage::{Batch, HardState};
 
-/// Work from one raft-rs `Ready` (a batch of output) that must wait until disk writes are synced.
+/// Work that the node postpones until a disk write is durable, such as sending a vote.
+///
+/// The raft-rs library produces its output in rounds. Each round results in one `DeferredWork`.
 #[derive(Debug)]
 pub(super) struct DeferredWork {
-    /// Sequence number of the `Ready`, and of its disk write if it has one.
+    /// Sequence number of this work. If the work has its own disk write, that write has the same
+    /// number.
     number: u64,
-    /// True if the `Ready` has its own disk write. If false, it waits only for earlier disk writes.
+    /// True if this work came with data to write to disk. Otherwise, the work only waits its turn
+    /// behind earlier disk writes.
     has_disk_write: bool,
-    /// True if the node must send no messages until this `Ready` is durable.
+    /// True if all outgoing messages of the node must wait until this work's disk write is durable.
     ///
-    /// This is the case if the `Ready` changes the term, the vote or the membership.
+    /// This is the case if the write saves a new term, a vote or a membership change.
     blocks_messages: bool,
-    /// Messages to send once the disk write is durable.
+    /// Messages to send once the data that they depend on is on disk.
     held_messages: Vec<Message>,
-    /// Snapshot that replaces the state machine once it is durable.
+    /// Snapshot from the leader. After the snapshot is saved to disk, it replaces the state
+    /// machine.
     snapshot: Option<ReceivedSnapshot>,
-    /// Membership change to acknowledge to the client once the disk write is durable.
+    /// Membership change to acknowledge to the client once the change is saved to disk.
     completed_membership_change: Option<CompletedMembershipChange>,
 }
 
-/// Data from one `Ready` that the node must store in its log.
+/// New data that the Raft library asks the node to store in its log.
 struct LogUpdate {
     /// Snapshot from the leader that replaces the whole log, or None.
     snapshot: Option<ReceivedSnapshot>,
     entries: Vec<Entry>,
-    /// Term, vote and commit index, whether they have changed or not.
+    /// Current term, vote and commit index of the node.
     hard_state: HardState,
 }
 
@@ -57,17 +62,19 @@ struct OutgoingMessages {
     after_sync: Vec<Message>,
 }
 
-/// Membership change that has taken full effect, and whose client waits for a response.
+/// Membership change that the cluster has completed, and whose client still waits for a response.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CompletedMembershipChange {
     pub request: RequestId,
-    /// Log index at which the change was complete.
+    /// Log index at which the membership change was completed.
     pub index: u64,
 }
 
 impl Node {
-    /// Reports that all writes from [`Node::poll_disk_write`] up to and including `number` are
-    /// durable.
+    /// Notifies the node that its disk writes are durable, up to and including the write with the
+    /// sequence number `number`.
+    ///
+    /// The caller gets these writes from [`Node::poll_disk_write`].
     pub fn handle_persisted(&mut self, number: u64, now: Now) {
         if self.has_stopped() {
             return;
@@ -99,8 +106,8 @@ impl Node {
         let confirmed_reads = ready.take_read_states();
         let committed_entries = ready.take_committed_entries();
 
-        // Start the disk write. Some messages, such as a vote, must not be sent before the write is
-        // durable, so we defer them.
+        // Start the disk write. Some work must wait until the write is durable, such as sending a
+        // vote or installing a snapshot. We put that work into a queue of deferred work.
         let mut deferred = self.start_persisting(&mut ready, &committed_entries);
         let messages = self.take_outgoing_messages(&mut ready, &deferred);
         deferred.held_messages = messages.after_sync;
@@ -118,19 +125,20 @@ impl Node {
         }
         self.apply_entries(committed_entries);
 
-        // Deferred work normally runs when a disk write completes. If there is no write to wait
-        // for, we must run it now.
+        // We normally run the deferred work when its disk write completes. But if there is no write
+        // to wait for, we must run the work now.
         self.run_deferred_work_that_needs_no_disk(now);
     }
 
-    /// Stores the entries, vote and snapshot of a `Ready` in memory, and queues their disk write.
+    /// Stores Raft's new entries, vote and snapshot in memory, and queues a disk write for them.
     fn start_persisting(&mut self, ready: &mut Ready, committed_entries: &[Entry]) -> DeferredWork {
         // A `Ready` is one round of output from raft-rs. We take the part that belongs in the log:
         // new entries, maybe a snapshot, and the hard state (term, vote and commit index).
         let update = self.take_log_update(ready);
 
-        // A crash must not make us forget our vote, or that a membership change is committed. So we
-        // write both facts to disk, and send no messages until they are durable.
+        // If a crash made us forget our vote, we could vote twice. If it made us forget a committed
+        // membership change, we could wait for removed members that have shut down. So we write
+        // both facts to disk, and send no messages until they are durable.
         let (old, new) = (self.log().hard_state(), update.hard_state);
         let changes_vote = new.term != old.term || new.vote != old.vote;
         let commits_member_change = committed_entries.iter().any(is_membership_change);
@@ -144,6 +152,9 @@ impl Node {
         let LogUpdate { snapshot, entries, hard_state } = update;
         let has_disk_write =
             changes_vote || commits_member_change || snapshot.is_some() || !entries.is_empty();
+
+        // The disk write and the work that waits for it share the `Ready`'s sequence number. When
+        // the write is durable, that number tells us which work can run.
         let number = ready.number();
         if has_disk_write {
             let write = to_disk_write(number, snapshot.as_ref(), hard_state, entries);
@@ -184,14 +195,22 @@ impl Node {
         log.set_hard_state(update.hard_state);
     }
 
-    /// Takes the outgoing messages from raft-rs, and decides which must wait for the disk.
-    fn take_outgoing_messages(&self, ready: &mut Ready, work: &DeferredWork) -> OutgoingMessages {
+    /// Takes the outgoing messages from raft-rs, and splits them into those to send now and those
+    /// to send after a disk sync.
+    ///
+    /// A message must wait if it depends on state that a crash could still erase.
+    fn take_outgoing_messages(
+        &self,
+        ready: &mut Ready,
+        new_work: &DeferredWork,
+    ) -> OutgoingMessages {
         let mut immediate = ready.take_messages();
         let mut after_sync = Vec::new();
 
-        // While a new term, vote or membership is not durable, all messages wait for the disk.
-        let must_hold_all = work.blocks_messages
-            || self.deferred_work.iter().any(|earlier| earlier.blocks_messages);
+        // Work blocks messages if it saves a new term, a vote or a membership change. All messages
+        // then wait for the disk, whether the blocking work is new or was deferred earlier.
+        let must_hold_all = new_work.blocks_messages
+            || self.deferred_work.iter().any(|earlier_work| earlier_work.blocks_messages);
         if must_hold_all {
             after_sync.append(&mut immediate);
         }
@@ -219,11 +238,15 @@ impl Node {
         self.run_deferred_work(newly_durable_write, now);
     }
 
-    /// Does the work that waited for the disk writes up to `last_durable_write`: responds to
-    /// clients, installs snapshots and sends messages.
+    /// Runs the work that was waiting for the disk: responds to clients, installs snapshots and
+    /// sends messages.
+    ///
+    /// `last_durable_write` is the sequence number of the newest disk write that has just become
+    /// durable, if any.
     fn run_deferred_work(&mut self, last_durable_write: Option<u64>, now: Now) {
-        // We've deferred work that must wait for a disk write. Each piece of work has the same
-        // sequence number as its write. Run the pieces in order, until one still has to wait.
+        // Run the deferred work in order, until we reach work that still has to wait. Work without
+        // a disk write can run as soon as it's first in the queue. Work with a disk write shares
+        // that write's sequence number, and can run once the write is durable.
         let can_run = |work: &mut DeferredWork| {
             !work.has_disk_write || last_durable_write.is_some_and(|last| work.number <= last)
         };
@@ -236,7 +259,8 @@ impl Node {
                 self.respond_to_membership_change(change);
             }
 
-            // raft-rs must know that a snapshot is persisted before we may install it.
+            // raft-rs must know that a snapshot is persisted before we may install it, so this
+            // report can't wait until the end of the loop.
             if let Some(snapshot) = work.snapshot {
                 self.raw_node.on_persist_ready(work.number);
                 self.install_snapshot(snapshot);
@@ -252,7 +276,8 @@ impl Node {
         }
     }
 
-    /// Delays the response to a membership change until the disk write that records its commit is durable.
+    /// Delays the response to a membership change until this node has recorded on disk that the
+    /// change is committed.
     pub(super) fn respond_to_change_when_durable(&mut self, change: CompletedMembershipChange) {
         let newest = self.deferred_work.back_mut().expect("a committed change is written to disk");
         newest.completed_membership_change = Some(change);
@@ -284,8 +309,9 @@ impl Node {
         self.raw_node.advance_apply_to(state.index);
         self.state_changes.push_back(StateChange::Installed { index: state.index });
 
-        // A client may be waiting for a membership change that the snapshot completes. The change
-        // is complete once the old and new voters no longer decide together (joint consensus).
+        // A client may be waiting for a membership change. The snapshot has replaced our member
+        // list, and may already include the end of that change. The change is over unless we're
+        // still in joint consensus, the phase in which both the old and the new voters decide.
         let is_change_complete = !self.is_in_joint_consensus();
         if is_change_complete && let Some(request) = self.membership_change_request.take() {
             let change = CompletedMembershipChange { request, index: self.applied_index };

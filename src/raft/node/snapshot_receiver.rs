@@ -16,11 +16,12 @@ use crate::raft::message::{Body, SnapshotId};
 use crate::raft::state::SnapshotState;
 use crate::raft::{Now, RaftId};
 
-/// Snapshot data that this node has received from a leader.
+/// Collects the chunks of a snapshot that the leader sends to this node.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotReceiver {
     partial: Option<PartialSnapshot>,
-    /// Snapshot that has arrived completely, and waits for the Raft message that installs it.
+    /// Snapshot whose chunks have all arrived. The node installs it only when the leader instructs
+    /// it to, in a separate message.
     complete: Option<ReceivedSnapshot>,
 }
 
@@ -40,7 +41,9 @@ pub(super) struct ReceivedSnapshot {
 }
 
 impl SnapshotReceiver {
-    /// Removes and returns the received data of the snapshot that raft-rs has accepted.
+    /// Removes and returns the fully received snapshot, so that the node can install it.
+    ///
+    /// `accepted` is the Raft library's placeholder for the same snapshot, which contains no data.
     pub fn take_received(&mut self, accepted: &Snapshot) -> ReceivedSnapshot {
         let received = self.complete.take().expect("raft-rs accepts only received snapshots");
         let accepted_id = SnapshotId::from_raft_snapshot(accepted);
@@ -74,8 +77,8 @@ impl Node {
         self.transmit(leader, Body::ChunkReceived { snapshot: id, offset: acked_bytes }, now);
     }
 
-    /// Adds a chunk to the snapshot that is being received. Returns how many bytes of that snapshot
-    /// this node has.
+    /// Adds a chunk to the snapshot that is being received. Returns the number of bytes received so
+    /// far.
     fn store_chunk(&mut self, id: SnapshotId, offset: u64, chunk: &[u8]) -> u64 {
         // A chunk of another snapshot discards the unfinished snapshot.
         let mut partial = match self.snapshot_receiver.partial.take() {
@@ -113,7 +116,10 @@ impl Node {
         Some(ReceivedSnapshot { id, bytes, state })
     }
 
-    /// Returns true if the leader's message to install a snapshot may be passed to raft-rs.
+    /// Returns true if this node is ready for the leader's instruction to install a snapshot.
+    ///
+    /// The node is ready if it does not need the snapshot, or if it has all the data and can save
+    /// it.
     pub(super) fn can_accept_snapshot_message(&self, message: &Message) -> bool {
         // If we've already committed everything in the snapshot, we can always accept the message.
         // raft-rs won't install the snapshot, and only replies to the leader with our commit index.

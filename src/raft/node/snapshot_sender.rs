@@ -19,16 +19,16 @@ use crate::raft::message::{Body, SnapshotId};
 use crate::raft::{Now, RaftId};
 use crate::storage::SnapshotMeta;
 
-/// Number of election timeouts after which the leader stops sending a snapshot to a follower that
-/// does not respond.
+/// The leader aborts a snapshot transfer if the follower is silent for this many election timeouts.
 const TRANSFER_ABORT_TIMEOUTS: u64 = 5;
 
 /// Snapshot transfers from this node to its followers.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotSender {
-    /// Newest snapshot, kept in memory for sending. A large one is dropped when its transfers have ended.
+    /// Newest snapshot, kept in memory so that the leader can send it to followers. A large
+    /// snapshot is dropped once no follower is receiving it.
     cached: Option<EncodedSnapshot>,
-    /// Running transfers, by follower.
+    /// Snapshot transfers in progress, by the id of the receiving follower.
     transfers: BTreeMap<RaftId, Transfer>,
 }
 
@@ -55,7 +55,8 @@ struct Transfer {
 }
 
 impl SnapshotSender {
-    /// Returns the snapshot that an install message names, or None if it is no longer cached.
+    /// Returns the cached snapshot that a message instructs a follower to install. Returns None if
+    /// that snapshot is no longer cached.
     fn cached_snapshot_for(&self, install_message: &Message) -> Option<EncodedSnapshot> {
         let id = SnapshotId::from_raft_snapshot(install_message.get_snapshot())?;
         self.cached.as_ref().filter(|cached| cached.id == id).cloned()
@@ -68,7 +69,7 @@ impl Transfer {
         Body::Chunk { snapshot: self.snapshot.id, offset: self.acked_bytes, bytes: Bytes::new() }
     }
 
-    /// Returns the chunks to send next, and records them as sent.
+    /// Returns the next chunks of the snapshot to send to the follower, and records them as sent.
     fn next_chunks(&mut self, chunk_size: u64, now: Now) -> Vec<Body> {
         // Limit the number of unacknowledged chunks.
         let snapshot_size = self.snapshot.id.snapshot_size();
@@ -98,12 +99,12 @@ impl Node {
         let id = SnapshotId::new(meta.index, meta.term, &bytes);
         self.snapshot_sender.cached = Some(EncodedSnapshot { id, bytes });
 
-        // A follower accepts only a snapshot in which it appears as a member. So the snapshot is
-        // sendable only if it lists all current members.
+        // The snapshot is now cached, but we may not be able to send it. A follower accepts only a
+        // snapshot in which it appears as a member, so the snapshot must list all current members.
         let current_members = member_ids(self.configuration());
         let members_in_snapshot = member_ids(&snapshot_configuration);
 
-        // raft-rs fetches the snapshot to send from its store, which is our log.
+        // raft-rs asks our log for a snapshot to send, so we record there whether we have one.
         let log = self.raw_node.mut_store();
         if current_members.is_subset(&members_in_snapshot) {
             log.set_sendable_snapshot(SendableSnapshot {
@@ -115,7 +116,10 @@ impl Node {
         }
     }
 
-    /// Starts to send a snapshot to a follower. `install_message` is sent after the last chunk.
+    /// Starts to send a snapshot to a follower, in chunks.
+    ///
+    /// `install_message` instructs the follower to install the snapshot, and is sent after the last
+    /// chunk.
     pub(super) fn start_snapshot_transfer(
         &mut self,
         follower: RaftId,

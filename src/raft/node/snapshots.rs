@@ -12,7 +12,8 @@ use crate::raft::Now;
 use crate::raft::state::SnapshotState;
 use crate::storage::SnapshotMeta;
 
-/// Number of groups of members. Each group takes its snapshots at a slightly different log size.
+/// Members are split into this many groups, so that they do not all take snapshots at the same
+/// time. Each group takes its snapshots at a slightly different log size.
 const STAGGER_GROUPS: u64 = 4;
 
 /// Cheap copy of a node's state, which the caller must encode and save to disk as a snapshot.
@@ -21,7 +22,8 @@ pub struct SnapshotJob {
     state: SnapshotState,
     /// True if a follower waits for this snapshot.
     is_needed_by_follower: bool,
-    /// Size in bytes of the largest snapshot that the node caches in memory for later transfers.
+    /// Size limit for caching, in bytes. The node keeps a snapshot in memory for later transfers
+    /// only if it is at most this large.
     snapshot_kept_bytes: u64,
 }
 
@@ -38,7 +40,8 @@ impl SnapshotJob {
         self.state.encode()
     }
 
-    /// Returns the size of the encoded snapshot in bytes. Fast for a state of any size.
+    /// Returns the size of the encoded snapshot in bytes. This is fast, because it does not encode
+    /// the state machine.
     #[must_use]
     pub fn encoded_len(&self) -> u64 {
         self.state.encoded_len()
@@ -66,7 +69,8 @@ pub struct SavedSnapshot {
     pub meta: SnapshotMeta,
     /// Size of the snapshot in bytes.
     pub length: u64,
-    /// Encoded snapshot to send to followers. None if [`SnapshotJob::needs_bytes`] returned false.
+    /// Encoded snapshot to send to followers. None if no follower waits for it and it is too large
+    /// to cache (see [`SnapshotJob::needs_bytes`]).
     pub bytes: Option<Bytes>,
 }
 
@@ -77,7 +81,7 @@ pub(super) struct Snapshots {
     newest_index: u64,
     /// Size of the newest snapshot in bytes, or 0 without a snapshot.
     newest_size: u64,
-    /// Snapshot that [`Node::poll_snapshot`] returns next.
+    /// Job to encode and save a snapshot, until the caller fetches it with [`Node::poll_snapshot`].
     job_to_poll: Option<SnapshotJob>,
     /// Snapshot that is being saved to disk, or None.
     save_in_progress: Option<SaveInProgress>,
@@ -106,7 +110,7 @@ impl Node {
         self.snapshots.job_to_poll.take()
     }
 
-    /// Reports that a snapshot from [`Node::poll_snapshot`] is durable.
+    /// Notifies the node that the caller has saved a snapshot from [`Node::poll_snapshot`] to disk.
     ///
     /// Returns the index up to which the log on disk may be compacted, or None if a newer snapshot
     /// was installed in the meantime.
@@ -115,7 +119,8 @@ impl Node {
         // compact the log on disk, or None if we ignore the snapshot.
         let SavedSnapshot { meta, length: snapshot_size, bytes: data_to_cache } = saved;
 
-        // If no save is in progress, we never asked for this snapshot, and return early.
+        // Mark the save as no longer in progress. If there was none, we never asked for this
+        // snapshot.
         let finished_save = self.snapshots.save_in_progress.take()?;
 
         // We may have installed a newer snapshot from the leader in the meantime.
@@ -136,6 +141,8 @@ impl Node {
             }
             None => self.drop_cached_snapshot(),
         }
+
+        // Continue with any pending work. For example, the next snapshot may already be due.
         self.process_raft_output(now);
         Some(meta.index)
     }
@@ -177,7 +184,10 @@ impl Node {
         });
     }
 
-    /// Returns a cheap copy of the applied state, or None if the last applied entry is not logged.
+    /// Returns a cheap copy of the node's state, as of the last applied log entry.
+    ///
+    /// Returns None if the Raft log no longer has the term of that entry. This happens while the
+    /// node installs a snapshot from the leader.
     fn copy_applied_state(&self) -> Option<SnapshotState> {
         let term = self.log().term_at(self.applied_index)?;
         Some(SnapshotState {
@@ -209,9 +219,10 @@ impl Node {
         is_worth_its_cost || is_log_too_large
     }
 
-    /// Reduces a log size that triggers snapshots by up to a quarter, depending on the node's id.
+    /// Lowers a snapshot threshold (a log size in bytes) by up to a quarter.
     ///
-    /// This keeps the members from all taking their snapshots at the same time.
+    /// The amount depends on the node's id, so that the members do not all take their snapshots at
+    /// the same time.
     fn with_jitter(&self, limit: u64) -> u64 {
         // Each group of nodes gets a slightly different limit, so they snapshot at different times.
         let group = self.id.0 % STAGGER_GROUPS;

@@ -38,23 +38,25 @@ pub struct Status {
     pub commit: u64,
     /// Last log index that the state machine has applied.
     pub applied: u64,
-    /// First index of the log in memory.
+    /// Index of the oldest log entry that the node still keeps in memory.
     pub first_index: u64,
-    /// Last index of the log.
+    /// Index of the newest entry in the node's Raft log.
     pub last_index: u64,
-    /// Current voters. While the voters are being changed, the new voters.
+    /// Members that vote. During a membership change, this is the new set of voters.
     pub voters: BTreeSet<RaftId>,
-    /// Previous voters while the voters are being changed, otherwise empty.
+    /// Old set of voters during a membership change. Empty at all other times.
     pub outgoing: BTreeSet<RaftId>,
     /// Members that do not vote.
     pub learners: BTreeSet<RaftId>,
-    /// True if the node is the leader, and no majority of clocks agreed on the time at its election.
+    /// True if the node is the leader, and could not determine the time when it was elected.
     ///
-    /// Keys may then expire late.
+    /// This happens if no majority of the voters has closely matching wall clocks. Keys may then
+    /// expire late.
     pub clock_unresolved: bool,
-    /// Number of batches of Raft work, such as new log entries, that wait for a disk sync.
+    /// Length of the node's queue of work that waits for a disk sync. Each item is a batch, such as
+    /// new log entries and the messages that acknowledge them.
     pub unsynced: usize,
-    /// Number of client requests that wait for a response of this node.
+    /// Number of client requests that this node has not answered yet.
     pub waiting: usize,
     /// True if the node knows that it was removed from the cluster.
     pub is_removed: bool,
@@ -62,11 +64,13 @@ pub struct Status {
 
 impl Status {
     /// Returns true if a member votes. During a membership change, the old voters still do.
+    #[cfg(feature = "node")]
     pub(crate) fn is_voter(&self, id: RaftId) -> bool {
         self.voters.contains(&id) || self.outgoing.contains(&id)
     }
 
     /// Returns true during joint consensus, in which both the old and the new voters decide.
+    #[cfg(feature = "node")]
     pub(crate) fn is_membership_change_in_progress(&self) -> bool {
         !self.outgoing.is_empty()
     }
@@ -96,7 +100,9 @@ impl Node {
             voters: to_raft_ids(&configuration.voters),
             outgoing: to_raft_ids(&configuration.voters_outgoing),
             learners,
+            // The time is unresolved if we are a leader that could not determine it.
             clock_unresolved: self.was_elected_while_clocks_disagreed(),
+            // Work is deferred until the data that it depends on is synced to disk.
             unsynced: self.deferred_work.len(),
             waiting: self.waiting_request_count(),
             is_removed: self.is_removed,
@@ -128,8 +134,8 @@ impl Node {
         self.raw_node.raft.term
     }
 
-    /// Returns the last log index that the node knows to be committed. Faster than
-    /// [`Node::status`].
+    /// Returns the commit index: the last log index that the node knows to be committed. Faster
+    /// than [`Node::status`].
     #[must_use]
     pub fn commit(&self) -> u64 {
         self.raw_node.raft.raft_log.committed

@@ -19,7 +19,7 @@ use crate::raft::Now;
 use crate::raft::message::{Body, ForwardRejection};
 use crate::raft::request::{Failure, FailureReason, MemberChange, RequestId, RequestOrigin};
 
-/// Retry time that is always in the past, so that the next tick sends the write.
+/// Retry time that is always in the past. A request with this retry time is due immediately.
 const ALREADY_DUE_MS: u64 = 0;
 
 /// Writes (commands and membership changes) whose clients wait at this node for a result.
@@ -36,7 +36,7 @@ struct ProposedWrite {
     term: u64,
 }
 
-/// Command or membership change that waits until this node applies it.
+/// Client request that waits for its result. It contains a command or a membership change.
 #[derive(Debug)]
 struct WaitingWrite {
     proposal: Proposal,
@@ -67,26 +67,31 @@ pub(super) enum Proposal {
 }
 
 impl Writes {
-    /// Removes a write. Returns true if it was waiting.
+    /// Stops tracking a client's write request. Returns true if the request was still unanswered.
     pub fn remove(&mut self, request: RequestId) -> bool {
         self.waiting.remove(&request).is_some()
     }
 
-    /// Removes all waiting writes. Returns the id of each, and whether the write may still take effect.
+    /// Removes all unanswered write requests, and returns the id and outcome of each.
+    ///
+    /// The outcome is `Unknown` if the write was already sent to a leader, which may still commit
+    /// it.
     pub fn drain(&mut self) -> Vec<(RequestId, Outcome)> {
         let waiting = std::mem::take(&mut self.waiting);
         waiting.into_iter().map(|(request, write)| (request, write.failure_outcome())).collect()
     }
 
-    /// Schedules all commands to be sent again at the next tick, because the leader may have
-    /// changed.
+    /// Schedules all unanswered writes to be sent again at the next tick, because the leader may
+    /// have changed. Skips membership changes that were already sent.
     pub fn schedule_retries(&mut self) {
         for write in self.waiting.values_mut() {
             write.schedule_retry_if_repeatable();
         }
     }
 
-    /// Schedules a retry of the writes that this node proposed as leader, and that may be lost.
+    /// Schedules a retry of writes that may have dropped out of the log.
+    ///
+    /// This concerns only writes that this node has appended to the log while it was the leader.
     pub fn retry_lost_proposals(&mut self, applied_index: u64, applied_term: u64) {
         // As leader, we noted the log index and term at which we proposed each write. We're now
         // applying the entry at `applied_index`, so we can settle all proposals up to that index.
@@ -100,9 +105,9 @@ impl Writes {
                 continue;
             }
 
-            // Otherwise, our proposal is lost: a later leader has overwritten it (the term
-            // differs), or a snapshot has taken us past it (the index is lower). Retry the write if
-            // it still waits.
+            // Otherwise, our proposal may be lost. Either a later leader has overwritten its entry,
+            // or we've installed a snapshot and skipped its index. Retry the write, unless we've
+            // already responded to its client.
             if let Some(write) = self.waiting.get_mut(&request) {
                 write.schedule_retry_if_repeatable();
             }
@@ -116,15 +121,18 @@ impl Writes {
 }
 
 impl WaitingWrite {
-    /// Returns the outcome to report if this write fails now: unknown if it may be in the log, else
-    /// no effect.
+    /// Returns the outcome to report if this write fails now.
+    ///
+    /// If the write may be in the Raft log, it could still take effect, so the outcome is
+    /// `Unknown`.
     const fn failure_outcome(&self) -> Outcome {
         if self.may_be_in_log { Outcome::Unknown } else { Outcome::None }
     }
 
-    /// Schedules a retry of this write for the next tick.
+    /// Schedules a retry of this write for the next tick, if the write is safe to repeat.
     ///
-    /// A membership change that was already sent is not retried, because it could be applied twice.
+    /// A write that changes the membership is unsafe to repeat once sent: it could be applied
+    /// twice.
     fn schedule_retry_if_repeatable(&mut self) {
         if self.next_attempt_ms.is_some() {
             self.next_attempt_ms = Some(ALREADY_DUE_MS);
@@ -133,7 +141,7 @@ impl WaitingWrite {
 }
 
 impl Node {
-    /// Starts a request to apply a command or to change the membership.
+    /// Starts to process a client's write, which is either a command or a membership change.
     pub(super) fn start_write(
         &mut self,
         id: RequestId,
@@ -213,7 +221,8 @@ impl Node {
         RequestOrigin { node: self.id, start: self.incarnation, request }
     }
 
-    /// Records that a write was proposed or forwarded to the leader, and schedules a retry if that is safe.
+    /// Records that a write was proposed or forwarded to the leader. If the write is a command,
+    /// also schedules a retry.
     fn record_sent(&mut self, id: RequestId, now: Now) {
         let Some(write) = self.writes.waiting.get_mut(&id) else { return };
         write.may_be_in_log = true;
