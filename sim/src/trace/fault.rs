@@ -54,7 +54,7 @@ impl fmt::Display for FaultText {
                 write!(f, "{node} crashes, a synced sector of its log is damaged")
             }
             FaultKind::Misdirection => {
-                write!(f, "the next write of {node} lands {count} sectors too far in its file")
+                write!(f, "the next write of {node} lands in the wrong place, at sector {count}")
             }
             FaultKind::ClockStep => write!(f, "the wall clock of {node} jumps by {amount} ms"),
             FaultKind::ClockDrift => {
