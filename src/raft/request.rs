@@ -112,7 +112,7 @@ pub enum FailureReason {
     Refused(String),
     /// The node has stopped.
     Stopped,
-    /// The client could not reach any node. The string describes why.
+    /// The client reached no node, or got no usable response. The string describes why.
     NoNode(String),
 }
 
