@@ -15,8 +15,7 @@ pub struct NamedModel<B: 'static> {
     /// Size of a normal model check: the limits for writes and faults, and the expected number of
     /// states.
     pub standard: SearchScope<B>,
-    /// Size of the longer model check that the option `--deep` selects. It allows more writes or
-    /// faults.
+    /// Size of the longer model check that the option `--deep` selects. It explores more states.
     pub deep: SearchScope<B>,
 }
 

@@ -14,8 +14,8 @@ pub fn format_set(names: impl Iterator<Item = String>) -> String {
 /// Step number of the first line of a trace, which describes the initial state.
 pub const INITIAL_STEP: usize = 0;
 
-/// Letter that marks a put in a printed counterexample. For example, `X1` is write number 1, a put.
-/// The letter is arbitrary.
+/// Letter that marks a put in a printed counterexample (L for lease). For example, `X1` is write
+/// number 1, a put. The letter is arbitrary.
 pub const PUT_LETTER: char = 'X';
 
 /// Letter that marks an expiring put in a printed counterexample. For example, `L1` is write number

@@ -20,7 +20,7 @@ pub struct Bounds {
     ///
     /// At level 0, members send every kind of message. At level 1, they send only their own new
     /// writes and complete copies of their state. At level 2, they send only complete copies of
-    /// their state.
+    /// their state. Delayed messages can be of any kind at every level.
     pub message_omission_level: u8,
     /// Maximum number of non-expiring puts that clients make in one modelled execution.
     pub puts: u8,

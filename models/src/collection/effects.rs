@@ -77,7 +77,7 @@ fn apply_event(state: &mut State, rules: Rules, event: Event) {
     }
 }
 
-/// Lets the member `author` accept a new write from a client. Its peers receive the write later.
+/// Lets the member `author` make a new write. Its peers receive the write later.
 fn accept_write(state: &mut State, author: usize, kind: WriteKind, stamp: Stamp) {
     // Add the write to the history of all writes. Its stamp is its position in timestamp order,
     // and also serves as its id.

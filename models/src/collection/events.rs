@@ -74,7 +74,8 @@ pub enum RestartData {
     Latest,
     /// No data survives the restart.
     Nothing,
-    /// The member restarts from a snapshot, and loses all changes since it took the snapshot.
+    /// The member restarts from a snapshot, and loses all changes since it took the snapshot. If it
+    /// has lost its data since then, it restarts empty instead.
     Snapshot,
 }
 

@@ -156,8 +156,8 @@ fn reachability_checks(bounds: &Bounds) -> Vec<Property<TombstoneModel>> {
 /// Checks that no member has lost a write: each member must store the newest write that it has
 /// received.
 ///
-/// There are two exceptions. A member may have garbage-collected that write if it was a delete, and
-/// members that are still joining the cluster are not checked.
+/// There are two exceptions. A member may have garbage-collected that write if it was a delete or
+/// has expired on all clocks, and members that are still joining the cluster are not checked.
 fn is_newest_write_stored(state: &State) -> bool {
     // Skip members that have not joined yet, because they are still catching up.
     let mut joined_replicas = state.replicas.iter().filter(|replica| replica.has_joined);

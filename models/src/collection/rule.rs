@@ -440,7 +440,8 @@ pub fn restart_with_data_loss(
         replica.restore_from(snapshot);
     }
 
-    // Count this loss, so that the peers can recognize messages that were sent before it.
+    // Count this loss, so that the peers can recognize messages that were sent before it. The count
+    // itself is never lost.
     let earlier_losses = before_restart.data_loss_count(own_index);
     replica.set_data_loss_count(own_index, earlier_losses.next());
 

@@ -308,7 +308,7 @@ impl State {
 }
 
 impl Write {
-    /// Creates a write that a client has just sent to the member `author`.
+    /// Creates a write that the member `author` makes now.
     pub(super) fn new(author: &Replica, author_index: usize, kind: WriteKind) -> Self {
         // Receivers reject outdated writes. So we record how often the author has lost its data
         // (its incarnation), and which version of the member list it uses (its epoch).

@@ -434,7 +434,8 @@ impl Rules {
 
 /// Merges the peers' reports into one set. Each report lists the writes that a peer has received.
 ///
-/// Skips any report with a write that this member lacks.
+/// Skips any report with a write that this member lacks, because such a report would keep the
+/// member from dropping any tombstone.
 fn union_of_usable_reports(replica: &Replica, own_index: usize) -> WriteSet {
     // Each peer reports which writes it has received. A report is usable only if we have received
     // every write in that report ourselves. For example, if we have {A, B}, the reports {A} and {B}

@@ -50,8 +50,8 @@ pub enum Mutant {
     NewWritesNotRequested,
     /// Deliberate bug: a replica never restarts its copy of a peer's state.
     ///
-    /// It should start over if the peer garbage-collects a tombstone meanwhile, because it could
-    /// miss that delete.
+    /// It should start over if the peer garbage-collects a tombstone meanwhile, and it may have
+    /// missed that delete.
     NeverRestarted,
     /// Deliberate bug: a replica restarts its copy of a peer's state even if the peer
     /// garbage-collected a tombstone before the copy began.

@@ -175,8 +175,7 @@ enum Progress {
     /// The replica discards its progress, and starts the copy over.
     ///
     /// This happens if the peer has lost its data. It also happens if the peer has
-    /// garbage-collected a tombstone during the copy, because the replica could then miss that
-    /// delete.
+    /// garbage-collected a tombstone during the copy, and the replica may have missed that delete.
     Restart,
     /// The requester has copied the server's full state.
     Complete,

@@ -34,7 +34,7 @@ const WRITES_PER_QUEUE_CLEARING: usize = 1_000;
 const JOIN_TIME_MAX_MS: u64 = 60_000;
 /// Longest simulated time that the repair of an outdated replica may take, in milliseconds.
 const REPAIR_TIME_MAX_MS: u64 = 600_000;
-/// How far ahead of its clock a replica reserves timestamps for its writes, in milliseconds.
+/// How far ahead of the clock this measurement reserves timestamps for its writes, in milliseconds.
 const TIMESTAMP_HEADROOM_MS: u64 = 60_000;
 
 /// Cost of bringing an outdated replica up to date: the traffic and the time.

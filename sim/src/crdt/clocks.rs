@@ -31,7 +31,8 @@ const DRIFT_MS_MAX: u64 = CLOCK_REPORT_MS_MAX * DRIFT_PERCENT_MAX / 100;
 
 /// Tracks the clock reports that one replica has received from its peers.
 ///
-/// Every message between replicas is a clock report, because it carries the sender's current time.
+/// Every [`Envelope`](plimsoll::crdt::Envelope) between replicas is a clock report, because it
+/// carries the sender's current time.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClockReports {
     /// For each peer, the time at which its last punctual message reached us, in microseconds.
@@ -118,8 +119,8 @@ impl CrdtWorld {
 
     /// Records the arrival of a message that reports the time on its sender's clock.
     pub(super) fn record_clock_report(&mut self, packet: &Packet) {
-        // A replica reports the time on its clock in each message, and the receiver compares that
-        // time with its own clock. Messages that don't come from a replica report no time.
+        // A replica reports the time on its clock in each of its messages, and the receiver
+        // compares that time with its own clock. The gossip layer's own messages report no time.
         let Some(sender) = packet.sending_replica else { return };
         let now_us = self.run.now_us;
         let is_delayed = now_us > packet.sent_us + TIMELY_TRANSIT_US_MAX;

@@ -258,7 +258,7 @@ pub(super) struct ReplicaHeader {
 
 impl ReplicaHeader {
     fn from_envelope(envelope: &Envelope) -> Self {
-        // Every message between replicas has these header fields.
+        // Every envelope has these header fields.
         let mut header = ReplicaHeader {
             sender_incarnation: envelope.from.incarnation.0,
             member_list_epoch: envelope.epoch,

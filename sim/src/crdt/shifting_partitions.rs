@@ -174,7 +174,7 @@ impl FaultChooser<'_> {
 
     /// Decides at random whether a member restarts now. Returns the fault that restarts it, or
     /// None.
-    fn draw_restart(&self, members: &[u8], random_number: u8, rng: &mut Rng) -> Option<Fault> {
+    fn draw_restart(&self, members: &[u8], random_member: u8, rng: &mut Rng) -> Option<Fault> {
         // Time is divided into rounds that repeat in a cycle. Each round of the cycle has its own
         // chance of a restart.
         let should_restart = rng.chance(RESTART_CHANCE_BY_ROUND[self.time.round_in_cycle()]);
@@ -187,7 +187,7 @@ impl FaultChooser<'_> {
         // what existing seeds do.
         let kind = rng.pick(&RESTART_KINDS);
         let down_ms = rng.pick(&DOWNTIMES_MS);
-        let member = pick_member_to_restart(members, self.time.round, random_number)?;
+        let member = pick_member_to_restart(members, self.time.round, random_member)?;
 
         // The crash seed decides the details of the crash, such as which unsynced data survives.
         let crash_seed = rng.next();
@@ -235,18 +235,20 @@ impl FaultChooser<'_> {
     }
 }
 
-/// Picks a member to restart, among those that can now reach a different peer than before.
+/// Picks a member to restart, among those that can reach a peer both in this round and in the
+/// previous one.
 ///
 /// Returns None if there is no such member.
-fn pick_member_to_restart(members: &[u8], round: usize, random_number: u8) -> Option<u8> {
+fn pick_member_to_restart(members: &[u8], round: usize, random_member: u8) -> Option<u8> {
     // In each round, the partitions let a member reach only one other member, its partner. We
     // restart a member that has just changed partners, to provoke this sequence: the member learns
     // of a delete from its old partner, loses its memory in the restart, and then fetches the
     // deleted value from its new partner.
     let candidates = members_with_new_partners(members, round);
 
-    // Any candidate will do, so we simply toss a coin between the first two.
-    let prefers_second = random_number % 2 == 1;
+    // Any candidate will do. We choose between the first two by whether the index of a random
+    // member is even or odd.
+    let prefers_second = random_member % 2 == 1;
     match candidates[..] {
         [] => None,
         [_, second, ..] if prefers_second => Some(second),
@@ -254,7 +256,8 @@ fn pick_member_to_restart(members: &[u8], round: usize, random_number: u8) -> Op
     }
 }
 
-/// Returns the members that have just switched from one partner to another.
+/// Returns the members that have a partner in this round and in the previous one. With three or
+/// more members, the two partners differ.
 ///
 /// In each round, the network partitions let a member reach only one peer, its partner.
 fn members_with_new_partners(members: &[u8], round: usize) -> Vec<u8> {

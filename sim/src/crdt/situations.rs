@@ -94,7 +94,7 @@ impl CrdtWorld {
         }
 
         // The answer can show that the peer no longer keeps the tombstone of a deleted key. The
-        // replica then drops its own tombstone too.
+        // replica then drops its own entry for that key too.
         let has_dropped_tombstone = after.dropped_tombstones > before.dropped_tombstones;
         if has_dropped_tombstone {
             coverage.count_situation(Situation::DroppedInExchange);

@@ -190,8 +190,8 @@ impl World {
         error: &StorageError,
         injected_fault: Option<Fault>,
     ) -> Result<(), Violation> {
-        // The error comes from a fault that we injected into this operation, or from a full disk.
-        // If the fault is a power failure, a real node would be dead before it saw any error.
+        // The error comes from a full disk or from an injected fault. If we injected a power
+        // failure into this operation, a real node would be dead before it saw any error.
         let node_sees_error = !is_power_failure(injected_fault);
 
         // A node that sees the error stops itself, and we process its last outputs.

@@ -108,8 +108,9 @@ impl World {
         self.clock_errors.elections_without_agreed_time += 1;
         self.run.coverage.count_situation(Situation::ClockUnresolved);
 
-        // The clocks disagree, so the leader continues from the last timestamp in the log. For
-        // example, if that timestamp lagged by 1 s and was written 2 s ago, the lag is now 3 s.
+        // The clocks disagree, so the leader continues from the last timestamp in the log. Its
+        // timestamps then lag as much as the previous leader's did, plus the time since that last
+        // timestamp. We tolerate this lag, with a safety margin.
         let previous_lag_us = self.clock_errors.lag_us_before_term(term);
         let lag_us = self.checker.expiry.tolerated_lag_us(previous_lag_us, self.run.now_us);
         self.clock_errors.timestamp_lag_us_by_term.insert(term, lag_us);

@@ -210,8 +210,8 @@ impl World {
         // A node reads its files only when it starts, so crash it to make it detect the damage.
         self.schedule_for_process(index, CRASH_AFTER_MISDIRECTION_US, ProcessEvent::Crash(fault));
 
-        // The node will then refuse to start, until the simulated operator replaces the damaged
-        // disk during its maintenance.
+        // If the write has done damage, the node refuses to start until the simulated operator
+        // replaces the damaged disk during its maintenance.
         self.operator.enable_maintenance();
     }
 
