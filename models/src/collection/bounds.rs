@@ -98,16 +98,17 @@ impl Bounds {
     /// Looks up one of these limits by its command-line name, such as `puts` in `--bounds puts=2`.
     /// Returns None for an unknown name.
     fn field_by_option_name(&mut self, name: &str) -> Option<&mut u8> {
+        // Every command-line option is a number. A flag is 0 or 1.
         Some(match name {
             "members" => &mut self.members,
-            NEW_CLUSTER_OPTION => &mut self.starts_as_new_cluster,
-            MESSAGE_OMISSION_OPTION => &mut self.message_omission_level,
+            "first" => &mut self.starts_as_new_cluster,
+            "plain" => &mut self.message_omission_level,
             "puts" => &mut self.puts,
-            EXPIRING_PUTS_OPTION => &mut self.expiring_puts,
+            "leases" => &mut self.expiring_puts,
             "deletes" => &mut self.deletes,
             "durable" => &mut self.durable_restarts,
             "empty" => &mut self.empty_restarts,
-            SNAPSHOT_RESTARTS_OPTION => &mut self.snapshot_restarts,
+            "older" => &mut self.snapshot_restarts,
             "delayed" => &mut self.delayed_messages,
             "removals" => &mut self.removals,
             "additions" => &mut self.additions,
@@ -120,9 +121,7 @@ impl Bounds {
         // The user chooses how many writes and delayed messages the model checker tries. The model
         // stores only one expiry deadline, so at most one put can expire.
         if self.expiring_puts > 1 {
-            return Err(format!(
-                "too many expiring puts; set their option `{EXPIRING_PUTS_OPTION}` to 0 or 1"
-            ));
+            return Err("too many expiring puts; set their option `leases` to 0 or 1".to_owned());
         }
 
         // The model stores its writes and its delayed messages in arrays of a fixed size.
@@ -147,9 +146,8 @@ impl Bounds {
             return Err(format!("use at most {MEMBERSHIP_CHANGES_MAX} removals and additions"));
         }
 
-        // The model can't combine expiry with adding members. It treats a put as expired once every
-        // member has seen it expire. A new member hasn't seen that yet, so adding one would bring
-        // an expired put back to life.
+        // A value counts as expired once every member has seen it expire. A newly added member
+        // hasn't seen that yet, so the value would come back.
         if self.expiring_puts > 0 && self.additions > 0 {
             return Err(
                 "expiring puts cannot be combined with additions; set additions=0".to_owned()
@@ -197,11 +195,5 @@ pub const DELAYED_MAX: usize = 2;
 pub const LISTS_MAX: usize = 1 + MEMBERSHIP_CHANGES_MAX;
 
 const MEMBERSHIP_CHANGES_MAX: usize = 2;
-
-// Names in the option `--bounds` that differ from the names of their fields.
-const NEW_CLUSTER_OPTION: &str = "first";
-const MESSAGE_OMISSION_OPTION: &str = "plain";
-const EXPIRING_PUTS_OPTION: &str = "leases";
-const SNAPSHOT_RESTARTS_OPTION: &str = "older";
 
 const OPTION_NAMES: &str = "members, first, plain, puts, leases, deletes, durable, empty, older, delayed, removals or additions";

@@ -79,13 +79,11 @@ fn apply_event(state: &mut State, rules: Rules, event: Event) {
 
 /// Lets the member `author` make a new write. Its peers receive the write later.
 fn accept_write(state: &mut State, author: usize, kind: WriteKind, stamp: Stamp) {
-    // Add the write to the history of all writes. Its stamp is its position in timestamp order,
-    // and also serves as its id.
+    // Add the write to the history of all writes, in timestamp order.
     let write = Write::new(&state.replicas[author], author, kind);
     state.insert_write(stamp, write);
 
-    // The author stores the write at once. All writes in this model go to the same key, so the new
-    // write replaces the stored one.
+    // The author stores the write at once, replacing its previous value.
     let author_replica = &mut state.replicas[author];
     author_replica.set_stored_write(Some(stamp));
     author_replica.mark_received(WriteSet::single(stamp));
@@ -122,18 +120,15 @@ fn answer_state_request(
     server: usize,
     requester: usize,
 ) -> Message {
-    let request = Request::new(&state.replicas[requester], requester);
-
-    // The requester's incarnation counts how often it has lost its data. The server records this
-    // count first, so that it stops assuming that the requester still has its earlier writes.
-    let data_loss_count = state.current_incarnation(requester);
+    // The server first notes any data loss of the requester, whose earlier writes may be gone.
+    let data_loss_count = state.replicas[requester].data_loss_count(requester);
     rules.record_requester_data_losses(&mut state.replicas[server], requester, data_loss_count);
 
-    // The answer carries the server's state, labelled with an epoch (a version number of the member
-    // list). The requester rejects the answer unless the requester is in the same epoch.
-    let mut server_state = copy_sender_state(state, rules, server);
-    server_state.epoch = epoch_of_answer(state, rules, server, requester);
-    Message { sender_state: server_state, answered_request: Some(request) }
+    // The answer holds the server's state, its epoch (member list version), and the request.
+    let mut sender_state = copy_sender_state(state, rules, server);
+    sender_state.epoch = epoch_of_answer(state, rules, server, requester);
+    let request = Request::new(&state.replicas[requester], requester);
+    Message { sender_state, answered_request: Some(request) }
 }
 
 /// Builds a message with the state of the member `from`. The message does not answer any request.
@@ -145,23 +140,16 @@ fn unrequested_message(state: &State, rules: Rules, from: usize) -> Message {
 fn copy_sender_state(state: &State, rules: Rules, sender_index: usize) -> SenderState {
     let sender = &state.replicas[sender_index];
     SenderState {
-        // The sender's identity, and the version of the member list that it uses.
         member: index_as_u8(sender_index),
         epoch: sender.membership_epoch(),
-
-        // We model a single key, so the sender stores a single entry. `coverage` holds all writes
-        // that the sender has received, including overwritten ones.
         entry: sender.stored_write(),
         coverage: sender.received_writes(),
-
-        // The sender also reports these received writes, so that its peers know when they may drop
-        // a tombstone. The report is a separate field so that an injected bug can falsify it.
+        // Equal to the received writes, unless a test has injected a bug.
         reported_writes: writes_to_report(state, rules, sender),
-
-        // An incarnation number counts how often a member has lost its data. The sender passes on
-        // the numbers of all members, and how far it has caught up itself.
+        // How often each member has lost its data.
         incarnations: sender.incarnations,
         has_joined: sender.has_joined,
+        // Whether the sender has copied the state of every peer.
         has_exchanged_with_all: has_exchanged_with_all(sender, sender_index),
     }
 }
@@ -257,16 +245,14 @@ fn merge_write(state: &mut State, rules: Rules, to: usize, write: Stamp) {
 
 /// Takes a snapshot of a member, from which the member can restart later.
 fn take_snapshot(state: &mut State, rules: Rules, member: usize) {
-    // Copy the member's state, and clear the fields that a restart never restores. Otherwise, the
-    // model checker would explore snapshots that differ only in these fields as separate cases.
+    // Clear the fields that a restart never restores, so that equivalent snapshots compare equal.
     let mut replica = state.replicas[member];
     replica.forget_writes_reported_by_peers();
     replica.list = MemberList::default();
 
-    // A restart also forgets from which peers the member has copied data, so we clear that record
-    // too. The exception is a test with a deliberate bug that restores the record.
-    let is_restored = rules.has_injected_bug(Mutant::SnapshotRestartHidesDataLoss);
-    if !is_restored {
+    // One deliberate bug does restore the set of copied peers, so keep the set for that bug.
+    let restores_copied_peers = rules.has_injected_bug(Mutant::SnapshotRestartHidesDataLoss);
+    if !restores_copied_peers {
         replica.set_peers_copied_from(MemberSet::default());
     }
 
@@ -275,34 +261,36 @@ fn take_snapshot(state: &mut State, rules: Rules, member: usize) {
 
 /// Restarts a member with all of its data, with none, or from a snapshot.
 fn restart(state: &mut State, rules: Rules, member: usize, surviving_data: RestartData) {
+    // The model checker tries a limited number of restarts of each kind, so we count this one.
     match surviving_data {
+        // A durable restart keeps all data.
         RestartData::Latest => {
             state.remaining_budget.durable_restarts -= 1;
             state.replicas[member] = restart_with_latest_state(&state.replicas[member]);
         }
         RestartData::Nothing => {
             state.remaining_budget.empty_restarts -= 1;
-            restart_with_data_loss(state, rules, member, &Replica::default());
+            let empty_snapshot = Replica::default();
+            restart_from_snapshot(state, rules, member, &empty_snapshot);
         }
         RestartData::Snapshot => {
             state.remaining_budget.snapshot_restarts -= 1;
             let snapshot = state.snapshot.expect("the member has a snapshot");
-            restart_with_data_loss(state, rules, member, &snapshot.replica);
+            restart_from_snapshot(state, rules, member, &snapshot.replica);
         }
     }
 }
 
-fn restart_with_data_loss(state: &mut State, rules: Rules, member: usize, snapshot: &Replica) {
-    // The member restarts from `snapshot`, which may be empty, and loses all newer data.
-    //
-    // A correct member keeps its member list through the restart. To verify that the model checker
-    // notices mistakes, a test can inject a bug that falls back to an old member list instead.
+fn restart_from_snapshot(state: &mut State, rules: Rules, member: usize, snapshot: &Replica) {
+    // The member keeps its member list, unless a test has injected a bug that restores an old one.
     let before_restart = state.replicas[member];
     let member_list = if rules.has_injected_bug(Mutant::OldListRestored) {
         oldest_list_containing(state, member)
     } else {
         before_restart.member_list()
     };
+
+    // The protocol rules decide how much of the snapshot the member restores.
     state.replicas[member] =
         rules.restart_with_data_loss(&before_restart, snapshot, member, member_list);
 }
@@ -355,24 +343,23 @@ fn resend_own_writes(state: &mut State, member: usize, epoch: u8) {
     }
 }
 
+/// Records the newest fully replicated delete, after which no member may serve an older value.
+///
+/// Waits for joining members, which may yet copy a deleted value, and for members with an outdated
+/// member list, which still accept old messages.
 fn record_fully_replicated_delete(state: &mut State) {
-    // Once a delete is fully replicated, no member may serve an older value again. We record the
-    // newest such delete, so that the model checker can verify this in all later states.
-
-    // A joining member may yet copy a deleted value, so we wait until all members have joined.
-    if state.current_replicas().any(|replica| !replica.has_joined) {
-        return;
-    }
-    // A member with an outdated member list still accepts old messages, which may carry a deleted
-    // value. So we also wait until all members use the latest list.
-    if state.current_replicas().any(|replica| replica.membership_epoch() != state.epoch) {
+    // While members are joining or changing their member list, a deleted value may still spread.
+    let is_membership_settled = state
+        .current_replicas()
+        .all(|replica| replica.has_joined && replica.membership_epoch() == state.epoch);
+    if !is_membership_settled {
         return;
     }
 
-    // Now, a delete is fully replicated if all members have received it.
-    let newest_delete = state
-        .all_tombstones()
-        .filter(|delete| state.current_replicas().all(|replica| replica.has_received(*delete)))
+    // Record the timestamp of the newest delete that all members have received.
+    let newest_delete_stamp = state
+        .tombstone_stamps()
+        .filter(|stamp| state.current_replicas().all(|replica| replica.has_received(*stamp)))
         .max();
-    state.replicated_delete_stamp = state.replicated_delete_stamp.max(newest_delete);
+    state.replicated_delete_stamp = state.replicated_delete_stamp.max(newest_delete_stamp);
 }

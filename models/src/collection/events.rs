@@ -87,14 +87,13 @@ pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>)
     // List everything that could happen next in the cluster. The model checker tries each event.
     let members = state.all_members();
     for member in members.iter() {
-        // A client writes at the member, or a peer's new write reaches the member.
         add_possible_client_writes(state, member, events);
-        add_possible_pushes(state, rules, member, events);
 
-        // A message that the network has delayed finally reaches the member.
-        add_possible_arrivals_of_delayed_messages(state, rules, member, events);
+        // A write or other message that a peer sent earlier reaches the member.
+        add_possible_write_deliveries(state, rules, member, events);
+        add_possible_delayed_deliveries(state, rules, member, events);
 
-        // A peer sends the member a message now, which either arrives at once or is delayed.
+        // The member hears from a peer now, or asks the peer and gets the answer later.
         for peer in members.iter().filter(|peer| *peer != member) {
             add_possible_immediate_messages(state, rules, peer, member, events);
             add_possible_delayed_answer(state, rules, peer, member, events);
@@ -102,7 +101,7 @@ pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>)
 
         // The member acts on its own.
         add_possible_value_expiry(state, member, events);
-        add_possible_delayed_broadcast(state, member, events);
+        add_possible_state_broadcast(state, member, events);
         add_possible_tombstone_drop(state, rules, member, events);
         add_possible_deletes_of_expired_value(state, rules, member, events);
         add_possible_restarts(state, member, events);
@@ -138,7 +137,12 @@ fn add_possible_client_writes(state: &State, member: usize, events: &mut Vec<Eve
 }
 
 /// Adds a push event to `events` for each write that its author could now deliver to `receiver`.
-fn add_possible_pushes(state: &State, rules: Rules, receiver: usize, events: &mut Vec<Event>) {
+fn add_possible_write_deliveries(
+    state: &State,
+    rules: Rules,
+    receiver: usize,
+    events: &mut Vec<Event>,
+) {
     // A push is a message in which the author of a write sends that write to a peer. A test can
     // turn pushes off, so that the model checker has fewer states to explore.
     if !state.bounds().includes_pushes() {
@@ -158,7 +162,7 @@ fn add_possible_pushes(state: &State, rules: Rules, receiver: usize, events: &mu
 }
 
 /// Appends to `events` each delayed message that could arrive at member `to`.
-fn add_possible_arrivals_of_delayed_messages(
+fn add_possible_delayed_deliveries(
     state: &State,
     rules: Rules,
     to: usize,
@@ -171,10 +175,8 @@ fn add_possible_arrivals_of_delayed_messages(
             continue;
         }
 
-        // A delayed message holds a copy of the sender's whole state, and stands for three messages
-        // that the sender could have sent: a single write (push), its full state (sync), or the ids
-        // of its received writes (digest). This gives the model checker fewer cases to explore. We
-        // add an event for each of the three that the receiver accepts.
+        // To keep the model small, a delayed message has no fixed kind. It can arrive as a single
+        // write (push), a full state (sync), or a list of received writes (digest).
         let header = MessageHeader::for_delayed_message(&message.sender_state);
         for payload in [Payload::Push, Payload::Sync, Payload::Digest] {
             if header.is_accepted_by(receiver, rules, payload) {
@@ -193,7 +195,6 @@ fn add_possible_immediate_messages(
     to: usize,
     events: &mut Vec<Event>,
 ) {
-    // Each event that we add here sends a message and delivers it in the same step.
     let sender = &state.replicas[from];
     let receiver = &state.replicas[to];
 
@@ -203,15 +204,12 @@ fn add_possible_immediate_messages(
         events.push(Event::Exchange { from, to });
     }
 
-    // Three more kinds of messages follow. They only travel between members that have joined the
-    // cluster. A test can also turn them off, so that the model checker has fewer states to
-    // explore.
+    // The other messages need both members to have joined the cluster. A test can turn them off.
     if !state.bounds().includes_all_messages() || !sender.has_joined || !receiver.has_joined {
         return;
     }
 
-    // Relay: the sender forwards the write that it stores, whichever member made that write. A
-    // message with a single write is called a push.
+    // Relay: the sender pushes its latest write to the receiver.
     let header = MessageHeader::for_sender(sender, from);
     if sender.stored_write().is_some() && header.is_accepted_by(receiver, rules, Payload::Push) {
         events.push(Event::Relay { from, to });
@@ -271,8 +269,7 @@ fn add_possible_delayed_answer(
     requester: usize,
     events: &mut Vec<Event>,
 ) {
-    // In this event, the requester asks for the server's state, and the network delays the answer.
-    // The model only allows a limited number of delayed messages.
+    // The model checker may let the requester ask for the server's state, and delay the answer.
     if would_server_answer(state, rules, server, requester) && state.may_delay_another_message() {
         events.push(Event::DelayAnswer { from: server, to: requester });
     }
@@ -291,7 +288,7 @@ fn add_possible_value_expiry(state: &State, member: usize, events: &mut Vec<Even
 
 /// Adds an event to `events` in which the member broadcasts its full state, and the network delays
 /// the message. Adds nothing if that cannot happen now.
-fn add_possible_delayed_broadcast(state: &State, member: usize, events: &mut Vec<Event>) {
+fn add_possible_state_broadcast(state: &State, member: usize, events: &mut Vec<Event>) {
     if state.may_delay_another_message() && state.replicas[member].has_joined {
         events.push(Event::DelaySync { from: member });
     }
@@ -324,17 +321,14 @@ fn add_possible_deletes_of_expired_value(
     member: usize,
     events: &mut Vec<Event>,
 ) {
-    // A correct member writes nothing when a value expires, so normally there is no event to add.
+    // Correct members write nothing when a value expires. Only this injected bug writes a delete.
     if !rules.has_injected_bug(Mutant::ExpiryWritesDelete) {
         return;
     }
 
-    // With the injected bug, the member writes a delete once its stored value has expired on the
-    // clocks of all members.
-    let Some(stored_write) = state.replicas[member].stored_write() else { return };
-    if state.has_expired_on_all_clocks(stored_write) {
-        // The delete's timestamp may be older or newer than the writes of other members. We add one
-        // event for each position (`stamp`) that the delete could take in timestamp order.
+    let Some(stored_value) = state.replicas[member].stored_write() else { return };
+    if state.has_expired_on_all_clocks(stored_value) {
+        // Clocks differ, so try every timestamp that the delete could get.
         for stamp in state.next_stamps(member) {
             events.push(Event::DeleteExpired { member, stamp });
         }
@@ -357,18 +351,17 @@ fn add_possible_restarts(state: &State, member: usize, events: &mut Vec<Event>) 
 /// Adds the member's possible snapshot events to `events`: taking a snapshot, or restarting from
 /// one.
 fn add_possible_snapshot_events(state: &State, member: usize, events: &mut Vec<Event>) {
-    // `events` collects the steps that the model checker will try next. To keep its search finite,
-    // we limit the number of restarts from a snapshot. Once they're used up, snapshots are useless.
+    // The model checker tries only a few restarts from a snapshot. Stop once they are used up.
     if !state.may_restart_from_snapshot_again() {
         return;
     }
 
-    // We keep only one snapshot for the whole cluster. The member can take it if none exists yet.
+    // To keep the model small, only one snapshot is ever taken in the whole cluster.
     if state.snapshot.is_none() && state.replicas[member].has_joined {
         events.push(Event::TakeSnapshot { member });
     }
 
-    // The member can restart from the snapshot if it is its own.
+    // Only the member that took the snapshot can restart from it.
     let owns_snapshot =
         state.snapshot.is_some_and(|snapshot| usize::from(snapshot.member) == member);
     if owns_snapshot {

@@ -19,9 +19,11 @@ pub fn find_late_writes(state: &State, member: usize) -> WriteSet {
     let replica = &state.replicas[member];
     let mut late_writes = WriteSet::default();
     for (stamp, write) in state.stamped_writes() {
-        // An author's incarnation number increases whenever the author restarts with data loss.
-        let has_author_restarted = write.incarnation < replica.incarnations[write.author()];
-        if has_author_restarted && !replica.has_received(stamp) {
+        // A write is late if the news of its author's data loss arrives before the write does.
+        let data_losses_before_write = write.incarnation;
+        let has_author_lost_data =
+            replica.data_loss_count(write.author()) > data_losses_before_write;
+        if has_author_lost_data && !replica.has_received(stamp) {
             late_writes.insert(stamp);
         }
     }
@@ -35,16 +37,12 @@ pub fn strip_late_writes_if_bug_injected(
     state: &State,
     rules: Rules,
     receiver: usize,
-    sender_state: &mut SenderState,
+    message: &mut SenderState,
 ) {
-    // Suppose that member A makes a write and then loses its data. Member B hears of the loss
-    // first, and only then receives the write. We call that write late. A correct B still merges
-    // it.
-    //
-    // A test can inject a bug that rejects late writes, to verify that the model checker notices.
-    // We simulate the bug by removing them from the message before the receiver merges it.
+    // Deliberate bug: ignore late writes, which arrive after the news that their author has lost
+    // its data. A correct receiver merges them.
     if rules.has_injected_bug(Mutant::LateWritesRejected) {
         let late_writes = find_late_writes(state, receiver);
-        sender_state.remove_writes(late_writes);
+        message.remove_writes(late_writes);
     }
 }

@@ -75,10 +75,8 @@ pub fn properties(bounds: &Bounds) -> Vec<Property<TombstoneModel>> {
 }
 
 fn invariants() -> Vec<Property<TombstoneModel>> {
-    // The model checker evaluates each of these properties in every state that it reaches.
-    //
-    // The checker should report only the first violation, which has the shortest counterexample. In
-    // a search, `hide_later_violations` therefore returns true for every later violation.
+    // The model checker evaluates these properties in every state. It should report only the first
+    // violation, which has the shortest counterexample.
     vec![
         // These properties examine the state as it is.
         Property::always(NEWEST_WRITE_IS_STORED, |model: &TombstoneModel, state| {
@@ -87,8 +85,7 @@ fn invariants() -> Vec<Property<TombstoneModel>> {
         Property::always(NO_DELETED_VALUE_RETURNS, |model: &TombstoneModel, state| {
             model.run_mode.hide_later_violations(!is_deleted_value_served(state))
         }),
-        // These properties check that the cluster can always recover. Starting from the state, we
-        // simulate a recovery without further writes or faults, and examine its outcome.
+        // These properties examine the end of a simulated recovery, without new writes or faults.
         Property::always(ALL_MEMBERS_JOIN, |model: &TombstoneModel, state| {
             let recovery = cached_recovery(model.rules, state);
             model.run_mode.hide_later_violations(recovery.have_all_joined)
@@ -241,17 +238,18 @@ fn simulate_recovery(rules: Rules, start: &State) -> Recovery {
         }
     }
 
+    // Check the outcome. The model has a single key, so each replica stores at most one write.
     let first = cluster.current_replicas().next().expect("a cluster has at least one member");
     let equals_first = |replica: &Replica| {
-        replica.entry == first.entry && replica.received_writes() == first.received_writes()
+        replica.stored_write() == first.stored_write()
+            && replica.received_writes() == first.received_writes()
     };
-    let has_tombstone =
-        |replica: &Replica| replica.entry.is_some_and(|entry| cluster.is_tombstone(entry));
+    let mut stored_writes = cluster.current_replicas().filter_map(Replica::stored_write);
     Recovery {
         have_all_joined: cluster.current_replicas().all(|replica| replica.has_joined),
         are_all_equal: is_stable && cluster.current_replicas().all(equals_first),
         is_newest_write_kept: stored_value(&cluster, first) == expected_final_value(start),
-        are_tombstones_dropped: !cluster.current_replicas().any(has_tombstone),
+        are_tombstones_dropped: !stored_writes.any(|write| cluster.is_tombstone(write)),
     }
 }
 

@@ -54,7 +54,8 @@
 //! [`restart_with_data_loss`] is `new_incarnation`. A *data loss count* is an incarnation.
 //!
 //! Rule 4 needs two rounds of requests to detect a new cluster, because one peer can join and accept writes
-//! while the member asks the next peer.
+//! while the member asks the next peer. If A has still not joined when it is asked again after B,
+//! then neither had joined when B answered.
 //!
 //! The model has a single key, and ignores the values. A write is therefore only its [`Stamp`]. All functions
 //! depend only on their arguments.
@@ -75,17 +76,15 @@ use super::weakened_rules::Rules;
 pub fn set_member_list(replica: &mut Replica, own_index: usize, new_list: MemberList) {
     replica.list = new_list;
 
-    // Our peers send us two kinds of reports: which writes they have received, and that they have
-    // not joined the cluster yet. Reports from the old member list no longer count.
+    // The peers' reports and answers are valid only for the list under which they were sent.
     replica.forget_writes_reported_by_peers();
     replica.forget_not_joined_answers();
 
-    // We also record the peers whose state we have copied. Keep those that are still members.
+    // Remove former members from the set of peers whose state we have copied.
     let remaining_peers = replica.peers_copied_from().intersection(new_list.members);
     replica.set_peers_copied_from(remaining_peers);
 
-    // We may still be waiting to join the cluster, which requires a copy of a peer's state. If the
-    // new list leaves us without peers, there is nothing to copy, so we join at once.
+    // Joining the cluster requires a copy of a peer's state. Without peers, we join at once.
     if is_alone(replica, own_index) {
         replica.has_joined = true;
     }
@@ -118,15 +117,15 @@ pub fn accepts_sender(receiver: &Replica, sender: usize, sender_epochs: EpochSet
 pub fn accepts_message(
     receiver: &Replica,
     sender: usize,
-    incarnation: Incarnation,
+    data_losses_when_sent: Incarnation,
     payload: Payload,
 ) -> bool {
-    // Each data loss begins a new incarnation. Reject messages from before the sender's last data loss.
-    let is_stale = incarnation < receiver.incarnations[sender];
+    // Reject a message if its sender has lost its data since sending it.
+    let is_stale = data_losses_when_sent < receiver.data_loss_count(sender);
     if is_stale {
         return false;
     }
-    // Until the receiver has joined the cluster, it accepts only full states.
+    // A receiver that is still joining the cluster must first copy a peer's full state.
     receiver.has_joined || payload.is_full_state()
 }
 
@@ -149,9 +148,8 @@ pub fn merge_data_loss_counts(
     own_index: usize,
     sender: &SenderState,
 ) {
-    // Each member counts how often it has lost its data, so that its peers can recognize messages
-    // from before a loss. The sender passes on all the counts that it knows. We skip our own count,
-    // because no other member can know it better than we do.
+    // The sender tells us how often each member has lost its data. We keep the higher count for
+    // each peer, and skip our own count, which we know best.
     for peer in (0..MEMBERS_MAX).filter(|peer| *peer != own_index) {
         rules.record_data_loss_count(replica, peer, sender.data_loss_count(peer));
     }
@@ -174,15 +172,14 @@ pub fn merge_state(
     peer_stored_write: Option<Stamp>,
     peer_received_writes: WriteSet,
 ) {
-    // We model a single key, so we and the peer each store at most one write. Suppose that the peer
-    // received our write, deleted the key, and garbage-collected the tombstone. It then stores
-    // nothing that could overwrite our write, so we must remove our write ourselves.
+    // If the peer has deleted our write and dropped the tombstone, the peer has nothing left that
+    // could overwrite our write. So we remove the write ourselves.
     if let Some(own_write) = replica.stored_write()
         && has_peer_deleted(own_write, peer_stored_write, peer_received_writes)
     {
         replica.set_stored_write(None);
     } else if let Some(peer_write) = peer_stored_write {
-        // Otherwise, merge the peer's write with ours. The newer write wins.
+        // Otherwise, the newer write wins.
         rules.merge_entry(replica, peer_write);
     }
 
@@ -211,12 +208,11 @@ pub fn merge_partial_state(
     own_index: usize,
     sender: &SenderState,
 ) {
-    // The connection failed while we were copying the sender's state, so we merge only what has
-    // arrived. First, the sender passes on how often each member has lost its data.
+    // The connection failed while we were copying the sender's state. The start has arrived, and
+    // tells us which members have lost their data.
     rules.merge_data_loss_counts(replica, own_index, sender);
 
-    // We model a single key, so the sender stores at most one write, which we merge. We must not
-    // mark the sender's other writes as received, since some of its data may still be missing.
+    // Merge the write that arrived. The copy is incomplete, so we mark nothing else as received.
     if let Some(write) = sender.stored_write() {
         rules.merge_entry(replica, write);
     }
@@ -270,24 +266,21 @@ fn receive_state_as_joined_member(
     sender: &SenderState,
     was_requested: bool,
 ) {
-    // A peer has sent us its full state. The state includes how often each member has lost its
-    // data, so we update our own counts.
+    // Learn which members have lost their data, so that we can reject their stale messages.
     rules.merge_data_loss_counts(receiver, own_index, sender);
 
-    // We keep track of the peers whose current state we have copied. Only an answer to our own
-    // request counts, because an unrequested message may have been delayed for a long time.
+    // An unrequested state may be very old, so it doesn't count as a copy of the sender's state.
     if was_requested {
         receiver.record_state_copied_from(sender.index());
     }
 
-    // A sender that is still joining the cluster may have restarted from an old snapshot, with a
-    // value that has been deleted since. So we only merge writes from senders that have joined.
+    // A sender that is still joining may hold values that were deleted since, so skip its writes.
     if !sender.has_joined {
         return;
     }
     merge_senders_writes(rules, receiver, sender);
 
-    // Record which writes the sender reports having. We keep a tombstone until all peers have it.
+    // We keep each tombstone until all peers report having it, so record the sender's report.
     rules.record_reported_writes(receiver, sender);
 }
 
@@ -295,23 +288,20 @@ fn receive_state_as_joined_member(
 /// joining if no data can be missing any more.
 fn receive_state_while_joining(
     rules: Rules,
-    receiver: &mut Replica,
+    replica: &mut Replica,
     own_index: usize,
     sender: &SenderState,
-    request: &Request,
+    our_request: &Request,
 ) {
-    // The receiver must catch up before it can join the cluster, so it has sent `request` to ask
-    // for the sender's state. This is the answer. The receiver copies the sender's writes, and the
-    // counts of how often each member has lost its data.
-    rules.merge_data_loss_counts(receiver, own_index, sender);
-    merge_senders_writes(rules, receiver, sender);
-    receiver.record_state_copied_from(sender.index());
+    // We are joining the cluster, and the sender has answered our request for its state. Copy it.
+    rules.merge_data_loss_counts(replica, own_index, sender);
+    merge_senders_writes(rules, replica, sender);
+    replica.record_state_copied_from(sender.index());
 
-    join_if_caught_up(rules, receiver, own_index, sender, request);
+    join_if_caught_up(rules, replica, own_index, sender, our_request);
 
-    // The receiver also records which writes the sender reports having. It needs these reports
-    // later, because it may only garbage-collect a delete that all peers have received.
-    rules.record_reported_writes(receiver, sender);
+    // We keep each tombstone until all peers report having it, so record the sender's report.
+    rules.record_reported_writes(replica, sender);
 }
 
 fn merge_senders_writes(rules: Rules, receiver: &mut Replica, sender: &SenderState) {
@@ -323,15 +313,14 @@ fn join_if_caught_up(
     replica: &mut Replica,
     own_index: usize,
     sender: &SenderState,
-    request: &Request,
+    our_request: &Request,
 ) {
-    // We sent `request` to ask for the sender's state, and have just copied that state. If the
-    // sender has joined the cluster, we may join too. But in a new cluster, no member has joined
-    // yet. So we record each "not joined" answer, and also join once all peers have confirmed that
-    // answer.
+    // The sender has answered our request for its state. Note if it hasn't joined the cluster yet.
     if !sender.has_joined {
-        record_not_joined_answer(replica, own_index, sender, request);
+        record_not_joined_answer(replica, own_index, sender, our_request);
     }
+
+    // We may join if the sender has joined, or if no peer has joined because the cluster is new.
     if rules.may_join(replica, own_index, sender) {
         replica.has_joined = true;
         replica.forget_not_joined_answers();
@@ -355,22 +344,16 @@ fn record_not_joined_answer(
     replica: &mut Replica,
     own_index: usize,
     sender: &SenderState,
-    request: &Request,
+    our_request: &Request,
 ) {
-    // We want to prove that the cluster is new: at some moment, no peer had joined. One "not
-    // joined" answer from each peer isn't enough, because A may answer, and then join while we ask
-    // B. So we ask A once more after B. If A still hasn't joined, neither had joined when B
-    // answered.
-    //
-    // A peer thus counts as confirmed if we asked it after all other peers had answered. The
-    // request remembers which answers we had when we sent it, so we check that no new one has
-    // arrived since.
-    let was_asked_after_other_answers = !replica.have_unjoined_peers_changed_since(request);
+    let has_new_answers_since_request = replica.have_unjoined_peers_changed_since(our_request);
     add_unjoined_peer(replica, sender);
 
+    // A peer may join the cluster right after it answers "not joined". So an answer counts as
+    // confirmed only if all other peers had already answered when we sent our request.
     let have_all_peers_answered =
         peers(replica, own_index).all(|peer| replica.has_peer_answered_not_joined(peer));
-    if have_all_peers_answered && was_asked_after_other_answers {
+    if have_all_peers_answered && !has_new_answers_since_request {
         replica.confirmed_unjoined_peers.insert(sender.index());
     }
 }
@@ -404,22 +387,18 @@ pub fn record_reported_writes(replica: &mut Replica, sender: &SenderState) {
 /// bring the deleted value back.
 #[must_use]
 pub fn may_drop_tombstone(replica: &Replica, own_index: usize, key_state: KeyState) -> bool {
-    // The key must be deleted, and we must have caught up by copying the state of all our peers.
+    // The key must be deleted, and we must have joined the cluster and copied every peer's state.
     let has_caught_up = replica.has_joined && has_exchanged_with_all(replica, own_index);
     if key_state != KeyState::Tombstone || !has_caught_up {
         return false;
     }
-
-    // We model a single key. That key is deleted, so our stored write is its tombstone.
     let Some(tombstone_write) = replica.stored_write() else { return false };
 
-    // Each peer reports which writes it has received. Every report must pass two checks.
     peers(replica, own_index).all(|peer| {
         let peer_writes = replica.writes_reported_by(peer);
-        // The peer must have the tombstone. Otherwise, it may still store the deleted value.
+        // A peer without the tombstone may still store the deleted value.
         let peer_has_tombstone = peer_writes.contains(tombstone_write);
-        // We must have all of the peer's writes. A write that we lack could be a put from before
-        // the delete. If that put reached us after the tombstone was gone, it would revive the key.
+        // A write that we lack could be an older put, which would revive the key later.
         let we_have_all_peer_writes = peer_writes.is_subset_of(replica.received_writes());
         peer_has_tombstone && we_have_all_peer_writes
     })
@@ -433,25 +412,26 @@ pub fn restart_with_data_loss(
     own_index: usize,
     member_list: MemberList,
 ) -> Replica {
-    // The member has lost its latest state, but may still have an older snapshot. It starts out
-    // empty, and restores the snapshot if that is safe.
+    // Start out empty, and restore the snapshot unless it predates an earlier data loss.
     let mut replica = Replica { list: member_list, ..Replica::default() };
-    if may_restore_snapshot(before_restart, snapshot, own_index) {
+    if is_snapshot_since_last_data_loss(before_restart, snapshot, own_index) {
         replica.restore_from(snapshot);
     }
 
-    // Count this loss, so that the peers can recognize messages that were sent before it. The count
-    // itself is never lost.
+    // The loss count survives every restart. Increment it, so peers can detect stale messages.
     let earlier_losses = before_restart.data_loss_count(own_index);
     replica.set_data_loss_count(own_index, earlier_losses.next());
 
-    // The member must copy a peer's state before it rejoins the cluster. If it is the only member,
-    // there is nothing to copy, so it rejoins at once.
+    // The member must copy a peer's state before it rejoins the cluster, unless it has no peers.
     replica.has_joined = is_alone(&replica, own_index);
     replica
 }
 
-fn may_restore_snapshot(before_restart: &Replica, snapshot: &Replica, own_index: usize) -> bool {
+fn is_snapshot_since_last_data_loss(
+    before_restart: &Replica,
+    snapshot: &Replica,
+    own_index: usize,
+) -> bool {
     // Suppose that the snapshot holds a put which no peer has received. While the member reports
     // having that put, its peers keep their tombstones. But once the member has lost the put, they
     // may drop them, and restoring the put would revive a deleted key. So the member must not have

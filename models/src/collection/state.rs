@@ -102,8 +102,7 @@ impl State {
     /// Returns a cluster before its first write.
     #[must_use]
     pub fn new(bounds: &Bounds) -> Self {
-        // We keep every version of the member list, indexed by its version number (epoch). At the
-        // start, there is only the initial version.
+        // We keep every version (epoch) of the member list. So far, there is only the first.
         let members = MemberSet::with_first_members(bounds.members);
         let mut lists = [MemberSet::default(); LISTS_MAX];
         lists[usize::from(INITIAL_EPOCH)] = members;
@@ -126,13 +125,10 @@ impl State {
             writes: [None; WRITES_MAX],
             delayed_messages: [None; DELAYED_MAX],
             snapshot: None,
-            // These two fields record progress: the newest delete that all members have received,
-            // and the members whose clocks have passed a put's expiry deadline. Nothing is written
-            // yet, so both are empty.
+            // No delete has been replicated yet, and no value has expired on any member's clock.
             replicated_delete_stamp: None,
             members_past_deadline: MemberSet::default(),
-            // The bounds limit how many writes and faults may happen. The whole budget is still
-            // left.
+            // The model checker may still try all the writes and faults that the bounds allow.
             remaining_budget: *bounds,
         }
     }
@@ -205,7 +201,7 @@ impl State {
 
     /// Returns all writes that act as tombstones: every delete, and any put that has expired on all
     /// clocks.
-    pub(super) fn all_tombstones(&self) -> impl Iterator<Item = Stamp> + '_ {
+    pub(super) fn tombstone_stamps(&self) -> impl Iterator<Item = Stamp> + '_ {
         self.stamped_writes().map(|(stamp, _)| stamp).filter(|stamp| self.is_tombstone(*stamp))
     }
 
@@ -263,15 +259,11 @@ impl State {
     /// `stamp` is the new write's position in the list, from 1. All newer writes move up by one
     /// position.
     pub fn insert_write(&mut self, stamp: Stamp, write: Write) {
-        // `writes` is ordered from oldest to newest. A stamp is simply a write's position in this
-        // array, and serves as the write's id.
-        //
-        // Make room by moving the newer writes one slot to the right. The last slot is free, so
-        // inserting X between A and B goes [A, B, free] -> [A, free, B] -> [A, X, B].
+        // Insert the write, moving the newer writes one slot to the right. The last slot is free.
         self.writes[stamp.index()..].rotate_right(1);
         self.writes[stamp.index()] = Some(write);
 
-        // The newer writes have changed position, so shift their stamps wherever we store them.
+        // A stamp is a position in `writes`, so update the stamps of the moved writes everywhere.
         for replica in &mut self.replicas {
             replica.shift_stamps_from(stamp);
         }
@@ -290,9 +282,9 @@ impl State {
     pub fn normalize(&mut self) {
         // Make equivalent states equal, so that the model checker visits only one of them.
 
-        // A delete no longer matters once every member that received it has lost its data.
+        // Forget the last fully replicated delete if data losses have erased it from every member.
         if let Some(delete_stamp) = self.replicated_delete_stamp
-            && !self.current_replicas().any(|replica| replica.has_received(delete_stamp))
+            && self.current_replicas().all(|replica| !replica.has_received(delete_stamp))
         {
             self.replicated_delete_stamp = None;
         }

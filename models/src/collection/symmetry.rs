@@ -25,18 +25,16 @@ impl State {
     /// Returns a copy of this state in which each member id `m` is replaced by `permutation[m]`.
     #[must_use]
     pub fn permuted(&self, permutation: &Permutation) -> Self {
-        // All members follow the same rules, so renumbering them gives an equivalent state. This
-        // lets the model checker visit only one of the numberings.
         let mut state = self.clone();
 
-        // Permute the member ids inside each replica, and then the replicas themselves.
-        let replicas = self.replicas.map(|replica| replica.permuted(permutation));
-        state.replicas = permute_array(&replicas, permutation);
+        // Renumber the members inside each replica, then move each replica to its new index.
+        let renumbered_replicas = self.replicas.map(|replica| replica.permuted(permutation));
+        state.replicas = permute_array(&renumbered_replicas, permutation);
 
-        // Permute the ids in each version of the member list.
+        // Renumber the members in each version of the member list.
         state.lists = self.lists.map(|member_list| member_list.permuted(permutation));
 
-        // Permute the ids in every other field that refers to members.
+        // Renumber the members in all other fields.
         state.members_past_deadline = self.members_past_deadline.permuted(permutation);
         if let Some(snapshot) = &mut state.snapshot {
             snapshot.member = permute_id(snapshot.member, permutation);
@@ -49,8 +47,7 @@ impl State {
             message.permute(permutation);
         }
 
-        // Equivalent states must compare equal, so bring the result back into its normal form. For
-        // example, the new member ids may have changed the sort order of the delayed messages.
+        // Renumbering can change the sort order of the delayed messages, so sort them again.
         state.normalize();
         state
     }
@@ -59,10 +56,8 @@ impl State {
 impl Replica {
     /// Returns a copy of this replica in which each member id `m` is replaced by `permutation[m]`.
     fn permuted(&self, permutation: &Permutation) -> Self {
-        // We renumber the members so that the model checker can recognize states that differ only
-        // in their member ids. Every field that refers to members has to follow the new numbering.
         Self {
-            // These arrays are indexed by member id, so we move their elements, whatever they hold.
+            // These arrays hold one value per member. Move each value to its member's new id.
             incarnations: permute_array(&self.incarnations, permutation),
             unjoined_peer_incarnations: permute_array(
                 &self.unjoined_peer_incarnations,

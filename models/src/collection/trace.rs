@@ -31,9 +31,7 @@ pub fn describe(
     let mut state = counterexample[0].clone();
     let mut lines = vec![step_line(INITIAL_STEP, describe_initial_state(&state))];
 
-    // States that differ only in how the members are numbered are equivalent, so the model checker
-    // renumbers the members after each step to skip such duplicates. That would make the printed
-    // trace hard to follow. So we replay each recorded step, and let every member keep its number.
+    // The model checker renumbers members between steps. Replay the steps to keep numbers stable.
     for (step, recorded_state) in counterexample.iter().enumerate().skip(1) {
         let (event, next_state) = replay_step(model, &state, recorded_state);
         let event_text = formatter.describe_event(&state, event);
@@ -46,12 +44,13 @@ pub fn describe(
         state = next_state;
     }
 
-    // Clocks differ, so a later write may have an older stamp (logical timestamp). We therefore
-    // also list the writes in the order of their stamps.
+    // Clocks differ, so the timestamp order of the writes may differ from the order of the steps.
     let write_names = &formatter.write_names_by_stamp;
     if write_names.len() > 1 {
         lines.push(format!("      stamps in order: {}", write_names.join(" < ")));
     }
+
+    // End with the invariant that the last state violates.
     lines.push(violation_line(INVARIANTS, violated_invariant));
     lines
 }
@@ -95,7 +94,8 @@ fn replay_step(model: &TombstoneModel, state: &State, target: &State) -> (Event,
     let mut events = Vec::new();
     add_possible_events(state, model.rules, &mut events);
 
-    // `target` may number the members differently. The canonical form is the same for every numbering.
+    // Find the event that leads to `target`. We compare canonical forms, which ignore how the
+    // members are numbered.
     let canonical_target = target.canonical();
     for event in events {
         let next_state = effects::state_after_event(state, model.rules, event);
@@ -175,29 +175,25 @@ impl TraceFormatter {
     /// Describes an event in which a member sends or receives a message.
     fn describe_message_event(&self, state: &State, event: Event) -> String {
         match event {
-            // Member `to` receives a write from its author. `stamp` is the id of the write.
+            // Messages that arrive at once: a write from its author, a forwarded write, a list of
+            // received writes, and a full or partial copy of a member's state.
             Event::Push { stamp, to } => self.describe_push(state, stamp, to),
-            // Member `from` forwards its stored write to member `to`.
             Event::Relay { from, to } => self.describe_relay(state, from, to),
-            // Member `from` reports which writes it has received.
             Event::Digest { from, to } => describe_digest(state, from, to),
-            // Member `to` copies the state of member `from`, either fully or in part.
             Event::Exchange { from, to } => describe_exchange(state, from, to),
             Event::PartialExchange { from, to } => {
                 format!("{}, and is cut off", describe_exchange(state, from, to))
             }
 
-            // Member `from` broadcasts its full state, and the network delays the message.
+            // A member sends its state, unasked or as an answer, and the network delays it.
             Event::DelaySync { from } => self.describe_delayed_sync(state, from),
-            // Member `from` answers a request for its state, and the network delays the answer.
             Event::DelayAnswer { from, to } => describe_delayed_answer(state, from, to),
 
-            // A delayed message arrives. The event gives its index in `delayed_messages`, and the
-            // kind of the message (`payload`).
-            Event::ReceiveDelayed { message: message_index, to, payload } => {
+            // A delayed message arrives.
+            Event::ReceiveDelayed { message: message_index, to, payload: kind } => {
                 let message =
                     state.delayed_messages[message_index].expect("the message is in transit");
-                self.describe_delayed_arrival(&message, to, payload)
+                self.describe_delayed_arrival(&message, to, kind)
             }
             _ => unreachable!("all other events involve no message"),
         }
@@ -227,20 +223,17 @@ impl TraceFormatter {
         receiver: usize,
         payload: Payload,
     ) -> String {
-        // We build a line such as "n2 gets the late answer of n1.0". The sender's name "n1.0" means
-        // member 1 in incarnation 0, that is, before it ever lost its data.
+        // Builds a line such as "n2 gets the late answer of n1.0", where n2 and n1.0 are members.
         let sender = &message.sender_state;
         let sender_name = member_name(sender.index(), sender.incarnation());
 
-        // To keep the model small, one delayed message stands for every kind of message that the
-        // sender could have sent at that moment. `payload` is the kind that arrives this time.
         let message_kind = match payload {
-            // The one write that the sender stored when it sent the message.
+            // A single write.
             Payload::Push => format!("push of {}", self.entry_name(sender.stored_write())),
-            // The sender's full state, either in answer to a request or unrequested.
+            // The sender's full state, requested or not.
             Payload::Sync if message.answered_request.is_some() => "answer".to_owned(),
             Payload::Sync => "sync".to_owned(),
-            // The list of writes that the sender has received.
+            // A list of the writes that the sender has received.
             Payload::Digest => "digest".to_owned(),
         };
         format!("n{receiver} gets the late {message_kind} of {sender_name}")
@@ -248,11 +241,8 @@ impl TraceFormatter {
 
     /// Describes the new state of each member that an event has changed.
     fn describe_changes(&self, event: Event, before: &State, after: &State) -> String {
-        // Two events make a new write: a client's write, and the delete of an expired value. Either
-        // one changes only the member that makes the write.
-        //
-        // Comparing replicas would also find false changes here. A write's id is its position in
-        // timestamp order, so a new write renumbers all newer writes in every replica.
+        // A new write changes only its author. Other replicas may differ too, but only because the
+        // new write has shifted the ids of their writes.
         if let Event::Write { member, .. } | Event::DeleteExpired { member, .. } = event {
             return self.describe_member(after, member);
         }
@@ -269,8 +259,7 @@ impl TraceFormatter {
 
     /// Describes a member's own data, followed by what it knows about its peers.
     fn describe_member(&self, state: &State, member: usize) -> String {
-        // Begin with the member's name and its own data. Once the membership has changed, also show
-        // which version (epoch) of the member list the member uses.
+        // Begin with the member's name, its epoch (member list version) if changed, and its data.
         let replica = &state.replicas[member];
         let mut name = current_member_name(state, member);
         if replica.membership_epoch() != INITIAL_EPOCH {
@@ -278,9 +267,7 @@ impl TraceFormatter {
         }
         let mut parts = vec![format!("{name} {}", self.describe_data(replica))];
 
-        // Add which writes each peer has reported to this member. For example, "n1.0: {X1}" means
-        // that member 1 has reported receiving the write X1. The ".0" in its name counts how often
-        // that peer has lost its data.
+        // Add the writes that each peer has reported receiving.
         for peer in 0..MEMBERS_MAX {
             let peer_writes = replica.writes_reported_by(peer);
             if !peer_writes.is_empty() {

@@ -3,6 +3,7 @@
 //! The model checker must find a violation for each bug. This shows that the rule is necessary, and that the
 //! checker notices such a mistake. Each method of [`Rules`] calls the correct function of the same name in the
 //! module [`rule`]. With a bug, the method also changes the arguments or the result.
+//! A correct function that calls other rules takes the [`Rules`], so a bug affects its inner steps.
 
 use super::mutants::Mutant;
 use super::rule::{self, has_exchanged_with_all, peers};
@@ -33,19 +34,16 @@ impl Rules {
 
     /// Switches a member to a newer version of the member list.
     pub fn set_member_list(self, replica: &mut Replica, own_index: usize, list: MemberList) {
-        // We run the correct `rule::set_member_list`, and then apply any bug that a test has
-        // injected. Each peer reports which writes it has received. One bug needs these reports, so
-        // we save them.
+        // Apply the correct rule, then any bug (`Mutant`) that a test has injected.
         let old_reported_writes = replica.reported_writes;
         rule::set_member_list(replica, own_index, list);
 
-        // The correct rule has discarded these reports. With this bug, the member keeps them.
+        // Deliberate bug: keep the peers' reports of received writes, which should be discarded.
         if self.has_injected_bug(Mutant::ReportsOfOldListKept) {
             replica.reported_writes = old_reported_writes;
         }
 
-        // With this bug, the member joins the cluster just because it has exchanged state with all
-        // peers on the new list, even if none of them had the cluster's data.
+        // Deliberate bug: join the cluster once we have copied all peers, even if none has joined.
         if self.has_injected_bug(Mutant::ListChangeLetsMemberJoin)
             && has_exchanged_with_all(replica, own_index)
         {
@@ -56,20 +54,19 @@ impl Rules {
     /// Returns true if the member `server` is willing to send its state to `requester`.
     #[must_use]
     pub fn answers_request(self, server: &Replica, requester: usize, request_epoch: u8) -> bool {
-        // A correct server only syncs its state to a requester that is on its member list, and in
-        // the same epoch (version of that list). A test may inject a bug that skips either check.
+        // A correct server answers only members that are in its epoch (member list version).
+        // A test may inject a bug (`Mutant`) that skips either check.
         let is_member = server.has_on_member_list(requester);
 
-        // Deliberate bug: the server answers a requester that was removed from the cluster.
+        // Deliberate bug: answer a requester that was removed from the cluster.
         if self.has_injected_bug(Mutant::RemovedRequestersAnswered) && !is_member {
             return true;
         }
-        // Deliberate bug: the server syncs with any member, even with one in another epoch.
+        // Deliberate bug: answer a member in any epoch.
         if self.has_injected_bug(Mutant::OtherEpochSyncs) {
             return is_member;
         }
 
-        // Otherwise, apply the correct rule.
         rule::answers_request(server, requester, request_epoch)
     }
 
@@ -97,20 +94,16 @@ impl Rules {
         message_epochs: EpochSet,
         payload: Payload,
     ) -> bool {
-        // An epoch is a version of the member list. A sender sends its writes again after the list
-        // changes. We model all these copies as one message, which therefore has a set of epochs.
-        //
-        // A correct receiver makes two checks: the sender must be on its member list, and the
-        // message must have the receiver's epoch. A test may inject a bug that skips either check.
+        // A correct receiver accepts only members' messages from its own epoch (member list
+        // version). A resent message has several epochs.
         let is_member = receiver.has_on_member_list(sender);
 
-        // Deliberate bug: the receiver accepts a sender that was removed from the cluster.
+        // Deliberate bug: accept a sender that was removed from the cluster.
         if self.has_injected_bug(Mutant::RemovedSendersAccepted) && !is_member {
             return true;
         }
 
-        // Deliberate bug: the receiver accepts messages from other epochs. Each kind of payload has
-        // its own variant of this bug.
+        // Deliberate bug: accept one kind of message from any epoch.
         let skips_epoch_check = match payload {
             Payload::Push => self.has_injected_bug(Mutant::OtherEpochPushes),
             Payload::Sync => self.has_injected_bug(Mutant::OtherEpochSyncs),
@@ -120,7 +113,6 @@ impl Rules {
             return is_member;
         }
 
-        // Otherwise, apply the correct rule.
         rule::accepts_sender(receiver, sender, message_epochs)
     }
 
@@ -145,13 +137,10 @@ impl Rules {
         sender_incarnation: Incarnation,
         payload: Payload,
     ) -> bool {
-        // A test can inject a bug into these rules, to prove that the model checker finds it. We
-        // simulate such a bug by showing the correct rule a falsified copy of the receiver.
+        // A test can inject a bug (`Mutant`), which we simulate by altering a copy of the receiver.
         let mut receiver = *receiver;
 
-        // The sender's incarnation counts how often it has lost its data. With this deliberate bug,
-        // the receiver forgets these losses, and so accepts stale messages from before a loss. Each
-        // kind of payload has its own variant of the bug.
+        // Deliberate bug: accept one kind of message even if the sender has since lost its data.
         let accepts_stale_messages = match payload {
             Payload::Push => self.has_injected_bug(Mutant::StalePushesAccepted),
             Payload::Sync => self.has_injected_bug(Mutant::StaleSyncsAccepted),
@@ -166,6 +155,7 @@ impl Rules {
             receiver.has_joined = true;
         }
 
+        // Apply the correct rule to the copy.
         rule::accepts_message(&receiver, sender, sender_incarnation, payload)
     }
 
@@ -190,16 +180,15 @@ impl Rules {
         own_index: usize,
         sender: &SenderState,
     ) {
-        // Each member counts how often it has lost its data. This count is called its incarnation.
-        // Unless a test has injected a bug, we learn the counts of all members from the sender.
-        if !self.has_injected_bug(Mutant::IncarnationsNotShared) {
-            rule::merge_data_loss_counts(self, replica, own_index, sender);
+        // Deliberate bug: learn only how often the sender has lost its data, not the other members.
+        if self.has_injected_bug(Mutant::IncarnationsNotShared) {
+            let senders_own_count = sender.data_loss_count(sender.index());
+            self.record_data_loss_count(replica, sender.index(), senders_own_count);
             return;
         }
 
-        // With the bug, we learn only the sender's own count, and ignore those of other members.
-        let senders_own_count = sender.data_loss_count(sender.index());
-        self.record_data_loss_count(replica, sender.index(), senders_own_count);
+        // Without the bug, run the correct version of this function.
+        rule::merge_data_loss_counts(self, replica, own_index, sender);
     }
 
     /// Merges an incoming write into the replica, where the newest write wins, and marks it as
@@ -220,12 +209,11 @@ impl Rules {
         peer_entry: Option<Stamp>,
         peer_received_writes: WriteSet,
     ) {
-        // We run the correct merge, and then apply a bug if a test has injected one. The merge
-        // takes `self`, so that injected bugs also affect its inner steps.
+        // Run the correct version of this function, then apply any bug that a test has injected.
         let entry_before_merge = replica.entry;
         rule::merge_state(self, replica, peer_entry, peer_received_writes);
 
-        // If the peer has deleted our entry, the correct rule removes it. This bug restores it.
+        // Deliberate bug: keep our entry although the peer has deleted it.
         if self.has_injected_bug(Mutant::DeletedEntriesKept) && replica.entry.is_none() {
             replica.entry = entry_before_merge;
         }
@@ -239,20 +227,16 @@ impl Rules {
         own_index: usize,
         sender: &SenderState,
     ) {
-        // The connection failed while we were copying the sender's state. A correct member merges
-        // the entries that have arrived. A test can inject a bug that instead copies only the
-        // sender's coverage (the ids of all writes that the sender has received).
-        if !self.has_injected_bug(Mutant::CoverageBeforeEntries) {
-            rule::merge_partial_state(self, replica, own_index, sender);
+        // The connection failed while we were copying the sender's state.
+        if self.has_injected_bug(Mutant::CoverageBeforeEntries) {
+            // Deliberate bug: mark the sender's writes as received, although they never arrived.
+            self.merge_data_loss_counts(replica, own_index, sender);
+            replica.mark_received(sender.received_writes());
             return;
         }
 
-        // The buggy version begins like the correct one: it learns how often each member has lost
-        // its data.
-        self.merge_data_loss_counts(replica, own_index, sender);
-
-        // But then it marks the sender's writes as received, although their data never arrived.
-        replica.mark_received(sender.received_writes());
+        // Without the bug, run the correct version, which merges only what has arrived.
+        rule::merge_partial_state(self, replica, own_index, sender);
     }
 
     /// Lets the member `server` record how many times `requester` has lost its data.
@@ -264,12 +248,12 @@ impl Rules {
         requester: usize,
         data_loss_count: Incarnation,
     ) {
-        // When a joining member requests the server's state, the server must record how often that
-        // member has lost its data (its `Incarnation`). To verify that the model checker notices
-        // mistakes, a test can inject a bug that skips this step.
+        // Deliberate bug: don't record that the requester, which is rejoining, has lost its data.
         if self.has_injected_bug(Mutant::JoinerNotRecorded) {
             return;
         }
+
+        // Without the bug, run the correct version of this function.
         rule::record_requester_data_losses(self, server, requester, data_loss_count);
     }
 
@@ -282,19 +266,14 @@ impl Rules {
         sender: &SenderState,
         mut answered_request: Option<Request>,
     ) {
-        // A sync message carries the sender's full state. `answered_request` is the receiver's
-        // request for that state, or None if the sync arrives unrequested. An unrequested sync may
-        // be old, so a receiver that is still joining the cluster must ignore it.
-        let is_unrequested_sync_to_joining_member =
-            !receiver.has_joined && answered_request.is_none();
-
-        // A test can inject a bug with which the receiver accepts the sync anyway. We simulate the
-        // bug by making up a request, so that the sync looks like a requested one.
-        if is_unrequested_sync_to_joining_member && self.has_injected_bug(Mutant::JoinByOldAnswer) {
-            let made_up_request = Request::new(receiver, own_index);
-            answered_request = Some(made_up_request);
+        // Deliberate bug: a joining member accepts a sync (a full state) that it never requested,
+        // and that may be old. We simulate this by making up a request.
+        let is_unrequested_while_joining = !receiver.has_joined && answered_request.is_none();
+        if is_unrequested_while_joining && self.has_injected_bug(Mutant::JoinByOldAnswer) {
+            answered_request = Some(Request::new(receiver, own_index));
         }
 
+        // Run the correct version of this function.
         rule::receive_sync(self, receiver, own_index, sender, answered_request);
     }
 
@@ -302,14 +281,10 @@ impl Rules {
     /// (`sender`).
     #[must_use]
     pub fn may_join(self, replica: &Replica, own_index: usize, sender: &SenderState) -> bool {
-        // The member has just copied the sender's state. By the correct rule, the member may now
-        // join the cluster if the sender has joined, or if no peer has joined because the cluster
-        // is new. A peer can join right after it has answered, so proving the latter takes two
-        // rounds of requests.
-        //
-        // A test may inject one of these bugs, which replace the correct rule.
+        // We have just copied the sender's state. By the correct rule, we may join the cluster if
+        // the sender has joined, or if the cluster is new. A test may inject a bug instead.
 
-        // Deliberate bug: the member always needs a joined sender, so a new cluster never starts.
+        // Deliberate bug: always require a joined sender, so a new cluster never starts.
         if self.has_injected_bug(Mutant::JoinNeedsJoinedMember) {
             return sender.has_joined;
         }
@@ -317,11 +292,10 @@ impl Rules {
         if self.has_injected_bug(Mutant::JoinWithUnjoined) {
             return true;
         }
-        // Deliberate bug: one round of requests is enough. This misses a peer that joins and
-        // accepts writes right after its answer.
+        // Deliberate bug: assume a new cluster after asking each peer once, instead of twice.
         if self.has_injected_bug(Mutant::JoinAfterOneRound) {
-            let has_finished_one_round = has_exchanged_with_all(replica, own_index);
-            return sender.has_joined || has_finished_one_round;
+            let has_asked_each_peer_once = has_exchanged_with_all(replica, own_index);
+            return sender.has_joined || has_asked_each_peer_once;
         }
 
         rule::may_join(replica, own_index, sender)
@@ -346,23 +320,21 @@ impl Rules {
         own_index: usize,
         mut key_state: KeyState,
     ) -> bool {
-        // `self` holds the bug that a test has injected, if any. Several bugs drop tombstones too
-        // early. We simulate them by showing the correct rule a falsified copy of its inputs.
-        // Without an injected bug, the inputs stay as they are.
+        // A test can inject a bug that drops tombstones too early. We simulate such a bug by
+        // altering a copy of the replica, which we then pass to the correct rule.
         let mut replica = *replica;
         self.falsify_peer_reports_if_bug_injected(&mut replica, own_index);
 
-        // Deliberate bug: treat a value as a tombstone as soon as it expires on our own clock. This
-        // is too early, because the value may still be live on a peer with a slower clock.
+        // Deliberate bug: drop a value once it expires on our clock, ignoring slower clocks.
         if self.has_injected_bug(Mutant::DroppedAtDeadline) && key_state == KeyState::Expired {
             key_state = KeyState::Tombstone;
         }
-        // Deliberate bug: pretend that we have copied the state of every peer. We really must copy
-        // it before we drop a tombstone, since any peer may still hold the deleted value.
+        // Deliberate bug: pretend that we have copied the state of every member.
         if self.has_injected_bug(Mutant::DroppedBeforeAllExchanges) {
-            replica.set_peers_copied_from(replica.list.members);
+            let all_members = replica.list.members;
+            replica.set_peers_copied_from(all_members);
         }
-        // Deliberate bug: ignore new peers, whose state we have not copied yet.
+        // Deliberate bug: ignore new members, whose state we have not copied yet.
         if self.has_injected_bug(Mutant::NewMembersIgnored) {
             replica.list.members = replica.list.members.intersection(replica.peers_copied_from());
         }
@@ -371,25 +343,24 @@ impl Rules {
     }
 
     fn falsify_peer_reports_if_bug_injected(self, replica: &mut Replica, own_index: usize) {
-        // Each peer reports which writes it has received. We may drop a tombstone under two
-        // conditions: every report contains the tombstone, and we have received every reported
-        // write ourselves. A test can inject bugs that falsify the reports, so that the conditions
-        // hold too early.
+        // Each peer reports which writes it has received. A test can inject a bug that falsifies
+        // these reports, so that we drop a tombstone too early.
         let received_writes = replica.received_writes();
 
-        // Deliberate bug: we need no reports at all, and pretend that every peer has our writes.
+        // Deliberate bug: pretend that every peer has reported exactly the writes that we have.
         if self.has_injected_bug(Mutant::DroppedWithoutPeerReports) {
             replica.reported_writes = [received_writes; MEMBERS_MAX];
         }
-        // Deliberate bug: we erase the writes that we're missing from each report.
+        // Deliberate bug: pretend that no peer has reported a write that we lack.
         if self.has_injected_bug(Mutant::DroppedDespiteMissingWrites) {
             for report in &mut replica.reported_writes {
                 *report = report.intersection(received_writes);
             }
         }
-        // Deliberate bug: once one peer reports a write, we pretend that every peer has done so.
+        // Deliberate bug: pretend that a write reported by one peer was reported by all.
         if self.has_injected_bug(Mutant::DroppedAfterOneReport) {
-            replica.reported_writes = [union_of_usable_reports(replica, own_index); MEMBERS_MAX];
+            replica.reported_writes =
+                [union_of_fully_received_reports(replica, own_index); MEMBERS_MAX];
         }
     }
 
@@ -402,27 +373,23 @@ impl Rules {
         own_index: usize,
         member_list: MemberList,
     ) -> Replica {
-        // A correct restart has three steps: restore the snapshot if it is recent enough, count the
-        // data loss, and make the member rejoin the cluster. A test may inject a bug into each
-        // step.
         let earlier_losses = before_restart.data_loss_count(own_index);
         let mut snapshot = *snapshot;
 
-        // A snapshot is too old if the member has already lost its data once since taking it. This
-        // bug updates the snapshot's count of losses, so that every snapshot looks recent enough.
+        // Deliberate bug: accept a snapshot that is too old, by making it look recent.
         if self.has_injected_bug(Mutant::OldSnapshotAccepted) {
             snapshot.set_data_loss_count(own_index, earlier_losses);
         }
 
+        // Run the correct version of this function.
         let mut replica =
             rule::restart_with_data_loss(before_restart, &snapshot, own_index, member_list);
 
-        // With this bug, the member rejoins at once, without first copying a peer's data.
+        // Deliberate bug: rejoin the cluster at once, without first copying a peer's data.
         if self.has_injected_bug(Mutant::JoinWithoutData) {
             replica.has_joined = true;
         }
-        // With this bug, the member acts as if it had lost nothing. It doesn't count the loss, and
-        // it resumes its role in the cluster as the snapshot recorded it.
+        // Deliberate bug: carry on from the snapshot as if no data had been lost.
         if self.has_injected_bug(Mutant::SnapshotRestartHidesDataLoss) {
             replica.set_data_loss_count(own_index, earlier_losses);
             replica.has_joined = snapshot.has_joined;
@@ -436,17 +403,10 @@ impl Rules {
 ///
 /// Skips any report with a write that this member lacks, because such a report would keep the
 /// member from dropping any tombstone.
-fn union_of_usable_reports(replica: &Replica, own_index: usize) -> WriteSet {
-    // Each peer reports which writes it has received. A report is usable only if we have received
-    // every write in that report ourselves. For example, if we have {A, B}, the reports {A} and {B}
-    // are usable, but {B, C} is not. The union then holds each write that some usable report lists.
-    let mut combined_report = WriteSet::default();
-    for peer in peers(replica, own_index) {
-        let report = replica.writes_reported_by(peer);
-        let is_usable = report.is_subset_of(replica.received_writes());
-        if is_usable {
-            combined_report = combined_report.union(report);
-        }
-    }
-    combined_report
+fn union_of_fully_received_reports(replica: &Replica, own_index: usize) -> WriteSet {
+    // Each peer reports which writes it has received. Skip reports with a write that we lack.
+    peers(replica, own_index)
+        .map(|peer| replica.writes_reported_by(peer))
+        .filter(|report| report.is_subset_of(replica.received_writes()))
+        .fold(WriteSet::default(), WriteSet::union)
 }
