@@ -13,8 +13,6 @@ use crate::rng::mix;
 impl CrdtWorld {
     /// Checks the invariants of a node that has just handled an event.
     pub(super) fn check_node(&mut self, host_index: u8) -> Result<(), Violation> {
-        // A node has two replicas, one in memory and one on disk. Check each replica, and remember
-        // whether it has just joined the cluster.
         let mut newly_joined = Vec::new();
         for replica_kind in REPLICA_KINDS {
             let changes = self.check_replica(host_index, replica_kind)?;
@@ -23,16 +21,14 @@ impl CrdtWorld {
             }
         }
 
-        // Each host tracks which writes it believes all members have. A newly joined replica must
-        // have these writes too, so we check the belief of every host again.
+        // Any host may assume that all members have certain writes. Check that this still holds now
+        // that another replica has joined.
         for replica_kind in newly_joined {
-            for believing_host in self.hosts.indexes() {
-                self.check_fully_replicated_writes(believing_host, replica_kind)?;
+            for any_host in self.hosts.indexes() {
+                self.check_fully_replicated_writes(any_host, replica_kind)?;
             }
         }
 
-        // For the test coverage report, count whether the node sees a failed peer alive again.
-        // Finally, check that the node has not expired any value too early.
         self.count_peer_recovery(host_index);
         self.check_no_early_expiry(host_index)
     }
@@ -52,6 +48,7 @@ impl CrdtWorld {
         // The replica's data must match the writes of the clients, and its node must report no
         // errors.
         let changes = self.check_against_client_writes(host_index, replica_kind)?;
+        self.reset_highest_clock_reading_if_idle(host_index, replica_kind);
         let node = self.hosts[host_index].running_node();
         check_error_counters(host_index, node, replica_kind, &status)?;
 
@@ -60,27 +57,19 @@ impl CrdtWorld {
         Ok(changes)
     }
 
-    /// Checks a running replica's data against all client writes.
-    ///
-    /// Returns how the replica has changed since the previous check.
+    /// Checks a running replica's data against all client writes. Returns how the data has changed.
     fn check_against_client_writes(
         &mut self,
         host_index: u8,
         replica_kind: ReplicaKind,
     ) -> Result<ReplicaChanges, Violation> {
-        // The write checker has recorded every write of the clients. To judge the replica's data
-        // against these writes, it also needs to know the cluster's members and clocks.
         let host = &self.hosts[host_index];
         let members_and_clocks = MembersAndClocks {
-            // The nodes on the newest member list, and the version (epoch) of that list.
             listed_nodes: &self.member_hosts,
             epoch: self.member_list.epoch,
-            // The current time on this host's wall clock.
             wall: host.now(self.run.now_us).wall,
-            // A fault may have set a clock back after the replica acted on a later time. We
-            // therefore also pass the highest past readings: since this replica was last idle, on
-            // this host, and on any host.
-            highest_since_write_arrival: host.highest_clock_reading_since_idle[replica_kind],
+            // A fault can set a clock back, so we also pass the highest past readings.
+            highest_since_write_arrival: host.highest_clock_reading_during_writes[replica_kind],
             highest_on_node: host.highest_clock_reading,
             highest_on_any_node: self.highest_clock_reading,
         };
@@ -88,14 +77,10 @@ impl CrdtWorld {
         let write_checker = &mut self.write_checkers[replica_kind];
         let changes = write_checker.check_replica(host_index, replica, &members_and_clocks)?;
 
-        // Once the data has passed the check, we add it to the run's hash. The hash later shows
-        // whether two runs with the same seed have produced the same data.
+        // Hash the new data, so that we can compare two runs with the same seed.
         if changes.has_changed {
             self.run.hash = mix(self.run.hash ^ contents_hash(replica));
         }
-
-        // An idle replica has no writes left to which its past clock readings could apply.
-        self.reset_highest_clock_reading_if_idle(host_index, replica_kind);
         Ok(changes)
     }
 
@@ -114,24 +99,23 @@ impl CrdtWorld {
     }
 }
 
-/// Checks that a node reports no internal errors and no malformed messages.
-///
-/// The node must also report no divergence, in which two replicas have received the same writes but
-/// hold different values.
+/// Checks that a node reports no inconsistent data and no malformed messages.
 fn check_error_counters(
     host_index: u8,
     node: &Node,
     replica_kind: ReplicaKind,
     status: &Status,
 ) -> Result<(), Violation> {
+    // `faults` counts different values with the same timestamp. `divergences` counts how often a
+    // peer had received the same writes, but stored different values.
     let Status { faults, divergences, .. } = *status;
-    let malformed = node.malformed();
-    if faults == 0 && divergences == 0 && malformed == 0 {
+    let malformed_count = node.malformed();
+    if faults == 0 && divergences == 0 && malformed_count == 0 {
         return Ok(());
     }
     Err(NO_INTERNAL_ERRORS.broken(format!(
         "the {} replica of {} reports {faults} faults and {divergences} divergences, and the node \
-         {malformed} malformed messages",
+         {malformed_count} malformed messages",
         replica_kind.as_str(),
         NodeName(host_index),
     )))

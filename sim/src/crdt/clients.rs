@@ -51,7 +51,7 @@ pub(super) struct Clients {
     /// ones.
     keys: [Vec<QualifiedKey>; 2],
     /// Text of each operation by its number, for example `put volatile/k3 (client 2)`.
-    descriptions: BTreeMap<u64, String>,
+    operation_descriptions: BTreeMap<u64, String>,
     operation_count: u64,
     known_outcome_count: u64,
 }
@@ -77,16 +77,17 @@ struct Client {
 }
 
 impl Clients {
-    /// Creates the clients and distributes them evenly over the nodes.
     pub fn new(plan: &Plan) -> Self {
         let node_count = u8::try_from(plan.nodes).expect("at most 255 nodes");
         let client_count = u8::try_from(plan.clients).expect("at most 255 clients");
+
+        // Assign the clients to the nodes round-robin.
         let new_client = |index| Client { host_index: index % node_count, ..Client::default() };
         Self {
             clients: (0..client_count).map(new_client).collect(),
             pending: BTreeMap::new(),
             keys: requests::keys_by_replica_kind(plan),
-            descriptions: BTreeMap::new(),
+            operation_descriptions: BTreeMap::new(),
             operation_count: 0,
             known_outcome_count: 0,
         }
@@ -150,7 +151,7 @@ impl Clients {
     /// Describes a client request for the trace, in the form `put <keyspace>/<key> (client 2)`.
     pub fn describe_payload(&self, payload: Payload) -> Option<String> {
         match payload {
-            Payload::Request(number) => self.descriptions.get(&number).cloned(),
+            Payload::Request(number) => self.operation_descriptions.get(&number).cloned(),
             // Only Raft nodes execute commands.
             Payload::Command(_) => None,
         }
@@ -169,7 +170,7 @@ impl Clients {
     }
 
     fn description(&self, operation_number: u64) -> &str {
-        self.descriptions.get(&operation_number).map_or("", String::as_str)
+        self.operation_descriptions.get(&operation_number).map_or("", String::as_str)
     }
 }
 
@@ -224,24 +225,20 @@ impl CrdtWorld {
     }
 
     fn send_random_operation(&mut self, client_index: u8) {
-        // Each of the client's operations has its own random number generator.
         let client = self.clients.client_mut(client_index);
         client.sent_count += 1;
         let host_index = client.host_index;
         let mut rng = self.rng_for_current_operation(client_index);
-
-        // Register the operation, which gives it a number that is unique across all clients.
         let number = self.clients.begin_operation(host_index, self.run.now_us);
 
-        // Make up a random request, and keep a description of it for failure reports.
+        // Make up a request, and describe it for failure reports.
         let replica_kind = rng.pick(&REPLICA_KINDS);
         let key = self.pick_key(replica_kind, &mut rng);
         let request = Box::new(ReplicaRequest::random(&self.run.plan, key, number, &mut rng));
         let description = format!("{} (client {client_index})", request.text(replica_kind));
-        self.clients.descriptions.insert(number, description);
+        self.clients.operation_descriptions.insert(number, description);
 
-        // Send the request to the client's node. The client waits a little longer than the node's
-        // own timeout before it gives up.
+        // Send the request. The client gives up a little later than the node's own timeout.
         let operation = Operation { number, client_index, replica_kind };
         self.schedule(REQUEST_DELAY_US, Event::ReceiveRequest { host_index, operation, request });
         let timeout_ms = self.operation_timeout_ms() + TIMEOUT_GRACE_MS;
@@ -273,7 +270,7 @@ impl CrdtWorld {
         // A node that has crashed or paused since the request was sent may fail to respond. The
         // client simply gives up, which we count for the coverage report.
         let host = &self.hosts[pending.host_index];
-        let was_interrupted = host.last_interrupted_us >= pending.sent_us;
+        let was_interrupted = host.last_crash_or_pause_us >= pending.sent_us;
         if was_interrupted || !host.is_up() || host.is_paused() {
             self.run.coverage.count_situation(Situation::ClientGaveUp);
             return Ok(());
@@ -307,8 +304,7 @@ impl CrdtWorld {
         }
         self.trace_received_request(host_index, operation);
 
-        // A node stops its durable replica after a disk failure. A request for that replica then
-        // ends without any effect.
+        // If a disk failure has stopped the requested replica, there is nothing to execute.
         if self.hosts[host_index].replica(operation.replica_kind).is_none() {
             self.clients.finish(operation.number);
             return Ok(());

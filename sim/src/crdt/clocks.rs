@@ -48,11 +48,6 @@ pub(super) struct ClockReports {
 }
 
 impl ClockReports {
-    /// Returns the current time on the peer clock that is furthest ahead of the true time.
-    fn latest_peer_time(&self, true_time: UnixMillis) -> UnixMillis {
-        true_time.after(self.largest_clock_lead_ms)
-    }
-
     /// Returns true if the clock of some peer may seem slow to this replica.
     ///
     /// That happens when a message from the peer is delayed, and so reports an old time.
@@ -89,15 +84,12 @@ impl CrdtWorld {
         let host = &mut self.hosts[host_index];
         let now = host.now(self.run.now_us);
 
-        // Faults can set a clock back, but the node may already have acted on the later time. We
-        // therefore remember the highest reading, both across all hosts and on this host.
+        // Faults can set a clock back, so later checks need the highest readings so far: in the
+        // cluster, on this host, and for each replica during its current writes.
         self.highest_clock_reading = self.highest_clock_reading.max(now.wall);
         host.highest_clock_reading = host.highest_clock_reading.max(now.wall);
-
-        // The host has two replicas, one in memory and one on disk. For each, we also remember the
-        // highest reading since the replica was last idle.
         for replica_kind in REPLICA_KINDS {
-            let highest = &mut host.highest_clock_reading_since_idle[replica_kind];
+            let highest = &mut host.highest_clock_reading_during_writes[replica_kind];
             *highest = now.wall.max(*highest);
         }
         now
@@ -113,33 +105,28 @@ impl CrdtWorld {
     ) {
         let host = &mut self.hosts[host_index];
         if host.is_replica_idle(replica_kind) {
-            host.highest_clock_reading_since_idle[replica_kind] = UnixMillis(0);
+            host.highest_clock_reading_during_writes[replica_kind] = UnixMillis(0);
         }
     }
 
     /// Records the arrival of a message that reports the time on its sender's clock.
     pub(super) fn record_clock_report(&mut self, packet: &Packet) {
-        // A replica reports the time on its clock in each of its messages, and the receiver
-        // compares that time with its own clock. The gossip layer's own messages report no time.
+        // Only messages from replicas report the time on the sender's clock.
         let Some(sender) = packet.sending_replica else { return };
         let now_us = self.run.now_us;
         let is_delayed = now_us > packet.sent_us + TIMELY_TRANSIT_US_MAX;
-        let may_be_outdated = self.may_be_ignored_as_outdated(packet);
+        let receiver_may_ignore = self.may_receiver_ignore(packet);
         let receiver = &mut self.hosts[packet.receiver()];
         let reports = &mut receiver.observed.clock_reports[packet.replica_kind()];
 
-        // Remember how far any sender's clock was ahead of the true time.
         reports.largest_clock_lead_ms =
             reports.largest_clock_lead_ms.max(packet.sender_clock_ahead_by_ms);
 
+        // A delayed report makes the sender's clock seem slow. A timely report corrects that,
+        // unless the receiver ignores the report.
         if is_delayed {
-            // The reported time is stale, so the receiver may now think that the sender's clock is
-            // slow.
             reports.delayed_arrivals_us.insert(sender.member, now_us);
-        } else if !may_be_outdated {
-            // The message is on time, so the receiver now knows the sender's clock. We skip a
-            // message that may be outdated, for example because its sender has crashed, since the
-            // receiver may ignore it.
+        } else if !receiver_may_ignore {
             reports.timely_arrivals_us.insert(sender.member, now_us);
         }
     }
@@ -148,7 +135,7 @@ impl CrdtWorld {
     ///
     /// A message is outdated if the sending replica has stopped or lost its data after sending it,
     /// or if the sender and the receiver use different member lists.
-    fn may_be_ignored_as_outdated(&self, packet: &Packet) -> bool {
+    fn may_receiver_ignore(&self, packet: &Packet) -> bool {
         let running_sender = self.hosts[packet.sender()].replica(packet.replica_kind());
         let is_sender_still_running =
             running_sender.is_some_and(|replica| Some(replica.author()) == packet.sending_replica);
@@ -184,17 +171,14 @@ impl CrdtWorld {
         replica_kind: ReplicaKind,
         rejection: ClockRejection,
     ) -> Result<(), Violation> {
-        // A replica has rejected a write because it could not give the write a timestamp. We check
-        // that the replica's reason is plausible.
         let now = self.read_clock(host_index);
         let is_justified = match rejection {
-            // The replica claims that the timestamp would be too far in the future. That is
-            // plausible if a clock is wrong, or if a delayed message makes a clock seem wrong.
+            // The write's timestamp would be too far in the future. That takes a clock that is
+            // wrong or seems wrong.
             ClockRejection::Ahead { .. } => {
                 self.has_reason_to_doubt_clock(host_index, replica_kind)
             }
-            // A replica must reserve timestamps on disk before it uses them. This replica claims
-            // that it has no reserved timestamps left.
+            // The replica has run out of the timestamps that it reserves in advance.
             ClockRejection::Unreserved => {
                 self.may_lack_reserved_timestamps(host_index, replica_kind, now)
             }
@@ -202,8 +186,6 @@ impl CrdtWorld {
         if is_justified {
             return Ok(());
         }
-
-        // We know of no problem with the clocks or the timestamps that explains the rejection.
         Err(REJECTION_IS_JUSTIFIED.broken(format!(
             "{} rejects a write because of its clock ({rejection:?}), but all clocks are right",
             NodeName(host_index)
@@ -217,23 +199,13 @@ impl CrdtWorld {
         replica_kind: ReplicaKind,
         now: Now,
     ) -> bool {
-        // A node reserves a range of timestamps on disk before it uses them, so that a restart
-        // never repeats one. The node can use up its range if the next reservation is late, which
-        // has three possible causes.
+        // A node reserves timestamps in advance, by saving an upper limit on disk. It can run out
+        // while the next reservation is outstanding or blocked.
         let host = &self.hosts[host_index];
-        let node = host.running_node();
-
-        // The node wants a new reservation, but has not got it yet.
-        let wants_reservation = node.wanted_reservation(now).is_some();
-
-        // The disk has yet to save the metadata that contains the reservation, or the disk has
-        // failed.
-        let is_held_up_by_disk = host.disk.has_queued_metadata() || host.disk.has_failed();
-
-        // The node is unsure of the time, so it can't tell which timestamps to reserve.
-        let is_unsure_of_time = self.is_unsure_of_time(host_index, replica_kind, now);
-
-        wants_reservation || is_held_up_by_disk || is_unsure_of_time
+        let is_outstanding = host.running_node().wanted_reservation(now).is_some();
+        let is_blocked_by_disk = host.disk.has_queued_metadata() || host.disk.has_failed();
+        let is_blocked_by_clock = self.is_unsure_of_time(host_index, replica_kind, now);
+        is_outstanding || is_blocked_by_disk || is_blocked_by_clock
     }
 
     /// Returns true if a replica's clock may be wrong, and it can't compare the clock with a
@@ -251,16 +223,13 @@ impl CrdtWorld {
         let host = &self.hosts[host_index];
         let Some(replica) = host.replica(ReplicaKind::Volatile) else { return Ok(()) };
 
-        // The in-memory (volatile) replica has expired all values with deadlines up to
-        // `expired_until`. If that time hasn't advanced since our last check, there is nothing new
-        // to check.
+        // The replica has expired all values with deadlines up to its expiry clock.
         let expired_until = replica.map().expiry_clock();
-        let has_advanced = expired_until > host.observed.last_checked_expiry;
+        let has_expired_more = expired_until > host.observed.last_checked_expiry;
 
-        // The replica's own clock may be fast, so its peers' clocks limit how far it may advance.
-        if has_advanced
-            && let Some(latest_allowed) =
-                self.latest_expiry_allowed_by_peers(host_index, ReplicaKind::Volatile)
+        // A replica with a fast clock must not expire values far ahead of its peers' clocks.
+        if has_expired_more
+            && let Some(latest_allowed) = self.latest_expiry_allowed_by_peers(host_index)
             && expired_until > latest_allowed
         {
             return Err(NO_EARLY_CRDT_EXPIRY.broken(format!(
@@ -273,29 +242,21 @@ impl CrdtWorld {
         Ok(())
     }
 
-    /// Returns the latest deadline that a replica may treat as passed, judging by its peers'
-    /// clocks.
-    ///
-    /// Returns None if no peer has recently reported its clock.
-    fn latest_expiry_allowed_by_peers(
-        &self,
-        host_index: u8,
-        replica_kind: ReplicaKind,
-    ) -> Option<UnixMillis> {
-        // Peers report the time on their clocks in their messages. These reports keep a replica
-        // with a fast clock from expiring values too early. Without a recent report, there is no
-        // limit.
+    /// Returns the latest deadline that an in-memory replica may treat as passed, or None if no
+    /// peer has recently reported its clock.
+    fn latest_expiry_allowed_by_peers(&self, host_index: u8) -> Option<UnixMillis> {
+        // The peers restrict expiry only if one of them has recently reported its clock.
         let host = &self.hosts[host_index];
-        let reports = &host.observed.clock_reports[replica_kind];
+        let reports = &host.observed.clock_reports[ReplicaKind::Volatile];
         let members = &host.disk.metadata.member_list.members;
         if !reports.has_recent_report_from_any(members, self.run.now_us) {
             return None;
         }
 
-        // The limit is the time on the peer clock that is furthest ahead, plus a margin for clock
-        // skew and drift.
-        let latest_peer_time = reports.latest_peer_time(self.true_wall_time());
+        // A value may expire once the fastest peer clock reaches its deadline. We add a margin for
+        // clock skew and drift.
+        let fastest_peer_clock = self.true_wall_time().after(reports.largest_clock_lead_ms);
         let tolerated_skew_ms = self.run.plan.clock_bound_ms;
-        Some(latest_peer_time.after(tolerated_skew_ms + DRIFT_MS_MAX))
+        Some(fastest_peer_clock.after(tolerated_skew_ms + DRIFT_MS_MAX))
     }
 }

@@ -33,9 +33,9 @@ impl CrdtWorld {
         // End the process. Drop its scheduled events, and any events that were waiting for it to
         // resume from a pause.
         host.node = None;
-        host.cancel_process_events();
+        host.cancel_scheduled_events();
         host.events_postponed_by_pause = None;
-        host.last_interrupted_us = self.run.now_us;
+        host.last_crash_or_pause_us = self.run.now_us;
 
         // The seed decides whether the power fails too, in which case unsynced data may be lost.
         let is_power_lost = host.disk.crash(crash_seed);
@@ -60,18 +60,15 @@ impl CrdtWorld {
 
     /// Adds a node's crash to the event trace, and shows how much of its log the crash has lost.
     fn trace_crash(&mut self, host_index: u8, is_power_lost: bool) {
-        // To show what the crash has lost, we trace three log indexes. The first is the last index
-        // that the disk has kept.
         let Some(kept) = self.last_log_index_on_disk(host_index) else {
             self.trace_crash_with_unreadable_disk(host_index);
             return;
         };
 
-        // The second is the last index that the node had written, whether it was synced or not.
+        // Show what the crash has lost: the last log index that the disk has kept, the last one
+        // written, and the last one still queued in memory (0 if none).
         let disk = &self.hosts[host_index].disk;
-        let written = disk.last_unsynced_log_index().map_or(kept, |unsynced| unsynced.max(kept));
-
-        // The third is the last index that was still queued in memory, or 0 if nothing was queued.
+        let written = kept.max(disk.last_unsynced_log_index().unwrap_or(0));
         let in_memory = disk.last_queued_log_index().unwrap_or(0);
 
         let crash = Crash { is_power_lost, in_memory, written, kept };

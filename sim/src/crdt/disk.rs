@@ -2,7 +2,8 @@
 //!
 //! The disk performs one operation at a time. The node saves its metadata first, and then all
 //! queued records in one batch. New records wait while a batch is being written and synced. An
-//! operation may fail, find the disk full, or be interrupted by a power failure.
+//! operation may fail, find the disk full, or be interrupted by a power failure. Even a skipped
+//! operation draws a fault, so that existing seeds keep producing the same faults.
 //!
 //! After a failed operation, the node either ends or continues without its durable replica. In both
 //! cases, it tries to record the failure on the disk. The next start then uses the remaining data
@@ -28,7 +29,7 @@ use crate::world::{
 };
 
 /// Multiplier for the chance of an injected fault during an ordinary disk write.
-const WRITE_FAULT_RATE_FACTOR: u32 = 1;
+const NORMAL_FAULT_RATE: u32 = 1;
 /// Multiplier for the chance of an injected disk fault while a node saves a snapshot.
 ///
 /// Snapshots are rare, and would otherwise seldom fail.
@@ -73,20 +74,18 @@ impl CrdtWorld {
 
     /// Performs a node's next queued disk write. Metadata takes priority over log records.
     pub(super) fn write_to_disk(&mut self, host_index: u8) -> Result<(), Violation> {
-        // Decide at random whether this write will fail. We decide for every attempt, even one that
-        // we skip below, because the faults of a seed must stay the same.
+        // Decide at random whether this write fails.
         let operation_id = self.run.next_disk_operation(host_index);
-        let fault = self.run.draw_disk_fault(host_index, operation_id, WRITE_FAULT_RATE_FACTOR);
+        let fault = self.run.draw_disk_fault(host_index, operation_id, NORMAL_FAULT_RATE);
 
-        // If the disk has failed since this write was scheduled, we can no longer write to it.
+        // The disk may have failed since this write was scheduled.
         let disk = &mut self.hosts[host_index].disk;
         if disk.has_failed() {
             return Ok(());
         }
         disk.inject_fault(fault);
 
-        // The disk does one thing at a time, and queued metadata goes before queued log records. If
-        // the write fails, the fault also determines how the node reacts, so we pass it on.
+        // Queued metadata goes before queued log records.
         match disk.queue.metadata.take() {
             Some(metadata) => self.save_metadata(host_index, metadata, fault),
             None => {
@@ -103,8 +102,7 @@ impl CrdtWorld {
         metadata: ReplicaMetadata,
         injected_fault: Option<Fault>,
     ) -> Result<(), Violation> {
-        // Saving the metadata writes and syncs it in a single step, so the disk is idle again right
-        // away.
+        // No separate sync follows this write, so the disk is free for the next one.
         let disk = &mut self.hosts[host_index].disk;
         disk.mark_idle();
         if let Err(error) = metadata.save(disk.storage_mut()) {
@@ -141,15 +139,13 @@ impl CrdtWorld {
         metadata: &ReplicaMetadata,
     ) -> Result<(), Violation> {
         self.call_node(host_index, |node, now| {
-            // Allow the node to use all timestamps below the saved limit. This is safe because a
-            // restarted node resumes at the limit, and so never repeats a timestamp.
+            // The saved limit reserves all earlier timestamps for the writes of this node.
             node.reserve(metadata.timestamp_limit);
-            // Replace the node's list of members with the saved list.
             node.set_list(&metadata.member_list, now);
         })?;
 
-        // A write is fully replicated once all members have it. If the list has lost a member, the
-        // node may consider more writes fully replicated. Check that the node is right.
+        // With fewer members, the node may now assume that all members have certain writes. Check
+        // that it is right.
         for replica_kind in REPLICA_KINDS {
             self.check_fully_replicated_writes(host_index, replica_kind)?;
         }
@@ -163,8 +159,6 @@ impl CrdtWorld {
         sync_duration_us: u64,
         injected_fault: Option<Fault>,
     ) -> Result<(), Violation> {
-        // Each queued record has a number, and describes a change to the replica's data. If no
-        // record is queued, the disk has nothing to do.
         let host = &mut self.hosts[host_index];
         let Some(&(last_record_number, _)) = host.disk.queue.records.back() else {
             host.disk.mark_idle();
@@ -174,8 +168,7 @@ impl CrdtWorld {
             return self.handle_storage_error(host_index, &error, injected_fault);
         }
 
-        // The append has succeeded, but the injected fault can still make the sync fail. We
-        // therefore keep the fault with the batch, and schedule the sync.
+        // Schedule the sync. An injected fault may strike only then, so we remember it.
         host.disk.queue.unsynced = Some(UnsyncedBatch { last_record_number, injected_fault });
         let sync_delay_us = sync_duration_us + host.disk.extra_delay_us;
         self.schedule_for_process(host_index, sync_delay_us, ProcessEvent::DiskSync);
@@ -186,13 +179,11 @@ impl CrdtWorld {
 
     /// Syncs a node's simulated disk, and notifies the node that its written records are durable.
     pub(super) fn sync_disk(&mut self, host_index: u8) -> Result<(), Violation> {
-        // Take the batch of records that awaits its sync. There is no batch if a disk failure has
-        // discarded it since it was written.
+        // A disk failure may have discarded the batch since it was written.
         let disk = &mut self.hosts[host_index].disk;
         let Some(batch) = disk.queue.unsynced.take() else { return Ok(()) };
 
-        // Sync the batch. `make_spare` then preallocates the next log file, unless none is needed
-        // yet.
+        // Sync the batch, and preallocate a spare log file if needed.
         let storage = disk.storage_mut();
         if let Err(error) = storage.sync().and_then(|()| storage.make_spare()) {
             return self.handle_storage_error(host_index, &error, batch.injected_fault);
@@ -232,12 +223,11 @@ impl CrdtWorld {
 
     /// Saves a snapshot of a node's on-disk data, and compacts its log.
     pub(super) fn save_snapshot(&mut self, host_index: u8) -> Result<(), Violation> {
-        // Decide at random whether saving will fail. We decide for every attempt, even one that we
-        // skip below, because the faults of a seed must stay the same.
+        // Decide at random whether saving fails.
         let operation_id = self.run.next_disk_operation(host_index);
         let fault = self.run.draw_disk_fault(host_index, operation_id, SNAPSHOT_FAULT_RATE_FACTOR);
 
-        // If the disk has failed since this snapshot was scheduled, we can no longer save it.
+        // The disk may have failed since this snapshot was scheduled.
         let host = &mut self.hosts[host_index];
         if host.disk.has_failed() {
             return Ok(());
@@ -278,7 +268,7 @@ impl CrdtWorld {
             self.hosts[host_index].disk.is_full = true;
         }
 
-        // If the power has failed during the write, the node is gone before it can react.
+        // After a power failure, the node has no chance to react.
         let is_power_failure = fault.is_some_and(|fault| fault.kind == FaultKind::CrashInWrite);
         if is_power_failure {
             self.restart_after_disk_error(host_index, fault);
@@ -289,10 +279,9 @@ impl CrdtWorld {
         self.run.coverage.count_situation(Situation::StorageStopped);
         self.close_storage_and_mark_failure(host_index);
 
-        // The node either exits at once, or runs without its disk for a while. The fault picks one
-        // at random. In the final, fault-free phase of the run, the node always exits, so that it
-        // can recover.
-        if makes_node_exit(fault) || self.have_faults_ended() {
+        // The node then restarts, or runs without its disk for a while. Once the simulator stops
+        // injecting faults, the node always restarts, so that it can recover.
+        if causes_restart(fault) || self.have_faults_ended() {
             self.restart_after_disk_error(host_index, fault);
             return Ok(());
         }
@@ -308,31 +297,29 @@ impl CrdtWorld {
         host_index: u8,
         fault: Option<Fault>,
     ) -> Result<(), Violation> {
-        // The durable replica needs the disk, so the node continues with its in-memory replica.
         self.stop_durable_replica(host_index);
 
-        // Only a restart brings the durable replica back, so we schedule a crash. An injected fault
-        // sets the time and the random seed of the crash. Without one (for example on a full disk),
-        // we use defaults.
+        // Only a restart brings the durable replica back, so we crash the node after a while.
+        let time_until_crash_us = outage_duration_us(fault);
         let crash = ProcessEvent::Crash { crash_seed: crash_seed_of(fault), down_ms: DOWN_MIN_MS };
-        self.schedule_for_process(host_index, outage_duration_us(fault), crash);
+        self.schedule_for_process(host_index, time_until_crash_us, crash);
 
-        // The node is still running, so we send any messages that it has queued.
+        // Until then, the node keeps sending messages.
         self.handle_node_outputs(host_index)
     }
 
     /// Closes a node's storage after a disk error, and tries to record the failure on the disk.
     fn close_storage_and_mark_failure(&mut self, host_index: u8) {
-        // Closing the storage gives us back the simulated files that it was using.
+        // The storage engine owns the disk's simulated files. Close it to get them back.
         let disk = &mut self.hosts[host_index].disk;
         let Some(failed_storage) = disk.storage.take() else { return };
         let mut files = failed_storage.into_disk();
 
-        // Leave a mark in the files, which warns the next start that data may be missing.
+        // Warn the next start that data may be missing.
         try_to_mark_failure(&mut files, &disk.metadata, self.run.plan.storage_options());
         disk.files = Some(files);
 
-        // Discard the queued operations. The running process no longer uses the disk.
+        // Discard the queued disk operations, and accept no new ones.
         disk.queue = DiskQueue { is_stopped_by_error: true, ..DiskQueue::default() };
     }
 
@@ -364,15 +351,12 @@ impl Host {
 }
 
 impl HostDisk {
-    /// Removes all queued changes (records) of the replica, and wraps each in a log entry.
     fn take_records_as_log_entries(&mut self, term: u64) -> Vec<StoredEntry> {
+        // Each record is a change to the replica. We store it in Raft's log format.
         let records = std::mem::take(&mut self.queue.records);
         let mut entries = Vec::with_capacity(records.len());
         for (record_number, data) in records {
             self.queue.bytes_since_snapshot += data.len() as u64;
-
-            // The entry format was built for Raft. It requires a term, so the caller passes a
-            // substitute. We have no use for the `kind` and `context` fields, and leave them blank.
             entries.push(StoredEntry {
                 index: self.log_index(record_number),
                 term,
@@ -430,8 +414,8 @@ fn try_to_mark_failure(files: &mut MemDisk, metadata: &ReplicaMetadata, options:
     _ = marked_metadata.save(&mut storage);
 }
 
-/// Returns true if a disk fault makes the node exit. Otherwise, the node keeps running in memory.
-fn makes_node_exit(injected_fault: Option<Fault>) -> bool {
+/// Returns true if a disk fault restarts the node at once. Otherwise, the node keeps running.
+fn causes_restart(injected_fault: Option<Fault>) -> bool {
     // An injected fault has a random seed, whose lowest bit serves as a coin toss. Any other error,
     // such as a full disk, leaves the node running.
     injected_fault.is_some_and(|fault| fault.crash_seed() % 2 == 1)

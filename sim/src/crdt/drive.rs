@@ -113,7 +113,7 @@ impl CrdtWorld {
     pub(super) fn pause(&mut self, host_index: u8, duration_us: u64) {
         let host = &mut self.hosts[host_index];
         host.events_postponed_by_pause = Some(VecDeque::new());
-        host.last_interrupted_us = self.run.now_us;
+        host.last_crash_or_pause_us = self.run.now_us;
         self.schedule_for_process(host_index, duration_us, ProcessEvent::Resume);
     }
 
@@ -123,7 +123,7 @@ impl CrdtWorld {
         let host = &mut self.hosts[host_index];
         let Some(postponed_events) = host.events_postponed_by_pause.take() else { return Ok(()) };
         let resumed_process = host.process_id;
-        host.last_interrupted_us = self.run.now_us;
+        host.last_crash_or_pause_us = self.run.now_us;
         self.trace_end_of_pause(host_index);
 
         for event in postponed_events {

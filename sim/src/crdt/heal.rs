@@ -6,7 +6,7 @@
 //! The simulator therefore sets all clocks to a time after every timestamp and every deadline.
 
 use plimsoll::clock::UnixMillis;
-use plimsoll::crdt::{Replica, ReplicaRejection};
+use plimsoll::crdt::{MemberId, Replica, ReplicaRejection};
 use plimsoll::gossip::{Node, ReplicaKind};
 
 use super::events::Event;
@@ -95,12 +95,8 @@ impl CrdtWorld {
     /// Sets all clocks to the same time. That time is at or after every timestamp and expiry
     /// deadline.
     fn synchronize_clocks(&mut self) {
-        // A node with a fast clock may have created timestamps far in the future. Replicas reject
-        // these timestamps until their own clocks catch up. Instead of waiting, we skip ahead.
-        //
-        // The target time must cover the timestamps that nodes may still use, which end at their
-        // timestamp limits. It must also cover the latest timestamp or expiry deadline of any
-        // write.
+        // Fast clocks may have produced timestamps in the future. Instead of waiting for them, skip
+        // ahead past every reserved timestamp, write timestamp and expiry deadline.
         let mut target_time = self.true_wall_time().max(self.highest_timestamp_limit);
         for replica_kind in REPLICA_KINDS {
             target_time = target_time.max(self.write_checkers[replica_kind].latest_instant());
@@ -122,6 +118,7 @@ impl CrdtWorld {
     /// Checks that the cluster has recovered from all faults, and schedules the end of the
     /// simulation.
     pub(super) fn check_recovery_and_schedule_end(&mut self) -> Result<(), Violation> {
+        // The cluster has recovered if every member is ready and accepts writes.
         for host_index in &self.member_hosts {
             self.check_member_is_ready(*host_index)?;
         }
@@ -131,10 +128,10 @@ impl CrdtWorld {
             }
         }
 
-        // Give the replicas time to converge before the run ends. Two clocks may be off in opposite
-        // directions, so we add twice the tolerated clock skew.
-        let tolerated_skew_us = self.run.plan.clock_bound_ms * 1_000;
-        self.schedule(CONVERGENCE_TIME_US + 2 * tolerated_skew_us, Event::End);
+        // Let the replicas converge before the run ends. Two clocks may be off in opposite
+        // directions, so we add twice the bound on clock error.
+        let clock_bound_us = self.run.plan.clock_bound_ms * 1_000;
+        self.schedule(CONVERGENCE_TIME_US + 2 * clock_bound_us, Event::End);
         Ok(())
     }
 
@@ -247,11 +244,12 @@ impl CrdtWorld {
 
     fn check_no_malformed_messages(&self) -> Result<(), Violation> {
         for node in self.hosts.iter().filter_map(|host| host.node.as_ref()) {
-            let count = node.malformed();
-            if count > 0 {
-                let name = MemberName(node.me().id.0);
-                return Err(NO_INTERNAL_ERRORS
-                    .broken(format!("{name} received {count} malformed messages")));
+            let malformed_count = node.malformed();
+            if malformed_count > 0 {
+                let MemberId(id) = node.me().id;
+                let details =
+                    format!("{} received {malformed_count} malformed messages", MemberName(id));
+                return Err(NO_INTERNAL_ERRORS.broken(details));
             }
         }
         Ok(())

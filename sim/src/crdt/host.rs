@@ -13,7 +13,7 @@ use std::ops::{Index, IndexMut, Range};
 
 use bytes::Bytes;
 use plimsoll::clock::{Now, UnixMillis};
-use plimsoll::crdt::{Author, MemberId, MemberList, Replica, Status};
+use plimsoll::crdt::{Author, MemberId, MemberList, Replica};
 use plimsoll::gossip::{Node, ReplicaKind};
 use plimsoll::storage::{MemDisk, Storage};
 
@@ -83,7 +83,7 @@ pub(super) struct Host {
     /// Events that wait for the end of a pause, or None if the node is not paused.
     pub events_postponed_by_pause: Option<VecDeque<Event>>,
     /// Time at which the node was last paused, resumed or crashed, in microseconds.
-    pub last_interrupted_us: u64,
+    pub last_crash_or_pause_us: u64,
     pub next_tick: NextTick,
     pub disk: HostDisk,
     /// Client writes that are waiting for a disk sync, keyed by operation number.
@@ -101,7 +101,7 @@ pub(super) struct Host {
     /// A replica checks a write's timestamp against this host's clock, but may apply the write
     /// later. A fault may set the clock back in between, so the simulator judges the timestamp by
     /// this reading.
-    pub highest_clock_reading_since_idle: PerReplica<UnixMillis>,
+    pub highest_clock_reading_during_writes: PerReplica<UnixMillis>,
     pub observed: ObservedNode,
 }
 
@@ -183,28 +183,24 @@ impl Host {
     /// Creates a host with an empty disk, a correct clock and no running node.
     fn new(host_index: u8) -> Self {
         Self {
-            // A host can run several cluster members over time, and it begins with the first. Its
-            // disk is empty.
             member_number: FIRST_MEMBER_NUMBER,
             disk: HostDisk::empty(),
 
-            // The node has never run, so it has no member list, is not paused and has no pending
-            // work.
+            // The node has never run.
             node: None,
             first_member_list: None,
             process_id: ProcessId::initial(host_index),
             start_count: 0,
             events_postponed_by_pause: None,
-            last_interrupted_us: 0,
+            last_crash_or_pause_us: 0,
             next_tick: NextTick::default(),
             pending_writes: BTreeMap::new(),
             observed: ObservedNode::default(),
 
-            // The clock is correct. It has not been read yet, so all of its highest readings are
-            // zero.
+            // The clock has never been read.
             clock: HostClock::accurate(),
             highest_clock_reading: UnixMillis(0),
-            highest_clock_reading_since_idle: PerReplica::default(),
+            highest_clock_reading_during_writes: PerReplica::default(),
         }
     }
 
@@ -272,7 +268,7 @@ impl Host {
     /// Cancels all events that are scheduled for the node's current process.
     ///
     /// Each event carries a process id, and the simulator ignores events with an outdated id.
-    pub const fn cancel_process_events(&mut self) {
+    pub const fn cancel_scheduled_events(&mut self) {
         self.process_id = self.process_id.next();
     }
 
@@ -432,16 +428,16 @@ fn describe_replica(node: &Node, kind: ReplicaKind) -> String {
     };
 
     let status = replica.status();
-    let Status { registers: entry_count, tombstones, epoch: member_list_version, .. } = status;
     let mut text = if status.has_joined {
-        format!("entries: {entry_count}, tombstones: {tombstones}")
+        // Each entry is a last-writer-wins register.
+        format!("entries: {}, tombstones: {}", status.registers, status.tombstones)
     } else {
         "has not joined".to_owned()
     };
+    let member_list_version = status.epoch;
     text += &format!(", member list {member_list_version}");
 
-    // A tombstone can be dropped only once all members have seen the delete, so a member that we
-    // have not heard from is blocking the cleanup.
+    // A tombstone must stay until all members have seen the delete.
     if !status.blocking.is_empty() {
         let names = member_names(status.blocking.iter().map(|MemberId(id)| *id));
         text += &format!(", keeps tombstones until it hears from {names}");

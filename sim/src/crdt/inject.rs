@@ -153,18 +153,16 @@ impl CrdtWorld {
 
     /// Crashes and restarts a node. Some faults crash the node again soon after the restart.
     fn crash_once_or_twice(&mut self, fault: Fault) {
-        let Fault { node: host_index, for_ms: down_ms, .. } = fault;
-        let down_us = down_ms * 1_000;
+        let host_index = fault.node;
+        let down_us = fault.duration_us();
         let crash_seed = fault.crash_seed();
         self.crash_and_restart(host_index, crash_seed, down_us);
 
-        // Some bugs appear only if a node crashes again soon after its restart. The second crash is
-        // meant for the restarted process, which doesn't exist yet and will get the next process
-        // id.
-        if let Some(uptime_us) = fault.second_crash_delay_us() {
+        // Some faults also crash the restarted process, which will have the next process id.
+        if let Some(delay_us) = fault.second_crash_delay_us() {
             let restarted_process = self.hosts[host_index].process_id.next();
-            let second_crash = ProcessEvent::Crash { crash_seed, down_ms };
-            self.schedule(down_us + uptime_us, Event::Process(restarted_process, second_crash));
+            let second_crash = ProcessEvent::Crash { crash_seed, down_ms: fault.for_ms };
+            self.schedule(down_us + delay_us, Event::Process(restarted_process, second_crash));
         }
     }
 
@@ -190,8 +188,7 @@ impl CrdtWorld {
         let host = &mut self.hosts[host_index];
         let old_id = host.member_id();
 
-        // The fault carries two random choices. The first is whether we take a backup, to which the
-        // simulator can later roll the node back.
+        // Sometimes take a backup first, so that a later fault can restore outdated data.
         if takes_backup(fault)
             && let Some(replica) = host.replica(ReplicaKind::Durable)
         {
@@ -199,20 +196,18 @@ impl CrdtWorld {
             host.disk.backup = Some(snapshot);
         }
 
-        // Crash the node and erase its disk. The write checkers verify the data of each replica, so
-        // they need to know that this data is gone.
+        // Crash the node and erase its disk.
         self.crash(host_index, fault.crash_seed());
         self.hosts[host_index].disk.erase();
         self.record_data_loss(host_index, ReplicaKind::Durable);
 
-        // The write checkers also require a member's timestamps to keep growing. Without its disk,
-        // the member may start again at a lower timestamp, so they must forget its last one.
+        // Without its disk, the member may start again at a lower timestamp. Our checks must not
+        // count that as an error.
         for replica_kind in REPLICA_KINDS {
             self.write_checkers[replica_kind].forget_last_stamp(old_id);
         }
 
-        // Restart the node later. The fault's second choice is whether the node gets a new member
-        // id.
+        // Restart the node later, sometimes with a new member id.
         let host = &mut self.hosts[host_index];
         let is_member = self.member_hosts.contains(&host_index);
         if is_member && returns_as_new_member(fault) {

@@ -193,6 +193,6 @@ impl CrdtWorld {
         host.disk.erase();
         host.become_new_member();
         // A start of the previous member may still be scheduled.
-        host.cancel_process_events();
+        host.cancel_scheduled_events();
     }
 }

@@ -34,15 +34,14 @@ impl CrdtWorld {
         let message_id = self.next_message_id(from, to);
         let is_link_cut = self.network.is_cut(from, to);
 
-        // A request for missing writes (an exchange request) counts towards our test coverage.
-        // Every message goes into the trace.
+        // Record the message for the test coverage report and the trace.
         if packet.is_exchange_request() {
             self.record_exchange_request(&packet);
         }
         self.trace_sent_message(packet.trace_summary, is_link_cut);
 
-        // Three faults can stop the packet. It may be held until the receiver restarts, be lost on
-        // a cut link, or be queued on a clogged link. We go on only if it passes all three.
+        // Faults can stop the packet: they hold it back for later, cut its link, or stall (clog)
+        // its link.
         let Some(packet) = self.held_messages.pass_unless_held(packet) else { return };
         if is_link_cut {
             return;
@@ -88,7 +87,7 @@ impl CrdtWorld {
             return None;
         }
 
-        // Draw a fault for this message. Most messages get none.
+        // Pick a random fault. Most messages get none.
         let delay_max_us = self.longest_allowed_message_delay_us();
         let fault = self.run.draw_fault(message_id, |rates, rng| {
             draw_crdt_message_fault(rates, delay_max_us, rng)
@@ -96,8 +95,7 @@ impl CrdtWorld {
         self.run.coverage.count_fault(fault.kind);
         self.trace_message_fault(message, fault);
 
-        // Some faults also crash the sender right after the message has left. The duration of the
-        // fault is then the sender's downtime.
+        // Some faults also crash the sender, and keep it down for the fault's duration.
         if fault.crashes_sender() {
             let (sender, _) = message.link;
             let crash =
@@ -126,22 +124,17 @@ impl CrdtWorld {
             return Ok(());
         }
 
-        // A message from a replica reports the time on the sender's clock. We record the report, so
-        // that we can later check the receiver's decisions about time. Then we trace and deliver
-        // the message.
+        // If the message reports its sender's clock, remember that for later checks.
         self.record_clock_report(&packet);
         self.trace_received_message(packet.trace_summary);
         self.deliver_and_measure_coverage(&packet)
     }
 
     fn deliver_and_measure_coverage(&mut self, packet: &Packet) -> Result<(), Violation> {
-        // To measure test coverage, count the message if its sender and receiver use different
-        // member lists.
         self.count_member_list_mismatch(packet);
 
-        // In an exchange, a replica fetches missing writes from a peer. A response can cause rare
-        // situations, which we detect by comparing the receiver's counters before and after the
-        // delivery.
+        // In an exchange, a replica fetches missing writes from a peer. Count what a response
+        // causes, such as a completed join, by comparing the receiver before and after.
         let receiver = &self.hosts[packet.receiver()];
         let counters_before = receiver.observed.counters[packet.replica_kind()];
         self.deliver_and_check(packet)?;
@@ -156,18 +149,15 @@ impl CrdtWorld {
         let receiver = packet.receiver();
         let replica_kind = packet.replica_kind();
 
-        // A push carries new writes that the receiver didn't ask for. A replica must ignore pushes
-        // while it is joining the cluster. We check this rule for the volatile (in-memory) replica,
-        // which applies writes at once.
+        // A push carries writes that the receiver has not asked for.
         if packet.is_push() && replica_kind == ReplicaKind::Volatile {
-            self.deliver_and_check_push(packet)?;
+            self.deliver_and_check_ignored_if_joining(packet)?;
         } else {
             self.deliver_to_receiver(packet)?;
         }
 
-        // Some messages list the writes that their sender has. From such a list, the receiver may
-        // conclude that all members have a write (it is fully replicated). Check that the receiver
-        // is right.
+        // Once the receiver learns which writes the sender has, it may assume that all members have
+        // some of them. Check that it is right.
         if packet.reports_senders_writes() {
             self.check_fully_replicated_writes(receiver, replica_kind)?;
         }
@@ -177,7 +167,7 @@ impl CrdtWorld {
     /// Delivers unrequested writes (a push) to a node's in-memory replica.
     ///
     /// If that replica is still joining the cluster, checks that it ignores the writes.
-    fn deliver_and_check_push(&mut self, push: &Packet) -> Result<(), Violation> {
+    fn deliver_and_check_ignored_if_joining(&mut self, push: &Packet) -> Result<(), Violation> {
         // A push carries new writes that a peer sends without being asked. This push is for the
         // receiver's volatile (in-memory) replica, which must ignore pushes while it is joining the
         // cluster. If the replica isn't joining, there is nothing to check.

@@ -58,15 +58,13 @@ impl ReplicaMetadata {
     }
 
     fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
-        // Each read takes a label for its error message. The timestamp limit comes first: it marks
-        // the end of the time that the node has reserved for its writes.
+        // Each read takes a label for its error message.
         let mut reader = Reader::new(bytes);
         let timestamp_limit = UnixMillis(reader.unsigned("the end of the reserved time")?);
         let had_disk_failure = reader.byte("the disk failure flag")? == 1;
 
-        // The member list follows: its epoch (version), the number of members, and each member's id
-        // as a fixed-width integer. Given the size of a member, `count` rejects a number that can't
-        // fit in the input.
+        // The member list follows. `count` uses the size of a member to reject an impossible
+        // length.
         let epoch = reader.unsigned("the epoch of the member list")?;
         let mut member_list = MemberList { epoch, members: BTreeSet::new() };
         let bytes_per_member = size_of::<u64>();

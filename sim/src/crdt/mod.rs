@@ -124,12 +124,11 @@ impl CrdtWorld {
     /// `print_filter` selects the events that are printed as they occur.
     #[must_use]
     pub fn new(plan: Plan, fault_source: FaultSource, print_filter: Option<Filter>) -> Self {
-        // We create some spare hosts, on which new members can start later in the run.
+        // Spare hosts let new members join later in the run.
         let host_count = u8::try_from(plan.nodes + plan.spares).expect("at most 255 hosts");
 
-        // A write log records the writes of clients, and checks the replicas against them. We need
-        // one for the in-memory (volatile) replicas, and one for the on-disk (durable) replicas.
-        let new_write_log = || WriteLog::new(usize::from(host_count), plan.clock_bound_ms);
+        // A write log checks the replicas' data against the writes that it has recorded.
+        let new_checker = || WriteLog::new(usize::from(host_count), plan.clock_bound_ms);
 
         let mut world = Self {
             queue: Queue::default(),
@@ -140,14 +139,13 @@ impl CrdtWorld {
             member_list: MemberList::default(),
             member_hosts: BTreeSet::new(),
             clients: Clients::new(&plan),
-            write_checkers: PerReplica { volatile: new_write_log(), durable: new_write_log() },
+            write_checkers: PerReplica { volatile: new_checker(), durable: new_checker() },
             run: Run::new(plan, fault_source, print_filter),
             highest_clock_reading: UnixMillis(0),
             highest_timestamp_limit: UnixMillis(0),
             has_changed_clocks: false,
         };
 
-        // Schedule the first events: the nodes start, the clients start, and faults begin to occur.
         world.schedule_first_members();
         world.schedule_clients();
         world.schedule_faults();

@@ -28,7 +28,7 @@ const PREFIX_BYTES: usize = 2;
 /// Placeholder for the member id of a receiver, if the sender knows only the receiver's address.
 const UNKNOWN_MEMBER: MemberId = MemberId(0);
 /// Zeros that the trace shows in place of header fields, if a message has no decoded header.
-const BLANK_HEADER_NUMBERS: [u64; 4] = [0; 4];
+const BLANK_HEADER_FIELDS: [u64; 4] = [0; 4];
 
 // Kinds of messages, as traces show them.
 const PUSHED_WRITES: &str = "push";
@@ -45,7 +45,7 @@ pub(super) struct Packet {
     ///
     /// All zero for messages without this header, such as those of the failure detector.
     pub header: ReplicaHeader,
-    receiver_id: MemberId,
+    receiver_member_id: MemberId,
     pub bytes: Bytes,
     /// Time at which the message was sent, in microseconds.
     pub sent_us: u64,
@@ -71,14 +71,13 @@ pub(super) struct CoverageFlags {
 
 impl CoverageFlags {
     fn from_body(body: &Body) -> Self {
-        // The flags mark rare kinds of messages, which we count to measure test coverage. They
-        // apply only when a replica asks a peer for missing writes, or when the peer answers.
+        // Only requests for missing writes (`Ask`) and their answers set any flags.
         let mut flags = Self::default();
         match body {
             Body::Ask(ask) => flags.requests_key_hashes = asks_for_key_hashes(&ask.question),
             Body::Answer(answer) => {
-                // The answer's `image` is a summary of the peer's state.
-                flags.is_response_from_joined_replica = answer.image.has_joined;
+                let sender_status = &answer.image;
+                flags.is_response_from_joined_replica = sender_status.has_joined;
                 flags.has_large_entry = contains_large_entry(&answer.reply);
             }
             _ => {}
@@ -90,19 +89,16 @@ impl CoverageFlags {
 impl Packet {
     /// Wraps an outgoing message in a packet. Returns None if the receiver's address is invalid.
     pub fn new(
-        sender: u8,
+        sender_host: u8,
         transmit: Transmit,
         sent_us: u64,
         sender_clock_ahead_by_ms: u64,
     ) -> Option<Self> {
-        // We can't deliver a message whose address names no host.
-        let receiver = receiving_host(&transmit)?;
-        let Transmit { to: receiver_id, bytes, .. } = transmit;
-
-        // Start with what we know about any message, and leave the details empty.
+        let receiver_host = receiving_host(&transmit)?;
+        let Transmit { to: receiver_member_id, bytes, .. } = transmit;
         let mut packet = Self {
-            trace_summary: summarize_for_trace(sender, receiver, &bytes),
-            receiver_id,
+            trace_summary: summarize_for_trace(sender_host, receiver_host, &bytes),
+            receiver_member_id,
             bytes,
             sent_us,
             sender_clock_ahead_by_ms,
@@ -111,7 +107,7 @@ impl Packet {
             coverage_flags: CoverageFlags::default(),
         };
 
-        // A message from one replica to another comes in an envelope, which provides the details.
+        // Only a message between replicas has an envelope, with its sender and a header.
         if let Some(envelope) = decode_envelope(&packet.bytes) {
             packet.copy_details_from_envelope(&envelope);
         }
@@ -121,8 +117,6 @@ impl Packet {
     /// Fills in this packet's sender id, header and statistics from the decoded message that it
     /// carries.
     fn copy_details_from_envelope(&mut self, envelope: &Envelope) {
-        // An envelope is the decoded form of the message in this packet. Copy its sender and its
-        // header, and flag any rare properties that we count to measure test coverage.
         self.sending_replica = Some(envelope.from);
         self.header = ReplicaHeader::from_envelope(envelope);
         self.coverage_flags = CoverageFlags::from_body(&envelope.body);
@@ -145,7 +139,7 @@ impl Packet {
     /// Returns true if `member` may receive this message. A message without a receiver id is for
     /// anyone.
     pub fn is_addressed_to(&self, member: MemberId) -> bool {
-        self.receiver_id == member || self.receiver_id == UNKNOWN_MEMBER
+        self.receiver_member_id == member || self.receiver_member_id == UNKNOWN_MEMBER
     }
 
     /// Returns whether the message is for the volatile or for the durable replica.
@@ -187,11 +181,9 @@ fn receiving_host(transmit: &Transmit) -> Option<u8> {
 
 /// Summarizes an encoded message for the trace, from its first two bytes.
 fn summarize_for_trace(sender: u8, receiver: u8, bytes: &[u8]) -> CrdtMessage {
-    // The first byte is the message type. Nodes send no empty messages, so any default will do.
-    let message_type = bytes.first().copied().unwrap_or(FAILURE_DETECTOR_TYPE);
-
-    // A message is for the failure detector, or for one of the receiver's two replicas. The second
-    // byte selects the durable replica or the in-memory one.
+    // The first byte is the message type. For a message to a replica, the second byte selects the
+    // durable replica or the in-memory one.
+    let message_type = bytes.first().copied().unwrap_or_default();
     let is_for_replica = message_type != FAILURE_DETECTOR_TYPE;
     let is_for_durable_replica = is_for_replica && bytes.get(1) == Some(&DURABLE_REPLICA);
 
@@ -199,9 +191,8 @@ fn summarize_for_trace(sender: u8, receiver: u8, bytes: &[u8]) -> CrdtMessage {
         link: (sender, receiver),
         kind: message_type_name(message_type),
         is_durable: is_for_durable_replica,
-        // The header fields, such as the version of the sender's member list. The caller fills them
-        // in if it can decode the rest of the message.
-        numbers: BLANK_HEADER_NUMBERS,
+        // The header is not decoded yet.
+        numbers: BLANK_HEADER_FIELDS,
         bytes: bytes.len(),
     }
 }

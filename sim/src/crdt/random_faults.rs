@@ -22,7 +22,7 @@ const NEW_MEMBER_FLAG: u64 = 0b01;
 const KEEP_BACKUP_FLAG: u64 = 0b10;
 
 /// Argument for functions that can scale the chance of a fault. 1 keeps the configured chance.
-const UNSCALED_RATES: u32 = 1;
+const NORMAL_FAULT_RATE: u32 = 1;
 /// Faults that stop nodes from communicating: partitions, pauses, and links that stall (clog).
 const OUTAGE_KINDS: [FaultKind; 5] =
     [FaultKind::Partition, FaultKind::OneWay, FaultKind::Bridge, FaultKind::Clog, FaultKind::Pause];
@@ -90,7 +90,7 @@ pub(super) fn draw_raft_cluster_fault(
     rng: &mut Rng,
 ) -> Option<Fault> {
     let no_leader = None;
-    world::draw_slot_fault(rates, UNSCALED_RATES, u64::from(host_count), no_leader, rng)
+    world::draw_slot_fault(rates, NORMAL_FAULT_RATE, u64::from(host_count), no_leader, rng)
 }
 
 /// Varies a fault that makes a clock jump (step).
@@ -109,18 +109,16 @@ pub(super) fn randomize_clock_step(jump: Fault, rng: &mut Rng) -> Fault {
 /// Picks a random fault that drops, duplicates or delays one message, or None.
 ///
 /// In rare cases, the fault also crashes the sender, so that the message arrives after the sender
-/// has restarted.
+/// has restarted. Even an unused delay factor is drawn, so that existing seeds keep their faults.
 pub(super) fn draw_crdt_message_fault(
     rates: &Rates,
     delay_max_us: u64,
     rng: &mut Rng,
 ) -> Option<Fault> {
-    // Pick a basic fault with the run's configured chances, unscaled. The fault drops the message,
-    // duplicates it, or reorders it behind later messages.
-    let mut fault = world::draw_message_fault(rates, UNSCALED_RATES, rng)?;
+    // Decide whether to drop, duplicate or reorder the message.
+    let mut fault = world::draw_message_fault(rates, NORMAL_FAULT_RATE, rng)?;
 
-    // A duplicate or a reordered message arrives with a delay, which we sometimes make very long.
-    // We always draw the factor, because skipping a draw would change what existing seeds do.
+    // Sometimes make a duplicated or reordered message very late.
     let has_delay = fault.kind != FaultKind::Drop;
     let is_very_late = has_delay && rng.chance(LONG_DELAY_PER_MILLION);
     let delay_factor = rng.pick(&LONG_DELAY_FACTORS);

@@ -24,17 +24,14 @@ impl CrdtWorld {
         operation: Operation,
         key: &QualifiedKey,
     ) -> Result<(), Violation> {
-        // Read the key for a simulated client. The replica may reject the read, for example because
-        // it is still joining the cluster.
+        // The replica may reject the read, for example while it is joining the cluster.
         let now = self.read_clock(host_index);
         let replica = self.hosts[host_index].running_replica(operation.replica_kind);
         let entry = match replica.get(key, now.wall) {
             Ok(entry) => entry.cloned(),
             Err(rejection) => return self.handle_rejection(host_index, operation, rejection),
         };
-        self.finish_read(host_index, operation);
-
-        // The client has no use for the value. We only check that it is the right one.
+        self.acknowledge_read(host_index, operation);
         self.check_read(host_index, operation, key, entry.as_ref())
     }
 
@@ -45,19 +42,19 @@ impl CrdtWorld {
         host_index: u8,
         operation: Operation,
     ) -> Result<(), Violation> {
-        // List all entries for a simulated client, only to check that they are the right ones.
+        // List all entries that have not expired.
         let now = self.read_clock(host_index);
         let replica = self.hosts[host_index].running_replica(operation.replica_kind);
-        let result = replica.range(Bound::Unbounded, now.wall);
+        let start_key = Bound::Unbounded;
+        let result = replica.range(start_key, now.wall);
         let entries = match result.map(|entries| entries.cloned().collect::<Vec<_>>()) {
             Ok(entries) => entries,
             Err(rejection) => return self.handle_rejection(host_index, operation, rejection),
         };
         check_sorted_by_key(host_index, &entries)?;
-        self.finish_read(host_index, operation);
+        self.acknowledge_read(host_index, operation);
 
-        // Check the result as if the client had read every key separately. A key that is missing
-        // from the list counts as a read that found no value.
+        // Check the result like a separate read of each key, including the keys that are missing.
         let entries_by_key: BTreeMap<_, _> =
             entries.into_iter().map(|entry| (entry.key(), entry)).collect();
         let all_keys = self.clients.keys(operation.replica_kind).to_vec();
@@ -68,7 +65,7 @@ impl CrdtWorld {
     }
 
     /// Records a successful read in the event trace, and marks the client's operation as finished.
-    fn finish_read(&mut self, host_index: u8, operation: Operation) {
+    fn acknowledge_read(&mut self, host_index: u8, operation: Operation) {
         self.run.record(Some(host_index), operation.success_event());
         self.clients.finish(operation.number);
     }
@@ -83,13 +80,15 @@ impl CrdtWorld {
         key: &QualifiedKey,
         entry: Option<&Entry>,
     ) -> Result<(), Violation> {
-        // The read must return the newest write of the key that the replica has received.
-        let result = entry.map(visible_value);
-        self.check_read_is_newest(host_index, operation.replica_kind, key, result.as_ref())?;
+        let value = entry.map(visible_value);
+        self.check_value_is_newest_on_replica(
+            host_index,
+            operation.replica_kind,
+            key,
+            value.as_ref(),
+        )?;
 
-        // While a client stays at one replica, it must never read an older write than before. We
-        // keep a map of the newest timestamp that it has seen for each key. Look up the key, and
-        // then update the map.
+        // Track the newest timestamp that this client has seen for the key at this replica.
         let replica_id = self.hosts[host_index].running_replica_id(operation.replica_kind);
         let seen_stamps = self.clients.seen_stamps_mut(operation, host_index, replica_id);
         let previously_seen = seen_stamps.get(key).copied();
@@ -97,33 +96,31 @@ impl CrdtWorld {
             record_seen_stamp(seen_stamps, key, entry.stamp());
         }
 
-        // The result must match a real write, and must not be older than the previously seen one.
-        // The key may also have no value, if the seen value has expired. The checker allows that
-        // once the highest clock reading has reached the value's deadline.
+        // The client must never read an older write than before. The highest clock reading in the
+        // cluster shows whether a missing value may have expired.
         let write_checker = &self.write_checkers[operation.replica_kind];
-        write_checker.check_read(key, result.as_ref(), previously_seen, self.highest_clock_reading)
+        write_checker.check_read(key, value.as_ref(), previously_seen, self.highest_clock_reading)
     }
 
-    fn check_read_is_newest(
+    fn check_value_is_newest_on_replica(
         &mut self,
         host_index: u8,
         replica_kind: ReplicaKind,
         key: &QualifiedKey,
-        result: Option<&VisibleValue>,
+        value: Option<&VisibleValue>,
     ) -> Result<(), Violation> {
-        // A read must return the replica's newest write of the key, unless that value has expired.
-        // The checker needs the clock readings to decide whether the value may have expired.
-        let clocks = self.collect_clock_readings(host_index, replica_kind);
+        // A read must return the replica's newest write of the key, or nothing if it has expired.
+        let clocks = self.clocks_for_expiry_check(host_index, replica_kind);
         let replica = self.hosts[host_index].running_replica(replica_kind);
         let write_checker = &self.write_checkers[replica_kind];
         let was_value_expired = write_checker.check_read_and_detect_expiry(
             (host_index, replica),
             key,
-            result,
+            value,
             clocks,
         )?;
 
-        // The read was correct. The coverage report counts reads of expired values.
+        // Count reads of expired values for the test coverage report.
         if was_value_expired {
             self.run.coverage.count_situation(Situation::ExpiredRead);
         }
@@ -131,31 +128,25 @@ impl CrdtWorld {
     }
 
     /// Returns the times that the simulator needs to judge whether a value may have expired.
-    fn collect_clock_readings(
+    fn clocks_for_expiry_check(
         &mut self,
         host_index: u8,
         replica_kind: ReplicaKind,
     ) -> ClockReadings {
-        // We return three times. The first is the current time on this host.
         let now = self.read_clock(host_index).wall;
 
-        // The second is the time up to which the replica may have expired values. It can be later
-        // than `now`: if a fault sets the clock back from 900 to 500, values up to 900 stay
-        // expired.
+        // Values stay expired when a fault sets the clock back, so this can be later than `now`.
         let host = &self.hosts[host_index];
         let expired_until = match replica_kind {
-            // A volatile (in-memory) replica tracks this time itself.
             ReplicaKind::Volatile => {
                 now.max(host.running_replica(replica_kind).map().expiry_clock())
             }
-            // A durable replica's own record lags behind until the next disk sync. It can't have
-            // expired values beyond the highest time that its host's clock has shown, so we use
-            // that time.
+            // A durable replica's expiry clock advances only after a disk sync, so we use the
+            // host's highest clock reading as an upper bound.
             ReplicaKind::Durable => host.highest_clock_reading,
         };
 
-        // The third is the highest clock reading on any node, because a node with a fast clock can
-        // expire a value for all replicas.
+        // A fast clock on any node can expire a value for all replicas.
         ClockReadings { now, expired_until, highest_on_any_node: self.highest_clock_reading }
     }
 }

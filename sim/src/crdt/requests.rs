@@ -23,6 +23,9 @@ use crate::trace::EventKind;
 
 /// Maximum size of the unique number with which each generated test value begins, in bytes.
 const OPERATION_NUMBER_BYTES_MAX: usize = 32;
+/// Most padding in a test value. The value must fit well into the send queue of a network link,
+/// which some builds make very small.
+const PADDING_BYTES_MAX: usize = LINK_BYTES_MAX / 2;
 /// Nodes send values to their peers unasked only up to a size limit. A large test value exceeds
 /// that limit by at most this many bytes.
 const LARGE_VALUE_EXCESS_BYTES_MAX: u64 = 20_000;
@@ -96,7 +99,7 @@ impl ReplicaRequest {
             return Self::Delete { key };
         }
         let ttl = random_ttl(plan, rng);
-        let padding_bytes = limit_to_send_queue(random_padding_bytes(plan, rng));
+        let padding_bytes = random_padding_bytes(plan, rng).min(PADDING_BYTES_MAX);
         Self::Put { key, value: unique_value(operation_number, padding_bytes), ttl }
     }
 }
@@ -112,13 +115,12 @@ fn random_ttl(plan: &Plan, rng: &mut Rng) -> Option<Ttl> {
 
 /// Picks a random number of padding bytes for a test value. Most values get no padding.
 fn random_padding_bytes(plan: &Plan, rng: &mut Rng) -> usize {
+    let large_per_thousand = large_values_per_thousand(plan);
     match rng.below(1_000) {
-        // One value in a thousand is about as large as a value can be. Each value is an operation
-        // number followed by the padding, so we leave room for the number.
+        // Rarely, pad the value to the maximum size. The operation number takes up the rest.
         0 => VALUE_BYTES_MAX - OPERATION_NUMBER_BYTES_MAX,
-        // Nodes send new values to their peers unasked, but only up to a size limit. A few values
-        // exceed that limit by a random amount, so that peers have to request them.
-        roll if roll <= large_values_per_thousand(plan) => {
+        // Sometimes, make the value too large for gossip to push, so that peers must request it.
+        roll if roll <= large_per_thousand => {
             let excess_bytes = rng.below(LARGE_VALUE_EXCESS_BYTES_MAX);
             GOSSIP_PUSHED_BYTES_MAX + usize::try_from(excess_bytes).expect("fits in usize")
         }
@@ -134,11 +136,6 @@ const fn large_values_per_thousand(plan: &Plan) -> u64 {
     } else {
         LARGE_PER_THOUSAND
     }
-}
-
-fn limit_to_send_queue(padding_bytes: usize) -> usize {
-    // A value must fit well into the send queue of a link, which some builds make very small.
-    padding_bytes.min(LINK_BYTES_MAX / 2)
 }
 
 /// Returns true with the given probability, from 0 (never) to 100 (always).

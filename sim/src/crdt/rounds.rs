@@ -82,7 +82,7 @@ impl RoundTime {
 
     /// Returns the length of a round in milliseconds. The network partitions change after each
     /// round.
-    pub const fn round_ms(self) -> u64 {
+    pub const fn round_duration_ms(self) -> u64 {
         self.slots_per_round * (SLOT_US / 1_000)
     }
 }

@@ -25,7 +25,7 @@ const SCRIPT_PER_MILLION: u32 = 500_000;
 /// Number of rounds for which some nodes remain unaware that a member was removed.
 ///
 /// A round is the few seconds between two changes of the network partitions.
-const LATE_MEMBER_LIST_ROUNDS: u64 = 2;
+const NOTIFICATION_DELAY_ROUNDS: u64 = 2;
 /// Possible downtimes of a restarting member, in milliseconds.
 const DOWNTIMES_MS: [u64; 3] = [20, 50, OVERLAPPING_DOWNTIME_MS];
 /// Downtime in milliseconds that is long enough for several nodes to be down at the same time.
@@ -147,25 +147,23 @@ impl Script {
 
     /// Returns the fault that this predefined sequence injects at `time`, if any.
     pub fn fault_at(&self, time: RoundTime, rng: &mut Rng) -> Option<Fault> {
-        // This script is a predefined sequence of faults. It consists of rounds of a few seconds,
-        // and names the affected members by placeholders (roles).
+        // The script plans its faults in rounds of a few seconds.
         let round = self.round_at(time)?;
-        let round_ms = time.round_ms();
+        let duration_ms = time.round_duration_ms();
 
-        // A round is divided into time slots, each with at most one fault:
-        //
-        // | isolation | message replay | restart | restart | ... | removal (in the middle) | ... |
+        // A round is divided into time slots, each with at most one fault.
         let removal_slot = time.slots_per_round / 2;
         match time.slot {
-            ISOLATION_SLOT => Some(self.isolation_fault(round.isolated, round_ms)),
+            ISOLATION_SLOT => Some(self.isolation_fault(round.isolated, duration_ms)),
             MESSAGE_REPLAY_SLOT => {
-                round.sender_to_replay.map(|sender| self.message_replay_fault(sender, round_ms))
+                round.sender_to_replay.map(|sender| self.message_replay_fault(sender, duration_ms))
             }
             slot if slot == removal_slot => {
-                round.removal.as_ref().map(|removal| self.removal_fault(removal, round_ms))
+                round.removal.as_ref().map(|removal| self.removal_fault(removal, duration_ms))
             }
             slot => {
-                round.member_restarting_in(slot).map(|role| self.restart_fault(role, round, rng))
+                let host_index = self.host_with_role(round.member_restarting_in(slot)?);
+                Some(restart_fault(host_index, round, rng))
             }
         }
     }
@@ -199,38 +197,30 @@ impl Script {
     }
 
     /// Returns a fault that removes a member. Some nodes learn of the removal only much later.
-    fn removal_fault(&self, removal: &Removal, round_ms: u64) -> Fault {
-        // `removal` names members by placeholders (roles), such as "member A". Look up the real
-        // hosts: the one to remove, and the ones that learn of the removal at once.
+    fn removal_fault(&self, removal: &Removal, round_duration_ms: u64) -> Fault {
         let removed_host = self.host_with_role(removal.removed);
         let hosts_informed_at_once: NodeSet =
             removal.informed_at_once.iter().map(|role| self.host_with_role(*role)).collect();
 
-        // All other hosts learn of the removal when the fault ends. Until then, the hosts disagree
-        // about who is a member.
-        let fault_duration_ms = LATE_MEMBER_LIST_ROUNDS * round_ms;
+        // The other hosts learn of the removal only when the fault ends.
+        let notification_delay_ms = NOTIFICATION_DELAY_ROUNDS * round_duration_ms;
         Fault::new(FaultKind::Remove)
             .at(removed_host)
             .with_informed_nodes(hosts_informed_at_once.bits)
-            .lasting(fault_duration_ms)
+            .lasting(notification_delay_ms)
     }
+}
 
-    /// Returns a fault that restarts one member. `role` selects the member.
-    fn restart_fault(&self, role: Role, round: &ScriptedRound, rng: &mut Rng) -> Fault {
-        // If several members restart in this round, all must be down before the first one returns.
-        let must_overlap = round.restarting.len() > 1;
-        let down_ms = if must_overlap { OVERLAPPING_DOWNTIME_MS } else { rng.pick(&DOWNTIMES_MS) };
+fn restart_fault(host_index: u8, round: &ScriptedRound, rng: &mut Rng) -> Fault {
+    // If several members restart, they stay down long enough to be down at the same time.
+    let must_overlap = round.restarting.len() > 1;
+    let down_ms = if must_overlap { OVERLAPPING_DOWNTIME_MS } else { rng.pick(&DOWNTIMES_MS) };
 
-        // Pick the kind of restart, and a seed that decides which unsynced data survives the crash.
-        // `role` is a placeholder for the member, so we look up the real host.
-        let kind = rng.pick(&RESTART_KINDS);
-        let host_index = self.host_with_role(role);
-        let restart = Fault::new(kind).at(host_index).with_crash_seed(rng.next()).lasting(down_ms);
+    let kind = rng.pick(&RESTART_KINDS);
+    let restart = Fault::new(kind).at(host_index).with_crash_seed(rng.next()).lasting(down_ms);
 
-        // A node that loses its disk in a restart sometimes gets a new member id. We rule that out,
-        // because later faults in this sequence may be aimed at the same member.
-        with_same_member_id(restart)
-    }
+    // Later faults may target this member, so it must keep its id even if it loses its disk.
+    with_same_member_id(restart)
 }
 
 fn shuffle(host_indexes: &BTreeSet<u8>, rng: &mut Rng) -> Vec<u8> {

@@ -48,7 +48,7 @@ const LATE_MESSAGES_MS_MIN: u64 = 300;
 /// Chance per million that the simulator adds or removes a member. It decides every few seconds.
 const MEMBERSHIP_CHANGE_PER_MILLION: u32 = 250_000;
 /// Chance per million that a membership change removes a member instead of adding one.
-const REMOVAL_PER_MILLION: u32 = 500_000;
+const REMOVAL_SHARE_PER_MILLION: u32 = 500_000;
 /// Value mixed into the random seed when we pick a predefined sequence of faults (a script).
 ///
 /// It makes this choice independent of other random choices.
@@ -66,10 +66,9 @@ impl CrdtWorld {
         &mut self,
         time_slot_id: SlotId,
     ) -> Option<Fault> {
-        // In this kind of run, the network alternates between being connected and being
-        // partitioned. Each time that it becomes partitioned, we decide whether the coming faults
-        // are random or follow a script (a predefined sequence of faults).
-        let time = self.current_round_and_slot();
+        // Each time that the network becomes partitioned, decide whether the coming faults follow a
+        // predefined script or are random.
+        let time = RoundTime::new(&self.run.plan, self.run.slots);
         if time.is_start_of_partitions() {
             self.fault_script = self.draw_script(time);
         }
@@ -82,14 +81,7 @@ impl CrdtWorld {
             member_hosts: &self.member_hosts,
             host_count: self.hosts.count(),
         };
-
-        // Draw the fault, if any, that begins in the current time slot.
         self.run.choices.choose_fault(time_slot_id, |rng| chooser.draw(rng))
-    }
-
-    /// Returns the current simulated time, counted in rounds of a few seconds and slots of 100 ms.
-    fn current_round_and_slot(&self) -> RoundTime {
-        RoundTime::new(&self.run.plan, self.run.slots)
     }
 
     /// Picks a predefined sequence of faults that begins at `start`, or None to use random faults.
@@ -123,23 +115,17 @@ impl FaultChooser<'_> {
     /// A round lasts a few seconds. It may bring a partition, a restart, delayed messages and a
     /// membership change.
     fn draw_round_fault(&self, rng: &mut Rng) -> Option<Fault> {
-        // The network is either connected or partitioned for a whole round, which lasts a few
-        // seconds. While it is partitioned, a script (a predefined sequence of faults) may dictate
-        // the faults.
+        // While the network is partitioned, a predefined script may dictate the faults.
         let is_partitioned = self.time.is_in_partitioned_round();
         if is_partitioned && let Some(script) = self.script {
             return script.fault_at(self.time, rng);
         }
 
-        // While the network is connected, we prepare for the next script, which needs a minimum
-        // number of members. If there are too few, we add one in the time slot that is set aside
-        // for membership changes.
+        // While the network is connected, add a member if the next script would have too few.
         let has_too_few_members = self.member_hosts.len() < SCRIPT_MEMBERS_MIN;
         if !is_partitioned && has_too_few_members && self.time.slot == MEMBERSHIP_CHANGE_SLOT {
             return self.draw_addition(rng);
         }
-
-        // Otherwise, the fault is random.
         self.draw_fault_for_current_slot(rng)
     }
 
@@ -147,8 +133,7 @@ impl FaultChooser<'_> {
         let members: Vec<_> = self.member_hosts.iter().copied().collect();
         let random_member = rng.pick(&members);
 
-        // Time is divided into rounds of a few seconds, and each round into short slots. Each of
-        // the first slots of a round is reserved for one kind of fault.
+        // Each kind of fault begins in its own short time slot.
         match self.time.slot {
             PARTITION_SLOT if self.time.is_in_partitioned_round() => {
                 let cut_links = links_to_cut(&members, self.time.round);
@@ -156,7 +141,7 @@ impl FaultChooser<'_> {
                 Some(partition.lasting(self.round_duration_ms))
             }
             RESTART_SLOT => self.draw_restart(&members, random_member, rng),
-            LATE_MESSAGES_SLOT => self.draw_late_messages(random_member, rng),
+            LATE_MESSAGES_SLOT => self.draw_message_delay(random_member, rng),
             MEMBERSHIP_CHANGE_SLOT => self.draw_membership_change(random_member, rng),
             _ => None,
         }
@@ -175,21 +160,16 @@ impl FaultChooser<'_> {
     /// Decides at random whether a member restarts now. Returns the fault that restarts it, or
     /// None.
     fn draw_restart(&self, members: &[u8], random_member: u8, rng: &mut Rng) -> Option<Fault> {
-        // Time is divided into rounds that repeat in a cycle. Each round of the cycle has its own
-        // chance of a restart.
+        // The chance of a restart depends on how long the network has been partitioned.
         let should_restart = rng.chance(RESTART_CHANCE_BY_ROUND[self.time.round_in_cycle()]);
         if !should_restart {
             return None;
         }
-
-        // Pick the kind of restart (for example with an empty disk), the downtime and the member.
-        // For the member, we reuse the caller's random number, because another draw would change
-        // what existing seeds do.
         let kind = rng.pick(&RESTART_KINDS);
         let down_ms = rng.pick(&DOWNTIMES_MS);
         let member = pick_member_to_restart(members, self.time.round, random_member)?;
 
-        // The crash seed decides the details of the crash, such as which unsynced data survives.
+        // The crash seed decides which unsynced data survives.
         let crash_seed = rng.next();
         Some(Fault::new(kind).at(member).with_crash_seed(crash_seed).lasting(down_ms))
     }
@@ -197,7 +177,7 @@ impl FaultChooser<'_> {
     /// Decides at random whether to delay a node's messages until their receivers restart.
     ///
     /// Returns the fault that delays the messages, or None.
-    fn draw_late_messages(&self, sender: u8, rng: &mut Rng) -> Option<Fault> {
+    fn draw_message_delay(&self, sender: u8, rng: &mut Rng) -> Option<Fault> {
         let should_delay = rng.chance(LATE_MESSAGES_PER_MILLION[self.time.round_in_cycle()]);
         if !should_delay {
             return None;
@@ -207,15 +187,13 @@ impl FaultChooser<'_> {
     }
 
     /// Decides at random whether to remove `member`, add a new member, or do neither.
-    ///
-    /// The simulator injects membership changes as faults, so the result is a `Fault`.
     fn draw_membership_change(&self, member: u8, rng: &mut Rng) -> Option<Fault> {
-        let should_change = rng.chance(MEMBERSHIP_CHANGE_PER_MILLION);
-        if !should_change {
+        // The simulator treats membership changes as faults, and injects them at random.
+        if !rng.chance(MEMBERSHIP_CHANGE_PER_MILLION) {
             return None;
         }
         let should_remove =
-            self.member_hosts.len() > MEMBERS_MIN && rng.chance(REMOVAL_PER_MILLION);
+            self.member_hosts.len() > MEMBERS_MIN && rng.chance(REMOVAL_SHARE_PER_MILLION);
         if should_remove {
             return Some(Fault::new(FaultKind::Remove).at(member));
         }
@@ -238,16 +216,14 @@ impl FaultChooser<'_> {
 /// Picks a member to restart, among those that can reach a peer both in this round and in the
 /// previous one.
 ///
-/// Returns None if there is no such member.
+/// Returns None if there is no such member. Draws no random number, so that existing seeds keep
+/// their faults.
 fn pick_member_to_restart(members: &[u8], round: usize, random_member: u8) -> Option<u8> {
-    // In each round, the partitions let a member reach only one other member, its partner. We
-    // restart a member that has just changed partners, to provoke this sequence: the member learns
-    // of a delete from its old partner, loses its memory in the restart, and then fetches the
-    // deleted value from its new partner.
+    // The network is split into pairs of partners. A member that restarts with a new partner can
+    // forget a delete and fetch the old value again, which is what we want to test.
     let candidates = members_with_new_partners(members, round);
 
-    // Any candidate will do. We choose between the first two by whether the index of a random
-    // member is even or odd.
+    // Choose one of the first two candidates, with `random_member` as the coin toss.
     let prefers_second = random_member % 2 == 1;
     match candidates[..] {
         [] => None,

@@ -60,14 +60,13 @@ impl CrdtWorld {
 
     /// Records a replica's request for missing writes, so that we can measure the test coverage.
     pub(super) fn record_exchange_request(&mut self, request: &Packet) {
-        // A replica fetches missing writes from a peer in an exchange: a numbered series of
-        // requests and responses. We remember the exchange's number, so that we notice if the
-        // replica starts over with a new exchange.
+        // In an exchange, a replica fetches missing writes from a peer. Remember the exchange's
+        // number, so that the simulator notices when the replica starts a new exchange.
         let requesting_host = &mut self.hosts[request.sender()];
         let counters = requesting_host.counters_mut(request.replica_kind());
         counters.exchange_number = request.header.exchange_number;
 
-        // The coverage report counts how often replicas compare key hashes to find what is missing.
+        // Count comparisons of key hashes for the test coverage report.
         if request.coverage_flags.requests_key_hashes {
             self.run.coverage.count_situation(Situation::KeyHashesCompared);
         }
@@ -77,36 +76,28 @@ impl CrdtWorld {
     ///
     /// `before` contains the replica's counters from before it handled the answer.
     pub(super) fn count_exchange_situations(&mut self, answer: &Packet, before: ReplicaCounters) {
-        // In an exchange, a replica copies the writes that it lacks from a peer. Compare its
-        // counters before and after one answer, and count rare cases for the coverage report.
+        // For the test coverage report, count what this answer has caused in its receiver.
         let after = self.hosts[answer.receiver()].observed.counters[answer.replica_kind()];
         let coverage = &mut self.run.coverage;
 
-        // A new replica joins (begins to serve clients) once it has copied enough data. There are
-        // two ways to get there.
+        // A replica joins by copying data from one joined peer, or else from all other members.
         let has_just_joined = after.has_joined && !before.has_joined;
         if has_just_joined && answer.coverage_flags.is_response_from_joined_replica {
-            // It joined through one peer, which was enough because that peer had already joined.
             coverage.count_situation(Situation::JoinedThroughOne);
         } else if has_just_joined {
-            // The peer had not joined yet, so the replica had to fetch from every other member.
             coverage.count_situation(Situation::JoinedWithEveryone);
         }
 
-        // The answer can show that the peer no longer keeps the tombstone of a deleted key. The
-        // replica then drops its own entry for that key too.
         let has_dropped_tombstone = after.dropped_tombstones > before.dropped_tombstones;
         if has_dropped_tombstone {
             coverage.count_situation(Situation::DroppedInExchange);
         }
 
-        // The answer can force the replica to start its exchange over. We don't count a joining
-        // replica: it may fetch from several peers in turn, so a new exchange is normal for it.
+        // A joining replica fetches from several peers in turn, which does not count as a restart.
         if before.has_joined && after.has_restarted_exchange_since(before) {
             coverage.count_situation(Situation::ExchangeBegunAnew);
         }
 
-        // The answer can contain an entry so large that peers send it only on request.
         if answer.coverage_flags.has_large_entry {
             coverage.count_situation(Situation::LargeValueFetched);
         }
@@ -121,25 +112,24 @@ impl CrdtWorld {
         changes: ReplicaChanges,
         status: &Status,
     ) {
-        // The coverage report counts the rare situations that the run has reached. We detect some
-        // of them by comparing the replica's counters with their values at the last check.
+        // For the test coverage report, count what has changed since the last check.
         let host = &mut self.hosts[host_index];
         let counters = host.counters_mut(replica_kind);
         let before = *counters;
         counters.update(status);
 
-        // One rare situation is the rejection of a write whose timestamp is too far in the future.
+        // The replica has refused a write whose timestamp is too far in the future.
         if counters.rejected_future_writes > before.rejected_future_writes {
             self.run.coverage.count_situation(Situation::FutureRefused);
         }
 
-        // Another is that the replica drops a tombstone that it no longer needs.
         if changes.has_dropped_tombstone {
-            self.count_collected_tombstone(host_index, status);
+            let member_list_epoch = status.epoch;
+            self.count_dropped_tombstone(host_index, member_list_epoch);
         }
     }
 
-    fn count_collected_tombstone(&mut self, host_index: u8, status: &Status) {
+    fn count_dropped_tombstone(&mut self, host_index: u8, member_list_epoch: u64) {
         // The replica has collected a tombstone as garbage, which we count for the coverage report.
         let coverage = &mut self.run.coverage;
         coverage.count_situation(Situation::Collected);
@@ -151,7 +141,7 @@ impl CrdtWorld {
         }
 
         // We also count it separately if the member list has changed, which raises its epoch.
-        let has_new_member_list = status.epoch > FIRST_MEMBER_LIST_EPOCH;
+        let has_new_member_list = member_list_epoch > FIRST_MEMBER_LIST_EPOCH;
         if has_new_member_list {
             coverage.count_situation(Situation::CollectedInNewList);
         }

@@ -14,7 +14,7 @@ use plimsoll::storage::{Batch, MemDisk, Recovered, Storage, StorageError};
 
 use super::disk::{crash_seed_of, encode_snapshot};
 use super::events::{Event, ProcessEvent};
-use super::host::{DiskQueue, HostDisk, ObservedNode};
+use super::host::{DiskQueue, ObservedNode};
 use super::metadata::ReplicaMetadata;
 use super::packet::address;
 use super::{CrdtWorld, PerReplica};
@@ -77,22 +77,22 @@ impl CrdtWorld {
             return Ok(());
         }
         host.start_count += 1;
-
-        // Take the simulated files out of the disk. The storage owns them while it is open.
         let mut files = host.disk.files.take().expect("a node that is down has no open storage");
 
-        // The disk may be full, and the simulator may inject a fault that makes a disk access fail.
+        // The disk may be full, or may fail at random.
         let capacity_bytes = if host.disk.is_full { Some(0) } else { None };
         files.set_capacity(capacity_bytes);
-        let fault = self.maybe_inject_start_fault(host_index, &mut files);
+        let injected_fault = self.maybe_inject_start_fault(host_index, &mut files);
 
-        // Open the storage. A failed open does not return the files, so we keep a copy.
+        // Opening consumes the files even if it fails, so we keep a copy for the next attempt.
         let files_before_open = files.clone();
         match Storage::open(files, self.run.plan.storage_options()) {
             Ok((storage, disk_contents)) => {
                 self.start_from_storage(host_index, storage, disk_contents)
             }
-            Err(error) => self.handle_open_error(host_index, &error, files_before_open, fault),
+            Err(error) => {
+                self.handle_open_error(host_index, &error, files_before_open, injected_fault)
+            }
         }
     }
 
@@ -122,17 +122,14 @@ impl CrdtWorld {
         files_before_open: MemDisk,
         injected_fault: Option<Fault>,
     ) -> Result<(), Violation> {
-        // Opening may fail with an IO error (`Disk`), on a full disk (`Full`), or because of an
-        // earlier disk error (`Failed`). Any other error means that the storage could not recover
-        // its own data after a crash, which is a bug.
+        // Only a broken or full disk may keep the storage from opening. Any other error is a bug.
         let is_disk_failed_or_full =
             matches!(error, StorageError::Disk(_) | StorageError::Full(_) | StorageError::Failed);
         if !is_disk_failed_or_full {
             return Err(disk_does_not_open(host_index, error));
         }
 
-        // The failed open may have left partial writes, which the next start must cope with. We
-        // reconstruct these files by repeating the failure on our copy from before the open.
+        // Retry later, with any partial writes that the failed open has left behind.
         let files = self.files_after_failed_open(files_before_open, injected_fault);
         self.retry_start(host_index, files);
         Ok(())
@@ -148,18 +145,16 @@ impl CrdtWorld {
 
     /// Schedules another attempt to start a node whose disk has failed or was full.
     fn retry_start(&mut self, host_index: u8, files: MemDisk) {
-        // The next attempt starts from the simulated files that the failed start has left behind.
         let host = &mut self.hosts[host_index];
         host.disk.files = Some(files);
 
-        // The coverage report counts starts that were refused because the disk was full.
+        // Count starts on a full disk for the test coverage report.
         if host.disk.is_full {
             self.run.coverage.count_situation(Situation::StartRefusedFull);
         }
 
-        // Cancel the node's scheduled events, which may include another start. Then try again
-        // later.
-        host.cancel_process_events();
+        // Cancel any start that is already scheduled, so that only our retry runs.
+        host.cancel_scheduled_events();
         self.schedule_start(host_index, START_RETRY_US);
         self.trace_failed_start(host_index);
     }
@@ -171,19 +166,15 @@ impl CrdtWorld {
         mut storage: Storage<MemDisk>,
         mut disk_contents: Recovered,
     ) -> Result<(), Violation> {
-        // Read the metadata and the log, and determine the source of the node's data: an intact,
-        // empty or failed disk, or a backup.
+        // Read what is on the disk, and determine whether the data is intact.
         let mut metadata = self.recover_metadata(host_index, &mut disk_contents)?;
         let mut log = self.recover_log(host_index, disk_contents)?;
         let source = self.determine_data_source(host_index, &metadata, &log);
-
-        // Move the state that we found in the log into the node's new replicas.
         let saved_state = log.saved_state.take();
         let replicas = self.create_replicas(host_index, &metadata, source, saved_state);
 
-        // Save the state with which the node starts. If the disk fails, the start has failed too:
-        // we discard whatever was not synced, and try again later.
-        if save_start_state(&mut storage, source, &replicas.durable, &mut log, &mut metadata)
+        // Save the metadata, and a new log if the data was not intact. If that fails, retry later.
+        if save_log_and_metadata(&mut storage, source, &replicas.durable, &mut log, &mut metadata)
             .is_err()
         {
             let mut files = storage.into_disk();
@@ -193,8 +184,12 @@ impl CrdtWorld {
         }
         self.record_data_source(host_index, source);
 
-        // Hand the open storage over to the host, and run the node.
-        self.hosts[host_index].disk.attach_storage(storage, metadata, &log);
+        // The start has succeeded, so any requested restore from a backup is done.
+        let disk = &mut self.hosts[host_index].disk;
+        disk.should_restore_backup = false;
+        disk.storage = Some(storage);
+        disk.metadata = metadata;
+        disk.log_index_offset = log.index_offset;
         self.start_process(host_index, replicas, log.last_index)
     }
 
@@ -212,8 +207,7 @@ impl CrdtWorld {
             metadata.member_list = self.member_list.clone();
         }
 
-        // To prove that the simulator finds bugs, a test build can switch on a deliberate one here.
-        // The bug replaces the member list with an outdated one.
+        // Some test builds corrupt the member list here, to prove that our checks notice.
         self.apply_deliberate_bug_if_active(host_index, &mut metadata);
         Ok(metadata)
     }
@@ -241,9 +235,8 @@ impl CrdtWorld {
         let mut state =
             self.decode_snapshot(&snapshot).map_err(|error| damaged_disk(host_index, &error))?;
 
-        // Each log entry holds one record, which is a numbered change to the replica. Record
-        // numbers start over after a data loss, but log indexes keep growing, so the two differ by
-        // an offset. If the snapshot ends with record 5 at index 105, the offset is 100.
+        // The replica numbers its changes (records) itself. Remember how far these numbers are from
+        // the log indexes, so that later appends continue at the right index.
         let last_record_number = state.last_record_number();
         let index_offset = snapshot_meta.index - last_record_number;
 
@@ -321,13 +314,10 @@ impl CrdtWorld {
         source: DataSource,
         state_on_disk: Option<SavedState>,
     ) -> Replica {
-        // An incarnation is one life of a replica, between two losses of data. The state on disk
-        // tells us which incarnation has just ended.
+        // A replica gets a new incarnation number whenever it may have lost data.
         let last_incarnation =
             state_on_disk.as_ref().map_or(NO_INCARNATION, |state| state.author().incarnation);
 
-        // If the node is restored from a backup, we start from the backup instead of the state on
-        // disk.
         let saved_state = if source == DataSource::Backup {
             let backup = self.hosts[host_index].disk.backup.as_ref();
             backup.and_then(|bytes| self.decode_snapshot(bytes).ok())
@@ -335,8 +325,8 @@ impl CrdtWorld {
             state_on_disk
         };
 
-        // `begin` reuses the saved state only if it is from the last incarnation. An older backup
-        // could bring back values that were deleted long ago.
+        // `begin` ignores a backup from before `last_incarnation`, because it could bring back
+        // deleted values.
         Replica::begin(options, saved_state, last_incarnation)
     }
 
@@ -350,12 +340,10 @@ impl CrdtWorld {
         let plan = &self.run.plan;
         StartOptions {
             member: host.member_id(),
-            // A restart counter, which lets peers tell this process from the node's earlier
-            // processes.
+            // Peers tell the restarts of a node apart by this number.
             number: host.start_count,
             members: metadata.member_list.clone(),
-            // Earlier processes may have used any timestamp below the saved limit. The replica
-            // resumes at the limit, and so never repeats a timestamp.
+            // Earlier processes may have used any timestamp below this limit.
             reserved: metadata.timestamp_limit,
             is_durable: replica_kind == ReplicaKind::Durable,
             options: Options {
@@ -368,23 +356,19 @@ impl CrdtWorld {
 
     /// Counts where a starting node got its data from, and records any loss of data.
     fn record_data_source(&mut self, host_index: u8, source: DataSource) {
-        // The coverage report counts how often a durable replica starts from each source of data.
+        // Count the source for the test coverage report.
         match source {
             DataSource::IntactDisk => self.run.coverage.count_situation(Situation::ReplicaResumed),
-            // A backup is an old snapshot. Restoring it discards all newer writes, even
-            // acknowledged ones, so the checkers must no longer expect the durable replica to have
-            // them.
+            // A backup lacks the newer writes, so our checks must no longer expect them.
             DataSource::Backup => {
                 self.run.coverage.count_situation(Situation::StartedFromOldSnapshot);
                 self.record_data_loss(host_index, ReplicaKind::Durable);
             }
-            // The disk had rejected an operation, but it has kept everything that was synced
-            // before. Writes are acknowledged only after their sync, so no acknowledged write is
-            // lost.
+            // A failed disk keeps its synced data, so nothing acknowledged is lost.
             DataSource::FailedDisk => {
                 self.run.coverage.count_situation(Situation::StartedFromFailedDisk);
             }
-            // The disk is new, or its loss was already recorded when it was erased.
+            // The disk is new, or its loss was recorded when it was erased.
             DataSource::EmptyDisk => {}
         }
     }
@@ -398,25 +382,23 @@ impl CrdtWorld {
         replicas: PerReplica<Replica>,
         last_log_index: u64,
     ) -> Result<(), Violation> {
-        // Reset the host's state, which still belongs to the previous process.
+        // Forget everything about the previous process.
         let host = &mut self.hosts[host_index];
-        host.cancel_process_events();
+        host.cancel_scheduled_events();
         host.disk.queue = DiskQueue::default();
         host.observed = ObservedNode::default();
         host.next_tick.due_us = None;
 
-        // Create the node. Its random seed is derived from the id of this start, so that each
-        // restart behaves differently, but a replay of the run behaves the same.
+        // Give each start its own reproducible random seed.
         let start_id = self.current_start_id(host_index);
         let node_seed = self.run.rng_for(start_id).next();
         self.hosts[host_index].node = Some(self.create_node(host_index, replicas, node_seed));
         self.trace_start(host_index, node_seed, last_log_index);
 
-        // Old messages may still be in the network. We deliver some now, to test that they don't
-        // confuse the new process. The node's seed also determines which ones arrive.
+        // Release messages that a fault has held back, to test that they do no harm now.
         self.release_messages_after_restart(host_index, node_seed);
 
-        // The member list may have changed while the node was down, so we send it the newest list.
+        // The member list may have changed while the node was down.
         self.schedule_delivery_of_newest_member_list(host_index, start_id);
         self.handle_node_outputs(host_index)
     }
@@ -446,41 +428,20 @@ impl CrdtWorld {
         let now = self.read_clock(host_index);
         let host = &self.hosts[host_index];
 
-        // A node can publish metadata about itself to its peers, but simulated nodes have none.
+        // Simulated nodes publish no metadata to their peers.
         let published_metadata = Bytes::new();
         let identity =
             Peer::new(host.member_id(), host.start_count, &address(host_index), published_metadata);
         let mut node = Node::new(identity, rng_seed);
 
-        // The node discovers its peers by contacting a list of addresses. We give it all hosts.
-        let contact_addresses = self.hosts.indexes().map(|index| address(index).into());
-        node.set_seeds(contact_addresses);
+        // The node discovers its peers through seed addresses. We give it those of all hosts.
+        let seed_addresses = self.hosts.indexes().map(|index| address(index).into());
+        node.set_seeds(seed_addresses);
 
-        // Start both replicas, and give the node the list of members that it has saved on disk.
         node.start(ReplicaKind::Volatile, replicas.volatile, now);
         node.start(ReplicaKind::Durable, replicas.durable, now);
-        let saved_member_list = &host.disk.metadata.member_list;
-        node.set_list(saved_member_list, now);
+        node.set_list(&host.disk.metadata.member_list, now);
         node
-    }
-}
-
-impl HostDisk {
-    /// Keeps the storage that a starting node has opened, along with its metadata and its log
-    /// offset.
-    fn attach_storage(
-        &mut self,
-        storage: Storage<MemDisk>,
-        metadata: ReplicaMetadata,
-        log: &ReplicaLog,
-    ) {
-        self.storage = Some(storage);
-        self.metadata = metadata;
-        self.log_index_offset = log.index_offset;
-
-        // A request to restore a backup applies only once, and the caller has already carried it
-        // out.
-        self.should_restore_backup = false;
     }
 }
 
@@ -512,18 +473,18 @@ fn damaged_disk(host_index: u8, error: &dyn Display) -> Violation {
 ///
 /// In that case, this function also adjusts the index offset in `log`, and clears the disk failure
 /// flag in `metadata`.
-fn save_start_state(
+fn save_log_and_metadata(
     storage: &mut Storage<MemDisk>,
     source: DataSource,
-    durable_replica: &Replica,
+    replica: &Replica,
     log: &mut ReplicaLog,
     metadata: &mut ReplicaMetadata,
 ) -> Result<(), StorageError> {
-    // Only a replica with an intact disk continues its old log. Any other begins a new log.
+    // A replica that may have lost data begins a new log.
     if source != DataSource::IntactDisk {
-        replace_log(storage, durable_replica, log)?;
+        replace_log(storage, replica, log)?;
 
-        // An earlier disk failure could only affect the old log, so we clear the flag.
+        // An earlier disk failure affects only the old log.
         metadata.had_disk_failure = false;
     }
     metadata.save(storage)
@@ -535,17 +496,12 @@ fn replace_log(
     replica: &Replica,
     log: &mut ReplicaLog,
 ) -> Result<(), StorageError> {
-    // The replica starts over, and numbers its changes from the beginning again. Log indexes must
-    // never go back, so we add an offset to these numbers that takes them past the end of the old
-    // log.
+    // Log indexes must never go back, so the new log starts after the end of the old one.
     log.index_offset = log.last_index + 1;
-
-    // The new log begins with a snapshot of the replica.
     let (meta, bytes) = encode_snapshot(replica, log.index_offset);
     storage.save_snapshot(meta, &bytes)?;
 
-    // Write a batch that resets the log. It drops all entries, and makes the log continue directly
-    // after the snapshot's position.
+    // Drop all entries, and continue the log right after the snapshot.
     let snapshot_position = (meta.index, meta.term);
     storage.write(&Batch { reset: Some(snapshot_position), ..Batch::default() })?;
     storage.sync()?;

@@ -119,18 +119,14 @@ impl CrdtWorld {
         replica_kind: ReplicaKind,
         written: &WriteResult,
     ) {
-        // A write has a timestamp and a unique id, which CRDTs call a dot. The trace shows the
-        // wall-clock part of the timestamp, and the id's counter, which numbers the writes of one
-        // replica.
-        let WriteResult { stamp: timestamp, dot: write_id, .. } = *written;
-        let UnixMillis(wall_clock_ms) = timestamp.time.wall;
+        let UnixMillis(wall_clock_ms) = written.stamp.time.wall;
+        let write_id = written.dot;
 
         // The trace uses the `Put` event for every write, even a delete.
         let is_durable = replica_kind == ReplicaKind::Durable;
         let event = EventKind::Put { is_durable, wall: wall_clock_ms, counter: write_id.counter };
 
-        // The run hashes its events, to check that a rerun with the same seed is identical. The
-        // hash takes one number for each event, so we combine our two numbers.
+        // Hash both numbers, so that we can compare two runs with the same seed.
         let hash_input = wall_clock_ms ^ write_id.counter;
         self.trace_on_host(host_index, event, hash_input);
     }

@@ -40,12 +40,14 @@ impl AcceptedWrite {
         write_result: &WriteResult,
         timeout_at_ms: u64,
     ) -> Self {
-        // Collect what we need to acknowledge a client's write later, unless it times out first.
-        // The replica has given the write a timestamp and a unique id, which CRDTs call a dot. A
-        // write that goes to disk also has a log record.
-        let WriteResult { stamp: timestamp, dot: id, record: log_record_number, .. } =
-            *write_result;
-        Self { operation, key: key.clone(), timestamp, id, log_record_number, timeout_at_ms }
+        Self {
+            operation,
+            key: key.clone(),
+            timestamp: write_result.stamp,
+            id: write_result.dot,
+            log_record_number: write_result.record,
+            timeout_at_ms,
+        }
     }
 }
 
@@ -58,6 +60,7 @@ impl CrdtWorld {
         key: &QualifiedKey,
         change: Change,
     ) -> Result<WriteDecision, Violation> {
+        // Execute a simulated client's write on the node.
         let replica_kind = operation.replica_kind;
         let now = self.read_clock(host_index);
         let node = self.hosts[host_index].running_node_mut();
@@ -74,14 +77,13 @@ impl CrdtWorld {
         };
         self.record_write(host_index, replica_kind, key, &change, &write_result)?;
 
-        // Acknowledge the write to the client. A write that goes to disk must be synced first, and
-        // times out if the sync takes too long.
+        // A write that waits too long for the disk times out.
         let timeout_at_ms = now.monotonic_ms + self.operation_timeout_ms();
         let write = AcceptedWrite::new(operation, key, &write_result, timeout_at_ms);
         self.acknowledge_when_durable(host_index, write)?;
 
-        // Finally, check that the value expires at the right time: the current time plus its TTL.
-        // If a clock seems wrong, the node may use a different time, so we skip the check.
+        // The value must expire at the current time plus its TTL. We can check that only if the
+        // node trusts its clock.
         if let Change::Put { ttl, .. } = change
             && self.trusts_own_clock(host_index)
         {
@@ -117,17 +119,14 @@ impl CrdtWorld {
         host_index: u8,
         write: AcceptedWrite,
     ) -> Result<(), Violation> {
-        // A write has a log record only if its replica stores data on disk. We keep such a write
-        // pending until the disk has synced the record. Handling the node's outputs queues the
-        // record for the disk.
+        // A write with a log record stays pending until the disk has synced the record.
         let must_wait_for_disk = write.log_record_number.is_some();
         if must_wait_for_disk {
             self.hosts[host_index].pending_writes.insert(write.operation.number, write);
             return self.handle_node_outputs(host_index);
         }
 
-        // Any other write lives only in memory. Send the node's messages, and acknowledge the write
-        // at once.
+        // Any other write lives only in memory, so we acknowledge it at once.
         self.handle_node_outputs(host_index)?;
         self.acknowledge(host_index, &write)
     }
@@ -151,14 +150,12 @@ impl CrdtWorld {
 
     /// Reports the success of a write to its client.
     fn acknowledge(&mut self, host_index: u8, write: &AcceptedWrite) -> Result<(), Violation> {
-        // The response is simulated: we add it to the trace, and mark the client's operation as
-        // finished.
+        // Report success to the simulated client.
         let operation = write.operation;
         self.trace_acknowledgement(host_index, operation);
         self.clients.finish(operation.number);
 
-        // The client now relies on the write. Check that the replica has it, and mark it as
-        // acknowledged, so that later checks expect the replica to keep it.
+        // From now on, the replica must keep the write.
         let write_checker = &mut self.write_checkers[operation.replica_kind];
         write_checker.mark_acknowledged_and_check_kept(host_index, write.id)?;
 
@@ -176,15 +173,18 @@ impl CrdtWorld {
 
     /// Gives up on writes that have waited too long for the disk. Their outcome is unknown.
     pub(super) fn time_out_pending_writes(&mut self, host_index: u8) {
-        // Once all faults are healed, no write times out: each must become durable.
+        // Once the simulator stops injecting faults, every write must complete, so none times out.
         if self.have_faults_ended() {
             return;
         }
         let host = &mut self.hosts[host_index];
         let now_ms = host.now(self.run.now_us).monotonic_ms;
-        let overdue = host.pending_writes.extract_if(.., |_, write| write.timeout_at_ms <= now_ms);
-        for (operation_number, _) in overdue {
-            self.clients.finish_with_unknown_outcome(operation_number);
-        }
+        host.pending_writes.retain(|operation_number, write| {
+            let is_overdue = write.timeout_at_ms <= now_ms;
+            if is_overdue {
+                self.clients.finish_with_unknown_outcome(*operation_number);
+            }
+            !is_overdue
+        });
     }
 }
