@@ -125,17 +125,14 @@ impl Bootstrap {
         random_cluster_id_and_epoch: (ClusterId, u64),
         peer_timeout_ms: u64,
     ) -> Self {
-        // The founders are the nodes that together form a new cluster. This node is one of them.
+        // Founders are the initial members of a new cluster.
         assert!((1..=RAFT_FOUNDERS_MAX).contains(&founder_count), "founder count is out of range");
 
-        // Two random numbers set the new cluster apart from all others. One is the cluster's id.
-        // The other, the epoch, becomes part of each key's version, so no two clusters issue the
-        // same version.
+        // The random id and epoch distinguish the new cluster from all others.
         let (cluster, epoch) = random_cluster_id_and_epoch;
         let settings = FounderSettings { founder_count, cluster, epoch };
 
-        // A founder still joins an existing cluster if it finds one first. So it starts out like a
-        // joining node, and also has the settings for a new cluster.
+        // Start out like a joining node, because we may still find an existing cluster.
         let joining_node = Self::joining(own_member, identity, peer_timeout_ms);
         Self { founder_settings: Some(settings), ..joining_node }
     }
@@ -260,9 +257,7 @@ impl Bootstrap {
     /// Returns how far this node has got in forming or finding a cluster.
     #[must_use]
     pub fn status(&self, now: Now) -> BootstrapStatus {
-        // Each founder (initial member) of a new cluster pledges itself to an agreement, which
-        // describes the cluster. If we haven't pledged yet, we join an existing cluster or wait for
-        // more founders.
+        // We haven't agreed to form a cluster yet: report an existing one, or that we're waiting.
         let Some(own_agreement) = self.identity.bootstrap_agreement() else {
             return match self.peers.existing_cluster(now) {
                 Some((cluster, member)) => BootstrapStatus::Join { cluster, via: member },
@@ -270,21 +265,19 @@ impl Bootstrap {
             };
         };
 
-        // If a peer has pledged itself to a different agreement, the founders are split. This is
-        // permanent, because a node never takes back its pledge.
+        // A peer has agreed to form a different cluster than we have.
         if self.peers.agreements().any(|agreement| agreement != own_agreement) {
             return BootstrapStatus::Split;
         }
 
-        // Otherwise, report how many founders have pledged themselves to our agreement so far.
+        // We have agreed ("pledged"). Report how many of the initial members have agreed so far.
         BootstrapStatus::Pledged { agreed: self.agreed_founder_count(own_agreement) }
     }
 
     /// Agrees to form a new cluster, if this node can do so now.
     fn agree_if_possible(&mut self, now: Now) {
-        // The nodes that form a new cluster must all accept the same agreement, which describes the
-        // cluster. We accept at most one, so that we can never end up in two clusters.
-        if self.has_accepted_agreement() {
+        // Agree to form at most one cluster, so that we never end up in two.
+        if self.has_agreed() {
             return;
         }
 
@@ -293,8 +286,7 @@ impl Bootstrap {
             return;
         }
 
-        // Accept a peer's agreement if there is one, and otherwise try to propose our own. It must
-        // survive a crash, so we save it to disk before any peer learns that we've accepted it.
+        // Agree to the cluster that a peer proposes, or else propose one. Saving makes it binding.
         let agreement = self.agreement_from_peers(now).or_else(|| self.propose_agreement(now));
         if let Some(agreement) = agreement {
             self.start_saving_agreement(agreement);
@@ -307,7 +299,7 @@ impl Bootstrap {
 
     /// Returns true if this node has agreed to form a new cluster, even if the agreement is not on
     /// disk yet.
-    fn has_accepted_agreement(&self) -> bool {
+    fn has_agreed(&self) -> bool {
         self.identity.bootstrap_agreement().is_some() || self.agreement_being_saved.is_some()
     }
 
@@ -355,15 +347,14 @@ impl Bootstrap {
         Some(BootstrapAgreement { cluster, epoch, at: start_time, founders })
     }
 
-    /// Returns the median wall clock time of the reachable founders, including this node. Founders
-    /// are the nodes that want to form a new cluster.
     fn median_founder_clock(&self, now: Now) -> UnixMillis {
+        // Collect the clocks of the founders, the nodes that form the new cluster. We are one.
         let mut clocks = vec![now.wall];
-        for ReceivedHello { hello, received_ms } in self.peers.recent_hellos(now) {
-            if hello.is_from_founder() {
-                // Add the time that has passed since the peer's clock reading arrived.
+        for ReceivedHello { hello: message, received_ms } in self.peers.recent_hellos(now) {
+            if message.is_from_founder() {
+                // The peer's clock has advanced since its message arrived.
                 let age_ms = now.monotonic_ms.saturating_sub(*received_ms);
-                clocks.push(hello.wall.after(age_ms));
+                clocks.push(message.wall.after(age_ms));
             }
         }
 
@@ -372,8 +363,9 @@ impl Bootstrap {
         clocks[(clocks.len() - 1) / 2]
     }
 
-    /// Returns the reachable nodes that want to form a new cluster. This node counts as reachable.
     fn reachable_founders(&self, now: Now) -> Vec<Member> {
+        // Founders are the nodes that want to form a new cluster. A peer counts as reachable if it
+        // has recently sent us a `Hello` message.
         let mut founders = Vec::new();
         for ReceivedHello { hello, .. } in self.peers.recent_hellos(now) {
             if hello.is_from_founder() {

@@ -94,18 +94,15 @@ impl ClientSession {
     }
 
     fn make_room_for_write(&mut self) -> Result<()> {
-        // To answer retries, the cluster stores the replies to our writes, up to a limit. We may
-        // retry a write while it's running, or after it has ended with an unknown outcome. We
-        // report only the oldest such write, so the cluster must store every reply from that write
-        // on.
+        // The cluster stores a limited number of replies: one for each of our writes, starting at
+        // the oldest write that we may still retry.
         while self.stored_reply_count() >= SESSION_REPLIES_MAX {
-            // If the oldest write is still running, we need its reply, so we reject the new write.
             let oldest = self.retryable_writes.first_entry().expect("a full session has a write");
             if *oldest.get() == WriteState::Running {
                 return Err(too_many_writes());
             }
 
-            // Otherwise, give up retrying the oldest write, so that the cluster can drop its reply.
+            // Give up retrying the oldest write, so that the stored replies start at a later one.
             oldest.remove();
         }
         Ok(())
@@ -174,9 +171,12 @@ fn too_many_writes() -> Error {
 mod tests {
     use super::*;
 
+    const FIRST_SESSION_ID: SessionId = SessionId { epoch: 1, index: 2 };
+    const SECOND_SESSION_ID: SessionId = SessionId { epoch: 1, index: 9 };
+
     fn open_session() -> ClientSession {
         let mut session = ClientSession::new();
-        session.mark_opened(SessionId { epoch: 1, index: 2 });
+        session.mark_opened(FIRST_SESSION_ID);
         session
     }
 
@@ -219,44 +219,39 @@ mod tests {
 
     #[test]
     fn full_session_gives_up_the_oldest_write_that_is_kept_for_retry() {
-        // Fill the session with running writes. One more write is rejected and has no effect.
-        let mut session = open_session();
-        let running: Vec<_> = (0..SESSION_REPLIES_MAX).map(|_| session.begin().unwrap()).collect();
-        let error = session.begin().unwrap_err();
+        // Begin as many writes as one client may have in flight. One more is rejected.
+        let mut client = open_session();
+        let writes: Vec<_> = (0..SESSION_REPLIES_MAX).map(|_| client.begin().unwrap()).collect();
+        let error = client.begin().unwrap_err();
         assert_eq!(error.kind(), ErrorKind::RateLimited);
         assert_eq!(error.outcome(), Some(Outcome::None), "the write must have had no effect");
 
-        // The oldest write stops running, say after a timeout. We don't know whether it took
-        // effect, so the session keeps it in case we want to retry it.
-        let oldest = running[0];
-        session.keep_for_retry(oldest);
+        // The oldest write times out, and the client keeps it for a retry.
+        let oldest = writes[0];
+        client.keep_for_retry(oldest);
 
-        // A new write now succeeds, because the session gives up retrying the oldest one.
-        let new_write = session.begin().unwrap();
-        let can_retry_oldest = session.stamp_for_retry(oldest).is_some();
-        assert!(!can_retry_oldest);
-
-        // Writes are numbered in sequence, and each one carries the number of the oldest write that
-        // we may still retry. That is now the second write.
+        // A new write now succeeds, but the oldest write can no longer be retried.
+        let new_write = client.begin().unwrap();
+        assert_eq!(seq_of_retry(&client, oldest), None);
         assert_eq!(lowest_retryable_seq(new_write), oldest.seq + 1);
     }
 
     #[test]
     fn write_of_an_expired_session_is_not_sent_again() {
-        // A stamp identifies a write by its session and by its number in this session.
-        let mut session = open_session();
-        let old_stamp = session.begin().unwrap();
-        session.mark_expired();
-        assert!(session.needs_opening());
+        // The client begins a write, and then its session expires.
+        let mut client = open_session();
+        let old_write = client.begin().unwrap();
+        client.mark_expired();
+        assert!(client.needs_opening());
 
         // The first write of a new session reuses the sequence number of the old write.
-        session.mark_opened(SessionId { epoch: 1, index: 9 });
-        let new_stamp = session.begin().unwrap();
-        assert_eq!(new_stamp.seq, old_stamp.seq);
+        client.mark_opened(SECOND_SESSION_ID);
+        let new_write = client.begin().unwrap();
+        assert_eq!(new_write.seq, old_write.seq);
 
         // The old write cannot be retried, and finishing it does not finish the new write.
-        assert_eq!(session.stamp_for_retry(old_stamp), None);
-        session.finish(old_stamp);
-        assert!(session.stamp_for_retry(new_stamp).is_some());
+        assert_eq!(seq_of_retry(&client, old_write), None);
+        client.finish(old_write);
+        assert!(seq_of_retry(&client, new_write).is_some());
     }
 }

@@ -132,12 +132,13 @@ fn median_of_agreeing_majority(
     voters: &Voters,
     max_difference_ms: u64,
 ) -> Option<UnixMillis> {
-    // Try each clock as the earliest one of a group of agreeing clocks.
+    // Group each clock with the later clocks that are at most `max_difference_ms` ahead of it.
     let mut largest_majority: &[VoterClock] = &[];
     for (start, earliest) in sorted_clocks.iter().enumerate() {
-        let time_limit = earliest.time.after(max_difference_ms);
-        let end = sorted_clocks.partition_point(|clock| clock.time <= time_limit);
-        let group = &sorted_clocks[start..end];
+        let latest_agreeing_time = earliest.time.after(max_difference_ms);
+        let is_agreeing = |clock: &&VoterClock| clock.time <= latest_agreeing_time;
+        let group_size = sorted_clocks[start..].iter().take_while(is_agreeing).count();
+        let group = &sorted_clocks[start..start + group_size];
         let group_members = group.iter().map(|clock| clock.voter).collect();
         if group.len() > largest_majority.len() && voters.has_quorum(&group_members) {
             largest_majority = group;
@@ -222,30 +223,27 @@ mod tests {
 
     #[test]
     fn clock_readings_advance_with_monotonic_time_and_expire() {
-        // We and one peer are the only voters, so there is an agreed time only if our two clocks
-        // are within 200 ms of each other. The agreed time is then the earlier of the two.
+        // With two voters, the agreed time is the earlier of their clocks, if the clocks are close.
         const OWN: RaftId = RaftId(1);
         const PEER: RaftId = RaftId(2);
         let voters = voters_with_ids(&[OWN.0, PEER.0]);
         let limits = ClockLimits { max_difference_ms: 200, max_reading_age_ms: 50 };
 
-        // At monotonic time 0, our own clock shows 400, and we learn that the peer's clock shows
-        // 500.
+        // The peer reports that its clock shows 500.
         let mut clocks = Clocks::default();
         clocks.record(PEER, UnixMillis(500), Now { monotonic_ms: 0, wall: UnixMillis(400) });
-        let agreed_time = |monotonic_ms, own_clock| {
-            clocks.agreed_time(&voters, OWN, limits, Now { monotonic_ms, wall: own_clock })
+        let agreed_time_after = |elapsed_ms, own_clock| {
+            let now = Now { monotonic_ms: elapsed_ms, wall: own_clock };
+            clocks.agreed_time(&voters, OWN, limits, now)
         };
 
-        // At monotonic time 30, we estimate the peer's clock at 530. Our own clock agrees with that
-        // if it shows 430, but not if it shows 300.
-        let own_clock_close = UnixMillis(430);
-        let own_clock_far = UnixMillis(300);
-        assert_eq!(agreed_time(30, own_clock_close), Some(own_clock_close));
-        assert_eq!(agreed_time(30, own_clock_far), None);
+        // After 30 ms, the peer's clock should show 530.
+        let close_clock = UnixMillis(530 - 100);
+        let distant_clock = UnixMillis(530 - 230);
+        assert_eq!(agreed_time_after(30, close_clock), Some(close_clock));
+        assert_eq!(agreed_time_after(30, distant_clock), None);
 
-        // At monotonic time 51, we'd estimate the peer's clock at 551, which is still within 200 ms
-        // of 430. But the peer's reading is now more than 50 ms old, and no longer counts.
-        assert_eq!(agreed_time(51, own_clock_close), None);
+        // Once the peer's reading is too old, it no longer counts.
+        assert_eq!(agreed_time_after(limits.max_reading_age_ms + 1, close_clock), None);
     }
 }

@@ -109,25 +109,20 @@ impl Identity {
     /// # Errors
     /// If the bytes are not a valid identity of this format version.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        // The string in each read describes the expected item, for the error message.
         let mut reader = Reader::new(bytes);
         if reader.byte("a format version")? != FORMAT_VERSION {
             return Err(reader.expected("an identity of this format version"));
         }
 
-        // Read the node's id, how often it has started, and its cluster if it has one.
-        let mut identity = Self::new(RaftId::read(&mut reader)?);
-        identity.start = reader.unsigned("a start number")?;
+        let id = RaftId::read(&mut reader)?;
+        let start_count = reader.unsigned("a start number")?;
         let cluster = reader.optional_with("a cluster", |reader| reader.fixed("a cluster id"))?;
-        identity.cluster = cluster.map(ClusterId);
 
-        // A node that is still forming a new cluster also stores what it has agreed with its peers.
-        let agreement = reader.optional_with("a bootstrap agreement", BootstrapAgreement::read)?;
-        if let Some(agreement) = agreement {
-            identity = identity.with_bootstrap_agreement(agreement);
-        }
-
+        // A node that is still forming a cluster also stores its pledge to be part of that cluster.
+        let pledge = reader.optional_with("a bootstrap agreement", BootstrapAgreement::read)?;
         reader.finish("the end of the identity")?;
-        Ok(identity)
+        Ok(Self { id, start: start_count, cluster: cluster.map(ClusterId), pledge })
     }
 }
 
@@ -149,19 +144,18 @@ impl BootstrapAgreement {
     }
 
     pub(super) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        // `fixed` reads a fixed-width integer, and `unsigned` reads a varint.
         let cluster = ClusterId(reader.fixed("a cluster id")?);
         let epoch = reader.fixed("an epoch")?;
         let start_time = UnixMillis(reader.unsigned("a start time")?);
 
-        // The minimum size of a member lets the reader reject a count that the input cannot hold.
+        // Read the founders, the initial members of the cluster.
         let count = reader.count(MEMBER_BYTES_MIN, "the number of founders")?;
         if count > RAFT_FOUNDERS_MAX {
             return Err(reader.expected("the number of founders"));
         }
-        let mut founders = Vec::with_capacity(count);
-        for _ in 0..count {
-            founders.push(read_member(reader)?);
-        }
+        let founders = (0..count).map(|_| read_member(reader)).collect::<Result<Vec<_>, _>>()?;
+
         // Nodes compare their lists of founders, so a list must be sorted and free of duplicates.
         if !founders.is_sorted_by(|one, next| one.id < next.id) {
             return Err(reader.expected("founders in order"));

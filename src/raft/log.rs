@@ -31,7 +31,7 @@ pub struct Log {
     /// Latest timestamp of the commands that compaction has removed from the log.
     last_compacted_timestamp: UnixMillis,
     /// Estimated memory that all entries in this log use, in bytes.
-    bytes: usize,
+    entry_bytes: usize,
     hard_state: HardState,
     configuration: ConfState,
     /// Snapshot for followers that need entries from before the start of the log.
@@ -59,12 +59,11 @@ impl Log {
             entries: VecDeque::new(),
             last_compacted_index: snapshot.index,
             last_compacted_term: snapshot.term,
-            // The log time is the latest timestamp of the commands that the snapshot covers.
             last_compacted_timestamp: snapshot.machine.log_time(),
-            bytes: 0,
-            // The node starts with the snapshot's term and commit index, and without a vote.
+            entry_bytes: 0,
             hard_state: snapshot.initial_hard_state(),
             configuration: snapshot.configuration.clone(),
+            // We have no encoded copy of the snapshot yet that we could send to followers.
             sendable_snapshot: None,
             follower_needs_snapshot: Cell::new(false),
         }
@@ -82,7 +81,8 @@ impl Log {
         let entries: Vec<_> = entries.map(from_stored).collect();
         log.append(&entries);
 
-        // After a crash, the disk can contain a snapshot that is newer than the hard state.
+        // Restore the saved term, vote and commit index (the "hard state"). After a crash, the
+        // snapshot may be ahead of the saved term and commit index. A snapshot contains no vote.
         log.hard_state = HardState {
             term: hard_state.term.max(snapshot.term),
             vote: hard_state.vote,
@@ -125,22 +125,22 @@ impl Log {
     /// Returns the size of the entries in bytes.
     #[must_use]
     pub const fn bytes(&self) -> usize {
-        self.bytes
+        self.entry_bytes
     }
 
     /// Returns the timestamp (*stamp*) of the newest command in the log, including compacted
     /// commands.
     #[must_use]
     pub fn newest_stamp(&self) -> UnixMillis {
-        // Search backwards for a command. We skip the entries that have no timestamp: membership
-        // changes, and the empty entry that each leader appends when it is elected.
+        // Find the newest entry with a timestamp ("stamp"). Only commands have one.
         for entry in self.entries.iter().rev() {
             if entry.entry_type == EntryType::EntryNormal
-                && let Some(timestamp) = LogEntry::peek_stamp(&entry.data)
+                && let Some(stamp) = LogEntry::peek_stamp(&entry.data)
             {
-                return timestamp;
+                return stamp;
             }
         }
+        // No command is left in the log, so use the newest one that compaction has removed.
         self.last_compacted_timestamp
     }
 
@@ -171,10 +171,10 @@ impl Log {
         // A new leader may overwrite uncommitted entries, so truncate the log first.
         while self.last_index() >= first.index {
             let replaced = self.entries.pop_back().expect("the log contains its last index");
-            self.bytes -= entry_bytes(&replaced);
+            self.entry_bytes -= entry_bytes(&replaced);
         }
         for entry in entries {
-            self.bytes += entry_bytes(entry);
+            self.entry_bytes += entry_bytes(entry);
             self.entries.push_back(entry.clone());
         }
     }
@@ -190,7 +190,7 @@ impl Log {
     pub(super) fn compact_up_to(&mut self, index: u64) {
         while self.first_index() <= index {
             let Some(entry) = self.entries.pop_front() else { return };
-            self.bytes -= entry_bytes(&entry);
+            self.entry_bytes -= entry_bytes(&entry);
             self.last_compacted_index = entry.index;
             self.last_compacted_term = entry.term;
 

@@ -44,9 +44,10 @@ impl Default for Options {
             election_ticks: 10,
             // Largest tolerated difference between the clocks of two members.
             clock_bound_ms: 10_000,
+            // Number of log entries between two snapshots.
             snapshot_threshold: 8_192,
             log_bytes_max: RAFT_LOG_BYTES_MAX,
-            // Largest snapshot that stays cached in memory.
+            // Largest snapshot to cache in memory, and size of the chunks in which we send one.
             snapshot_kept_bytes: RAFT_SNAPSHOT_KEPT_BYTES,
             chunk_bytes: RAFT_CHUNK_BYTES,
             // No preference for this node in elections.

@@ -66,9 +66,8 @@ impl Recovery {
 
 /// Creates a new cluster from the data of one surviving member, which becomes the only voter.
 ///
-/// `cluster` is the new cluster's id, and `epoch` is a number that goes into the versions of its
-/// keys. Both must be random, so that no former member or client mistakes the new cluster for the
-/// old one.
+/// `new_cluster` and `new_epoch` must be random, so that no former member or client mistakes the
+/// new cluster for the old one. The epoch goes into the versions of keys.
 ///
 /// # Errors
 /// Fails if the member's stored data is missing or unreadable.
@@ -76,26 +75,23 @@ pub fn force_new_cluster(
     identity: &Identity,
     own_member: Member,
     stored: Recovered,
-    cluster: ClusterId,
-    epoch: u64,
+    new_cluster: ClusterId,
+    new_epoch: u64,
 ) -> Result<Recovery, StartError> {
-    // The old cluster has lost its majority for good, and this member continues alone. We replay
-    // its uncommitted entries too, since the lost majority may have committed them.
+    // Replay the uncommitted entries too, since the lost majority may have committed them.
     let last_known_term = stored.hard_state.term;
     let old = replay_whole_log(stored)?;
 
-    // Each write gives its key a version, which consists of the epoch and a counter. The old
-    // cluster may have counted further than we know, so we switch to a new epoch to keep versions
-    // unique.
-    let machine = StateMachine::restore(old.machine.snapshot(), epoch).map_err(StartError::new)?;
+    // Key versions contain the epoch, so a new epoch keeps them distinct from the old cluster's.
+    let data = old.machine.snapshot();
+    let machine = StateMachine::restore(data, new_epoch).map_err(StartError::new)?;
 
-    // Storage identifies a snapshot by its index, and may already have a snapshot of the old
-    // cluster at `old.index`. The new cluster's snapshot takes the next index to be distinct.
+    // Storage identifies snapshots by index, and may already have one at `old.index`.
     let index = old.index + 1;
-    let state = SnapshotState::for_new_cluster(cluster, index, old.term, &[own_member], machine);
+    let voters = [own_member];
+    let state = SnapshotState::for_new_cluster(new_cluster, index, old.term, &voters, machine);
 
-    // A node's term must never decrease. The snapshot has the term of our last log entry, but we
-    // may have seen a later election, so we keep the higher of the two terms.
+    // Our term must never decrease, and we may have seen an election after our last log entry.
     let term = last_known_term.max(state.term);
     let hard_state = HardState { term, ..state.initial_hard_state() };
     Ok(Recovery::from_snapshot(&state, hard_state, identity))
@@ -117,11 +113,12 @@ fn replay_whole_log(recovered: Recovered) -> Result<SnapshotState, StartError> {
         state.index = entry.index;
         state.term = entry.term;
 
-        // The first entry of each leader is empty. Membership changes have another type.
+        // Apply only commands. Skip membership changes and empty (no-op) entries.
         let is_command = entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty();
         if is_command {
-            let entry = LogEntry::decode(entry.data).map_err(StartError::new)?;
-            state.machine.apply(state.index, entry.stamp, &entry.command);
+            let LogEntry { stamp: timestamp, command } =
+                LogEntry::decode(entry.data).map_err(StartError::new)?;
+            state.machine.apply(state.index, timestamp, &command);
         }
     }
     Ok(state)
@@ -138,19 +135,15 @@ pub fn load_single_node_state(
     identity: &Identity,
     recovered: Recovered,
 ) -> Result<Option<StateMachine>, StartError> {
-    // We can rebuild a cluster's state machine from one node's disk only if the cluster has no
-    // other member, which could have newer data. So we return None if the log mentions another
-    // member.
+    // Another member could have newer data than this node's disk, so give up if the log names one.
     if recovered.entries.iter().any(|entry| may_involve_other_members(entry, identity.id)) {
         return Ok(None);
     }
 
-    // Load the snapshot and apply the commands in the log. A single node is its own majority, so
-    // all of its entries count as committed.
+    // A single node is its own majority, so all of its entries count as committed.
     let state = replay_whole_log(recovered)?;
 
-    // The log has added no other member, but the cluster may have had others from the start. So we
-    // also check the member list, which `state` has taken over from the snapshot.
+    // Also give up if the snapshot from which the log starts lists another member.
     if !state.is_single_node_cluster_of(identity.id) {
         return Ok(None);
     }
@@ -162,12 +155,12 @@ pub fn load_single_node_state(
 /// Also returns true for a membership change that cannot be decoded.
 fn may_involve_other_members(entry: &StoredEntry, own_id: RaftId) -> bool {
     let entry = from_stored(entry.clone());
-    if entry.get_entry_type() == EntryType::EntryNormal {
+    let is_membership_change = entry.get_entry_type() != EntryType::EntryNormal;
+    if !is_membership_change {
         return false;
     }
     match decode_change(&entry) {
-        // One entry can add or remove several members.
-        Some(change) => change.changes.iter().any(|member| RaftId(member.node_id) != own_id),
+        Some(batch) => batch.changes.iter().any(|change| RaftId(change.node_id) != own_id),
         // An unreadable change could concern any member.
         None => true,
     }
@@ -175,9 +168,8 @@ fn may_involve_other_members(entry: &StoredEntry, own_id: RaftId) -> bool {
 
 /// Creates a new cluster from a backup, with this node as its only voter.
 ///
-/// `cluster` is the new cluster's id, and `epoch` is a number that goes into the versions of its
-/// keys. Both must be random. Restored keys keep their versions, and the new epoch ensures that new
-/// writes get different ones.
+/// `new_cluster` and `new_epoch` must be random. Restored keys keep their versions, and the new
+/// epoch ensures that new writes get different ones.
 ///
 /// # Errors
 /// Fails if the backup contains no readable state machine.
@@ -185,18 +177,16 @@ pub fn restore(
     identity: &Identity,
     own_member: Member,
     backup: Bytes,
-    cluster: ClusterId,
-    epoch: u64,
+    new_cluster: ClusterId,
+    new_epoch: u64,
 ) -> Result<Recovery, StartError> {
-    // Each write gives its key a version, which consists of the epoch and a counter. Say that the
-    // backup was taken at counter 5, and the old cluster went on to 9. We'll use 6-9 again, so we
-    // load the backup under a new epoch to keep the versions unique.
-    let machine = StateMachine::restore(backup, epoch).map_err(StartError::new)?;
+    // Key versions contain the epoch, so a new epoch keeps them distinct from the old cluster's.
+    let machine = StateMachine::restore(backup, new_epoch).map_err(StartError::new)?;
 
-    // Make this node the only member of a new cluster. A backup contains no Raft log, so the
-    // cluster starts at the first index and term.
+    // A backup contains no Raft log, so the new cluster starts at the first index and term.
     let voters = [own_member];
-    let state = SnapshotState::for_new_cluster(cluster, FIRST_INDEX, FIRST_TERM, &voters, machine);
+    let state =
+        SnapshotState::for_new_cluster(new_cluster, FIRST_INDEX, FIRST_TERM, &voters, machine);
     Ok(Recovery::from_snapshot(&state, state.initial_hard_state(), identity))
 }
 
@@ -217,16 +207,12 @@ mod tests {
     use crate::clock::UnixMillis;
     use crate::raft::state::first_snapshot;
 
-    /// Returns a log entry that adds or updates a voter.
-    fn add_voter_entry(RaftId(node_id): RaftId) -> StoredEntry {
-        // In raft-rs, a membership change (`ConfChangeV2`) is a list of changes to single nodes.
-        // Ours has just one: `AddNode`, which makes the node a voter.
+    fn entry_that_adds_voter(RaftId(node_id): RaftId) -> StoredEntry {
         let change_type = ConfChangeType::AddNode;
         let add_voter = ConfChangeSingle { change_type, node_id, ..ConfChangeSingle::default() };
         let change = ConfChangeV2 { changes: vec![add_voter].into(), ..ConfChangeV2::default() };
 
-        // A new cluster starts from a snapshot at `FIRST_INDEX` and `FIRST_TERM`. It then elects a
-        // leader for the next term, and that leader appends our entry at the next index.
+        // Place the entry directly after a new cluster's first snapshot.
         StoredEntry {
             index: FIRST_INDEX + 1,
             term: FIRST_TERM + 1,
@@ -237,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn single_node_state_loads_only_without_other_members() {
+    fn state_is_rebuilt_from_one_disk_only_without_other_members() {
         // Start with the snapshot of a cluster in which this node is the only member.
         let cluster = ClusterId(7);
         let epoch = 8;
@@ -246,8 +232,8 @@ mod tests {
         let identity = Identity::new(own_id).as_member_of(cluster);
         let snapshot = first_snapshot(cluster, epoch, UnixMillis(0), &[own_member]);
 
-        // Tries to load the state from a disk with that snapshot and one log entry after it.
-        let loads_with = |log_entry| {
+        // Tries to rebuild the state machine from that snapshot and one log entry after it.
+        let can_rebuild_with = |log_entry| {
             let recovered = Recovered {
                 snapshot: Some(snapshot.clone()),
                 entries: vec![log_entry],
@@ -257,9 +243,9 @@ mod tests {
         };
 
         // Adding this node again only updates its address, so it stays the only member.
-        assert!(loads_with(add_voter_entry(own_id)));
+        assert!(can_rebuild_with(entry_that_adds_voter(own_id)));
 
-        // A second member could have newer data, so this node's disk alone is not enough.
-        assert!(!loads_with(add_voter_entry(RaftId(2))));
+        // A second member could have newer data than this node.
+        assert!(!can_rebuild_with(entry_that_adds_voter(RaftId(2))));
     }
 }

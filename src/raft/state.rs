@@ -71,11 +71,13 @@ impl SnapshotState {
         let mut writer = Writer::new();
         writer.raw(MAGIC);
         writer.byte(FORMAT_VERSION);
+        // `fixed` writes a fixed-width integer, and `unsigned` writes a varint.
         writer.fixed(self.cluster.0);
         writer.unsigned(self.index);
         writer.unsigned(self.term);
 
-        // Include the outgoing voters, so that a restored node can complete a joint consensus.
+        // Write the members' roles. A membership change in progress also has old voters, future
+        // learners, and a flag for whether it completes automatically.
         let configuration = &self.configuration;
         for ids in [
             &configuration.voters,
@@ -125,8 +127,11 @@ impl SnapshotState {
         voters: &[Member],
         machine: StateMachine,
     ) -> Self {
+        // A new cluster starts from a snapshot, and its log continues after `index` and `term`.
         let members: BTreeMap<_, _> =
             voters.iter().map(|voter| (voter.id, voter.clone())).collect();
+
+        // The raft-rs configuration lists only the ids of the members.
         let voter_ids = members.keys().map(|RaftId(id)| *id).collect();
         let configuration = ConfState { voters: voter_ids, ..ConfState::default() };
         Self { cluster, index, term, configuration, members, members_changed_at: index, machine }
@@ -134,8 +139,7 @@ impl SnapshotState {
 
     /// Returns the empty state of a node that has not been added to the cluster yet.
     pub fn before_joining(cluster: ClusterId) -> Self {
-        // The leader will replace this state with a snapshot. Until then, we don't know the
-        // cluster's epoch (a random number in the versions of its keys), so we use a placeholder.
+        // All values but `cluster` are placeholders, until the leader sends us a snapshot.
         let placeholder_epoch = 0;
         Self {
             cluster,
@@ -186,6 +190,7 @@ pub fn first_snapshot(
 ) -> (SnapshotMeta, Bytes) {
     assert!(!founders.is_empty(), "a cluster needs at least one founding member");
 
+    // The state machine's clock ("log time") starts at `start_time`. The epoch is its random id.
     let empty_machine = StateMachine::with_log_time(epoch, start_time);
     let state =
         SnapshotState::for_new_cluster(cluster, FIRST_INDEX, FIRST_TERM, founders, empty_machine);

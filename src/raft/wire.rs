@@ -95,6 +95,7 @@ impl Envelope {
     /// # Errors
     /// Fails if the bytes are not a valid message in the supported format version.
     pub fn decode(bytes: Bytes) -> Decoded<Self> {
+        // The string in each read describes the expected item, for the error message.
         let mut reader = Reader::new(bytes);
         if reader.byte("a format version")? != FORMAT_VERSION {
             return Err(reader.expected("an envelope of this format version"));
@@ -102,10 +103,10 @@ impl Envelope {
         let cluster = ClusterId(reader.fixed("a cluster id")?);
         let from = RaftId::read(&mut reader)?;
         let to = RaftId::read(&mut reader)?;
-        let wall = UnixMillis(reader.unsigned("a wall clock")?);
+        let sender_clock = UnixMillis(reader.unsigned("a wall clock")?);
         let body = read_body(&mut reader)?;
         reader.finish("the end of the envelope")?;
-        Ok(Self { from, to, cluster, wall, body })
+        Ok(Self { from, to, cluster, wall: sender_clock, body })
     }
 }
 
@@ -163,17 +164,16 @@ fn read_bool(reader: &mut Reader) -> Decoded<bool> {
 
 /// Decodes the content of a message, which starts with its kind.
 fn read_body(reader: &mut Reader) -> Decoded<Body> {
-    // The first byte is the kind of message, which determines the fields that follow. Each read
-    // takes a description of the expected item, which is used only in the error message.
-    let kind = reader.byte("a body")?;
-    Ok(match kind {
-        // raft-rs encodes its messages itself. Such a message extends to the end of the envelope.
+    // A message body starts with a byte for its kind. The strings are labels for error messages.
+    Ok(match reader.byte("a body")? {
+        // raft-rs encodes its own messages, which take up the rest of the input.
         BODY_RAFT => {
             let rest = reader.raw(reader.remaining(), "a message of Raft")?;
             let message = Message::parse_from_bytes(&rest)
                 .map_err(|_| reader.expected("a message of Raft"))?;
             Body::Raft(Box::new(message))
         }
+        // A follower forwards a client's command or membership change to the leader.
         BODY_FORWARD => {
             Body::Forward { origin: read_origin(reader)?, command: reader.bytes("a command")? }
         }
@@ -319,10 +319,11 @@ mod tests {
 
     /// Returns a message of every kind.
     fn sample_bodies() -> Vec<Body> {
-        // Request 3 of node 1, sent after the node's second start.
-        let origin = RequestOrigin { node: RaftId(1), start: 2, request: RequestId(3) };
+        let restart_count = 2;
+        let origin = RequestOrigin { node: RaftId(1), start: restart_count, request: RequestId(3) };
         let member = Member { id: RaftId(4), name: "n4".into(), address: "host:1".into() };
-        let snapshot = SnapshotId::new(10, 2, b"bytes");
+        let (index, term) = (10, 2);
+        let snapshot = SnapshotId::new(index, term, b"bytes");
         let raft_message = Message { term: 3, from: 1, to: 2, index: 300, ..Message::default() };
         let reject = |reason| Body::rejection(origin, reason);
         vec![

@@ -10,7 +10,7 @@ use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 use super::ready::CompletedMembershipChange;
 use super::{Node, StateChange};
 use crate::codec::{Reader, Writer};
-use crate::kv::{Action, Execution, LogEntry};
+use crate::kv::{Action, ApplyResult, Execution, LogEntry};
 use crate::raft::request::{AppliedCommand, RequestId, RequestOrigin, Success};
 use crate::raft::wire::{read_origin, write_origin};
 
@@ -22,8 +22,7 @@ impl Node {
             assert_eq!(entry.index, self.applied_index + 1, "entries are applied in order");
             self.applied_index = entry.index;
 
-            // If we were leader earlier, we may have proposed a client's write at this index. A
-            // later leader may have replaced it with this entry, and then we must send it again.
+            // If this entry has replaced a write that we proposed as leader, retry that write.
             self.writes.retry_lost_proposals(entry.index, entry.term);
 
             match entry.get_entry_type() {
@@ -46,46 +45,41 @@ impl Node {
     /// Applies a command to the state machine. Responds to the client if it sent the command to
     /// this node.
     fn apply_command(&mut self, entry: Entry) {
-        // The entry holds the command, and the timestamp that the leader gave it. Its context holds
-        // the command's origin: the node that received the client's request, and the request's id.
         let Entry { index, term, context: encoded_origin, data, .. } = entry;
         let Ok(LogEntry { stamp: timestamp, command }) = LogEntry::decode(data) else {
             return self.stop(&format!("the command at index {index} can't be read"));
         };
 
-        // Apply the command. This also advances the log time, the highest timestamp applied so far.
         let outcome = self.machine.apply(index, timestamp, &command);
         let log_time = self.machine.log_time();
 
-        // A time update is a command that only advances the log time, so that keys can expire. If
-        // we proposed this update as leader, it is now no longer pending.
-        let is_time_update = command.action == Action::Advance;
-        if is_time_update {
+        // `Advance` only updates the state machine's time. The leader proposes one at a time.
+        if command.action == Action::Advance {
             self.clear_pending_time_update(term);
         }
 
-        // If we are the command's origin, respond to the client. In any case, queue the applied
-        // command as a state change, which our caller polls for.
+        // The origin identifies the client request, if any, that the command came from.
         let origin = decode_origin(encoded_origin);
         let applied = AppliedCommand { index, term, log_time, origin, command, outcome };
-        self.respond_to_command(&applied);
+        self.respond_if_own_request(&applied);
         self.state_changes.push_back(StateChange::Applied(Box::new(applied)));
     }
 
-    fn respond_to_command(&mut self, applied: &AppliedCommand) {
+    fn respond_if_own_request(&mut self, applied: &AppliedCommand) {
         // All members apply the command, but only the node that received the request responds.
         let Some(request) = self.own_request(applied.origin) else { return };
+
+        // The client may already have a response, for example a timeout.
         let was_waiting = self.writes.remove(request);
         if !was_waiting {
             return;
         }
 
-        // If the command repeats an earlier one, report the index and time of the first execution.
-        let earlier_execution: Option<Execution> = applied.outcome.repeats;
+        // If the command is a retry, report the index and time of its first execution.
+        let ApplyResult { reply, repeats: first_execution, .. } = &applied.outcome;
         let this_execution = Execution { index: applied.index, log_time: applied.log_time };
-        let Execution { index, log_time } = earlier_execution.unwrap_or(this_execution);
-        let reply = applied.outcome.reply.clone();
-        self.respond(request, Ok(Success::Applied { index, log_time, reply }));
+        let Execution { index, log_time } = first_execution.unwrap_or(this_execution);
+        self.respond(request, Ok(Success::Applied { index, log_time, reply: reply.clone() }));
     }
 
     /// Applies a membership change to the configuration and to the list of members.

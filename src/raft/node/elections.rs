@@ -109,32 +109,25 @@ impl Node {
 
     /// Returns true if a message is recent enough to estimate the sender's wall clock from it.
     fn should_record_sender_clock(&self, sender: RaftId, message: &Message) -> bool {
-        // Every message carries the sender's wall clock, but a message may have been delayed for
-        // any length of time. So we record the clock only from responses to our recent requests.
+        // A delayed message carries an outdated clock, so we use only responses to our requests.
         let is_current_term = message.term == self.term();
         match (self.role(), message.get_msg_type()) {
-            // We sent the request after our current term began, so a response in that term is
-            // recent.
+            // A response from an earlier term is too old.
             (Role::Leader, MessageType::MsgHeartbeatResponse | MessageType::MsgAppendResponse)
             | (Role::Candidate, MessageType::MsgRequestVoteResponse) => is_current_term,
 
-            // Before an election, we ask for pre-votes: would the voters elect us in the next term?
-            // Pre-votes don't start a new term, so the term can't tell us how old a response is. We
-            // have to assume that it is recent.
+            // Pre-votes don't start a new term, so there is no term to check.
             (Role::PreCandidate, MessageType::MsgRequestPreVoteResponse) => true,
 
-            // This pre-vote response is late, since we've moved on to the real election. Its clock
-            // is better than none, but must not replace a reading that may be newer.
+            // The pre-vote is over, so use this late response only if we have nothing better.
             (Role::Candidate, MessageType::MsgRequestPreVoteResponse) => {
                 !self.clocks.has_reading(sender)
             }
-
             _ => false,
         }
     }
 
-    /// Reacts to a change of term, role or leader since the last call.
-    pub(super) fn process_election_changes(&mut self, now: Now) {
+    pub(super) fn react_to_term_role_or_leader_change(&mut self, now: Now) {
         // Compare our term, our role and the known leader with what they were at the last call.
         let current = ElectionState::new(&self.raw_node);
         if current == self.election_state {
@@ -146,15 +139,13 @@ impl Node {
         self.reads.requeue_unconfirmed();
         self.writes.schedule_retries();
 
-        // The remaining steps are needed only for a new term or role. They don't apply if, for
-        // example, we're a follower that has just learned who leads the current term.
+        // If only the known leader has changed, we're done.
         if current.term == previous.term && current.role == previous.role {
             return;
         }
         self.randomize_election_timeout();
 
-        // As leader, we'd need the voters' clocks to determine the time, so we collect them during
-        // a campaign. When a new campaign starts, discard the old clock readings.
+        // Each campaign collects fresh readings of the voters' wall clocks, so drop the old ones.
         if current.is_candidate() && !previous.is_candidate() {
             self.clocks.clear();
         }
@@ -197,22 +188,17 @@ impl Node {
             return false;
         }
 
-        // A campaign reads the log. While we install a snapshot, the old log entries are already
-        // gone, but the snapshot hasn't taken their place yet.
+        // A campaign reads the log, which is incomplete while we install a snapshot.
         if self.is_installing_snapshot() {
             return false;
         }
 
-        // raft-rs panics if a node becomes leader before its log is on disk. This can happen only
-        // to a sole voter, which wins instantly with its own vote, so it must wait for the disk. It
-        // needs no clock check, because there is no other voter's clock to compare with.
+        // A sole voter wins at once, and raft-rs panics if a new leader's log isn't on disk yet.
         if self.is_sole_voter() {
             return !self.is_waiting_for_disk();
         }
 
-        // The leader timestamps all commands, so a node with a wrong wall clock must not lead. Its
-        // vote requests would only delay the other candidates, so it stays out of elections for a
-        // while.
+        // The leader timestamps all commands, so a node with a wrong wall clock must not lead.
         !self.was_clock_recently_wrong(now)
     }
 }

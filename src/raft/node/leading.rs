@@ -132,26 +132,22 @@ impl Node {
         command: &[u8],
         now: Now,
     ) -> Result<ProposedEntry, ForwardRejection> {
-        // Only the leader can propose. Any other node rejects the command, and names the leader. We
-        // also check our role, because `leadership` stays set for a moment after we step down.
+        // Only the leader can propose. `leadership` stays set for a moment after we step down.
         let leadership = match self.leadership {
             Some(leadership) if self.is_leader() => leadership,
             _ => return Err(ForwardRejection::NotLeader(self.leader_id())),
         };
 
-        // The log entry holds the command with our timestamp, so that all nodes apply it with the
-        // same time. If a client sent the command, the entry also holds its origin: the node and
-        // request that wait for the result.
+        // Add our timestamp, so that all nodes apply the command with the same time. The origin
+        // identifies the client request, if any, that waits for the result.
         let timestamped_command = leadership.add_timestamp(command, now);
         let encoded_origin = origin.map_or_else(Vec::new, encode_origin);
 
-        // Append the entry to the log. raft-rs stores the origin alongside the command. It can
-        // refuse the entry for now, for example during a leadership transfer.
+        // raft-rs can refuse the entry for now, for example during a leadership transfer.
         self.raw_node
             .propose(encoded_origin, timestamped_command)
             .map_err(|_| ForwardRejection::Busy)?;
 
-        // Note when we last proposed. If we stay idle for long, we'll log a fresh timestamp.
         self.leadership = Some(Leadership { last_proposal_ms: now.monotonic_ms, ..leadership });
         Ok(ProposedEntry { index: self.last_log_index(), term: leadership.term })
     }
@@ -189,19 +185,14 @@ impl Node {
     /// Proposes a command that only advances the state machine's clock, if a key has expired or the
     /// leader has been idle for long.
     fn propose_time_update_if_due(&mut self, now: Now) {
-        // Keys expire by the timestamps of the commands in the log. Without writes, time would
-        // stand still, so the leader proposes a time update: a command with only a timestamp.
-        // It needs none if no key has an expiry time, or if an update is already on its way.
+        // Only the leader proposes time updates: empty commands whose timestamp makes keys expire.
         let Some(leadership) = self.leadership else { return };
         let Some(next_expiry) = self.machine.next_deadline() else { return };
         if leadership.is_time_update_pending {
             return;
         }
 
-        // An update is due when a key has expired. It's also due after a long idle period, because
-        // the next leader may have to start its clock at the last timestamp in the log. If that
-        // timestamp were an hour old, that clock would be an hour behind, and keys would expire
-        // late.
+        // An update is due if a key has expired, or if the log's newest timestamp is getting old.
         let has_expired_key = next_expiry <= leadership.timestamp(now);
         if has_expired_key || leadership.has_been_idle_too_long(now) {
             self.propose_time_update(now);
@@ -234,7 +225,7 @@ impl Node {
 
     /// Starts to transfer leadership to the given voter, and responds to the request immediately.
     pub(super) fn start_leadership_transfer(&mut self, id: RequestId, new_leader: RaftId) {
-        if !self.voters().current.contains(&new_leader) {
+        if !self.current_voters().contains(&new_leader) {
             let reason = FailureReason::Refused("only a voter can lead".to_owned());
             return self.respond(id, Err(Failure::without_effect(reason)));
         }
@@ -248,8 +239,6 @@ impl Node {
     }
 
     fn transfer_leadership_if_clock_is_wrong(&mut self, now: Now) {
-        // The leader timestamps all commands, and keys expire by these timestamps. So if our
-        // wall clock is far from the clocks of the majority, we hand over to another voter.
         let Some(leadership) = self.leadership else { return };
 
         // A transfer can fail silently, so we retry it, but only once per election timeout.
@@ -265,16 +254,16 @@ impl Node {
         // Stay out of the next elections, so that we don't become leader again right away.
         self.pause_campaigning(now);
 
-        // Hand over to a voter whose clock is correct.
-        let mut candidates = self.voters().current;
+        // The leader timestamps all commands, so hand over to a voter whose clock is correct.
+        let mut candidates = self.current_voters();
         candidates.retain(|voter| self.has_correct_clock(*voter, now));
-        self.transfer_leadership_to_best(candidates);
+        self.transfer_leadership_to_most_up_to_date(candidates);
     }
 
     /// Transfers leadership to the reachable member of `candidates` with the most up-to-date log.
     ///
     /// Does nothing if no other member of `candidates` is reachable.
-    pub(super) fn transfer_leadership_to_best(&mut self, candidates: BTreeSet<RaftId>) {
+    pub(super) fn transfer_leadership_to_most_up_to_date(&mut self, candidates: BTreeSet<RaftId>) {
         let replicated_index =
             |id: &RaftId| self.replication_progress(*id).map(|progress| progress.matched);
         let most_up_to_date = candidates

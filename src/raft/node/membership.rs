@@ -47,16 +47,16 @@ impl Node {
         }
         self.check_changes(changes).map_err(ForwardRejection::Refused)?;
 
-        // The leader does not remove or demote itself. It transfers leadership first, and the next
-        // leader receives the request again.
+        // The leader does not remove or demote itself, but transfers leadership first. `Busy` makes
+        // the sender retry the request, which then goes to the new leader.
         let removes_leader = changes.contains(&MemberChange::Remove(self.id));
         let demotes_leader = changes.contains(&MemberChange::Demote(self.id));
         if removes_leader || demotes_leader {
-            self.transfer_leadership_to_best(self.voters().current);
+            self.transfer_leadership_to_most_up_to_date(self.current_voters());
             return Err(ForwardRejection::Busy);
         }
 
-        let change = to_conf_change(changes, &self.voters().current);
+        let change = to_conf_change(changes, &self.current_voters());
         self.raw_node
             .propose_conf_change(encode_origin(origin), change)
             .map_err(|_| ForwardRejection::Busy)?;
@@ -77,14 +77,13 @@ impl Node {
             }
             self.check_single_change(change)?;
         }
-        if self.member_count_midway_through(changes) > RAFT_MEMBERS_MAX {
+        if self.peak_member_count_during(changes) > RAFT_MEMBERS_MAX {
             return Err(format!("a cluster has at most {RAFT_MEMBERS_MAX} members"));
         }
-        self.check_quorum(self.voters().current, self.voters_after(changes))
+        self.check_quorum(self.current_voters(), self.voters_after(changes))
     }
 
-    /// Returns the number of members once `changes` have started. Removed voters still count.
-    fn member_count_midway_through(&self, changes: &[MemberChange]) -> usize {
+    fn peak_member_count_during(&self, changes: &[MemberChange]) -> usize {
         // Raft changes the voters in two phases. In the first phase, both the old and the new
         // voters are members, and we count the members in that phase.
         let voters = self.voters();
@@ -105,7 +104,7 @@ impl Node {
     }
 
     fn voters_after(&self, changes: &[MemberChange]) -> BTreeSet<RaftId> {
-        let mut voters = self.voters().current;
+        let mut voters = self.current_voters();
         for change in changes {
             match change {
                 MemberChange::Promote(id) => {
@@ -125,7 +124,7 @@ impl Node {
     fn check_single_change(&self, change: &MemberChange) -> Result<(), String> {
         let id = change.id();
         let is_member = self.is_member(id);
-        let is_voter = self.voters().current.contains(&id);
+        let is_voter = self.current_voters().contains(&id);
 
         // We check changes as the leader, which is a voter. So if there is only one voter, it's us.
         let is_only_voter = id == self.id && self.is_sole_voter();
@@ -158,14 +157,14 @@ impl Node {
             return Err(format!("{id} is no member: add it as a learner first"));
         };
 
-        // raft-rs marks new members as active at once, so also require an acknowledgement.
-        let has_acknowledged_entries = progress.matched > 0;
-        if !progress.recent_active || !has_acknowledged_entries {
+        // raft-rs marks new members as active at once, so also require a replicated entry.
+        let last_replicated_index = progress.matched;
+        if !progress.recent_active || last_replicated_index == 0 {
             return Err(format!("{id} can't be reached"));
         }
 
-        // Writes could wait for a voter that is far behind.
-        let missing_entries = self.commit().saturating_sub(progress.matched);
+        // A voter that is far behind could stall writes until it has caught up.
+        let missing_entries = self.commit().saturating_sub(last_replicated_index);
         if missing_entries > RAFT_PROMOTION_LAG_MAX {
             return Err(format!(
                 "{id} is {missing_entries} entries behind: it has to catch up first"
@@ -311,15 +310,19 @@ impl MemberChange {
 
 /// Converts membership changes to the type that raft-rs uses. `voters` are the current voters.
 fn to_conf_change(changes: &[MemberChange], voters: &BTreeSet<RaftId>) -> ConfChangeV2 {
+    // In raft-rs, "adding" a node sets its role, even if the node is a member already.
+    let make_voter = ConfChangeType::AddNode;
+    let make_learner = ConfChangeType::AddLearnerNode;
+
     let mut single_changes = Vec::new();
     for change in changes {
         let change_type = match change {
-            MemberChange::AddLearner(_) | MemberChange::Demote(_) => ConfChangeType::AddLearnerNode,
-            MemberChange::Promote(_) => ConfChangeType::AddNode,
+            MemberChange::AddLearner(_) | MemberChange::Demote(_) => make_learner,
+            MemberChange::Promote(_) => make_voter,
             MemberChange::Remove(_) => ConfChangeType::RemoveNode,
-            // `Move` updates a name or address: add the member again in its current role.
-            MemberChange::Move(member) if voters.contains(&member.id) => ConfChangeType::AddNode,
-            MemberChange::Move(_) => ConfChangeType::AddLearnerNode,
+            // `Move` updates a name or address, so the member keeps its role.
+            MemberChange::Move(member) if voters.contains(&member.id) => make_voter,
+            MemberChange::Move(_) => make_learner,
         };
         let node_id = change.id().0;
         single_changes.push(ConfChangeSingle {
@@ -338,7 +341,7 @@ fn to_conf_change(changes: &[MemberChange], voters: &BTreeSet<RaftId>) -> ConfCh
 
 /// Encodes the names and addresses of all added and updated members.
 fn encode_members(changes: &[MemberChange]) -> Bytes {
-    // raft-rs knows only ids, so the log entry carries new names and addresses separately.
+    // Collect the members that are added, or that move to a new name or address.
     let mut members = Vec::new();
     for change in changes {
         if let MemberChange::AddLearner(member) | MemberChange::Move(member) = change {

@@ -248,10 +248,9 @@ impl Node {
             Body::ForwardChange { origin, changes } => {
                 self.propose_forwarded(origin, &Proposal::MembershipChange(changes), now);
             }
-            // The sender declines a request that we forwarded to it. Its message repeats our
-            // restart count, so that we can ignore it if we have restarted since.
+            // The sender declines a request that we forwarded to it.
             Body::Decline { start: restart_count, request, why } => {
-                self.process_declined_forward(restart_count, request, why, now);
+                self.process_forward_rejection(restart_count, request, why, now);
             }
             Body::Chunk { snapshot, offset, bytes } => {
                 self.process_snapshot_chunk(from, snapshot, offset, &bytes, now);
@@ -282,6 +281,7 @@ impl Node {
         now: Now,
     ) {
         for (id, request, deadline_ms) in requests {
+            // A stopped node fails each request without executing it.
             if self.has_stopped() {
                 self.respond(id, Err(Failure::without_effect(FailureReason::Stopped)));
                 continue;
@@ -292,8 +292,9 @@ impl Node {
                     self.start_write(id, proposal, deadline_ms, now);
                 }
                 Request::Read => self.start_read(id, deadline_ms),
-                Request::Change(changes) => {
-                    self.start_write(id, Proposal::MembershipChange(changes), deadline_ms, now);
+                Request::Change(member_changes) => {
+                    let proposal = Proposal::MembershipChange(member_changes);
+                    self.start_write(id, proposal, deadline_ms, now);
                 }
                 Request::Transfer(new_leader) => self.start_leadership_transfer(id, new_leader),
             }
@@ -397,14 +398,10 @@ impl Node {
     /// answers reads. Called after an input, such as a message or a tick.
     fn process_raft_output(&mut self, now: Now) {
         // raft-rs hands us its output (entries to persist or apply, messages to send) in a `Ready`.
-        // Processing one `Ready` can produce the next, so we loop until we can't take another.
+        // Each of these steps can produce more output, so we loop.
         loop {
-            self.process_election_changes(now);
-
-            // To avoid stale results, we answer reads only after the leader has confirmed what is
-            // committed. Asking the leader produces output too, so we do it inside the loop.
+            self.react_to_term_role_or_leader_change(now);
             self.ask_leader_to_confirm_reads(now);
-
             if !self.can_process_ready() {
                 break;
             }

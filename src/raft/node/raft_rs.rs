@@ -73,6 +73,11 @@ impl Node {
         }
     }
 
+    /// Returns the voters. During a membership change, returns the new voters.
+    pub(super) fn current_voters(&self) -> BTreeSet<RaftId> {
+        to_raft_ids(&self.configuration().voters)
+    }
+
     pub(super) fn is_sole_voter(&self) -> bool {
         let voters = self.voters();
         voters.outgoing.is_empty() && voters.current.len() == 1 && voters.contains(self.id)

@@ -94,19 +94,20 @@ impl Reads {
 
     /// Removes and returns the reads that have reached their deadline.
     fn take_expired(&mut self, now: Now) -> Vec<RequestId> {
-        // Each waiting read has a deadline, at which it expires.
         let expired: Vec<RequestId> = self
             .waiting
             .extract_if(.., |_, deadline_ms| *deadline_ms <= now.monotonic_ms)
             .map(|(id, _)| id)
             .collect();
+
+        // The expired reads are also listed in the queue or in a batch, so remove them there too.
         if !expired.is_empty() {
-            self.retain_only_waiting_reads();
+            self.prune_queue_and_batches();
         }
         expired
     }
 
-    fn retain_only_waiting_reads(&mut self) {
+    fn prune_queue_and_batches(&mut self) {
         // A read passes through three stages. It is queued, then sent to the leader in a batch
         // (unconfirmed), and then confirmed by the leader. Clean up each, and drop empty batches.
         let is_waiting = |id: &RequestId| self.waiting.contains_key(id);
@@ -153,8 +154,6 @@ impl Node {
 
     /// Asks the leader for its commit index, with a single request for all queued reads.
     pub(super) fn ask_leader_to_confirm_reads(&mut self, now: Now) {
-        // A linearizable read must see all committed writes. So we ask the leader, which may be
-        // this node, to confirm its commit index. Raft calls this a ReadIndex request.
         if self.reads.queued.is_empty() || self.has_stopped() {
             return;
         }
@@ -164,16 +163,14 @@ impl Node {
             return;
         }
 
-        // If we've just become leader, our state may be outdated. Reads must wait until we've
-        // applied the entries of earlier leaders, and removed the keys that expired before our
-        // election.
+        // A new leader delays reads until its state is up to date. This includes removing expired
+        // keys, which a read must not return.
         self.expire_keys_before_first_read(now);
         if self.must_delay_reads() {
             return;
         }
 
-        // All queued reads share one request. They stay unconfirmed until the leader's response
-        // arrives, which we recognize by the id of the batch.
+        // Ask the leader for its commit index, once for all queued reads (a ReadIndex request).
         let batch_id = self.next_read_batch_id();
         let requests = std::mem::take(&mut self.reads.queued);
         let batch = UnconfirmedBatch { requests, sent_ms: now.monotonic_ms };

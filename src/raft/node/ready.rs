@@ -10,8 +10,8 @@
 //! - A committed membership change. Removed members may shut down as soon as others know of the
 //!   change, and a node that forgot the change in a crash would still need their votes.
 
+use raft::Ready;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
-use raft::{ReadState, Ready};
 
 use super::disk_write::DiskWrite;
 use super::snapshot_receiver::ReceivedSnapshot;
@@ -28,9 +28,9 @@ use crate::storage::{Batch, HardState};
 /// The raft-rs library produces its output in rounds. Each round results in one `DeferredWork`.
 #[derive(Debug)]
 pub(super) struct DeferredWork {
-    /// Sequence number of this work. If the work has its own disk write, that write has the same
-    /// number.
-    number: u64,
+    /// Sequence number of the `Ready` that this work comes from. Its disk write, if any, has the
+    /// same number.
+    ready_number: u64,
     /// True if this work came with data to write to disk. Otherwise, the work only waits its turn
     /// behind earlier disk writes.
     has_disk_write: bool,
@@ -39,7 +39,7 @@ pub(super) struct DeferredWork {
     /// This is the case if the write saves a new term, a vote or a membership change.
     blocks_messages: bool,
     /// Messages to send once the data that they depend on is on disk.
-    held_messages: Vec<Message>,
+    messages_after_sync: Vec<Message>,
     /// Snapshot from the leader. After the snapshot is saved to disk, it replaces the state
     /// machine.
     snapshot: Option<ReceivedSnapshot>,
@@ -100,18 +100,15 @@ impl Node {
 
     /// Processes the next batch of work from raft-rs: persists, sends and applies its content.
     pub(super) fn process_ready(&mut self, now: Now) {
-        // raft-rs does no IO itself. It hands us a `Ready` with all that it wants done: data to
-        // persist, messages to send, reads that the leader has confirmed, and entries to apply.
+        // A `Ready` holds all that raft-rs wants us to persist, send and apply.
         let mut ready = self.raw_node.ready();
-        let confirmed_reads = ready.take_read_states();
+        let confirmed_read_batches = ready.take_read_states();
         let committed_entries = ready.take_committed_entries();
 
-        // Start the disk write. Some work must wait until the write is durable, such as sending a
-        // vote or installing a snapshot. We put that work into a queue of deferred work.
-        let mut deferred = self.start_persisting(&mut ready, &committed_entries);
-        let messages = self.take_outgoing_messages(&mut ready, &deferred);
-        deferred.held_messages = messages.after_sync;
-        self.defer(deferred);
+        // Start the disk write, and defer the messages that must wait until it is durable.
+        let deferred = self.start_persisting(&mut ready, &committed_entries);
+        let messages = self.take_outgoing_messages(&mut ready, deferred.blocks_messages);
+        self.defer(DeferredWork { messages_after_sync: messages.after_sync, ..deferred });
 
         // Let raft-rs advance to its next `Ready` while the disk writes in the background.
         self.raw_node.advance_append_async(ready);
@@ -120,25 +117,21 @@ impl Node {
         for message in messages.immediate {
             self.send_raft_message(message, now);
         }
-        for ReadState { index: read_index, request_ctx: read_batch_id } in confirmed_reads {
-            self.reads.confirm(&read_batch_id, read_index);
+        for read_batch in confirmed_read_batches {
+            let batch_id = &read_batch.request_ctx;
+            self.reads.confirm(batch_id, read_batch.index);
         }
         self.apply_entries(committed_entries);
 
-        // We normally run the deferred work when its disk write completes. But if there is no write
-        // to wait for, we must run the work now.
         self.run_deferred_work_that_needs_no_disk(now);
     }
 
     /// Stores Raft's new entries, vote and snapshot in memory, and queues a disk write for them.
     fn start_persisting(&mut self, ready: &mut Ready, committed_entries: &[Entry]) -> DeferredWork {
-        // A `Ready` is one round of output from raft-rs. We take the part that belongs in the log:
-        // new entries, maybe a snapshot, and the hard state (term, vote and commit index).
         let update = self.take_log_update(ready);
 
-        // If a crash made us forget our vote, we could vote twice. If it made us forget a committed
-        // membership change, we could wait for removed members that have shut down. So we write
-        // both facts to disk, and send no messages until they are durable.
+        // A crash must not erase a vote or a committed membership change that other nodes have
+        // heard of. So we send no messages until these are durable.
         let (old, new) = (self.log().hard_state(), update.hard_state);
         let changes_vote = new.term != old.term || new.vote != old.vote;
         let commits_member_change = committed_entries.iter().any(is_membership_change);
@@ -147,24 +140,23 @@ impl Node {
         // Update the log in memory at once, because raft-rs never reads from the disk.
         self.update_log_in_memory(&update);
 
-        // If only the commit index has changed, we skip the disk write. After a crash, we can learn
-        // that index from the leader again.
+        // Skip the disk write if there is nothing that must survive a crash.
         let LogUpdate { snapshot, entries, hard_state } = update;
         let has_disk_write =
             changes_vote || commits_member_change || snapshot.is_some() || !entries.is_empty();
 
-        // The disk write and the work that waits for it share the `Ready`'s sequence number. When
-        // the write is durable, that number tells us which work can run.
-        let number = ready.number();
+        let ready_number = ready.number();
         if has_disk_write {
-            let write = to_disk_write(number, snapshot.as_ref(), hard_state, entries);
+            let write = to_disk_write(ready_number, snapshot.as_ref(), hard_state, entries);
             self.disk_writes.push_back(write);
         }
+
+        // Return the work that remains to be done once the write is durable.
         DeferredWork {
-            number,
+            ready_number,
             has_disk_write,
             blocks_messages,
-            held_messages: Vec::new(),
+            messages_after_sync: Vec::new(),
             snapshot,
             completed_membership_change: None,
         }
@@ -202,15 +194,15 @@ impl Node {
     fn take_outgoing_messages(
         &self,
         ready: &mut Ready,
-        new_work: &DeferredWork,
+        new_write_blocks_messages: bool,
     ) -> OutgoingMessages {
         let mut immediate = ready.take_messages();
         let mut after_sync = Vec::new();
 
-        // Work blocks messages if it saves a new term, a vote or a membership change. All messages
-        // then wait for the disk, whether the blocking work is new or was deferred earlier.
-        let must_hold_all = new_work.blocks_messages
-            || self.deferred_work.iter().any(|earlier_work| earlier_work.blocks_messages);
+        // While a disk write saves a new term, a vote or a membership change, all messages wait.
+        let earlier_write_blocks_messages =
+            self.deferred_work.iter().any(|work| work.blocks_messages);
+        let must_hold_all = new_write_blocks_messages || earlier_write_blocks_messages;
         if must_hold_all {
             after_sync.append(&mut immediate);
         }
@@ -225,8 +217,8 @@ impl Node {
         match self.deferred_work.back_mut() {
             // Merge neighbors that only hold messages, to keep the queue short on a slow disk.
             Some(last) if !last.has_disk_write && !work.has_disk_write => {
-                last.number = work.number;
-                last.held_messages.extend(work.held_messages);
+                last.ready_number = work.ready_number;
+                last.messages_after_sync.extend(work.messages_after_sync);
             }
             _ => self.deferred_work.push_back(work),
         }
@@ -244,33 +236,29 @@ impl Node {
     /// `last_durable_write` is the sequence number of the newest disk write that has just become
     /// durable, if any.
     fn run_deferred_work(&mut self, last_durable_write: Option<u64>, now: Now) {
-        // Run the deferred work in order, until we reach work that still has to wait. Work without
-        // a disk write can run as soon as it's first in the queue. Work with a disk write shares
-        // that write's sequence number, and can run once the write is durable.
-        let can_run = |work: &mut DeferredWork| {
-            !work.has_disk_write || last_durable_write.is_some_and(|last| work.number <= last)
-        };
-        let mut last_finished_number = None;
+        // Run the queued work in order, until we reach work whose disk write isn't durable yet.
+        let is_durable = |number| last_durable_write.is_some_and(|last| number <= last);
+        let can_run =
+            |work: &mut DeferredWork| !work.has_disk_write || is_durable(work.ready_number);
+        let mut last_finished_ready = None;
         let mut messages = Vec::new();
         while let Some(work) = self.deferred_work.pop_front_if(can_run) {
-            last_finished_number = Some(work.number);
-            messages.extend(work.held_messages);
+            last_finished_ready = Some(work.ready_number);
+            messages.extend(work.messages_after_sync);
             if let Some(change) = work.completed_membership_change {
                 self.respond_to_membership_change(change);
             }
 
-            // raft-rs must know that a snapshot is persisted before we may install it, so this
-            // report can't wait until the end of the loop.
+            // raft-rs must learn that a snapshot is persisted before we install it.
             if let Some(snapshot) = work.snapshot {
-                self.raw_node.on_persist_ready(work.number);
+                self.raw_node.on_persist_ready(work.ready_number);
                 self.install_snapshot(snapshot);
             }
         }
 
-        // Report to raft-rs that everything up to the last number is persisted. Then send the
-        // messages that have waited for the disk.
-        let Some(last_finished_number) = last_finished_number else { return };
-        self.raw_node.on_persist_ready(last_finished_number);
+        // Notify raft-rs of what is now persisted, and send the messages that have waited for it.
+        let Some(last_finished_ready) = last_finished_ready else { return };
+        self.raw_node.on_persist_ready(last_finished_ready);
         for message in messages {
             self.send_raft_message(message, now);
         }
@@ -309,9 +297,7 @@ impl Node {
         self.raw_node.advance_apply_to(state.index);
         self.state_changes.push_back(StateChange::Installed { index: state.index });
 
-        // A client may be waiting for a membership change. The snapshot has replaced our member
-        // list, and may already include the end of that change. The change is over unless we're
-        // still in joint consensus, the phase in which both the old and the new voters decide.
+        // If the snapshot completes a membership change that a client waits for, respond now.
         let is_change_complete = !self.is_in_joint_consensus();
         if is_change_complete && let Some(request) = self.membership_change_request.take() {
             let change = CompletedMembershipChange { request, index: self.applied_index };
@@ -337,19 +323,19 @@ impl Node {
 }
 
 fn to_disk_write(
-    number: u64,
-    snapshot: Option<&ReceivedSnapshot>,
-    hard_state: HardState,
+    sequence_number: u64,
+    received: Option<&ReceivedSnapshot>,
+    term_vote_and_commit: HardState,
     entries: Vec<Entry>,
 ) -> DiskWrite {
     let batch = Batch {
-        hard_state: Some(hard_state),
-        // A snapshot resets the log on disk, which then continues after the snapshot.
-        reset: snapshot.map(|snapshot| (snapshot.state.index, snapshot.state.term)),
+        hard_state: Some(term_vote_and_commit),
+        // A received snapshot resets the log on disk, which then continues after the snapshot.
+        reset: received.map(|received| (received.state.index, received.state.term)),
         entries: entries.into_iter().map(to_stored).collect(),
     };
-    let snapshot = snapshot.map(|snapshot| (snapshot.state.meta(), snapshot.bytes.clone()));
-    DiskWrite { number, snapshot, batch }
+    let snapshot = received.map(|received| (received.state.meta(), received.bytes.clone()));
+    DiskWrite { number: sequence_number, snapshot, batch }
 }
 
 fn is_membership_change(entry: &Entry) -> bool {

@@ -3,7 +3,7 @@
 //! raft-rs decides which follower needs a snapshot. Its *install message* contains only the
 //! [`SnapshotId`]. The leader holds that message back and first sends the data in chunks, a few at
 //! a time. The follower acknowledges how many bytes it has, so an interrupted transfer continues
-//! where it stopped. An empty chunk, a *probe*, asks for such an acknowledgement.
+//! where it stopped. An empty chunk asks for such an acknowledgement.
 
 use std::collections::BTreeMap;
 
@@ -65,7 +65,7 @@ impl SnapshotSender {
 
 impl Transfer {
     /// Returns an empty chunk, which asks the follower how many bytes of the snapshot it has.
-    fn probe(&self) -> Body {
+    fn progress_query(&self) -> Body {
         Body::Chunk { snapshot: self.snapshot.id, offset: self.acked_bytes, bytes: Bytes::new() }
     }
 
@@ -99,12 +99,12 @@ impl Node {
         let id = SnapshotId::new(meta.index, meta.term, &bytes);
         self.snapshot_sender.cached = Some(EncodedSnapshot { id, bytes });
 
-        // The snapshot is now cached, but we may not be able to send it. A follower accepts only a
-        // snapshot in which it appears as a member, so the snapshot must list all current members.
+        // A follower rejects a snapshot that doesn't list it as a member. Any member may need this
+        // snapshot, so it's sendable only if it lists all of them.
         let current_members = member_ids(self.configuration());
         let members_in_snapshot = member_ids(&snapshot_configuration);
 
-        // raft-rs asks our log for a snapshot to send, so we record there whether we have one.
+        // raft-rs looks for the snapshot to send in its store, which is our log.
         let log = self.raw_node.mut_store();
         if current_members.is_subset(&members_in_snapshot) {
             log.set_sendable_snapshot(SendableSnapshot {
@@ -144,8 +144,8 @@ impl Node {
             last_sent_ms: now.monotonic_ms,
         };
 
-        // Start with a probe, which asks the follower how much of the snapshot it already has.
-        self.transmit(follower, transfer.probe(), now);
+        // First ask the follower how much of the snapshot it already has.
+        self.transmit(follower, transfer.progress_query(), now);
         self.snapshot_sender.transfers.insert(follower, transfer);
     }
 
@@ -159,14 +159,16 @@ impl Node {
         now: Now,
     ) {
         let Some(transfer) = self.snapshot_sender.transfers.get_mut(&follower) else { return };
-        if transfer.snapshot.id != id || acked_bytes > id.snapshot_size() {
+        let snapshot_size = transfer.snapshot.bytes.len() as u64;
+        if transfer.snapshot.id != id || acked_bytes > snapshot_size {
             return;
         }
         transfer.last_ack_ms = now.monotonic_ms;
         transfer.acked_bytes = acked_bytes;
+        // Skip any bytes that the follower already has from an earlier attempt.
         transfer.sent_bytes = transfer.sent_bytes.max(acked_bytes);
 
-        if acked_bytes == id.snapshot_size() {
+        if acked_bytes == snapshot_size {
             return self.finish_snapshot_transfer(follower, now);
         }
         for chunk in transfer.next_chunks(self.options.chunk_bytes as u64, now) {
@@ -179,11 +181,12 @@ impl Node {
             self.transmit(follower, Body::Raft(Box::new(transfer.install_message)), now);
         }
         self.raw_node.report_snapshot(follower.0, SnapshotStatus::Finish);
-        self.drop_large_snapshot_if_unused();
+        self.free_cached_snapshot_if_large_and_unused();
     }
 
     /// Resumes stalled snapshot transfers, and aborts those whose follower no longer responds.
     pub(super) fn retry_snapshot_transfers(&mut self, now: Now) {
+        // The election timeout is our measure of how long a healthy node may take to respond.
         let abort_after_ms = TRANSFER_ABORT_TIMEOUTS * self.options.election_ms();
         let resume_after_ms = self.options.election_ms() / 2;
         let followers: Vec<_> = self.snapshot_sender.transfers.keys().copied().collect();
@@ -194,23 +197,23 @@ impl Node {
             if now.monotonic_ms - transfer.last_ack_ms >= abort_after_ms {
                 self.snapshot_sender.transfers.remove(&follower);
                 self.raw_node.report_snapshot(follower.0, SnapshotStatus::Failure);
-                self.drop_large_snapshot_if_unused();
+                self.free_cached_snapshot_if_large_and_unused();
             } else if now.monotonic_ms - transfer.last_sent_ms >= resume_after_ms {
                 // Treat unacknowledged chunks as lost, and ask the follower where to resume.
                 transfer.sent_bytes = transfer.acked_bytes;
                 transfer.last_sent_ms = now.monotonic_ms;
-                let probe = transfer.probe();
-                self.transmit(follower, probe, now);
+                let query = transfer.progress_query();
+                self.transmit(follower, query, now);
             }
         }
     }
 
     pub(super) fn stop_snapshot_transfers(&mut self) {
         self.snapshot_sender.transfers.clear();
-        self.drop_large_snapshot_if_unused();
+        self.free_cached_snapshot_if_large_and_unused();
     }
 
-    fn drop_large_snapshot_if_unused(&mut self) {
+    fn free_cached_snapshot_if_large_and_unused(&mut self) {
         let Some(cached) = &self.snapshot_sender.cached else { return };
         let is_large = cached.id.snapshot_size() > self.options.snapshot_kept_bytes;
         if is_large && self.snapshot_sender.transfers.is_empty() {

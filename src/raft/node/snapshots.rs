@@ -115,13 +115,11 @@ impl Node {
     /// Returns the index up to which the log on disk may be compacted, or None if a newer snapshot
     /// was installed in the meantime.
     pub fn handle_snapshot_saved(&mut self, saved: SavedSnapshot, now: Now) -> Option<u64> {
-        // The caller has saved our snapshot to disk. We return the index up to which it may now
-        // compact the log on disk, or None if we ignore the snapshot.
         let SavedSnapshot { meta, length: snapshot_size, bytes: data_to_cache } = saved;
-
-        // Mark the save as no longer in progress. If there was none, we never asked for this
-        // snapshot.
-        let finished_save = self.snapshots.save_in_progress.take()?;
+        let Some(finished_save) = self.snapshots.save_in_progress.take() else {
+            // We never asked for this snapshot.
+            return None;
+        };
 
         // We may have installed a newer snapshot from the leader in the meantime.
         let is_outdated = meta.index < self.snapshots.newest_index;
@@ -129,12 +127,10 @@ impl Node {
             return None;
         }
 
-        // The snapshot replaces the older entries, so compact the log in memory.
         self.snapshots.set_newest(meta.index, snapshot_size);
         self.compact_log(meta.index);
 
-        // The caller passes the snapshot's data only if it's worth caching for followers that lag.
-        // Either way, the previously cached snapshot is now obsolete.
+        // Replace the snapshot that we cache for lagging followers.
         match data_to_cache {
             Some(data) => {
                 self.cache_snapshot_for_followers(meta, finished_save.configuration, data)
@@ -142,8 +138,9 @@ impl Node {
             None => self.drop_cached_snapshot(),
         }
 
-        // Continue with any pending work. For example, the next snapshot may already be due.
         self.process_raft_output(now);
+
+        // We've compacted the log in memory. The caller compacts its log on disk up to this index.
         Some(meta.index)
     }
 

@@ -98,11 +98,12 @@ impl Node {
             first_index: self.log().first_index(),
             last_index: self.log().last_index(),
             voters: to_raft_ids(&configuration.voters),
+            // During a membership change, these are the old voters.
             outgoing: to_raft_ids(&configuration.voters_outgoing),
             learners,
-            // The time is unresolved if we are a leader that could not determine it.
+            // A new leader can't resolve what time it is if the voters' clocks disagree.
             clock_unresolved: self.was_elected_while_clocks_disagreed(),
-            // Work is deferred until the data that it depends on is synced to disk.
+            // This work waits for a disk sync.
             unsynced: self.deferred_work.len(),
             waiting: self.waiting_request_count(),
             is_removed: self.is_removed,

@@ -43,7 +43,7 @@ struct WaitingWrite {
     /// Monotonic time in milliseconds at which the request fails.
     deadline_ms: u64,
     /// True once the write was proposed or forwarded to a leader, and so may be in the Raft log.
-    may_be_in_log: bool,
+    was_sent: bool,
     /// Monotonic time in milliseconds at which the request is sent again, or None if it must not be
     /// sent again.
     next_attempt_ms: Option<u64>,
@@ -126,7 +126,7 @@ impl WaitingWrite {
     /// If the write may be in the Raft log, it could still take effect, so the outcome is
     /// `Unknown`.
     const fn failure_outcome(&self) -> Outcome {
-        if self.may_be_in_log { Outcome::Unknown } else { Outcome::None }
+        if self.was_sent { Outcome::Unknown } else { Outcome::None }
     }
 
     /// Schedules a retry of this write for the next tick, if the write is safe to repeat.
@@ -153,12 +153,12 @@ impl Node {
             return self.respond(id, Err(Failure::without_effect(FailureReason::Busy)));
         }
 
-        // The write stays in `waiting` until it is applied or reaches its deadline.
+        // Track the write until it is applied or reaches its deadline.
         let write = WaitingWrite {
             proposal,
             deadline_ms,
-            may_be_in_log: false,
-            // If the attempt below finds no leader, the next tick tries again.
+            was_sent: false,
+            // The first attempt is due right away.
             next_attempt_ms: Some(ALREADY_DUE_MS),
         };
         self.writes.waiting.insert(id, write);
@@ -225,7 +225,7 @@ impl Node {
     /// also schedules a retry.
     fn record_sent(&mut self, id: RequestId, now: Now) {
         let Some(write) = self.writes.waiting.get_mut(&id) else { return };
-        write.may_be_in_log = true;
+        write.was_sent = true;
         write.next_attempt_ms = match write.proposal {
             // Retrying a command is safe, because the state machine skips duplicates.
             Proposal::Command(_) => Some(now.monotonic_ms + self.options.election_ms()),
@@ -235,16 +235,16 @@ impl Node {
     }
 
     /// Handles another node's rejection of a write that this node has forwarded to it.
-    pub(super) fn process_declined_forward(
+    pub(super) fn process_forward_rejection(
         &mut self,
-        incarnation: u64,
+        incarnation_when_forwarded: u64,
         id: RequestId,
         rejection: ForwardRejection,
         now: Now,
     ) {
-        // Our incarnation grows with each restart. If we've restarted since we forwarded the
-        // request, its id may now belong to a different request, so we ignore the rejection.
-        if incarnation == self.incarnation {
+        // If we've restarted since we forwarded the request, its id may belong to a new request.
+        let has_restarted = incarnation_when_forwarded != self.incarnation;
+        if !has_restarted {
             self.process_rejection(id, rejection, now);
         }
     }
