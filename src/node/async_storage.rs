@@ -8,24 +8,26 @@ use crate::storage::{Disk, Storage, StorageError};
 ///
 /// The storage moves to that thread for each operation. If the operation panics, the storage is
 /// dropped there, and the wrapper stays empty.
-pub(super) struct AsyncStorage<D>(Option<Storage<D>>);
+pub(super) struct AsyncStorage<D> {
+    storage: Option<Storage<D>>,
+}
 
 impl<D: Disk + Send + 'static> AsyncStorage<D> {
     pub const fn new(storage: Storage<D>) -> Self {
-        Self(Some(storage))
+        Self { storage: Some(storage) }
     }
 
     /// Returns the storage, for calls that do not touch the disk.
     ///
     /// Disk access would block the async runtime, so it must go through `run` instead.
     pub const fn get(&mut self) -> &mut Storage<D> {
-        self.0.as_mut().expect("every earlier operation has returned the storage")
+        self.storage.as_mut().expect("every earlier operation has returned the storage")
     }
 
     /// Returns the storage, or None if a disk operation has panicked and thereby dropped the
     /// storage.
     pub fn into_inner(self) -> Option<Storage<D>> {
-        self.0
+        self.storage
     }
 
     /// Runs a blocking storage operation, such as a disk write, on a separate thread.
@@ -36,14 +38,16 @@ impl<D: Disk + Send + 'static> AsyncStorage<D> {
         &mut self,
         operation: impl FnOnce(&mut Storage<D>) -> Result<T, StorageError> + Send + 'static,
     ) -> Result<T, String> {
-        // Move the storage to the blocking thread, which returns it with the result.
-        let mut storage = self.0.take().expect("every earlier operation has returned the storage");
-        let (storage, result) = run_blocking(move || {
+        // Lend the storage to a thread that may block. The storage comes back with the result,
+        // even if the operation fails. Only a panic or the end of the runtime loses it.
+        let mut storage =
+            self.storage.take().expect("every earlier operation has returned the storage");
+        let task = run_blocking(move || {
             let result = operation(&mut storage);
             Ok((storage, result))
-        })
-        .await?;
-        self.0 = Some(storage);
+        });
+        let (storage, result) = task.await?;
+        self.storage = Some(storage);
         result.map_err(|error| error.to_string())
     }
 }

@@ -17,6 +17,9 @@ use crate::storage::{Disk, Recovered, Storage, StorageOptions};
 /// First bytes of every backup file: the file signature "PLIMBK", then the format version 1.
 pub const BACKUP_HEAD: &[u8] = b"PLIMBK\x01";
 
+/// File signature of a backup of any format version.
+const SIGNATURE: &[u8] = b"PLIMBK";
+
 /// Size of the checksum at the end of a backup file, in bytes.
 const CHECKSUM_BYTES: usize = 8;
 
@@ -31,8 +34,7 @@ const COMPRESSION_FORMATS: [(&[u8], &str); 4] =
 pub fn read_backup(bytes: &Bytes) -> Result<Bytes> {
     let invalid = |why: &str| Err(Error::invalid(format!("cannot read the backup: {why}")));
 
-    // A backup starts with a magic text and the format version, which is a single byte.
-    let magic = &BACKUP_HEAD[..BACKUP_HEAD.len() - 1];
+    // A backup consists of a head (signature and format version), a snapshot, and a checksum.
     if bytes.is_empty() {
         return invalid("it is empty; check the command that wrote it");
     }
@@ -41,22 +43,22 @@ pub fn read_backup(bytes: &Bytes) -> Result<Bytes> {
             "it is compressed; run {tool} -dc FILE | plimsoll restore -, with the same --config"
         ));
     }
-    if !bytes.starts_with(magic) {
+    if !bytes.starts_with(SIGNATURE) {
         return invalid("it is not a backup of Plimsoll");
     }
     if !bytes.starts_with(BACKUP_HEAD) {
         return invalid("it has an unknown format version; use a newer release of Plimsoll");
     }
 
-    // A backup ends with a checksum of everything before.
+    // The checksum covers the head and the snapshot.
     if bytes.len() < BACKUP_HEAD.len() + CHECKSUM_BYTES {
         return invalid("it is incomplete; copy it again");
     }
-    let snapshot_end = bytes.len() - CHECKSUM_BYTES;
-    if bytes[snapshot_end..] != xxh3_64(&bytes[..snapshot_end]).to_be_bytes() {
+    let checksum_start = bytes.len() - CHECKSUM_BYTES;
+    if bytes[checksum_start..] != xxh3_64(&bytes[..checksum_start]).to_be_bytes() {
         return invalid("it is incomplete or damaged; copy it again");
     }
-    Ok(bytes.slice(BACKUP_HEAD.len()..snapshot_end))
+    Ok(bytes.slice(BACKUP_HEAD.len()..checksum_start))
 }
 
 /// Restores a backup into an empty data directory, as a new cluster with `member` as its only
@@ -76,16 +78,16 @@ pub fn restore_to<D: Disk>(
     cluster: ClusterId,
     epoch: u64,
 ) -> Result<()> {
-    let (storage, recovered) = open(disk)?;
-    if recovered.identity.is_some() || recovered.snapshot.is_some() {
+    let (storage, old_data) = open(disk)?;
+    if old_data.identity.is_some() || old_data.snapshot.is_some() {
         return Err(Error::invalid("the data directory is not empty; restore into a new one"));
     }
 
-    // Create the first state of the new cluster from the backup, and write it to the directory.
+    // `cluster` and `epoch` are random ids that set the new cluster apart from the old one.
     let identity = Identity::new(member.id);
-    let recovery = raft::restore(&identity, member, snapshot, cluster, epoch)
+    let new_cluster = raft::restore(&identity, member, snapshot, cluster, epoch)
         .map_err(|error| Error::invalid(error.to_string()))?;
-    save_new_cluster(storage, recovery)
+    save_new_cluster(storage, new_cluster)
 }
 
 /// Starts a new cluster with the data of one member, and returns this member. Use it only if a

@@ -42,7 +42,7 @@ pub(super) struct RaftEvents {
     was_clock_wrong: bool,
     /// True if this node has already warned that it became leader while the voters' clocks were too
     /// far apart.
-    has_warned_of_disagreeing_clocks: bool,
+    has_warned_about_clocks: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -65,12 +65,12 @@ impl RaftEvents {
             members: None,
             was_removed: false,
             was_clock_wrong: false,
-            has_warned_of_disagreeing_clocks: false,
+            has_warned_about_clocks: false,
         }
     }
 
-    /// Logs and counts elections and new leaders. This is cheap enough to call after every input.
-    pub fn after_input(&mut self, node: &Node, metrics: &Metrics) {
+    /// Logs and counts elections and new leaders. This is cheap enough to call at every step.
+    pub fn report_elections_and_leader(&mut self, node: &Node, metrics: &Metrics) {
         let (role, term) = (node.role(), node.term());
         if role != self.previous_role || term != self.previous_term {
             self.report_election(role, term, metrics);
@@ -151,14 +151,15 @@ impl RaftEvents {
             warn!(target: RAFT, node = self.name, %id, "has been removed from the cluster");
         }
         self.was_removed = status.is_removed;
-        self.log_clock_change(node.is_clock_wrong(now));
-        self.warn_if_elected_while_clocks_disagreed(&status);
+
+        self.log_if_clock_became_wrong_or_right(node.is_clock_wrong(now));
+        self.warn_once_if_elected_despite_clock_skew(&status);
     }
 
     /// Logs a message if this node's clock has just become wrong, or has just become right again.
     ///
     /// A clock counts as wrong if it is too far from the time on which most voters agree.
-    fn log_clock_change(&mut self, is_clock_wrong: bool) {
+    fn log_if_clock_became_wrong_or_right(&mut self, is_clock_wrong: bool) {
         // We check the clock at every tick, so log only when the result changes.
         let node = &self.name;
         if is_clock_wrong && !self.was_clock_wrong {
@@ -170,18 +171,15 @@ impl RaftEvents {
         self.was_clock_wrong = is_clock_wrong;
     }
 
-    fn warn_if_elected_while_clocks_disagreed(&mut self, status: &Status) {
-        // At an election, the voters' wall clocks should show about the same time. If they didn't,
-        // the Raft status reports that for as long as we remain leader.
-        let did_clocks_disagree = status.clock_unresolved;
-        if did_clocks_disagree && !self.has_warned_of_disagreeing_clocks {
-            let node = &self.name;
-            let term = status.term;
+    fn warn_once_if_elected_despite_clock_skew(&mut self, status: &Status) {
+        let clocks_disagreed = status.was_elected_while_clocks_disagreed();
+        if clocks_disagreed && !self.has_warned_about_clocks {
+            let (node, term) = (&self.name, status.term);
             warn!(target: CLOCK, node, term, "leads although no majority of the clocks agrees");
         }
 
-        // Don't repeat the warning while the problem lasts, but warn again if it comes back.
-        self.has_warned_of_disagreeing_clocks = did_clocks_disagree;
+        // Warn only once, unless the problem goes away and comes back.
+        self.has_warned_about_clocks = clocks_disagreed;
     }
 
     /// Logs which members were added, changed or removed since the last tick.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
-use crate::clock::Clock;
+use crate::clock::{Clock, UnixMillis};
 use crate::error::Outcome;
 use crate::kv::{Command, StateMachine};
 use crate::protocol::{AppliedWrite, NodeStatus};
@@ -18,9 +18,6 @@ use crate::raft::{Failure, FailureReason, Request, Success};
 use super::driver_inbox::{DetailedStatus, Input, PendingRequest};
 use super::metrics::Metrics;
 use super::replica_driver::CrdtHandle;
-
-/// True if the node may have repeated a write, so that the write is in the Raft log more than once.
-type MayHaveBeenRepeated = bool;
 
 /// Handle of a running node. Clones refer to the same node.
 #[derive(Clone)]
@@ -78,9 +75,9 @@ impl NodeHandle {
     async fn send_request(&self, request: Request, timeout: Duration) -> Result<Success, Failure> {
         let (response_sender, response) = oneshot::channel();
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        let deadline_ms = self.monotonic.now().after(timeout_ms).0;
+        let UnixMillis(deadline_ms) = self.monotonic.now().after(timeout_ms);
 
-        // Wait for room in the Raft driver's inbox.
+        // Queue the request for the Raft task. If that fails, the request has had no effect.
         let input = Input::Request(PendingRequest { request, deadline_ms, response_sender });
         match tokio::time::timeout(timeout, self.inbox.send(input)).await {
             Err(_timed_out) => return Err(Failure::without_effect(FailureReason::Busy)),
@@ -88,21 +85,19 @@ impl NodeHandle {
             Ok(Ok(())) => {}
         }
 
-        // The driver responds by the deadline unless it stops.
+        // If the Raft task stops without responding, it may already have executed the request.
         let stopped = Failure { reason: FailureReason::Stopped, outcome: Outcome::Unknown };
         response.await.unwrap_or(Err(stopped))
     }
 
-    /// Executes a write through Raft.
+    /// Executes a write through Raft. The flag is true if the write may be in the log repeatedly.
     pub(crate) async fn write(
         &self,
         command: Command,
         timeout: Duration,
-    ) -> (Result<AppliedWrite, Failure>, MayHaveBeenRepeated) {
-        // Our node retries a command until it has applied the command itself. But the leader may
-        // send us a snapshot instead of the log entry with the command. Our node then never sees
-        // that entry, and retries a command that has already run. So we check whether a snapshot
-        // arrives while we wait.
+    ) -> (Result<AppliedWrite, Failure>, bool) {
+        // The node retries the command until it sees the command in the log. A snapshot from the
+        // leader can hide that log entry, in which case the command may run twice.
         let snapshots_before = self.installed_snapshots();
         let response = self.request(Request::Write(command), timeout).await;
         let may_have_been_repeated = self.installed_snapshots() != snapshots_before;
@@ -158,6 +153,12 @@ impl NodeHandle {
         let reason = stopped.ok().and_then(|published| published.stopped.clone());
         // The driver publishes a reason unless it panics.
         reason.unwrap_or_else(|| "it has panicked".to_owned())
+    }
+
+    pub(super) async fn wait_until_raft_task_ends(&self) {
+        // The Raft task owns the sender of this channel, so the channel closes when the task ends.
+        let mut published = self.published();
+        while published.changed().await.is_ok() {}
     }
 
     /// Returns the status of the node, or None if it has stopped.

@@ -126,17 +126,18 @@ impl Acceptor {
         };
 
         // Nodes that belong to no cluster yet must be able to connect, to create or join one.
-        let peer = connection.peer;
-        let is_foreign = peer.cluster.is_some() && cluster.is_some() && peer.cluster != cluster;
+        let remote = connection.peer;
+        let is_foreign = remote.cluster.is_some() && cluster.is_some() && remote.cluster != cluster;
         if is_foreign {
-            let why = format!("{} belongs to another cluster", peer.name);
+            let why = format!("{} belongs to another cluster", remote.name);
             return self.report_rejection(ConnectionRejection::Foreign, from, &why);
         }
 
-        let node = &self.greeting.name;
-        debug!(target: NET, node, %from, name = peer.name, role = ?peer.role, "has accepted a connection");
-        match peer.role {
-            Role::Peer => self.receive_from_peer(connection.receiver, peer).await,
+        let own_name = &self.greeting.name;
+        let (name, role) = (&remote.name, remote.role);
+        debug!(target: NET, node = own_name, %from, name, ?role, "has accepted a connection");
+        match role {
+            Role::Peer => self.receive_from_peer(connection.receiver, remote).await,
             Role::Client => serve(self.node, connection.sender, connection.receiver).await,
         }
     }

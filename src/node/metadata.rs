@@ -121,7 +121,8 @@ impl PublishedMetadata {
             namespaces: published_settings(&options.namespaces),
         };
 
-        // The metadata must fit into a gossip message. Only the names have unlimited length.
+        // The metadata must fit into a gossip message. The namespace list is capped, so only the
+        // two names can be too long. The error points to the setting for the node's name.
         let length = metadata.encode().len();
         if length > GOSSIP_METADATA_BYTES_MAX {
             let message = format!(
@@ -145,18 +146,16 @@ impl PublishedMetadata {
     }
 
     pub fn decode(bytes: Bytes) -> Decoded<Self> {
-        // Each read names what it expects, for the error message if the bytes are invalid.
         let mut reader = Reader::new(bytes);
         let name = reader.text("a name")?;
         let node = NodeMetadata::read(&mut reader)?;
 
-        // A list follows, with one fixed-size setting for each CRDT namespace. We pass the size of
-        // a setting to `count`, which checks that the whole list fits into the remaining bytes.
-        let bytes_per_namespace = size_of::<PackedSetting>();
-        let namespace_count = reader.count(bytes_per_namespace, "the number of namespaces")?;
+        // `count` uses the item size to check that the list fits into the remaining bytes.
+        let count = reader.count(size_of::<PackedSetting>(), "the number of namespaces")?;
         let mut namespaces = Vec::new();
-        for _ in 0..namespace_count {
-            namespaces.push(reader.fixed("a namespace")?);
+        for _ in 0..count {
+            let namespace: PackedSetting = reader.fixed("a namespace")?;
+            namespaces.push(namespace);
         }
         reader.finish("the end of the metadata")?;
         Ok(Self { name, node, namespaces })

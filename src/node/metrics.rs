@@ -135,8 +135,8 @@ pub struct Metrics {
     requests: [[Counter; RequestResult::ALL.len()]; RequestKind::ALL.len()],
     request_times: [Histogram; RequestKind::ALL.len()],
     connections: [Gauge; ConnectionKind::ALL.len()],
-    sent: [Counter; ConnectionKind::ALL.len()],
-    received: [Counter; ConnectionKind::ALL.len()],
+    bytes_sent: [Counter; ConnectionKind::ALL.len()],
+    bytes_received: [Counter; ConnectionKind::ALL.len()],
     rejections: [Counter; ConnectionRejection::ALL.len()],
     /// Failed attempts to connect to a member.
     pub connects_failed: Counter,
@@ -171,8 +171,8 @@ impl Default for Metrics {
             requests: Default::default(),
             request_times: std::array::from_fn(|_| Histogram::new(TIME_BOUNDS_NS)),
             connections: Default::default(),
-            sent: Default::default(),
-            received: Default::default(),
+            bytes_sent: Default::default(),
+            bytes_received: Default::default(),
             rejections: Default::default(),
             connects_failed: Counter::default(),
             watches: Gauge::default(),
@@ -224,13 +224,13 @@ impl Metrics {
     /// Returns the counter for bytes sent on connections of this kind, before encryption.
     #[must_use]
     pub const fn sent(&self, kind: ConnectionKind) -> &Counter {
-        &self.sent[kind as usize]
+        &self.bytes_sent[kind as usize]
     }
 
     /// Returns the counter for bytes received on connections of this kind, after decryption.
     #[must_use]
     pub const fn received(&self, kind: ConnectionKind) -> &Counter {
-        &self.received[kind as usize]
+        &self.bytes_received[kind as usize]
     }
 
     /// Returns the counter for connections that were rejected for this reason.
@@ -276,14 +276,12 @@ mod tests {
     #[test]
     fn bucket_includes_its_upper_bound() {
         let histogram = Histogram::new(&[10, 20]);
-        for value in [0, 10, 11, 20, 21, 1_000] {
+        let (up_to_10, up_to_20, above_20) = ([0, 10], [11, 20], [21, 1_000]);
+        for value in [up_to_10, up_to_20, above_20].concat() {
             histogram.observe(value);
         }
-        let snapshot = histogram.snapshot();
-        assert_eq!(
-            snapshot,
-            HistogramSnapshot { bounds: &[10, 20], counts: vec![2, 2, 2], sum: 1_062 }
-        );
+        let expected = HistogramSnapshot { bounds: &[10, 20], counts: vec![2, 2, 2], sum: 1_062 };
+        assert_eq!(histogram.snapshot(), expected);
     }
 
     #[test]
@@ -300,7 +298,7 @@ mod tests {
 
     #[test]
     fn label_values_are_distinct_and_in_order() {
-        // Each variant must be at the index of its discriminant in `ALL`, and have its own label.
+        // `ALL` must list the variants in declaration order, and no two may share a label.
         assert_indexed_and_distinct(&RequestKind::ALL.map(|kind| (kind as usize, kind.as_str())));
         assert_indexed_and_distinct(
             &RequestResult::ALL.map(|result| (result as usize, result.as_str())),
@@ -325,13 +323,14 @@ mod tests {
     #[test]
     fn canceled_request_is_counted() {
         let metrics = Metrics::default();
+
+        // A request counts as canceled if its timer is dropped without being stopped.
         drop(metrics.start_request(&Request::Read));
         metrics.start_request(&Request::Read).stop(&Ok(Success::Read { index: 1 }));
         assert_eq!(metrics.requests(RequestKind::Read, RequestResult::Canceled).value(), 1);
         assert_eq!(metrics.requests(RequestKind::Read, RequestResult::Done).value(), 1);
-        assert_eq!(
-            metrics.request_times(RequestKind::Read).snapshot().counts.iter().sum::<u64>(),
-            2
-        );
+
+        let durations = metrics.request_times(RequestKind::Read).snapshot();
+        assert_eq!(durations.counts.iter().sum::<u64>(), 2, "both requests are timed");
     }
 }

@@ -219,7 +219,7 @@ impl ClusterNode {
             identity,
             metrics: Arc::clone(&handle.metrics),
             inbox: inputs,
-            published,
+            state_sender: published,
             random,
             gossip,
             members,
@@ -244,10 +244,9 @@ impl ClusterNode {
             listener.abort();
         }
 
-        // Stop the Raft driver, and wait for its end, which closes the channel of published states.
+        // Sending fails only if the Raft task is already stopping.
         let _ = self.handle.inbox.send(Input::Stop).await;
-        let mut published = self.handle.published();
-        while published.changed().await.is_ok() {}
+        self.handle.wait_until_raft_task_ends().await;
     }
 
     /// Waits until the node has stopped.
@@ -312,9 +311,10 @@ async fn open_storage<D: SharedDisk + Send + 'static>(
     let open = move || {
         let (mut storage, recovered) =
             Storage::open(disk, options).map_err(|error| storage_error(&error))?;
-        let mut identity = saved_identity(&recovered)?.unwrap_or_else(|| Identity::new(new_id));
 
-        // Count this start durably, so that late responses to an earlier start can be recognized.
+        // The identity holds the id of the node, and counts its starts. The count lets us recognize
+        // responses to requests that we sent before a restart.
+        let mut identity = saved_identity(&recovered)?.unwrap_or_else(|| Identity::new(new_id));
         identity.increment_start_count();
         storage.save_identity(&identity.encode()).map_err(|error| storage_error(&error))?;
         Ok((storage, recovered, identity))
@@ -343,6 +343,7 @@ pub fn storage_error(error: &StorageError) -> Error {
             Error::unavailable(message)
         }
         StorageError::Full(_) => Error::unavailable(message),
+        // The user chose a directory with an unknown format version, or another program's files.
         StorageError::Version { .. } | StorageError::Foreign { .. } => Error::invalid(message),
         _ => Error::new(ErrorKind::Internal, message),
     }
@@ -376,7 +377,7 @@ async fn start_listeners(
 ) -> Result<Vec<JoinHandle<()>>> {
     let Some(network) = &options.network else { return Ok(Vec::new()) };
 
-    // Bind all addresses before the first connection is accepted, because one may be in use.
+    // Bind every address first, so that no task is left running if a bind fails.
     let mut listeners = Vec::new();
     for address in network.listen_addresses() {
         let listener = TcpListener::bind(address).await.map_err(|error| {

@@ -136,16 +136,15 @@ impl NodeOptions {
     /// Returns the options for a standalone node: a single-member cluster that uses no network.
     #[must_use]
     pub fn alone(name: impl Into<String>, clock: Arc<dyn Clock>) -> Self {
-        // These options are for a standalone node: it has no network, so it creates a cluster by
-        // itself and is the only voter. All other settings have their defaults.
+        // Without a network, the node creates a cluster by itself and is its only voter.
         Self {
             name: name.into(),
             clock,
             monotonic: Arc::new(RuntimeClock { started: Instant::now() }),
             network: None,
-            bootstrap_expect: 1, // Creating the cluster takes just one node: this one.
-            may_found: true,     // The node may be the founder of a new cluster.
-            is_eligible: true,   // The node may become a voter.
+            bootstrap_expect: 1, // Number of nodes needed to create the cluster.
+            may_found: true,     // May create a cluster.
+            is_eligible: true,   // May vote.
             failure_domain: None,
             voters_max: VOTERS_MAX_DEFAULT,
             standbys_max: STANDBYS_MAX_DEFAULT,

@@ -30,7 +30,6 @@ pub enum SavedMachine {
 /// Fails with `INVALID` if the directory has another format version. Also fails if the directory is
 /// damaged or cannot be read; see [`storage_error`].
 pub fn read_machine(disk: impl Disk) -> Result<SavedMachine> {
-    // We rebuild a node's Raft state machine from its files, without starting the node.
     let opened = Storage::open(disk, StorageOptions::default());
     let (_storage, recovered) = opened.map_err(|error| storage_error(&error))?;
 
@@ -40,15 +39,13 @@ pub fn read_machine(disk: impl Disk) -> Result<SavedMachine> {
         return Ok(SavedMachine::Unfounded);
     };
 
-    // Replay the log. This yields a state machine only if the node is the cluster's only member.
-    // With other members, one node's files don't show which log entries are committed.
+    // Replay the log. If the cluster has other members, our files alone do not show which entries
+    // are committed, so we get no state machine.
     let state_machine = load_single_node_state(&identity, recovered)
         .map_err(|error| Error::internal(format!("the data can't be read: {error}")))?;
     match state_machine {
-        // This node alone has the whole state.
         Some(state_machine) => Ok(SavedMachine::Whole(Box::new(state_machine))),
-        // The state is shared with other members, so we can't read it from this node alone.
-        None => Ok(SavedMachine::Shared),
+        None => Ok(SavedMachine::Shared), // The cluster has other members.
     }
 }
 
@@ -58,18 +55,17 @@ pub fn read_machine(disk: impl Disk) -> Result<SavedMachine> {
 /// # Errors
 /// Fails if the directory has another format version, is damaged, or cannot be read.
 pub fn read_replica(disk: impl Disk, options: crdt::Options) -> Result<Option<Replica>> {
-    // We rebuild a node's CRDT replica from its files, without starting the node.
     let saved = read_durable_replica(disk, options.clock_bound_ms)?;
     let Some((metadata, saved_state)) = saved else { return Ok(None) };
 
     let start_options = StartOptions {
         member: metadata.member,
-        // A node numbers its starts. Reading is not a new start, so we reuse the saved number.
+        // We only read the replica, so its count of starts does not increase.
         number: saved_start_number(&saved_state),
         members: metadata.member_list,
-        // The time at which the replica's clock starts. None of its own writes is later than this.
+        // Write timestamps up to this time are reserved, and may already be in use.
         reserved: metadata.reserved_until,
-        // The saved replica is durable, but our copy lives in memory and must not write to disk.
+        // Our copy must not write to disk.
         is_durable: false,
         options,
     };

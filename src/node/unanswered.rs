@@ -13,9 +13,8 @@ use crate::raft::RaftId;
 
 /// Minimum number of unanswered Raft messages before a connection counts as dead.
 ///
-/// A single message can go unanswered even on a working connection. For example, a member ignores a
-/// vote request while it has a leader.
-const UNANSWERED_THRESHOLD: u32 = 2;
+/// One is not enough: for example, a member ignores a vote request while it has a leader.
+const UNANSWERED_MESSAGES_MIN: u32 = 2;
 
 /// Detects dead connections by counting the Raft messages that each member has not answered.
 #[derive(Debug)]
@@ -52,12 +51,13 @@ impl DeadConnectionDetector {
     }
 
     /// Advances time by one Raft tick. Returns the members whose connections have now timed out.
-    pub fn tick(&mut self) -> Vec<RaftId> {
+    pub fn tick_and_take_dead(&mut self) -> Vec<RaftId> {
         let mut dead = Vec::new();
         for (member, unanswered) in &mut self.silent_members {
             unanswered.ticks += 1;
             let has_timed_out = unanswered.ticks >= self.timeout_ticks;
-            if has_timed_out && unanswered.messages >= UNANSWERED_THRESHOLD {
+            // Even on a working connection, a single message can go unanswered.
+            if has_timed_out && unanswered.messages >= UNANSWERED_MESSAGES_MIN {
                 dead.push(*member);
             }
         }
@@ -82,17 +82,19 @@ mod tests {
     #[test]
     fn connection_is_dead_once_messages_stay_unanswered_for_long_enough() {
         let mut detector = DeadConnectionDetector::new(TIMEOUT_TICKS);
-        for _ in 1..TIMEOUT_TICKS {
+
+        // Stop one tick before the timeout.
+        for _ in 0..TIMEOUT_TICKS - 1 {
             detector.record_sent_message(SILENT_MEMBER);
             detector.record_sent_message(ANSWERING_MEMBER);
-            assert_eq!(detector.tick(), NO_DEAD_CONNECTIONS);
+            assert_eq!(detector.tick_and_take_dead(), NO_DEAD_CONNECTIONS);
             detector.record_answer(ANSWERING_MEMBER);
         }
 
+        // Both members now owe an answer, but only the silent one has owed it for long enough.
         detector.record_sent_message(ANSWERING_MEMBER);
-        let dead_connections = detector.tick();
-        assert_eq!(dead_connections, [SILENT_MEMBER]);
-        assert_eq!(detector.tick(), NO_DEAD_CONNECTIONS, "a dead connection is reported once");
+        assert_eq!(detector.tick_and_take_dead(), [SILENT_MEMBER]);
+        assert_eq!(detector.tick_and_take_dead(), NO_DEAD_CONNECTIONS, "reported only once");
     }
 
     #[test]
@@ -100,21 +102,24 @@ mod tests {
         let mut detector = DeadConnectionDetector::new(TIMEOUT_TICKS);
         detector.record_sent_message(SILENT_MEMBER);
         for _ in 0..=TIMEOUT_TICKS {
-            assert_eq!(detector.tick(), NO_DEAD_CONNECTIONS);
+            assert_eq!(detector.tick_and_take_dead(), NO_DEAD_CONNECTIONS);
         }
     }
 
     #[test]
     fn member_that_answers_late_keeps_its_connection() {
         let mut detector = DeadConnectionDetector::new(TIMEOUT_TICKS);
+
+        // Repeat, to show that the delays do not add up.
         for _ in 0..10 {
-            for _ in 0..UNANSWERED_THRESHOLD {
+            // Send enough messages that a timeout would mark the connection as dead.
+            for _ in 0..UNANSWERED_MESSAGES_MIN {
                 detector.record_sent_message(ANSWERING_MEMBER);
             }
 
             // The member answers one tick before the timeout.
             for _ in 0..TIMEOUT_TICKS - 1 {
-                assert_eq!(detector.tick(), NO_DEAD_CONNECTIONS);
+                assert_eq!(detector.tick_and_take_dead(), NO_DEAD_CONNECTIONS);
             }
             detector.record_answer(ANSWERING_MEMBER);
         }

@@ -231,13 +231,14 @@ impl ClientConnection {
             id,
             deadline,
         };
+
+        // When dropped, this guard notifies the connection that the task has ended.
         let finish_guard = FinishGuard { id, sender: self.finished_sender.clone() };
         let task = OwnedTask::spawn(async move {
             let response = running.execute(request).await.unwrap_or_else(ClientResponse::Failed);
             // If the connection has ended, the response is not needed.
             let _ = running.respond(response).await;
-            // The request counts towards the connection's limits until its response is queued.
-            drop(permits);
+            drop(permits); // Make room for the next request.
             drop(finish_guard);
         });
         self.tasks.insert(id, task);
@@ -260,12 +261,12 @@ impl RunningRequest {
         match request {
             ClientRequest::Write(command) => self.write(command).await,
             ClientRequest::Read(read) => {
-                let state_machine = self.linearizable_state_machine().await?;
-                Ok(execute_read(&state_machine, read))
+                let state = self.linearizable_state().await?;
+                Ok(execute_read(&state.machine, read))
             }
             ClientRequest::ReadWithPosition(read) => {
                 let state = self.linearizable_state().await?;
-                Ok(read_with_position(&state, read))
+                Ok(execute_read_with_log_position(&state, read))
             }
             ClientRequest::Watch { keyspace, prefix, after } => {
                 Ok(watch(self, &keyspace, &prefix, after).await)
@@ -278,7 +279,7 @@ impl RunningRequest {
                 self.change_cluster(Request::Transfer(new_leader)).await
             }
             ClientRequest::Backup => self.stream_backup().await,
-            // This request is for one of the node's CRDT replicas, and doesn't go through Raft.
+            // Requests for a CRDT replica bypass Raft.
             ClientRequest::Replica(replica_kind, request) => {
                 let crdt = self.node.crdt();
                 let timeout = time_left(self.deadline);
@@ -317,10 +318,6 @@ impl RunningRequest {
         self.node.linearizable_state(time_left(self.deadline)).await
     }
 
-    async fn linearizable_state_machine(&self) -> Result<StateMachine, Failure> {
-        Ok(self.linearizable_state().await?.machine)
-    }
-
     /// Streams a backup to the client, and returns the final response.
     async fn stream_backup(&self) -> Result<ClientResponse, Failure> {
         // Limit how many backups this node sends at the same time, across all of its clients.
@@ -331,7 +328,7 @@ impl RunningRequest {
 
         // A backup is a snapshot of the state machine. We encode and send it part by part, so that
         // encoding never blocks the async runtime for long.
-        let state_machine = self.linearizable_state_machine().await?;
+        let state_machine = self.linearizable_state().await?.machine;
         let mut hasher = Xxh3::new();
         let mut total_bytes = 0;
         for part in state_machine.snapshot_parts() {
@@ -365,26 +362,28 @@ impl RunningRequest {
 fn execute_read(machine: &StateMachine, read: Read) -> ClientResponse {
     match read {
         Read::Record(key) => {
-            let record = live_record(machine, &key).map(Arc::clone);
-            ClientResponse::Record(record.map(|record| (key, record)))
+            let Some(record) = unexpired_record(machine, &key) else {
+                return ClientResponse::Record(None);
+            };
+            ClientResponse::Record(Some((key, Arc::clone(record))))
         }
-        Read::Has(key) => ClientResponse::Has(live_record(machine, &key).is_some()),
+        Read::Has(key) => ClientResponse::Has(unexpired_record(machine, &key).is_some()),
         Read::Page(keyspace, query) => {
-            ClientResponse::Page(machine.list(keyspace.as_str(), &query, machine.log_time()))
+            let now = machine.log_time(); // Keys expire by the timestamps in the Raft log.
+            ClientResponse::Page(machine.list(keyspace.as_str(), &query, now))
         }
     }
 }
 
 /// Executes a read. The response also has the index of the last log entry applied before the read.
-fn read_with_position(published: &PublishedState, read: Read) -> ClientResponse {
+fn execute_read_with_log_position(published: &PublishedState, read: Read) -> ClientResponse {
     let machine = &published.machine;
     let index = published.applied;
     let position = ReadPosition { index, log_time: machine.log_time(), epoch: machine.epoch() };
     ClientResponse::ReadWithPosition { position, response: Box::new(execute_read(machine, read)) }
 }
 
-/// Returns the record of a key, or None if the key is absent or expired.
-fn live_record<'a>(machine: &'a StateMachine, key: &QualifiedKey) -> Option<&'a Arc<Record>> {
+fn unexpired_record<'a>(machine: &'a StateMachine, key: &QualifiedKey) -> Option<&'a Arc<Record>> {
     let key = KeyRef { keyspace: key.keyspace(), key: key.key().as_bytes() };
     machine.get(key, machine.log_time())
 }

@@ -124,11 +124,11 @@ impl<'a> Watch<'a> {
         keyspace: &Keyspace,
         prefix: &[u8],
     ) -> Result<(), WatchEnd> {
-        // Fetch the changes that we haven't scanned yet. We use a cheap, short-lived copy of the
-        // node's state, because holding a borrow would block the node from updating the state.
+        // Clone the latest state (which is cheap), because a long borrow would block the node.
         let state = self.state_updates.borrow_and_update().clone();
         let has_node_stopped = state.stopped.is_some();
-        let changes = next_changes(&state.machine, self.epoch, self.last_scanned_revision)
+        let changes = self
+            .unscanned_changes(&state.machine)
             .ok_or_else(|| WatchEnd::ChangesUnavailable(changes_unavailable_error()))?;
         drop(state);
 
@@ -144,15 +144,26 @@ impl<'a> Watch<'a> {
         for change in changes {
             self.last_scanned_revision = change.revision;
             let watched_change = filter_events(&change, keyspace, prefix);
-            self.send_or_skip(watched_change).await?;
+            self.send_if_relevant(watched_change).await?;
         }
         Ok(())
+    }
+
+    /// Returns up to [`BATCH_MAX`] changes that follow the last scanned revision.
+    ///
+    /// Returns None if the state machine has discarded these changes, or if a backup was restored.
+    fn unscanned_changes(&self, machine: &StateMachine) -> Option<Vec<RevisionChange>> {
+        if machine.epoch() != self.epoch {
+            return None;
+        }
+        let changes = machine.changes_after(self.last_scanned_revision)?;
+        Some(changes.take(BATCH_MAX).cloned().collect())
     }
 
     /// Sends a change to the watching client if the change affects a watched key.
     ///
     /// If the client has received nothing for a while, any change is sent as a progress update.
-    async fn send_or_skip(&mut self, change: RevisionChange) -> Result<(), WatchEnd> {
+    async fn send_if_relevant(&mut self, change: RevisionChange) -> Result<(), WatchEnd> {
         let is_progress_due = self.last_sent_at.elapsed() >= PROGRESS_UPDATE_PERIOD;
         if change.events.is_empty() && !is_progress_due {
             return Ok(());
@@ -198,13 +209,13 @@ fn start_revision(machine: &StateMachine, after: Option<Version>) -> Result<u64>
     let (epoch, revision) = match after {
         None => return Ok(machine.revision()),
         Some(Version::Numbered { epoch, revision }) => (epoch, revision),
-        // Only other kinds of stores have these versions, and a correct client never sends them.
+        // This store creates only numbered versions.
         Some(Version::Unversioned | Version::Stamped { .. }) => {
             return Err(changes_unavailable_error());
         }
     };
 
-    // Restoring a backup starts a new epoch, which has no changes of the old one.
+    // The epoch changes when a backup is restored, which discards the history of changes.
     if epoch != machine.epoch() {
         return Err(changes_unavailable_error());
     }
@@ -212,22 +223,11 @@ fn start_revision(machine: &StateMachine, after: Option<Version>) -> Result<u64>
         let future_version = Version::Numbered { epoch, revision };
         return Err(Error::invalid(format!("{future_version} is no version of this store yet")));
     }
-    if machine.changes_after(revision).is_none() {
+    let is_history_discarded = machine.changes_after(revision).is_none();
+    if is_history_discarded {
         return Err(changes_unavailable_error());
     }
     Ok(revision)
-}
-
-/// Returns up to [`BATCH_MAX`] changes that follow the revision `after`.
-///
-/// Returns None if the state machine has discarded these changes. Also returns None if `epoch`, the
-/// id of the data's history, is outdated because a backup was restored.
-fn next_changes(machine: &StateMachine, epoch: u64, after: u64) -> Option<Vec<RevisionChange>> {
-    if machine.epoch() != epoch {
-        return None;
-    }
-    let changes = machine.changes_after(after)?;
-    Some(changes.take(BATCH_MAX).cloned().collect())
 }
 
 /// Returns a copy of `change` with only the events whose keys are in `keyspace` and start with `prefix`.

@@ -2,7 +2,8 @@
 //!
 //! A new node normally replaces a lost member of the same name. But if the leader keeps rejecting
 //! the name, that member is alive, and two nodes have the same name by mistake. The new node then
-//! gives up its right to replace the member, even if the member fails later.
+//! gives up its right to replace the member, even if the member fails later. A restart of the new
+//! node restores this right.
 
 use std::fmt;
 
@@ -59,13 +60,9 @@ pub enum JoinRejection {
 impl fmt::Display for JoinRejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            // The setting `max_standbys` limits how many members wait to become voters.
             Self::ClusterFull => f.write_str(
                 "the cluster is full; remove a member, or raise `cluster.raft.max_standbys`",
             ),
-            // The other member may be lost by now, in which case this node could replace it. But a
-            // node that keeps being rejected stops asking to replace the member. Restarting the
-            // node makes it ask again.
             Self::NameTaken(address) => write!(
                 f,
                 "`cluster.name`: the member at {address} has the same name; rename this node, or \
@@ -110,17 +107,15 @@ impl JoinAttempts {
     }
 
     pub fn record_rejection(&mut self, reason: JoinRejection, now: Now) {
-        // The leader has rejected our join request. We keep retrying, so we track the streak of
-        // consecutive rejections with the same reason. Any other reason starts a new streak.
+        // Consecutive rejections for the same reason form a streak.
         let now_ms = now.monotonic_ms;
-        let started_ms = match self.current_streak(now) {
+        let started_ms = match self.unexpired_streak(now) {
             Some(streak) if streak.reason == reason => streak.started_ms,
             _ => now_ms,
         };
 
-        // We may replace a lost member that has our name, once the leader has noticed the loss.
-        // That takes only a moment. If the leader keeps rejecting our name for much longer, the
-        // member is alive and we have its name by mistake, so we must never replace it.
+        // A new node may replace a dead member of the same name. But if the name stays taken for
+        // this long, the member with that name is alive.
         let is_name_taken = matches!(reason, JoinRejection::NameTaken(_));
         let streak_duration_ms = now_ms - started_ms;
         if is_name_taken && streak_duration_ms >= NAME_CONFLICT_MS {
@@ -133,10 +128,10 @@ impl JoinAttempts {
     /// Returns why the leader has rejected this node's join request, or None if there was no
     /// rejection in the last few seconds.
     pub fn recent_rejection(&self, now: Now) -> Option<&JoinRejection> {
-        self.current_streak(now).map(|streak| &streak.reason)
+        self.unexpired_streak(now).map(|streak| &streak.reason)
     }
 
-    fn current_streak(&self, now: Now) -> Option<&RejectionStreak> {
+    fn unexpired_streak(&self, now: Now) -> Option<&RejectionStreak> {
         let streak = self.rejections.as_ref()?;
         let age_ms = now.monotonic_ms.saturating_sub(streak.last_rejected_ms);
         if age_ms > JOIN_EXPIRY_MS { None } else { Some(streak) }

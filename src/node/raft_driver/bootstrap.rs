@@ -123,12 +123,11 @@ impl Driver {
             return Bootstrap::joining(own_member, identity, PEER_TIMEOUT_MS);
         }
 
-        // Otherwise, the node is ready to create a cluster once enough nodes have shown up. It
-        // brings two random numbers, an id and an epoch, which set the new cluster apart from all
-        // others.
+        // Otherwise, create a cluster once enough nodes have shown up. Random ids set the new
+        // cluster apart from all others.
         let required_nodes = self.options.bootstrap_expect;
-        let id_and_epoch = (self.random.cluster, self.random.epoch);
-        Bootstrap::new(own_member, identity, required_nodes, id_and_epoch, PEER_TIMEOUT_MS)
+        let random_ids = (self.random.cluster, self.random.epoch);
+        Bootstrap::new(own_member, identity, required_nodes, random_ids, PEER_TIMEOUT_MS)
     }
 
     /// Handles an input while this node has no cluster yet.
@@ -158,15 +157,14 @@ impl Driver {
         bootstrap: &Bootstrap,
         status: BootstrapStatus,
     ) -> Option<BootstrapResult> {
-        // The bootstrap can end in two ways. Either we have heard from a member of an existing
-        // cluster. We then adopt its cluster id, and will send our join request to that member.
+        // If a member of an existing cluster has responded, we join that cluster through it.
         if let BootstrapStatus::Join { cluster, via: member } = status {
             let identity = Identity { cluster: Some(cluster), ..self.identity.clone() };
             let join_address = Some(member.address);
             return Some(BootstrapResult { identity, snapshot: None, join_address });
         }
 
-        // Or all expected nodes have agreed on a new cluster, and we start from its first snapshot.
+        // Otherwise, we create a new cluster. Its initial state exists once all founders agree.
         if let Some((identity, snapshot_meta, snapshot_bytes)) = bootstrap.initial_state() {
             let cluster = identity.cluster.expect("the node now belongs to a cluster");
             info!(target: NODE, node = self.options.name, %cluster, "has bootstrapped a cluster");
@@ -174,7 +172,6 @@ impl Driver {
             return Some(BootstrapResult { identity, snapshot, join_address: None });
         }
 
-        // Neither has happened yet, so the bootstrap goes on.
         None
     }
 
@@ -267,7 +264,8 @@ async fn save<D: SharedDisk + Send + 'static>(
     snapshot: Option<(SnapshotMeta, Bytes)>,
 ) -> Result<Storage<D>, String> {
     run_blocking(move || {
-        // Save the identity last: once it names a cluster, the data of that cluster must exist.
+        // Save the snapshot first. Otherwise, a crash could leave us with the id of a cluster but
+        // without its data.
         if let Some((meta, bytes)) = &snapshot {
             storage.save_snapshot(*meta, bytes)?;
         }

@@ -163,12 +163,11 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
     async fn execute(&mut self, work: DiskWork) -> Result<(), String> {
         match work {
             DiskWork::Write(write) => {
-                let number = write.number;
+                let sequence_number = write.number;
                 let metrics = Arc::clone(&self.metrics);
                 self.storage.run(move |storage| write_durably(storage, &write, &metrics)).await?;
-                self.report(DiskEvent::Persisted(number));
-                // The write may have filled the log segment far enough to need a successor soon.
-                self.prepare_spare_segment();
+                self.report(DiskEvent::Persisted(sequence_number));
+                self.create_next_log_file_if_due();
             }
             DiskWork::SaveSnapshot(job) => {
                 // A large snapshot may take seconds, and log entries must not wait for it.
@@ -185,8 +184,7 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
         Ok(())
     }
 
-    /// Creates a spare log segment in the background, if one is needed soon.
-    fn prepare_spare_segment(&mut self) {
+    fn create_next_log_file_if_due(&mut self) {
         // The log is stored in segments: files of a fixed size. Creating one is slow, so we create
         // the next one ahead of time, as a spare. One spare is enough.
         if self.background.is_creating_spare_segment {
@@ -207,16 +205,14 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
 
     /// Handles the result of a background job that has written a snapshot or an empty log file.
     fn handle_job_result(&mut self, result: Result<JobResult, String>) -> Result<(), String> {
-        // The job has created its file without involving `storage`, which manages our files. So we
-        // now let `storage` adopt the file.
+        // A background job has written a file, which the storage must now start to track.
         let storage = self.storage.get();
         match result? {
             JobResult::SnapshotSaved(saved) => {
                 storage.adopt_snapshot(saved.meta);
                 self.report(DiskEvent::SnapshotSaved(saved));
             }
-            // A spare segment is an empty file, in which the log continues when its current file
-            // is full.
+            // A spare segment is the next log file, created ahead of time.
             JobResult::SpareSegmentCreated => {
                 self.background.is_creating_spare_segment = false;
                 storage.adopt_spare();
@@ -305,10 +301,9 @@ fn save_snapshot<D: Disk>(
     let meta = job.meta();
     let length = job.encoded_len();
 
-    // The Raft node wants a copy in memory if a follower is waiting for the snapshot, or if its
-    // length is small enough to cache. We then encode it in one piece, and return the bytes too.
-    let needs_copy_in_memory = job.needs_bytes(length);
-    if needs_copy_in_memory {
+    // The Raft node keeps a snapshot in memory if it is small, or if a follower waits for it.
+    let must_keep_in_memory = job.needs_bytes(length);
+    if must_keep_in_memory {
         let encoded = job.encode();
         write_snapshot_file(saver, meta, length, [&encoded])?;
         return Ok(SavedSnapshot { meta, length, bytes: Some(encoded) });

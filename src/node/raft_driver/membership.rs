@@ -2,7 +2,7 @@
 
 use tracing::{debug, info, warn};
 
-use super::{Driver, RunningMember};
+use super::RunningMember;
 use crate::node::events::NODE;
 use crate::node::frames::Frame;
 use crate::node::membership::{JoinRejection, JoinRequest, JoinResponse, ProposedChange};
@@ -17,7 +17,7 @@ impl RunningMember {
             let gossip = self.driver.gossip.borrow();
             self.membership.tick(&self.node, gossip.as_ref(), now)
         };
-        if let Some(why) = actions.name_conflict {
+        if let Some(why) = actions.name_warning {
             let node = &self.driver.options.name;
             warn!(target: NODE, node, why, "two nodes have the same name");
         }
@@ -89,18 +89,17 @@ impl RunningMember {
 
     /// Informs a former member that it was removed from the cluster. It then stops asking to join.
     fn send_removal_notice(&mut self, removed: &Member, now: Now) {
-        // The receiver ignores the notice if it has applied more of the log than this node.
+        // Include our log index, so that the receiver can ignore the notice if we are behind.
         let notice = Body::NotMember { index: self.node.applied() };
-        let wall_clock = now.wall;
-        let Driver { links, identity, .. } = &mut self.driver;
+        let identity = &self.driver.identity;
         let envelope = Envelope {
             from: identity.id,
             to: removed.id,
             cluster: identity.cluster.expect("a member has a cluster"),
-            wall: wall_clock,
+            wall: now.wall,
             body: notice,
         };
-        links.send(Some(&removed.address), envelope);
+        self.driver.links.send(Some(&removed.address), envelope);
     }
 
     /// Records that the leader has rejected this node's request to join. The node will try again.

@@ -59,7 +59,7 @@ pub(super) struct Driver {
     pub links: Links,
     pub metrics: Arc<Metrics>,
     pub inbox: mpsc::Receiver<Input>,
-    pub published: watch::Sender<PublishedState>,
+    pub state_sender: watch::Sender<PublishedState>,
     pub random: RandomNumbers,
     /// Nodes that gossip has discovered. None until gossip has started.
     pub gossip: watch::Receiver<Option<GossipView>>,
@@ -73,7 +73,7 @@ struct RunningMember {
     node: raft::Node,
     disk: DiskTask,
     membership: MembershipController,
-    events: RaftEvents,
+    reporter: RaftEvents,
     dead_connection_detector: DeadConnectionDetector,
     /// Response channel of each request that the Raft node is working on.
     response_senders: BTreeMap<RequestId, ResponseSender>,
@@ -113,7 +113,7 @@ impl Driver {
         storage: Storage<D>,
         recovered: Recovered,
     ) -> Result<(), String> {
-        let state_sender = self.published.clone();
+        let state_sender = self.state_sender.clone();
         let name = self.options.name.clone();
 
         let result = self.bootstrap_and_run(storage, recovered).await;
@@ -122,7 +122,7 @@ impl Driver {
             Err(why) => error!(target: NODE, node = name, why, "has stopped"),
         }
 
-        // Tell waiting readers why the node has stopped, unless the shutdown has already done so.
+        // Publish why the node has stopped, unless a reason is already published.
         let why = result.as_ref().err().map_or(STOPPED_ON_REQUEST, String::as_str);
         state_sender.send_modify(|state| {
             state.stopped.get_or_insert_with(|| why.to_owned());
@@ -161,8 +161,8 @@ impl Driver {
         member.publish_state();
         member.publish_members();
 
-        // Execute the requests that arrived during the bootstrap.
-        let mut inputs = pending_requests.into_iter().map(Input::Request).collect();
+        // Execute the client requests that arrived before this node had a cluster.
+        let mut inputs: Vec<Input> = pending_requests.into_iter().map(Input::Request).collect();
         member.step(Event::Inputs(&mut inputs));
 
         let result = member.run().await;
@@ -197,7 +197,7 @@ impl RunningMember {
         Ok(Self {
             disk,
             membership: MembershipController::new(options, driver.own_member(), join_address),
-            events: RaftEvents::new(&node, options.name.clone()),
+            reporter: RaftEvents::new(&node, options.name.clone()),
             dead_connection_detector: DeadConnectionDetector::new(connection_timeout_ticks),
             response_senders: BTreeMap::new(),
             last_request_id: 0,
@@ -245,7 +245,8 @@ impl RunningMember {
         let applied_before = self.node.applied();
 
         match event {
-            Event::Disk(report) => self.handle_disk_event(report),
+            Event::Disk(Some(disk_event)) => self.handle_disk_event(disk_event),
+            Event::Disk(None) => self.node.handle_storage_error("the disk task has ended"),
             Event::Tick => self.tick(),
             Event::Inputs(inputs) => self.handle_inputs(inputs.drain(..)),
         }
@@ -255,14 +256,14 @@ impl RunningMember {
         if has_applied_entries {
             self.driver.metrics.apply_times.observe_since(start);
         }
-        self.events.after_input(&self.node, &self.driver.metrics);
+        self.reporter.report_elections_and_leader(&self.node, &self.driver.metrics);
     }
 
     fn tick(&mut self) {
         let now = self.driver.now();
         self.node.handle_tick(now);
         self.reconnect_to_silent_members(now);
-        self.events.log_member_and_clock_changes(&self.node, now);
+        self.reporter.log_member_and_clock_changes(&self.node, now);
         self.publish_members();
         self.manage_membership(now);
     }
@@ -272,7 +273,7 @@ impl RunningMember {
         // A connection can die without an error, for example if a firewall drops its packets. So if
         // a member stops responding, we reconnect: we close the connection here, and the next
         // message to the member opens a new one.
-        let silent_members = self.dead_connection_detector.tick();
+        let silent_members = self.dead_connection_detector.tick_and_take_dead();
         for id in silent_members {
             let Some(address) = self.newest_address_of(id) else { continue };
             let was_connected = self.driver.links.disconnect(&address);
@@ -292,26 +293,22 @@ impl RunningMember {
         self.driver.links.newest_address(id, member_list_address)
     }
 
-    /// Handles a report of the task that writes to the disk. None means that the task has ended.
-    fn handle_disk_event(&mut self, event: Option<DiskEvent>) {
+    fn handle_disk_event(&mut self, event: DiskEvent) {
         let now = self.driver.now();
         let name = &self.driver.options.name;
         match event {
-            None => self.node.handle_storage_error("the disk task has ended"),
-            Some(DiskEvent::Persisted(write_number)) => {
-                self.node.handle_persisted(write_number, now)
-            }
-            Some(DiskEvent::SnapshotSaved(saved)) => {
+            DiskEvent::Persisted(write_number) => self.node.handle_persisted(write_number, now),
+            DiskEvent::SnapshotSaved(saved) => {
                 self.driver.metrics.snapshots_taken.add(1);
                 let index = saved.meta.index;
                 let bytes = saved.length;
                 debug!(target: SNAPSHOT, node = name, index, bytes, "has saved a snapshot");
-                // The snapshot replaces the log entries up to this index.
+                // The snapshot may make old log entries unnecessary.
                 if let Some(compact_index) = self.node.handle_snapshot_saved(saved, now) {
                     self.send_to_disk(DiskWork::Compact(compact_index));
                 }
             }
-            Some(DiskEvent::Failed(why)) => {
+            DiskEvent::Failed(why) => {
                 error!(target: DISK, node = name, why, "the disk has failed");
                 self.node.handle_storage_error(&why);
             }
@@ -382,15 +379,13 @@ impl RunningMember {
 
     /// Stops the member: responds to all requests, and waits until the disk has finished its queue.
     async fn shut_down(mut self) {
-        // Accept no more inputs, and drop those still in the inbox. Dropping a request closes its
-        // response channel, which shows the caller that the node has stopped.
+        // Drop the queued inputs. Their callers see a closed response channel.
         self.driver.inbox.close();
         while let Ok(input) = self.driver.inbox.try_recv() {
             drop(input);
         }
 
-        // If the Raft node has already stopped because of a failure, we keep that as the reason.
-        // Otherwise we stop it now. Then we send its last responses, and publish the reason.
+        // Stop the Raft node. If it has already failed, that failure remains the reason.
         let stop_reason = match self.node.stopped() {
             Some(failure) => failure.to_owned(),
             None => STOPPED_ON_REQUEST.to_owned(),
@@ -399,14 +394,13 @@ impl RunningMember {
         self.process_output();
         self.publish_final_state(stop_reason);
 
-        // Fail the requests that reached the Raft node but still have no response. They may or may
-        // not have taken effect.
+        // Fail any request that the Raft node has left unanswered. It may have taken effect.
         for response_sender in self.response_senders.into_values() {
             let failure = Failure { reason: FailureReason::Stopped, outcome: Outcome::Unknown };
             let _ = response_sender.send(Err(failure));
         }
 
-        // Close the disk queue and wait for its writes. A panic of the task was already reported.
+        // Close the disk queue, and wait until the disk task has ended.
         drop(self.disk.work_sender);
         let _ = self.disk.task.await;
     }

@@ -43,10 +43,9 @@ impl RunningMember {
     }
 
     fn send_raft_message(&mut self, envelope: Envelope) {
-        // A snapshot's data travels ahead in chunks, and Raft sends the snapshot message only once
-        // the receiver has all of them. This message therefore marks a completed transfer.
         let receiver = envelope.to;
         if envelope.is_snapshot() {
+            // This message only says "install it". The receiver already has the snapshot's data.
             self.report_completed_snapshot_transfer(receiver);
         }
 
@@ -90,12 +89,13 @@ impl RunningMember {
     /// Makes the latest state machine and member list visible to other tasks, if new log entries
     /// were applied.
     fn publish_changes(&self) {
-        let has_applied_entries = self.node.applied() != self.driver.published.borrow().applied;
-        if !has_applied_entries {
+        let published_index = self.driver.state_sender.borrow().applied;
+        if self.node.applied() == published_index {
             return;
         }
         self.publish_state();
 
+        // The epoch is the version of the member list.
         let published_epoch = self.driver.members.borrow().list.epoch;
         if published_epoch != self.member_list_epoch() {
             self.publish_members();
@@ -104,14 +104,14 @@ impl RunningMember {
 
     /// Makes a copy of the current state machine available to readers.
     pub(super) fn publish_state(&self) {
-        self.driver.published.send_replace(self.current_state());
+        self.driver.state_sender.send_replace(self.current_state());
     }
 
     /// Publishes the final state of a stopping node to its handles: a copy of the state machine,
     /// and the reason for the stop.
     pub(super) fn publish_final_state(&self, why: String) {
         let state = PublishedState { stopped: Some(why), ..self.current_state() };
-        self.driver.published.send_replace(state);
+        self.driver.state_sender.send_replace(state);
     }
 
     fn current_state(&self) -> PublishedState {
@@ -140,17 +140,16 @@ impl RunningMember {
         });
     }
 
-    /// Returns the member list for the CRDT replicas.
+    /// Returns the member list for the CRDT replicas. They accept only a list with a higher epoch.
     fn member_list(&self) -> MemberList {
         let members = self.node.members().keys().map(|id| MemberId(id.0)).collect();
         let mut list = MemberList { epoch: self.member_list_epoch(), members };
 
-        // A removed node may never receive the log entry that removes it, so it updates the list
-        // itself. The replicas accept a changed list only with a higher epoch.
+        // If we were removed, our log may lack the removal, so we take ourselves off the list.
         let own_id = MemberId(self.driver.identity.id.0);
         if self.node.is_removed() && list.members.contains(&own_id) {
             list.members.remove(&own_id);
-            list.epoch += 1;
+            list.epoch += 1; // The epoch is the version of the list.
         }
         list
     }

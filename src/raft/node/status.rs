@@ -63,6 +63,12 @@ pub struct Status {
 }
 
 impl Status {
+    /// Returns true if this node is the leader, and no majority of clocks agreed at its election.
+    #[cfg(feature = "node")]
+    pub(crate) const fn was_elected_while_clocks_disagreed(&self) -> bool {
+        self.clock_unresolved
+    }
+
     /// Returns true if a member votes. During a membership change, the old voters still do.
     #[cfg(feature = "node")]
     pub(crate) fn is_voter(&self, id: RaftId) -> bool {

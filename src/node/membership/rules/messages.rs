@@ -28,9 +28,10 @@ impl ClusterView<'_> {
         let (id, unreachable_ms) = self.longest_unreachable(self.voters)?;
         let name = self.name_of(id);
 
-        // The leader demotes the voter after this time, unless too few other voters respond.
+        // After the failure timeout, a voter is demoted. An overdue demotion must be blocked.
         let remaining_ms = self.config.failure_timeout_ms.saturating_sub(unreachable_ms);
-        if remaining_ms == 0 {
+        let is_demotion_overdue = remaining_ms == 0;
+        if is_demotion_overdue {
             return Some(format!(
                 "{name} is unreachable and keeps its vote, because too few other voters respond"
             ));
@@ -64,14 +65,13 @@ impl ClusterView<'_> {
     }
 
     /// Returns a status message if a learner has been unreachable for too long.
-    ///
-    /// Such a learner costs memory on the other nodes. Their CRDT replicas must remember each
-    /// deleted key until all members have learned of the deletion.
     fn unreachable_learner_message(&self) -> Option<String> {
         let (id, _) = self.longest_unreachable(self.learners)?;
         if !self.exceeds_failure_timeout(id) {
             return None;
         }
+
+        // CRDT stores remember each deleted key until every member has seen the deletion.
         Some(format!(
             "{} has been unreachable for too long, and CRDT stores keep deleted keys until it is \
              back; remove it if it will not return",
@@ -86,6 +86,8 @@ impl ClusterView<'_> {
         if waiting == 0 {
             return None;
         }
+
+        // There are two limits: on all members, and on standbys (members that wait to vote).
         if self.members.len() >= RAFT_MEMBERS_MAX {
             return Some(format!(
                 "nodes waiting to join: {waiting}; limit of {RAFT_MEMBERS_MAX} members reached"
