@@ -71,20 +71,19 @@ impl World {
         storage: Storage<MemDisk>,
         identity: Identity,
     ) -> Result<(), Violation> {
-        // Before a restart, the node may have promised to start one particular cluster. It stores
-        // this promise, called a pledge, in its identity file. The pledge must still be there.
+        // A pledge is the node's promise to start a cluster. If the node saved one before this
+        // start, the pledge must be unchanged.
         self.checker.bootstraps.check_and_record_pledge(&identity)?;
         let has_pledge = identity.pledge.is_some();
         if has_pledge {
-            // The coverage report shows whether the simulations reach this rare case.
             self.run.coverage.count_situation(Situation::PledgedStart);
         }
 
-        // The node has no cluster yet, so its process runs the bootstrap protocol instead of Raft.
+        // The node has no cluster yet, so it runs the bootstrap protocol instead of Raft.
         let host = &mut self.hosts[index];
         host.begin_new_process();
         host.storage = Some(storage);
-        self.schedule_tick(index);
+        self.schedule_next_tick(index);
         let protocol = self.new_bootstrap_protocol(index, identity);
         self.hosts[index].bootstrap_node = Some(BootstrapNode::new(protocol));
 
@@ -94,15 +93,14 @@ impl World {
 
     /// Creates the state of the bootstrap protocol for a node that has just started.
     fn new_bootstrap_protocol(&self, index: HostIndex, identity: Identity) -> Bootstrap {
-        // The node will wait until it has found enough peers for a cluster of the planned size. It
-        // proposes two random numbers, an id and an epoch, to make the new cluster unique.
+        // Each node proposes random identifiers for the new cluster.
+        let proposal = self.draw_cluster_identifiers(index);
         let cluster_size = self.initial_member_count();
-        let proposal = self.propose_cluster_id_and_epoch(index);
         let own_member = self.hosts[index].member();
         let mut protocol =
             Bootstrap::new(own_member, identity, cluster_size, proposal, PEER_TIMEOUT_MS);
 
-        // Tell the protocol which nodes it should contact.
+        // Introduce all nodes that try to start the cluster. There may be more than it needs.
         for peer in self.hosts.iter().take(self.bootstrap_node_count()) {
             protocol.handle_peer(peer.member());
         }
@@ -110,7 +108,7 @@ impl World {
     }
 
     /// Returns a random cluster id and a random epoch, which a node proposes for a new cluster.
-    fn propose_cluster_id_and_epoch(&self, index: HostIndex) -> (ClusterId, u64) {
+    fn draw_cluster_identifiers(&self, index: HostIndex) -> (ClusterId, u64) {
         let mut rng = self.rng_for_node_start(index);
         let cluster_id = ClusterId(rng.next());
         let epoch = rng.next();
@@ -135,7 +133,7 @@ impl World {
 
     /// Sends the messages of a node that has no cluster yet, and schedules its next disk write.
     fn process_bootstrap_outputs(&mut self, index: HostIndex) -> Result<(), Violation> {
-        // A bootstrapping node does no IO itself, so we collect what it wants to save and send.
+        // The node does no IO itself, so we collect what it wants to save and send.
         let host = &mut self.hosts[index];
         let now = host.now(self.run.now_us);
         let Some(node) = host.bootstrap_node.as_mut() else { return Ok(()) };
@@ -148,8 +146,7 @@ impl World {
             self.schedule_bootstrap_save(index);
         }
 
-        // Send the hello messages, with which nodes agree on the cluster to start. A node must not
-        // announce its agreement while the save is still pending, so we check each hello first.
+        // Send the hello messages. The run fails if a hello announces unsaved state.
         for (receiver, hello) in hellos {
             self.checker.bootstraps.check_hello(&hello)?;
             self.send(index, Packet::Hello { to: receiver.id, hello: Box::new(hello) });
@@ -196,7 +193,7 @@ impl World {
         match state {
             // The node has saved its pledge, which is its promise to start one particular cluster.
             // We notify the protocol of the save, so that it can send the pledge to the peers.
-            BootstrapState::PledgedToBootstrap(identity) => {
+            BootstrapState::AgreedToStart(identity) => {
                 self.checker.bootstraps.check_and_record_pledge(&identity)?;
                 self.trace_saved_pledge(index, &identity);
                 self.call_bootstrap_node(index, |protocol, now| protocol.handle_saved(now))
@@ -236,27 +233,26 @@ impl World {
         host.cancel_scheduled_events();
         host.pause = None;
 
-        // The seed decides whether the power fails too, in which case unsynced data may be lost.
+        // The seed decides whether the power fails too.
         let mut disk = host.close_storage();
         let is_power_lost = crash_and_maybe_lose_power(&mut disk, crash_seed);
-        host.disk = Some(disk.clone());
+        let disk_copy = disk.clone(); // Reading a disk may repair it, so we read a copy.
+        host.disk = Some(disk);
 
-        // The node may have saved a pledge, which is a promise to start one particular cluster.
-        // Check that the pledge has survived a power failure. A mere process crash proves nothing,
-        // because even unsynced data survives it. We read a copy, as reading may repair the disk.
-        let identity = self.read_identity_from_disk(index, disk)?;
+        // The node may have saved a pledge (its promise to start a cluster). Only a power failure
+        // can lose data, so only then do we check the pledge.
+        let identity_on_disk = self.read_identity_from_disk(index, disk_copy)?;
         if is_power_lost {
-            self.check_pledge_survived(&identity)?;
+            self.check_pledge_survived(&identity_on_disk)?;
         }
 
         if let Some(delay_us) = restart_delay_us {
             self.schedule_start(index, delay_us);
         }
 
-        // Record the crash for the coverage report, the availability check and the trace.
         self.run.coverage.count_crash_during_bootstrap();
         self.mark_cluster_unstable();
-        self.trace_bootstrap_node_crash(index, &identity, is_power_lost, crash_seed);
+        self.trace_bootstrap_node_crash(index, &identity_on_disk, is_power_lost, crash_seed);
         Ok(())
     }
 
@@ -311,18 +307,17 @@ impl World {
         index: HostIndex,
         cluster: ClusterId,
     ) -> Result<(), Violation> {
-        // If the cluster has started without this node, the node isn't a member yet. The simulated
-        // operator will add the node during its maintenance of the cluster.
+        // If the cluster has started without this node, the node stops bootstrapping and waits for
+        // the simulated operator to add it.
         let host = &mut self.hosts[index];
         let is_latecomer = self.checker.bootstraps.joins_existing_cluster(host.id, cluster);
         if is_latecomer {
             host.should_bootstrap = false;
-            self.operator.enable_maintenance();
+            self.operator.start_managing_members();
             return Ok(());
         }
 
-        // Otherwise, the node is one of the cluster's first members. Record the cluster's start.
-        // This fails unless all of the first members had agreed to start this cluster.
+        // Otherwise, the node is one of the members that have started the cluster.
         host.has_bootstrapped = true;
         self.cluster = cluster;
         self.checker.bootstraps.record_cluster_start(host.id, cluster)
@@ -382,26 +377,26 @@ impl World {
         if is_needed_for_cluster {
             return Ok(());
         }
-        self.stop_and_wipe(extra_host.index)
+        let index = extra_host.index;
+        self.stop_and_wipe(index)?;
+        self.hosts[index].should_be_member = false;
+        Ok(())
     }
 
     fn wipe_and_restart_stuck_node(&mut self, index: HostIndex) -> Result<(), Violation> {
-        // The node is stuck, because it has promised to start a cluster that can never start.
         self.run.coverage.count_stuck_bootstrap();
 
-        // With an empty disk, the node forgets its promise. `stop_and_wipe` also gives up on the
-        // node as a member, but we still want it in the cluster.
+        // The node is stuck waiting for peers that will never start a cluster with it. An empty
+        // disk lets it begin afresh.
         self.stop_and_wipe(index)?;
-        let host = &mut self.hosts[index];
-        host.should_be_member = true;
+        self.hosts[index].should_be_member = true;
 
-        // There are two ways into the cluster. If other nodes have started the cluster meanwhile,
-        // the operator (a simulated administrator) adds the node. Otherwise, the node tries again
-        // to bootstrap the cluster with its peers.
+        // If a cluster exists by now, the simulated operator adds the node. Otherwise, the node
+        // tries again to start one.
         if self.checker.bootstraps.has_cluster() {
-            self.operator.enable_maintenance();
+            self.operator.start_managing_members();
         } else {
-            host.should_bootstrap = true;
+            self.hosts[index].should_bootstrap = true;
         }
         self.schedule_start(index, SHORTEST_DELAY_US);
         Ok(())
@@ -412,7 +407,6 @@ impl World {
         self.stop_node(index)?;
         let host = &mut self.hosts[index];
         host.replace_disk();
-        host.should_be_member = false;
         host.cancel_scheduled_events();
         Ok(())
     }

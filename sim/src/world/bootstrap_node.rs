@@ -20,8 +20,8 @@ pub(super) struct BootstrapNode {
 /// State that a bootstrapping node must save before it continues.
 #[derive(Debug)]
 pub(super) enum BootstrapState {
-    /// The node has pledged (promised) to start a new cluster with a fixed list of members.
-    PledgedToBootstrap(Identity),
+    /// The node has agreed (pledged) to start a new cluster with a fixed list of members.
+    AgreedToStart(Identity),
     /// The node is a member of a new cluster. The fields are the node's identity, and the metadata
     /// and contents of the cluster's first snapshot.
     InNewCluster(Identity, SnapshotMeta, Bytes),
@@ -36,49 +36,44 @@ impl BootstrapNode {
 
     /// Returns the node's unsaved progress in starting or joining a cluster, or None.
     pub fn poll_state_to_save(&mut self, own_id: RaftId, now: Now) -> Option<BootstrapState> {
-        // A node saves up to two things. The first is its pledge: a promise to start a cluster with
-        // certain peers. The protocol hands us the pledge inside the node's identity record.
-        if let Some(identity_with_pledge) = self.protocol.poll_save() {
-            return Some(BootstrapState::PledgedToBootstrap(identity_with_pledge));
+        // An agreement to start a cluster is saved first, as part of the node's identity file.
+        if let Some(identity) = self.protocol.poll_save() {
+            return Some(BootstrapState::AgreedToStart(identity));
         }
 
-        // The second is its membership in the cluster that it has started or joined. We wait for a
-        // pending save to finish, so that we don't save the membership twice.
+        // While any save is pending we wait, so that we don't return the same state twice.
         if self.pending_save.is_some() {
             return None;
         }
-        self.membership_to_save(own_id, now)
+        self.state_for_entering_cluster(own_id, now)
     }
 
     /// Returns the state that the node must save to become a member of a cluster, or None if the
     /// node has no cluster yet.
-    fn membership_to_save(&self, own_id: RaftId, now: Now) -> Option<BootstrapState> {
+    fn state_for_entering_cluster(&self, own_id: RaftId, now: Now) -> Option<BootstrapState> {
         // If the node has found an existing cluster, it joins that cluster.
         if let BootstrapStatus::Join { cluster, .. } = self.protocol.status(now) {
             let identity = Identity { cluster: Some(cluster), ..Identity::new(own_id) };
             return Some(BootstrapState::InExistingCluster(identity));
         }
 
-        // Otherwise, the node starts a new cluster. The initial state of the new cluster is
-        // available once all of its members have agreed to start it.
+        // Otherwise, it starts a new cluster. We return None until all members have agreed to that.
         let (identity, snapshot_meta, snapshot_bytes) = self.protocol.initial_state()?;
         Some(BootstrapState::InNewCluster(identity, snapshot_meta, snapshot_bytes))
     }
 
     /// Describes the progress of the bootstrap on this node, for failure reports.
     pub fn status_text(&self, now: Now) -> String {
-        // The nodes that start a new cluster together are its founders. Each founder makes a
-        // pledge, which is a final promise to start one particular cluster.
+        // Founders are the nodes that start a cluster together. A pledge is a founder's promise to
+        // start one particular cluster.
         match self.protocol.status(now) {
-            // The node is still looking for enough founders.
             BootstrapStatus::Waiting { seen: founder_count } => {
                 format!("waits for a cluster, sees {founder_count} founders")
             }
-            // The node waits until all founders have pledged to start the same cluster.
             BootstrapStatus::Pledged { agreed: founder_count } => {
                 format!("has made a pledge, {founder_count} founders have made the same")
             }
-            // The founders have pledged to start different clusters, so the node is stuck.
+            // The founders' pledges name different clusters.
             BootstrapStatus::Split => "has made a pledge, others have made another one".to_owned(),
             BootstrapStatus::Join { cluster, .. } => format!("is about to join cluster {cluster}"),
         }
@@ -89,7 +84,7 @@ impl BootstrapState {
     /// Writes the node's bootstrap state to disk and syncs it.
     pub fn save(&self, storage: &mut Storage<MemDisk>) -> Result<(), StorageError> {
         match self {
-            Self::PledgedToBootstrap(identity) | Self::InExistingCluster(identity) => {
+            Self::AgreedToStart(identity) | Self::InExistingCluster(identity) => {
                 storage.save_identity(&identity.encode())
             }
             Self::InNewCluster(identity, snapshot_meta, snapshot_bytes) => {

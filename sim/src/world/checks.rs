@@ -26,13 +26,13 @@ impl World {
         // A node must not start a needless election, for example while it hears from a leader.
         host.campaign_monitor.check_campaign_has_reason(node, self.run.plan.election_ticks)?;
 
-        // Check the node against the other nodes, and against its own state at the last check.
+        // Check Raft's safety rules. The checker also reports if the node has just become leader.
         let applied_before = host.last_check.applied;
         let applied_now = node.applied();
-        let is_new_leader = match self.checker.check_node(node, &mut host.last_check) {
-            Ok(has_just_won_election) => has_just_won_election,
-            Err(violation) => return Err(self.add_state_details(violation, applied_now)),
-        };
+        let is_new_leader = self
+            .checker
+            .check_node(node, &mut host.last_check)
+            .map_err(|violation| self.add_state_details(violation, applied_now))?;
 
         // Newly applied log entries may have changed the membership.
         if applied_now != applied_before {
@@ -48,7 +48,9 @@ impl World {
     ///
     /// The details show each node's last command and the effect of that command.
     fn add_state_details(&self, violation: Violation, applied_index: u64) -> Violation {
-        if violation.name != SAME_STATE_ON_ALL_NODES.name {
+        // The nodes' states help only to explain a mismatch between their state machines.
+        let is_state_mismatch = violation.name == SAME_STATE_ON_ALL_NODES.name;
+        if !is_state_mismatch {
             return violation;
         }
 
@@ -61,8 +63,8 @@ impl World {
             }
             let name = NodeName(host.index);
             let command = command_at(node, applied_index).unwrap_or_else(|| "nothing".to_owned());
-            let revision_and_keys = last_change(node.machine());
-            lines.push(format!("{name} has executed \"{command}\" and is at {revision_and_keys}"));
+            let last_change = last_change(node.machine());
+            lines.push(format!("{name} has executed \"{command}\" and is at {last_change}"));
         }
         violation.with_details(&lines.join("\n"))
     }
@@ -77,7 +79,7 @@ impl World {
     ) -> Result<(), Violation> {
         // Look for membership changes among the log entries that the node has just applied.
         let node = self.hosts[host_index].node().expect("only a running node applies entries");
-        let mut change_log_indexes = Vec::new();
+        let mut membership_entry_indexes = Vec::new();
         let mut has_installed_snapshot = false;
         for log_index in applied_before + 1..=node.applied() {
             let Some(entry) = node.log().entry(log_index) else {
@@ -86,22 +88,21 @@ impl World {
                 continue;
             };
             if is_membership_change(entry.entry_type as i32) {
-                change_log_indexes.push(log_index);
+                membership_entry_indexes.push(log_index);
             }
         }
-        if change_log_indexes.is_empty() && !has_installed_snapshot {
+        if membership_entry_indexes.is_empty() && !has_installed_snapshot {
             return Ok(());
         }
 
-        // Check that the node agrees with the other nodes about the voters. The checker also tells
-        // us if joint consensus has begun: the phase in which both old and new voters must agree.
-        let has_joint_consensus_begun =
-            self.checker.membership.check_voters_and_detect_joint(node, &change_log_indexes)?;
-
-        // Reads are allowed to fail while the membership changes.
+        // Check that the node agrees with the other nodes about the voters.
+        let has_joint_consensus_begun = self
+            .checker
+            .membership
+            .check_voters_and_detect_joint(node, &membership_entry_indexes)?;
         self.mark_cluster_unstable();
 
-        // Joint consensus is brief, so random crashes would rarely hit it. We aim some at it.
+        // Joint consensus (old and new voters together) is brief, so random crashes rarely hit it.
         if has_joint_consensus_begun {
             self.maybe_crash_in_joint_consensus(host_index);
         }
@@ -147,7 +148,7 @@ impl World {
 
     /// Counts unusual elections for the coverage report, such as two in quick succession.
     fn count_election_for_coverage(&mut self, new_leader: HostIndex) {
-        // If another node won an election only a moment ago, its leadership was unusually short.
+        // Count a short leadership: another node was elected only a moment ago.
         let election_timeout_us = self.run.plan.election_us();
         let was_elected_just_before = |host: &Host| {
             let has_been_leader = host.last_term_as_leader() > 0; // Terms begin at 1.
@@ -159,13 +160,13 @@ impl World {
             self.run.coverage.count_situation(Situation::ShortLeader);
         }
 
-        // Every election after the first one of the run is a change of leader.
-        let leader_count_so_far = self.checker.raft.leaders_len();
-        if leader_count_so_far > 1 {
+        // Count a change of leader: any election after the first one.
+        let is_change_of_leader = self.checker.raft.leaders_len() > 1;
+        if is_change_of_leader {
             self.run.coverage.count_situation(Situation::SecondLeader);
         }
 
-        // The winner's clock may be off by more than the configured bound.
+        // Count a leader whose clock is off by more than the allowed bound.
         let clock_error_ms = self.hosts[new_leader].clock.error_ms(self.run.now_us);
         if clock_error_ms.unsigned_abs() > self.run.plan.clock_bound_ms {
             self.run.coverage.count_situation(Situation::LeaderClockOff);

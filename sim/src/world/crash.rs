@@ -2,7 +2,8 @@
 //!
 //! A crash ends the process, and usually the power fails too. Only a power failure can lose
 //! unsynced data. After each crash, the simulator opens a copy of the disk, which must contain
-//! everything that the node had synced.
+//! everything that the node had synced. A restarted process must sync the data that it finds in the
+//! page cache, and a second crash soon after the restart tests this.
 
 use plimsoll::storage::{Batch, MemDisk, Recovered, Storage, StorageError, UnsyncedChange};
 
@@ -127,12 +128,11 @@ impl World {
         mut disk: MemDisk,
         crash_seed: u64,
     ) -> DiskAfterCrash {
-        // The seed decides whether the power fails too. If only the process ends, its unsynced
-        // writes stay in the page cache.
+        // The seed decides whether the power fails too.
         let mut is_power_lost = crash_and_maybe_lose_power(&mut disk, crash_seed);
 
-        // A misdirected write has gone to a wrong file offset. While the write is only in the page
-        // cache, the damage may or may not last. We force a power failure to settle that.
+        // After a write to a wrong file offset, always cut the power. The write is then either on
+        // the disk for good, or gone.
         let host = &mut self.hosts[host_index];
         if host.disk_faults.has_misdirected_write && !is_power_lost {
             cut_power(&mut disk, crash_seed);
@@ -143,7 +143,7 @@ impl World {
         let opened = Storage::open(disk.clone(), self.run.plan.storage_options());
         host.disk = Some(disk);
 
-        // The queued disk operations end with the process.
+        // Empty the disk queue. We keep only the batch that was written but not yet synced.
         let disk_queue = std::mem::take(&mut host.disk_queue);
         DiskAfterCrash {
             recovered: opened.map(|(_storage, recovered)| recovered),
@@ -162,12 +162,12 @@ impl World {
             return self.trace_remark(host_index, "crashes, and its disk cannot be opened");
         };
 
-        // The trace shows how much of the Raft log the crash has cost. For example, the node had
-        // entries up to 12 in memory and had written them up to 10, but the disk kept only 8.
+        // Record where the log ended in memory, in the written data, and in the surviving data.
+        let synced_state = self.hosts[host_index].durable;
         let crash = Crash {
             is_power_lost: disk.is_power_lost,
             in_memory: last_index_in_memory,
-            written: last_written_index(self.hosts[host_index].durable, disk),
+            written: last_written_index(synced_state, disk.unsynced_batch.as_ref()),
             kept: DurableState::from_recovered(recovered).last_index,
         };
         self.run.record(Some(host_index), EventKind::Crash(crash));
@@ -180,18 +180,14 @@ impl World {
         restart_delay_us: u64,
         first_crash_seed: u64,
     ) {
-        // The first crash has only killed the process, so unsynced data is still in the page cache.
-        // The restarted process must sync this data before using it. If it doesn't, a second crash
-        // with a power failure can lose the data, and our checks notice the loss.
-        //
-        // The seed of the first crash decides whether the second crash occurs.
+        // The node has just crashed and will restart. Decide at random whether it crashes again.
         let Some(second_crash) = SecondCrash::maybe_draw(first_crash_seed) else { return };
         let fault = Fault { node: host_index, ..Fault::new(FaultKind::Crash) };
         let fault = fault.with_crash_seed(second_crash.seed).lasting(SECOND_CRASH_DOWN_MS);
 
-        // Schedule the crash for the process that the restart will create.
-        let restarted_process = self.hosts[host_index].next_process();
-        let event = Event::Process(restarted_process, ProcessEvent::Crash(fault));
+        // Schedule the second crash for shortly after the restart.
+        let process_after_restart = self.hosts[host_index].next_process();
+        let event = Event::Process(process_after_restart, ProcessEvent::Crash(fault));
         self.schedule_after(restart_delay_us + second_crash.uptime_us, event);
     }
 
@@ -201,14 +197,12 @@ impl World {
         host_index: HostIndex,
         disk: &DiskAfterCrash,
     ) -> Result<(), Violation> {
-        // Before this crash, we told the disk to put its next write at a wrong file offset, which
-        // may have destroyed data. The storage may react in two ways when it is opened again.
+        // We made the disk put a write at a wrong file offset, which may have destroyed data.
         let host = &mut self.hosts[host_index];
         match &disk.recovered {
-            // It may detect damage and refuse to open. It must then refuse at every later start.
+            // The storage has detected damage and refuses to open, which is correct.
             Err(_) => host.disk_faults.is_damaged = true,
-            // Or it may open, which claims that the write did no harm (for example because the
-            // power failure undid it). We verify the claim: all synced data must still be there.
+            // The storage has opened, so all synced data must still be there.
             Ok(recovered) => host.check_and_record_recovered_state(recovered)?,
         }
         Ok(())
@@ -223,27 +217,23 @@ impl World {
         let recovered =
             disk.recovered.as_ref().map_err(|error| disk_does_not_open(host_index, error))?;
 
-        // All synced data must have survived, except for log entries that an unsynced batch was
-        // overwriting. For example, if entries 1-10 were synced and the batch starts at 8, then the
-        // last intact index is 7.
-        let last_intact_index = disk.unsynced_batch.as_ref().and_then(last_index_left_intact_by);
+        // All synced data must survive, except log entries that an unsynced batch was overwriting.
+        let overwritten_after_index =
+            disk.unsynced_batch.as_ref().and_then(last_index_left_intact_by);
         let host = &mut self.hosts[host_index];
         let durable_before = host.durable;
-        durable_before.check_recovered(host_index, recovered, last_intact_index)?;
+        durable_before.check_recovered(host_index, recovered, overwritten_after_index)?;
 
-        // Remember what is durable now, for the check after the next crash.
+        // After a power failure, all surviving data is durable. Without one, the overwritten
+        // entries may still be lost later.
         let durable_now = if disk.is_power_lost {
-            // All data that has survived a power failure is durable.
             DurableState::from_recovered(recovered)
         } else {
-            // The batch is still unsynced, and a later power failure may keep it or lose it. So we
-            // can no longer rely on the entries after the last intact index.
-            durable_before.without_entries_after(last_intact_index)
+            durable_before.without_entries_after(overwritten_after_index)
         };
         host.durable = durable_now;
-
-        // We track received log entries for each process, so the next process starts with none.
         host.received_entries = ReceivedEntries::default();
+
         self.count_unsynced_batch_for_coverage(disk, durable_before, durable_now);
         Ok(())
     }
@@ -254,10 +244,10 @@ impl World {
         before_crash: DurableState,
         after_crash: DurableState,
     ) {
-        // If only the process ends, an unsynced batch is left in the page cache. If the power
-        // fails, the batch either survives or is lost. We count each case for the coverage report.
+        // Count what the crash did to log entries that were written but not yet synced.
         let Some(batch) = &disk.unsynced_batch else { return };
         let situation = if !disk.is_power_lost {
+            // The power stayed on, so the entries are left in the page cache.
             Situation::UnsyncedLeft
         } else if has_batch_survived(batch, before_crash, after_crash) {
             Situation::UnsyncedSurvived
@@ -269,10 +259,9 @@ impl World {
 }
 
 /// Returns the last log index that a crashed node had written. Unsynced entries count too.
-fn last_written_index(synced_state: DurableState, disk: &DiskAfterCrash) -> u64 {
-    // Start from the synced state, and add the batch that was still waiting for its sync.
+fn last_written_index(synced_state: DurableState, unsynced_batch: Option<&Batch>) -> u64 {
     let mut written_state = synced_state;
-    if let Some(batch) = &disk.unsynced_batch {
+    if let Some(batch) = unsynced_batch {
         written_state.record_batch(batch);
     }
     written_state.last_index

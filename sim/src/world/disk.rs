@@ -37,18 +37,18 @@ impl World {
     pub(super) fn enqueue_disk_write(&mut self, host_index: HostIndex, write: DiskWrite) {
         let host = &mut self.hosts[host_index];
         if host.would_overwrite_entries(&write.batch) {
-            // Note for the coverage report that a new leader has truncated the node's log.
+            // A new leader has truncated the node's log.
             self.run.coverage.count_situation(Situation::LogCut);
         }
 
-        // Tell the invariant checker about the new log entries, and when they were proposed. That
-        // is usually now, but may be earlier if the entries had to wait for room in the disk queue.
+        // Record when the entries were proposed, because a key's time to live starts then.
         let earliest_proposal_us = host.disk_queue.earliest_proposal_us(self.run.now_us);
         let node = host.node.as_ref().expect("only a running node writes");
-        let entries = self.checker.raft.record_entries(node, &write.batch, earliest_proposal_us);
+        let entry_hashes =
+            self.checker.raft.record_entries(node, &write.batch, earliest_proposal_us);
 
-        // The queue keeps the entries with the write, so that we can check them after the sync.
-        host.disk_queue.push(write, entries, self.run.now_us);
+        // Keep the entries' hashes with the write, to check them after the sync.
+        host.disk_queue.push(write, entry_hashes, self.run.now_us);
     }
 
     /// Schedules a node's next disk write if data is waiting and the disk is idle.
@@ -64,9 +64,7 @@ impl World {
 
     /// Writes the queued log entries of a node as one batch, and schedules the sync of the batch.
     pub(super) fn write_batch(&mut self, host_index: HostIndex) -> Result<(), Violation> {
-        // Decide at random how long the sync will take, and whether the write or the sync fails. A
-        // process's first attempt to write has a higher fault rate, which no longer applies after
-        // this one.
+        // Make the random choices for this attempt, even if there is nothing to write.
         let (sync_duration_us, fault) = self.draw_sync_duration_and_fault(host_index);
         self.hosts[host_index].disk_queue.has_attempted_write = true;
 
@@ -83,7 +81,7 @@ impl World {
         }
         self.trace_disk_write(host_index, &write);
 
-        // The batch isn't durable yet. Its sync is a separate event, so that a crash can intervene.
+        // The sync is a separate event, so that a crash can come between the write and the sync.
         let unsynced_batch =
             UnsyncedBatch { write_number: write.number, batch: write.batch, fault };
         self.hosts[host_index].disk_queue.unsynced_batch = Some(unsynced_batch);
@@ -95,10 +93,9 @@ impl World {
     ///
     /// Returns the duration in microseconds, and the fault or None.
     fn draw_sync_duration_and_fault(&mut self, host_index: HostIndex) -> (u64, Option<Fault>) {
-        // Each disk operation has an id, which seeds its random choices so that they're repeatable.
+        // The operation's id seeds both random choices, so that they're repeatable.
         let operation_id = self.run.next_disk_operation(host_index);
 
-        // Decide whether the disk fails. Critical writes get a higher fault rate than usual.
         let host = &self.hosts[host_index];
         let fault_rate_factor = host.next_write_fault_factor();
         let fault = self.run.draw_disk_fault(host_index, operation_id, fault_rate_factor);
@@ -110,23 +107,20 @@ impl World {
 
     /// Syncs the log entries that a node has just written, and notifies the node.
     pub(super) fn sync_batch(&mut self, host_index: HostIndex) -> Result<(), Violation> {
-        // Sync the batch, and reserve a spare log file if the log will soon need one. This may
-        // fail, for example because we injected a fault when we wrote the batch.
+        // The sync may fail, for example because we injected a fault when we wrote the batch.
         let host = &mut self.hosts[host_index];
         if let Err(error) = host.sync_and_preallocate_log_file() {
             let fault = host.disk_queue.unsynced_batch.as_ref().and_then(|batch| batch.fault);
             return self.handle_storage_error(host_index, &error, fault);
         }
 
-        // The batch is now synced. Add it to the durable state, which must survive every crash.
+        // From now on, the batch must survive every crash.
         host.disk_queue.is_busy = false;
         let Some(synced) = host.disk_queue.unsynced_batch.take() else { return Ok(()) };
         host.durable.record_batch(&synced.batch);
 
-        // The batch completes all writes that were merged into it, up to its write number.
-        //
-        // Raft requires log entries with the same index and term to be equal on all nodes. Check
-        // this for the entries of each completed write.
+        // A batch consists of numbered writes. Check that each write's log entries match those on
+        // other nodes.
         let last_synced_write = synced.write_number;
         while let Some(entries) = host.disk_queue.pop_synced_entries(last_synced_write) {
             self.checker.raft.check_entries(&entries)?;
@@ -148,13 +142,13 @@ impl World {
 
     /// Saves a snapshot of a node's state machine, and removes the log entries that it replaces.
     pub(super) fn save_snapshot(&mut self, host_index: HostIndex) -> Result<(), Violation> {
-        // A random fault may make the save fail. Snapshots are rare, so they get more faults.
+        // A random fault may hit any of the disk operations below.
         let fault = self.run.draw_next_disk_fault(host_index, RARE_OPERATION_FAULT_FACTOR);
         let host = &mut self.hosts[host_index];
         let Some(job) = host.disk_queue.snapshot_job.take() else { return Ok(()) };
         host.inject_disk_fault(fault);
 
-        // Save the snapshot. From then on, we require it to survive every crash.
+        // Save the snapshot. From then on, it must survive every crash.
         let meta = job.meta();
         let bytes = job.encode();
         if let Err(error) = host.storage_mut().save_snapshot(meta, &bytes) {
@@ -164,17 +158,15 @@ impl World {
         self.run.coverage.count_situation(Situation::SnapshotTaken);
         self.trace_saved_snapshot(host_index, meta.index);
 
-        // Notify the node. It wants the snapshot's bytes back only if a follower is waiting for
-        // them, or if they are small enough to cache.
+        // Notify the node. We include the bytes only if it needs them, for example for a follower.
         let length = bytes.len() as u64;
-        let bytes_for_node = if job.needs_bytes(length) { Some(bytes) } else { None };
-        let saved = SavedSnapshot { meta, length, bytes: bytes_for_node };
+        let saved = SavedSnapshot { meta, length, bytes: job.needs_bytes(length).then_some(bytes) };
         let host = &mut self.hosts[host_index];
         let now = host.now(self.run.now_us);
         let node = host.node.as_mut().expect("only a running node saves a snapshot");
         let last_obsolete_log_index = node.handle_snapshot_saved(saved, now);
 
-        // Remove the log entries that the node no longer needs. The fault may also strike here.
+        // Remove the log entries that the snapshot replaces.
         if let Some(log_index) = last_obsolete_log_index
             && let Err(error) = host.storage_mut().compact(log_index)
         {
@@ -190,12 +182,8 @@ impl World {
         error: &StorageError,
         injected_fault: Option<Fault>,
     ) -> Result<(), Violation> {
-        // The error comes from a full disk or from an injected fault. If we injected a power
-        // failure into this operation, a real node would be dead before it saw any error.
+        // Tell the node about the error, unless a power failure has already killed it.
         let node_sees_error = !is_power_failure(injected_fault);
-
-        // A node that sees the error stops itself, and we process its last outputs.
-        // `STORAGE_FAILED` is the only reason for a stop that the invariant checks accept.
         if node_sees_error {
             let node = self.hosts[host_index].node.as_mut().expect("only a running node writes");
             node.handle_storage_error(STORAGE_FAILED);
@@ -208,7 +196,6 @@ impl World {
             self.hosts[host_index].disk_faults.is_full = true;
         }
 
-        // Whether or not the node has seen the error, its process ends now.
         self.crash_after_disk_failure(host_index, injected_fault)
     }
 
@@ -275,10 +262,10 @@ fn take_merged_writes(waiting: &mut VecDeque<DiskWrite>) -> Option<DiskWrite> {
     // Merge as many writes as possible, so that one sync makes all of them durable.
     let mut merged = waiting.pop_front()?;
     while let Some(next) = waiting.pop_front() {
-        // `join` can't merge two writes if one of them has a snapshot. It then hands `next` back,
-        // and we return that write to the queue for the next batch.
-        if let Some(unmerged) = merged.join(next) {
-            waiting.push_front(unmerged);
+        let rejected_write = merged.join(next);
+        if let Some(write) = rejected_write {
+            // Writes with a snapshot can't be merged, so this one waits for the next sync.
+            waiting.push_front(write);
             break;
         }
     }

@@ -20,6 +20,8 @@ const SURVIVAL_RATES_PER_MILLION: [u32; 4] = [0, 1_000_000, 500_000, 900_000];
 /// Factor that makes disk faults more likely while a node opens its storage or saves a snapshot.
 pub(crate) const RARE_OPERATION_FAULT_FACTOR: u32 = 20;
 /// Upper limit for the factor by which the simulator multiplies the rate of sync errors.
+///
+/// Beyond this limit, a higher factor makes only power failures more likely.
 const SYNC_ERROR_FACTOR_MAX: u32 = RARE_OPERATION_FAULT_FACTOR;
 /// An injected power failure strikes within this many file operations.
 const POWER_FAILURE_WINDOW_OPERATIONS: u64 = 6;
@@ -37,18 +39,14 @@ pub(super) fn draw_sync_error_or_power_failure(
     rate_factor: u32,
     rng: &mut Rng,
 ) -> Option<Fault> {
-    // A disk operation can fail in two ways. Both take the node down for a random time, and carry a
-    // seed that decides which unsynced data survives.
-    //
-    // First, its sync may return an error. `rate_factor` multiplies the usual fault rates. We cap
-    // it for sync errors, so that a high factor mainly produces power failures (see below).
+    // The sync may return an error, which takes the node down for a while.
     let sync_error_factor = rate_factor.min(SYNC_ERROR_FACTOR_MAX);
     if rng.chance(rates.per_million(FaultKind::SyncError) * sync_error_factor) {
         let down_ms = rng.between(DOWN_MIN_MS, DOWN_MAX_MS);
         return Some(Fault::new(FaultKind::SyncError).lasting(down_ms).with_crash_seed(rng.next()));
     }
 
-    // Second, the power may fail at any of the file operations that make up a write.
+    // Or the node may crash in the middle of the write, because the power fails.
     if rng.chance(rates.per_million(FaultKind::CrashInWrite) * rate_factor) {
         let down_ms = rng.between(DOWN_MIN_MS, DOWN_MAX_MS);
         let operations_until_crash = rng.below(POWER_FAILURE_WINDOW_OPERATIONS);
@@ -91,7 +89,7 @@ pub(crate) fn crash_and_maybe_lose_power(disk: &mut MemDisk, crash_seed: u64) ->
     if is_power_lost {
         cut_power(disk, crash_seed);
     } else {
-        // The page cache keeps all written data. Only clear the injected faults.
+        // Only the process dies, so no data is lost. Its injected disk faults end with it.
         disk.end_faults();
     }
     is_power_lost
@@ -147,18 +145,19 @@ pub(super) fn cut_power_and_report(
 
 /// Flips bits in a random sector of the log. Returns a description of the sector, or None if the
 /// log contains no data.
-pub(super) fn corrupt_log_sector(disk: &mut MemDisk, fault: Fault) -> Option<String> {
+pub(super) fn corrupt_log_sector(disk: &mut MemDisk, seed: u64) -> Option<String> {
     let sectors = written_log_sectors(disk);
     if sectors.is_empty() {
         return None;
     }
 
-    // A fault has one seed for all its random choices. Here it picks the sector and the bits.
-    let mut rng = Rng::new(fault.crash_seed());
+    // Flip random bits in a random sector.
+    let mut rng = Rng::new(seed);
     let position = usize::try_from(rng.below(sectors.len() as u64)).expect("an index fits usize");
     let (file, sector) = &sectors[position];
     let flipped_bits = u8::try_from(rng.between(1, 255)).expect("the mask fits a byte");
     let is_corrupted = disk.corrupt(file, *sector, flipped_bits);
+    // Return a description of the sector, for failure reports.
     is_corrupted.then(|| format!("sector {sector} of the file {file}"))
 }
 

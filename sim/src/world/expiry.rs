@@ -25,7 +25,7 @@ pub(super) struct ClockErrors {
     had_too_many_wrong_clocks: bool,
     /// Number of elections whose winner could not learn the current time, because no majority of
     /// the voters' clocks agreed.
-    elections_without_agreed_time: u64,
+    clock_disagreement_count: u64,
     /// Maximum lag of each leader's timestamps behind the simulator's clock, in microseconds. The
     /// key is the leader's Raft term.
     timestamp_lag_us_by_term: BTreeMap<u64, u64>,
@@ -47,7 +47,7 @@ impl ClockErrors {
 
     /// Returns true if clock errors may have made keys expire late.
     pub const fn may_have_delayed_expiry(&self) -> bool {
-        self.had_too_many_wrong_clocks || self.elections_without_agreed_time > 0
+        self.had_too_many_wrong_clocks || self.clock_disagreement_count > 0
     }
 }
 
@@ -66,7 +66,7 @@ impl World {
 
         // Otherwise, shorten the jump so that the error stays within the tolerance. We use only
         // half of the tolerance, because the clock may also drift.
-        let error_max_ms = self.clock_tolerance_ms() / 2;
+        let error_max_ms = self.clock_tolerance_ms().cast_signed() / 2;
         let clock = &mut self.hosts[index].clock;
         let old_error_ms = clock.error_ms(self.run.now_us);
         let new_error_ms = (old_error_ms + jump_ms).clamp(-error_max_ms, error_max_ms);
@@ -88,55 +88,54 @@ impl World {
     }
 
     fn has_wrong_clock(&self, host: &Host) -> bool {
-        host.clock.error_ms(self.run.now_us).abs() > self.clock_tolerance_ms()
+        host.clock.error_ms(self.run.now_us).unsigned_abs() > self.clock_tolerance_ms()
     }
 
     /// Returns how far a wall clock may be off and still count as correct, in milliseconds.
-    fn clock_tolerance_ms(&self) -> i64 {
-        (self.run.plan.clock_bound_ms / 4).cast_signed()
+    fn clock_tolerance_ms(&self) -> u64 {
+        self.run.plan.clock_bound_ms / 4
     }
 
+    /// Records how far a new leader's timestamps may lag behind the true time.
     pub(super) fn record_leader_timestamp_lag(&mut self, leader: HostIndex, term: u64) {
-        // A leader writes timestamps to the log, and we record how far they may lag behind the true
-        // time. A new leader compares the voters' clocks. If a majority of the clocks agree on the
-        // time, the leader adopts that time and has no lag.
+        // If a majority of the clocks agree, the new leader adopts their time and has no lag.
         let node = self.hosts[leader].node().expect("the leader is running");
         if has_found_agreeing_clocks(node) {
             self.clock_errors.timestamp_lag_us_by_term.insert(term, 0);
             return;
         }
-        self.clock_errors.elections_without_agreed_time += 1;
-        self.run.coverage.count_situation(Situation::ClockUnresolved);
 
-        // The clocks disagree, so the leader continues from the last timestamp in the log. Its
-        // timestamps then lag as much as the previous leader's did, plus the time since that last
-        // timestamp. We tolerate this lag, with a safety margin.
+        // Otherwise, the leader continues from the last timestamp in the log. It inherits the
+        // previous leader's lag, and the checker adds the time that has passed since.
         let previous_lag_us = self.clock_errors.lag_us_before_term(term);
         let lag_us = self.checker.expiry.tolerated_lag_us(previous_lag_us, self.run.now_us);
         self.clock_errors.timestamp_lag_us_by_term.insert(term, lag_us);
+
+        self.clock_errors.clock_disagreement_count += 1;
+        self.run.coverage.count_situation(Situation::ClockUnresolved);
     }
 
     /// Checks that a command expires keys neither too early nor too late.
     ///
-    /// Returns true if the command expires a key that an earlier leader wrote. The coverage report
-    /// counts this rare case.
+    /// Returns true if the command expires a key that an earlier leader wrote.
     pub(super) fn check_key_expiry(&mut self, applied: &AppliedCommand) -> Result<bool, Violation> {
-        // If too many clocks are wrong, a leader may write wrong timestamps, which stay in the log.
-        // So we set a flag that lasts for the rest of the run.
+        // Too many wrong clocks can put wrong timestamps in the log. Remember that, so that the
+        // check below tolerates them for the rest of the run.
         if !self.has_majority_of_correct_clocks() {
             self.clock_errors.had_too_many_wrong_clocks = true;
         }
 
-        // Check the command, allowing for the clock errors. The result is true if the command
-        // expires a key that an earlier leader wrote.
         let conditions = self.expiry_conditions(applied);
-        self.checker.expiry.check_applied(applied, conditions)
+        let has_expired_key_of_earlier_leader =
+            self.checker.expiry.check_applied(applied, conditions)?;
+
+        // The coverage report counts this rare case.
+        Ok(has_expired_key_of_earlier_leader)
     }
 
     /// Collects the facts that the simulator needs to check whether a command expires keys on time.
     fn expiry_conditions(&self, applied: &AppliedCommand) -> ExpiryConditions {
-        // A key's time to live starts when its command is proposed. If we have no record of the
-        // proposal, we use the current time, which is the latest possible one.
+        // A key's time to live starts when its command is proposed, which is now at the latest.
         let now_us = self.run.now_us;
         let recorded_proposal_us = self.checker.raft.proposed_us(applied.index, applied.term);
         ExpiryConditions {
@@ -144,12 +143,9 @@ impl World {
             proposed_us: recorded_proposal_us.unwrap_or(now_us),
             term: applied.term,
 
-            // Keys expire by the leader's time, which may be off by this much.
+            // These clock errors determine how early or late a key is allowed to expire.
             leader_clock_error_max_us: self.leader_clock_error_max_us(),
-
-            // If the clocks disagree at an election, the winner's timestamps lag behind. This makes
-            // keys expire late.
-            elections_without_agreed_time: self.clock_errors.elections_without_agreed_time,
+            elections_without_agreed_time: self.clock_errors.clock_disagreement_count,
             timestamp_lag_us: self.clock_errors.lag_us_in_term(applied.term),
         }
     }
@@ -163,18 +159,16 @@ impl World {
 
     /// Returns the maximum error of a new leader's time, in microseconds, or None if unlimited.
     fn leader_clock_error_max_us(&self) -> Option<u64> {
-        // A new leader adopts the time on which a majority of the clocks agree. If half of the
-        // clocks have ever been wrong at once, that time may be arbitrarily wrong.
+        // Without a majority of correct clocks, the leader's time may be arbitrarily wrong.
         if self.clock_errors.had_too_many_wrong_clocks {
             return None;
         }
 
-        // Otherwise, at least one of the agreeing clocks is correct, and three errors add up. A
-        // correct clock may be off by the tolerance. The other agreeing clocks may differ from it
-        // by the clock bound. Reading the clocks over the network takes up to one round trip.
-        let tolerance_ms = self.clock_tolerance_ms().unsigned_abs();
-        let clock_bound_ms = self.run.plan.clock_bound_ms;
-        Some((tolerance_ms + clock_bound_ms + ROUND_TRIP_MAX_MS) * 1_000)
+        // Otherwise, the leader takes its time from a clock that is close to a correct one. It
+        // reads that clock over the network, which adds up to one round trip.
+        let correct_clock_error_max_ms = self.clock_tolerance_ms();
+        let clock_difference_max_ms = self.run.plan.clock_bound_ms;
+        Some((correct_clock_error_max_ms + clock_difference_max_ms + ROUND_TRIP_MAX_MS) * 1_000)
     }
 }
 

@@ -66,9 +66,9 @@ impl World {
 
     fn heal_host(&mut self, index: HostIndex) -> Result<(), Violation> {
         let host = &mut self.hosts[index];
-        host.free_disk_space();
+        host.clear_disk_full_fault();
         host.disk_faults.delay_us = 0;
-        // The clock keeps its error, but stops drifting.
+        // Make the clock run at the correct rate. It may still show the wrong time.
         host.clock.set_drift(self.run.now_us, 0);
         if host.should_be_member && !host.is_up() {
             self.schedule_start(index, SHORTEST_DELAY_US);
@@ -98,12 +98,14 @@ impl World {
     }
 
     /// Checks that all operations of the clients have ended, and schedules the end of the run.
-    pub(super) fn expect_operations_finished(&mut self) -> Result<(), Violation> {
+    pub(super) fn check_operations_and_schedule_end(&mut self) -> Result<(), Violation> {
         let pending_count = self.workload.pending();
         if pending_count == 0 {
             self.schedule_end_of_run();
             return Ok(());
         }
+
+        // Unfinished operations violate the invariant that all operations end once the faults do.
         let mut details = format!("{pending_count} operations have no outcome");
         for operation in self.workload.describe_pending().iter().take(LISTED_OPERATIONS_MAX) {
             details += &format!("\n  {operation}");
@@ -125,10 +127,11 @@ impl World {
     pub(super) fn end_run(&mut self) -> Result<(), Violation> {
         self.run.is_over = true;
 
-        // All faults ended a while ago, so by now the cluster must have fully recovered.
+        // By now, the cluster has had enough time to recover from all faults, and for every time to
+        // live (TTL) to run out.
         let leader = self.require_leader()?;
         let leader_node = self.hosts[leader].node().expect("the leader is running");
-        self.check_all_keys_expired(leader, leader_node)?;
+        self.check_keys_with_ttl_have_expired(leader, leader_node)?;
         self.check_members_converged(leader, leader_node)?;
         self.check_removed_nodes_are_not_voters()?;
         self.check_all_members_are_up()?;
@@ -141,7 +144,11 @@ impl World {
     /// Checks that all keys with a time to live have expired on the leader.
     ///
     /// Unexpired keys are tolerated if clock errors may have delayed their expiry.
-    fn check_all_keys_expired(&self, leader: HostIndex, node: &Node) -> Result<(), Violation> {
+    fn check_keys_with_ttl_have_expired(
+        &self,
+        leader: HostIndex,
+        node: &Node,
+    ) -> Result<(), Violation> {
         let unexpired = node.machine().expiring_len();
         if unexpired == 0 || self.clock_errors.may_have_delayed_expiry() {
             return Ok(());
@@ -178,9 +185,8 @@ impl World {
     }
 
     fn check_removed_nodes_are_not_voters(&self) -> Result<(), Violation> {
-        // A removed node must not act as a voter. The node may have missed the log entry that
-        // removes it, and then still finds itself in its list of voters. We accept this only if
-        // another member has told the node of its removal, which stops the node from campaigning.
+        // A removed node may still list itself as a voter, if it missed the log entry that removes
+        // it. That is harmless only if the node knows of its removal.
         let removed_hosts = self.hosts.iter().filter(|host| host.removal_decided_us.is_some());
         for host in removed_hosts {
             let Some(status) = host.node().map(Node::status) else { continue };

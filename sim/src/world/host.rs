@@ -198,19 +198,20 @@ impl Host {
     fn new(index: HostIndex) -> Self {
         Self {
             index,
+            // A node that loses its disk becomes a new member, so each disk has its own Raft id.
             id: raft_id(index, FIRST_DISK_NUMBER),
             clock: HostClock::accurate(),
 
-            // No process has run on this host yet.
+            // No process runs yet, either as a cluster member or to bootstrap a cluster.
             node: None,
             bootstrap_node: None,
             start_count: 0,
-            generation: 0, // Grows with each start and crash, which invalidates scheduled events.
+            generation: 0,
             pause: None,
             open_requests: BTreeMap::new(),
             last_local_request_id: 0,
 
-            // The disk is empty. A process opens the storage engine on the disk when it starts.
+            // The storage is opened on the disk when a process starts.
             disk: Some(MemDisk::new()),
             storage: None,
             disk_faults: DiskFaults::default(),
@@ -220,10 +221,10 @@ impl Host {
             durable: DurableState::default(),
             received_entries: ReceivedEntries::default(),
             last_check: LastCheck::default(),
-            campaign_monitor: CampaignMonitor::default(), // Detects needless Raft elections.
+            campaign_monitor: CampaignMonitor::default(),
             leader_since_us: 0,
 
-            // The host is a spare until the simulator gives it a role in the cluster.
+            // The host has no role in the cluster yet.
             should_be_member: false,
             should_bootstrap: false,
             has_bootstrapped: false,
@@ -381,15 +382,12 @@ impl Host {
     /// Checks that the node has synced to disk everything that an outgoing message promises.
     ///
     /// For example, the node must sync a log entry before it acknowledges the entry.
-    pub(super) fn check_confirms_only_synced_state(
-        &self,
-        envelope: &Envelope,
-    ) -> Result<(), Violation> {
+    pub(super) fn check_synced_before_sending(&self, envelope: &Envelope) -> Result<(), Violation> {
         self.durable.check_message(envelope, &self.received_entries)
     }
 
     /// Makes the disk accept writes again after it was full.
-    pub(super) fn free_disk_space(&mut self) {
+    pub(super) fn clear_disk_full_fault(&mut self) {
         self.disk_faults.is_full = false;
         if let Some(storage) = &mut self.storage {
             storage.disk_mut().set_capacity(None);

@@ -120,7 +120,7 @@ impl World {
         }
         self.run.record_end_of_fault(fault);
         match fault.kind {
-            FaultKind::DiskFull => self.hosts[fault.node].free_disk_space(),
+            FaultKind::DiskFull => self.hosts[fault.node].clear_disk_full_fault(),
             FaultKind::SlowDisk => {
                 let disk_faults = &mut self.hosts[fault.node].disk_faults;
                 disk_faults.delay_us = disk_faults.delay_us.saturating_sub(fault.delay_us());
@@ -193,14 +193,13 @@ impl World {
     fn lose_disk(&mut self, fault: Fault) -> Result<(), Violation> {
         self.stop_node(fault.node)?;
         self.start_on_new_disk(fault.node, fault.duration_us());
-        self.operator.enable_maintenance();
+        self.operator.start_managing_members();
         Ok(())
     }
 
     /// Makes the next write of a node land at a wrong offset of its file.
     fn misdirect_next_write(&mut self, fault: Fault) {
-        // Simulate a disk that puts its next write in the wrong place. The fault specifies the
-        // sector of the file in which the write lands instead.
+        // Make the disk put its next write in the wrong sector of the file.
         let index = fault.node;
         let wrong_offset = fault.wrong_sector() * SECTOR_BYTES as u64;
         let host = &mut self.hosts[index];
@@ -210,9 +209,8 @@ impl World {
         // A node reads its files only when it starts, so crash it to make it detect the damage.
         self.schedule_for_process(index, CRASH_AFTER_MISDIRECTION_US, ProcessEvent::Crash(fault));
 
-        // If the write has done damage, the node refuses to start until the simulated operator
-        // replaces the damaged disk during its maintenance.
-        self.operator.enable_maintenance();
+        // The simulated operator will replace the member if its disk is damaged.
+        self.operator.start_managing_members();
     }
 
     /// Stops a node, corrupts a synced sector of its log, and checks that the storage detects it.
@@ -228,7 +226,7 @@ impl World {
         self.stop_node(index)?;
         let host = &mut self.hosts[index];
         let disk = host.disk.as_mut().expect("a stopped host has its disk");
-        let corrupted_sector = corrupt_log_sector(disk, fault);
+        let corrupted_sector = corrupt_log_sector(disk, fault.crash_seed());
 
         // The storage must detect the corruption, and refuse to open.
         if let Some(sector) = &corrupted_sector {
@@ -244,7 +242,7 @@ impl World {
         // because it has stopped the node.
         host.cancel_scheduled_events();
         self.schedule_start(index, fault.duration_us());
-        self.operator.enable_maintenance();
+        self.operator.start_managing_members();
         Ok(Injection::Done)
     }
 }

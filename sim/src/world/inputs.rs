@@ -34,7 +34,7 @@ impl World {
 
     /// Schedules the next timer tick of a node. The interval follows the node's own clock, which
     /// may drift.
-    pub(super) fn schedule_tick(&mut self, index: HostIndex) {
+    pub(super) fn schedule_next_tick(&mut self, index: HostIndex) {
         let host = &self.hosts[index];
         let tick_us = host.clock.timer_expiry_us(self.run.now_us, self.run.plan.tick_ms * 1_000);
         self.queue.push(tick_us, Event::Process(host.current_process(), ProcessEvent::Tick));
@@ -46,7 +46,7 @@ impl World {
         if self.hosts[index].is_paused() {
             return Ok(());
         }
-        self.schedule_tick(index);
+        self.schedule_next_tick(index);
         self.trace_tick(index);
 
         // A node that has no cluster yet runs the bootstrap protocol instead of Raft.
@@ -55,8 +55,7 @@ impl World {
             return self.call_bootstrap_node(index, Bootstrap::handle_tick);
         }
 
-        // The monitor counts ticks too, to check that the node doesn't campaign before its election
-        // timeout has passed.
+        // Count the tick, so that we can detect an election that starts too early.
         host.campaign_monitor.tick();
         self.call_node(index, Node::handle_tick)?;
 
@@ -125,8 +124,7 @@ impl World {
         let sender = host_of(packet.from());
         let receiver = host_of(packet.to());
 
-        // If the receiver is down, the sender gets a "connection refused", which takes a moment to
-        // travel back over the network.
+        // If the receiver is down, the sender gets a "connection refused" after a network delay.
         if !self.is_receiver_listening(&packet) {
             let connection_refused = ProcessEvent::Unreachable { peer: packet.to() };
             self.schedule_for_process(sender, self.run.min_link_delay_us(), connection_refused);
@@ -139,9 +137,9 @@ impl World {
             return Ok(());
         }
 
-        // Hellos belong to the bootstrap of a new cluster. All other packets pass between members.
         self.trace_received_packet(receiver, &packet);
         match packet {
+            // Nodes send hellos to find each other when they start a cluster.
             Packet::Hello { hello, .. } => self.handle_hello(receiver, *hello),
             Packet::Member(envelope) => self.handle_member_message(receiver, *envelope),
         }
@@ -178,12 +176,15 @@ impl World {
     }
 
     fn count_message_for_coverage(&mut self, envelope: &Envelope) {
-        // The coverage report shows whether the simulations reach rare situations. Three kinds of
-        // messages indicate such a situation, and we ignore the rest.
+        // Count the rare messages, to show whether the simulations reach them.
+        let coverage = &mut self.run.coverage;
         match &envelope.body {
-            Body::Forward { .. } => self.run.coverage.count_situation(Situation::Forwarded),
-            Body::Decline { .. } => self.run.coverage.count_situation(Situation::Declined),
-            Body::NotMember { .. } => self.run.coverage.count_removal_notice(),
+            // A follower forwards a client's request to the leader.
+            Body::Forward { .. } => coverage.count_situation(Situation::Forwarded),
+            // The receiver of a forwarded request declines it.
+            Body::Decline { .. } => coverage.count_situation(Situation::Declined),
+            // A node learns that it was removed from the cluster.
+            Body::NotMember { .. } => coverage.count_removal_notice(),
             Body::Raft(_)
             | Body::ForwardChange { .. }
             | Body::Chunk { .. }
@@ -210,7 +211,7 @@ impl World {
         self.trace_received_request(index, sent.id);
 
         // Track the request until the node responds, so that we can check the response.
-        let open_request = self.new_open_request(index, &sent);
+        let open_request = self.new_request_record(index, &sent);
         let deadline_ms = open_request.deadline_ms;
 
         // The node doesn't see the sender's request id. We give it a local id instead, and store
@@ -225,18 +226,15 @@ impl World {
     }
 
     /// Creates the record with which the simulator tracks a request until the node responds.
-    fn new_open_request(&self, index: HostIndex, sent: &SentRequest) -> OpenRequest {
+    fn new_request_record(&self, index: HostIndex, sent: &SentRequest) -> OpenRequest {
         // The node measures the timeout on its own clock, which may drift.
         let node_now_ms = self.hosts[index].now(self.run.now_us).monotonic_ms;
         OpenRequest {
             id: sent.id,
             deadline_ms: node_now_ms + sent.timeout_ms,
 
-            // A read must succeed if it arrives while the cluster is healthy.
+            // If the request fails, these fields tell us whether a fault excuses the failure.
             is_read_that_must_succeed: self.is_read_that_must_succeed(index, sent),
-
-            // A request is allowed to fail if faults occur while it waits. To detect such faults
-            // later, we note the current time and the number of message faults so far.
             received_us: self.run.now_us,
             message_faults_at_arrival: self.stability.message_faults,
         }

@@ -7,6 +7,9 @@
 //!
 //! The recovery also applies entries of the survivor's log that no node had applied. A client may
 //! therefore find that a write with an unknown outcome has succeeded.
+//!
+//! One variant strikes during an election. The survivor may then have voted in term 6 while its log
+//! ends in term 5. The recovery must keep term 6, or the survivor could vote twice in that term.
 
 use std::fmt::Display;
 
@@ -28,44 +31,38 @@ const RESTART_DELAY_MAX_US: u64 = 1_000_000;
 impl World {
     /// Destroys the disks of all nodes but one. `fault` says whether to wait for an election first.
     pub(super) fn inject_majority_loss(&mut self, fault: Fault) -> Result<Injection, Violation> {
-        // This fault destroys the disks of all nodes but one, and then recovers the cluster from
-        // the surviving disk. It has two variants, and the simple one strikes at once.
-        let strikes_during_election = fault.waits_for_election();
-        if !strikes_during_election {
-            return self.destroy_disks_and_recover(fault.node, fault.crash_seed());
+        // Destroy all disks but one right away, unless the fault is meant to hit an election.
+        let seed = fault.crash_seed();
+        if !fault.waits_for_election() {
+            let preferred_survivor = fault.node;
+            return self.destroy_disks_and_recover(preferred_survivor, seed);
         }
 
-        // The other variant strikes during an election. It needs a leader to bring down, and only
-        // one such fault can be pending at a time.
+        // Provoke an election by crashing the leader. The fault stays pending until the election
+        // begins, and only one fault can be pending.
         let Some(leader) = self.hosts.leader() else { return Ok(Injection::Skipped) };
         if self.pending_majority_loss.is_some() {
             return Ok(Injection::Skipped);
         }
-
-        // For now, we only crash the leader to provoke the election. Once that is under way,
-        // `inject_pending_majority_loss` destroys the disks.
-        self.crash_and_restart(leader, fault.crash_seed(), fault.duration_us())?;
+        self.crash_and_restart(leader, seed, fault.duration_us())?;
         self.pending_majority_loss = Some(fault);
         Ok(Injection::Done)
     }
 
     /// Destroys the disks of all nodes but one, if this fault is pending and an election has begun.
     pub(super) fn inject_pending_majority_loss(&mut self) -> Result<(), Violation> {
-        // This fault destroys all disks but one, and recovers the cluster from the surviving node.
-        // It waits for an election to test a tricky case: the survivor may have voted in term 6
-        // while its log still ends in term 5. The recovery must keep term 6, or the survivor could
-        // vote twice in that term.
+        // The pending fault destroys all disks except the survivor's, during an election.
         let Some(fault) = self.pending_majority_loss else { return Ok(()) };
 
-        // Keep waiting until some node is in an election and has all data that the recovery needs.
+        // Wait until some node is in an election and has all data that the recovery needs.
         let is_suitable_survivor =
             |host: &&Host| is_in_election(host) && self.can_recover_cluster_from(host);
         let Some(survivor) = self.hosts.iter().find(is_suitable_survivor) else { return Ok(()) };
 
-        // Strike now, and count this case for the coverage report. The fault is skipped if any disk
-        // may be corrupt, because we don't combine the two faults.
         self.pending_majority_loss = None;
         let injection = self.destroy_disks_and_recover(survivor.index, fault.crash_seed())?;
+
+        // Count the case for the coverage report, if the fault really took place.
         if injection != Injection::Skipped {
             self.run.coverage.count_situation(Situation::RecoveredInNewerTerm);
         }
@@ -78,18 +75,17 @@ impl World {
         preferred_survivor: HostIndex,
         seed: u64,
     ) -> Result<Injection, Violation> {
-        // Only one node, the survivor, keeps its disk. It must have all committed entries.
+        // Only one node, the survivor, keeps its disk. We recover the cluster from that disk.
         let Some(survivor) = self.find_survivor(preferred_survivor) else {
             return Ok(Injection::Skipped);
         };
 
-        // The recovery will also apply the commands that are still waiting in the survivor's log.
-        // It doesn't return their results, which our checks need, so we compute the results here.
+        // The recovery applies the rest of the survivor's log. Compute the results for our checks
+        // while the survivor still runs.
         let recovered_commands = self.preview_unapplied_commands(survivor);
         self.stop_all_and_wipe_disks_except(survivor)?;
 
-        // Make the survivor the only member of a new cluster. A new cluster id sets it apart from
-        // the old cluster. A new epoch, which is part of each key's version, keeps versions unique.
+        // Make the survivor the only member of a new cluster, identified by a random id and epoch.
         let mut rng = Rng::new(seed);
         self.cluster = ClusterId(rng.next());
         let epoch = rng.next();
@@ -102,9 +98,8 @@ impl World {
     }
 
     fn restart_nodes_after_recovery(&mut self, rng: &mut Rng) {
-        // The recovered cluster has only one member. The simulated operator will add the other
-        // nodes during its maintenance.
-        self.operator.enable_maintenance();
+        // The recovered cluster has only one member. The simulated operator adds the others.
+        self.operator.start_managing_members();
         for host_index in self.hosts.indexes() {
             if self.hosts[host_index].should_be_member {
                 self.schedule_start(host_index, rng.between(1, RESTART_DELAY_MAX_US));
@@ -132,24 +127,24 @@ impl World {
             return false;
         }
 
-        // The node must have synced the cluster's last committed entry. By Raft's log matching
-        // property, it then has all earlier entries too.
+        // The node must have synced the cluster's log up to the last committed entry.
         let (commit_index, commit_term) = self.checker.raft.last_committed();
-        let is_in_log = commit_index > 0 && node.log().term_at(commit_index) == Some(commit_term);
+        let is_anything_committed = commit_index > 0;
+        let has_last_committed_entry =
+            is_anything_committed && node.log().term_at(commit_index) == Some(commit_term);
         let is_synced = host.durable.last_index >= commit_index;
 
         // Its disk must also be idle, because an unfinished write could still replace entries.
         let is_disk_idle =
             host.disk_queue.waiting.is_empty() && host.disk_queue.unsynced_batch.is_none();
-        is_in_log && is_synced && is_disk_idle
+        has_last_committed_entry && is_synced && is_disk_idle
     }
 
     /// Computes the results that the unapplied commands in a node's log would have.
     ///
     /// Leaves out the commands that another node has already applied.
     fn preview_unapplied_commands(&self, host: HostIndex) -> Vec<AppliedCommand> {
-        // We want the results of the commands in this node's log that no node has applied yet. We
-        // apply the log to a copy of the state machine, so that the node stays unchanged.
+        // Apply the rest of the log to a copy of the state machine, so that the node is unchanged.
         let node = self.hosts[host].node().expect("the node is running");
         let mut machine_copy = node.machine().clone();
         let mut commands = Vec::new();
@@ -162,21 +157,21 @@ impl World {
             }
 
             let decoded = LogEntry::decode(Bytes::copy_from_slice(&entry.data));
-            let LogEntry { stamp: timestamp, command } =
-                decoded.expect("nodes write valid log entries");
-            let outcome = machine_copy.apply(log_index, timestamp, &command);
+            let LogEntry { stamp, command } = decoded.expect("nodes write valid log entries");
+            let outcome = machine_copy.apply(log_index, stamp, &command);
             commands.push(AppliedCommand {
                 index: log_index,
                 term: entry.term,
-                log_time: machine_copy.log_time(), // The state machine's clock after the command.
-                origin: None,                      // No request waits for the result.
+                log_time: machine_copy.log_time(),
+                origin: None, // No request waits for the result.
                 command,
                 outcome,
             });
         }
 
-        // Other nodes may be ahead of this node. Drop the commands that they have already applied.
-        commands.retain(|command| self.checker.machines.is_new(command));
+        // Drop the commands that another node has already applied.
+        let is_applied_nowhere = |command: &AppliedCommand| self.checker.machines.is_new(command);
+        commands.retain(is_applied_nowhere);
         commands
     }
 
@@ -205,25 +200,23 @@ impl World {
         survivor: HostIndex,
         new_epoch: u64,
     ) -> Result<SnapshotMeta, Violation> {
-        // All nodes except `survivor` have lost their disks, so it becomes the only member of a new
-        // cluster. We write a snapshot with all its data, and a batch with its Raft term and vote.
-        // The new epoch keeps the new cluster's key versions distinct from the old ones.
+        // Make the survivor the only member of a new cluster. This saves a snapshot and a log
+        // write.
         let recovery = self.rewrite_disk_for_new_cluster(survivor, new_epoch)?;
         let (snapshot_meta, _snapshot_bytes) = recovery.snapshot;
-        let batch = recovery.batch;
+        let log_write = recovery.batch;
 
         // A node must never return to an earlier term, because it could vote twice in a term.
         let host = &mut self.hosts[survivor];
         let old_term = host.durable.term;
-        let new_term = batch.hard_state.map_or(0, |hard_state| hard_state.term);
+        let new_term = log_write.hard_state.map_or(0, |hard_state| hard_state.term);
         if new_term < old_term {
             return Err(term_was_forgotten(old_term, new_term));
         }
 
-        // The simulator tracks which state must survive a crash of the node. From now on, that is
-        // only the batch and the snapshot.
+        // From now on, only the log write and the snapshot must survive a crash.
         let mut durable = DurableState::default();
-        durable.record_batch(&batch);
+        durable.record_batch(&log_write);
         durable.record_snapshot(snapshot_meta);
         host.durable = durable;
 
@@ -260,33 +253,30 @@ impl World {
     /// Tells the invariant checkers and the simulated clients that a new cluster has begun.
     fn update_checks_after_recovery(
         &mut self,
-        first_log_index: u64,
+        snapshot_index: u64,
         epoch: u64,
         recovered_commands: &[AppliedCommand],
     ) -> Result<(), Violation> {
-        // A recovery builds a new cluster from one node, and applies the remaining commands in that
-        // node's log. Commands can expire keys, so we check that each expiry was on time.
+        // The recovery has applied these commands, so check that they expired keys on time.
         for command in recovered_commands {
             self.check_key_expiry(command)?;
         }
 
-        // Each command has a timestamp, its log time. The new cluster continues from the last one.
+        // The new cluster continues from the timestamp of the last applied command.
         let log_time = match recovered_commands.last() {
             Some(last_command) => last_command.log_time,
             None => self.checker.machines.log_time(),
         };
 
-        // The new cluster has its own log and members, so we reset the checkers of the Raft log, of
-        // the state machines and of the membership.
-        self.checker.raft.reset_after_recovery(first_log_index);
-        self.checker.machines.reset_after_recovery(first_log_index, log_time);
+        // Its log continues after the snapshot, which includes the recovered commands.
+        self.checker.raft.reset_after_recovery(snapshot_index);
+        self.checker.machines.reset_after_recovery(snapshot_index, log_time);
         self.checker.membership.reset_after_recovery();
 
-        // Tell the workload (the simulated clients) about the commands, and where the new log
-        // starts. The epoch is a random number that distinguishes the new cluster from the old one.
-        let start = LogPosition { index: first_log_index, log_time, epoch };
+        // Tell the simulated clients about the commands and the new log.
+        let new_log_start = LogPosition { index: snapshot_index, log_time, epoch };
         self.call_workload(|workload, context| {
-            workload.recover(recovered_commands, start, context)
+            workload.recover(recovered_commands, new_log_start, context)
         });
         Ok(())
     }

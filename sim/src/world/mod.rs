@@ -241,7 +241,7 @@ impl World {
             Event::RunOperator => self.run_operator()?,
             Event::Heal => self.heal()?,
             Event::ExpectLeader => self.expect_leader()?,
-            Event::ExpectOperationsFinished => self.expect_operations_finished()?,
+            Event::ExpectOperationsFinished => self.check_operations_and_schedule_end()?,
             Event::EndRun => self.end_run()?,
         }
         Ok(())
@@ -297,8 +297,7 @@ impl World {
     }
 
     fn call_workload(&mut self, call: impl FnOnce(&mut dyn Workload, &mut Context<'_>)) {
-        // The workload consists of the simulated clients. We lend it a context, through which it
-        // can see the time and the nodes, and make random choices.
+        // Give the workload (the simulated clients) access to the simulation.
         let mut context = Context {
             now_us: self.run.now_us,
             step: self.run.steps,
@@ -306,9 +305,9 @@ impl World {
             nodes: &*self.hosts,
             choices: &mut self.run.choices,
             coverage: &mut self.run.coverage,
-            // The clients' orders to the simulator: send a request, or set a timer.
+            // The clients add their actions, such as sending a request, to this list.
             orders: &mut self.client_actions,
-            // The number of requests so far. The clients increment it to get each new request id.
+            // The clients take their request ids from this counter.
             requests: &mut self.request_count,
         };
         call(self.workload.as_mut(), &mut context);

@@ -39,13 +39,13 @@ pub(super) struct Operator {
     /// Number of membership changes requested so far.
     change_count: u32,
     /// True if the operator regularly replaces damaged disks and adjusts the membership.
-    is_maintenance_enabled: bool,
+    is_managing_members: bool,
 }
 
 impl Operator {
     /// Lets the simulated administrator replace damaged disks and add or remove members.
-    pub const fn enable_maintenance(&mut self) {
-        self.is_maintenance_enabled = true;
+    pub const fn start_managing_members(&mut self) {
+        self.is_managing_members = true;
     }
 
     /// Returns true if the simulated operator has sent this request and still awaits the response.
@@ -80,9 +80,8 @@ impl World {
         // If the nodes can't agree on how to start a new cluster, the operator steps in.
         self.repair_stuck_bootstrap()?;
 
-        // Maintenance means replacing damaged disks and adjusting the membership. It is disabled as
-        // long as nothing has happened that could require it.
-        if self.operator.is_maintenance_enabled {
+        // The members need no attention until a fault or a membership change has occurred.
+        if self.operator.is_managing_members {
             self.replace_damaged_disks();
             self.stop_nodes_after_removal()?;
             self.request_next_membership_change();
@@ -215,8 +214,7 @@ impl World {
     ///
     /// Does nothing if the cluster is full or not bootstrapped yet, or if all hosts are in use.
     pub(super) fn add_member(&mut self) -> Injection {
-        // The simulator adds members at random times. We skip the addition if the cluster is full
-        // or hasn't started yet.
+        // Skip the addition if the cluster is full or hasn't started yet.
         if self.desired_members().count() >= MEMBERS_MAX || self.is_bootstrapping() {
             return Injection::Skipped;
         }
@@ -226,12 +224,10 @@ impl World {
             return Injection::Skipped;
         };
 
-        // Start the new node right away, in the next instant of simulated time.
+        // We only start the node. The simulated operator will ask the cluster to add it.
         self.hosts[index].should_be_member = true;
         self.start_on_new_disk(index, SHORTEST_DELAY_US);
-
-        // The simulated operator will request the actual membership change during its maintenance.
-        self.operator.enable_maintenance();
+        self.operator.start_managing_members();
         Injection::Done
     }
 
@@ -251,11 +247,10 @@ impl World {
             return Injection::Skipped;
         }
 
-        // We only mark the node. The simulated operator will request the actual membership change
-        // during its maintenance.
+        // We only mark the node. The simulated operator will ask the cluster to remove it.
         host.should_be_member = false;
         host.removal_decided_us = Some(self.run.now_us);
-        self.operator.enable_maintenance();
+        self.operator.start_managing_members();
         Injection::Done
     }
 

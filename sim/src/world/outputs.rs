@@ -28,16 +28,15 @@ impl World {
             self.enqueue_disk_write(index, write);
         }
 
-        // Peers rely on a node's votes and acknowledgements, so the node must sync its state before
-        // it confirms that state in a message. We send the message even if this check fails, so
-        // that the failure report shows the message.
+        // A node must sync a vote or a log entry before it acknowledges it. We send the message
+        // even if the check fails, so that the failure report shows the message.
         while let Some(envelope) = self.poll_node(index, Node::poll_transmit) {
-            let check_result = self.hosts[index].check_confirms_only_synced_state(&envelope);
+            let check_result = self.hosts[index].check_synced_before_sending(&envelope);
             self.send(index, Packet::Member(Box::new(envelope)));
             check_result?;
         }
 
-        // Report the applied commands before the responses that depend on them.
+        // Report state machine changes before the responses that depend on them.
         while let Some(change) = self.poll_node(index, Node::poll_state_change) {
             self.handle_state_change(index, &change)?;
         }
@@ -45,13 +44,11 @@ impl World {
             self.handle_response(index, response)?;
         }
 
-        // Schedule the save of a new snapshot, if there is one, and the next queued disk write.
         if let Some(job) = self.poll_node(index, Node::poll_snapshot) {
             self.schedule_snapshot(index, job);
         }
         self.schedule_disk_write(index);
 
-        // Finally, check the node's invariants.
         self.check_node(index)
     }
 
@@ -103,21 +100,17 @@ impl World {
     /// Called only for the first node that applies the command.
     fn check_new_command(
         &mut self,
-        index: HostIndex,
+        host: HostIndex,
         applied: &AppliedCommand,
     ) -> Result<(), Violation> {
-        // Check the command's result, such as its timestamp and the versions of the keys it wrote.
-        // A version includes the cluster's epoch, so the checker needs the epoch too.
-        let node = self.hosts[index].node().expect("only a running node applies commands");
+        // Check the command's result, such as the versions of the keys that it wrote.
+        let node = self.hosts[host].node().expect("only a running node applies commands");
         let cluster_epoch = node.machine().epoch();
         self.checker.machines.check_applied(applied, cluster_epoch)?;
 
-        // Check that the command expires keys neither too early nor too late. The check also tells
-        // us whether one leader wrote a key and a later leader has expired it.
-        let has_expired_under_later_leader = self.check_key_expiry(applied)?;
-
-        // The coverage report counts that case, which is hard because the leaders' clocks differ.
-        if has_expired_under_later_leader {
+        // Check that keys expire on time, and count a rare case for the coverage report.
+        let has_expired_key_of_earlier_leader = self.check_key_expiry(applied)?;
+        if has_expired_key_of_earlier_leader {
             self.run.coverage.count_expiry_under_later_leader();
         }
         Ok(())

@@ -96,9 +96,7 @@ pub(crate) fn draw_slot_fault(
     leader: Option<u8>,
     rng: &mut Rng,
 ) -> Option<Fault> {
-    // A run is divided into short time slots, and at most one fault begins in each. We roll the
-    // dice for each kind of fault in turn, and stop at the first hit. Most slots have no hit. The
-    // caller can multiply all rates by `rate_factor`, to get more faults in a short phase.
+    // Roll the dice for each kind of fault in turn, and stop at the first hit.
     let is_hit = |kind: &FaultKind| rng.chance(rates.per_million(*kind) * rate_factor);
     let kind = SLOT_FAULT_KINDS.iter().copied().find(is_hit)?;
 
@@ -111,15 +109,15 @@ pub(crate) fn draw_slot_fault(
     let fault = Fault { node: victim, ..Fault::new(kind) };
 
     Some(match kind {
-        // A partition may be complete, one-way, or leave one node as a bridge between its sides.
+        // These faults are three kinds of network partition.
         FaultKind::Partition | FaultKind::OneWay | FaultKind::Bridge => {
             let duration_ms = rng.pick(&[300, 1_000, 2_000, 4_000]);
             fault
                 .with_links(choose_links_to_cut(kind, node_count, victim, rng))
                 .lasting(duration_ms)
         }
-        // A clogged link holds its messages until the fault ends. A slow link delays each message.
-        // Both affect a path from the victim to `random_node`.
+        // These faults delay messages from the victim via a peer to `random_node`, which may be the
+        // victim itself.
         FaultKind::Clog | FaultKind::SlowLink => {
             draw_delay_parameters(fault, random_node, node_count, rng)
         }
@@ -230,34 +228,24 @@ fn draw_clock_drift_ppm(rng: &mut Rng) -> i64 {
     if rng.chance(ZERO_DRIFT_PER_MILLION) { 0 } else { drift_ppm }
 }
 
-/// Returns a bit set of the links that a random network partition cuts.
+/// Returns a bit set of the links that a random network partition cuts. The set may be empty.
 fn choose_links_to_cut(kind: FaultKind, node_count: u64, victim: u8, rng: &mut Rng) -> u64 {
-    // Split the nodes into two sides. `victim` is the node at which the fault is aimed. The left
-    // side is either the victim alone or a random subset. If the subset has all nodes, the right
-    // side is empty and nothing is cut.
-    //
-    // A set of nodes has one bit per node. For example, 0b101 stands for nodes 0 and 2.
+    // Split the nodes into two sides. Each side is a bit set: 0b101 stands for nodes 0 and 2.
     let all_nodes = (1_u64 << node_count) - 1;
     let only_victim = 1_u64 << victim;
     let isolates_victim = rng.chance(FIFTY_PERCENT);
     let left = if isolates_victim { only_victim } else { rng.between(1, all_nodes) };
     let right = all_nodes & !left;
 
-    // Return the links to cut, which are a bit set too.
+    let both_directions = |a, b| links_between(a, b) | links_between(b, a);
     match kind {
-        // Messages are lost in only one direction, which we choose at random.
+        // Cut only one direction, chosen at random.
         FaultKind::OneWay => {
             let cuts_left_to_right = rng.chance(FIFTY_PERCENT);
             if cuts_left_to_right { links_between(left, right) } else { links_between(right, left) }
         }
-        // We take the victim out of its side, so that it can reach both sides, like a bridge. If
-        // the victim was alone on its side, no link is cut.
-        FaultKind::Bridge => {
-            let left = left & !only_victim;
-            let right = right & !only_victim;
-            links_between(left, right) | links_between(right, left)
-        }
-        // A complete partition cuts both directions.
-        _ => links_between(left, right) | links_between(right, left),
+        // Cut the sides apart, but let the victim keep all its links.
+        FaultKind::Bridge => both_directions(left & !only_victim, right & !only_victim),
+        _ => both_directions(left, right),
     }
 }

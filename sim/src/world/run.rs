@@ -54,16 +54,17 @@ pub(crate) trait Simulated {
     /// invariant.
     fn run(&mut self) -> Result<Summary, Violation> {
         let run = || {
+            // Process events until `step` reports that none are left.
             while self.step()? {}
             self.finish()
         };
 
-        // A panic violates an invariant too. It is attributed to the node of the last event.
+        // A panic violates an invariant too. We blame the node that was last seen in the trace.
         match catch_unwind(AssertUnwindSafe(run)) {
             Ok(result) => result,
             Err(panic) => {
-                let last_event = self.state().trace.notes().back();
-                Err(panics::violation(&*panic, last_event.and_then(|event| event.node)))
+                let last_note = self.state().trace.notes().back();
+                Err(panics::violation(&*panic, last_note.and_then(|note| note.node)))
             }
         }
     }
@@ -98,29 +99,27 @@ impl Run {
     /// Creates the state at the start of a run. Events that match the filter are printed as they
     /// occur.
     pub fn new(plan: Plan, fault_source: FaultSource, print_filter: Option<Filter>) -> Self {
-        // `Choices` makes all random decisions of the run.
-        let (choices, rates) = match fault_source {
-            // A new run draws its faults at random, from their own seed. All other choices, such as
-            // message delays, use the "fault-free" seed. So we can vary the faults alone.
-            FaultSource::Drawn(seed_for_faults, rates) => {
-                let fault_free_seed = plan.fault_free_seed();
-                (Choices::random(fault_free_seed, seed_for_faults), rates)
+        let (choices, fault_rates) = match fault_source {
+            // Faults have their own seed, so that we can vary them and keep all other choices.
+            FaultSource::Drawn(seed_for_faults, requested_rates) => {
+                let seed_for_other_choices = plan.fault_free_seed();
+                (Choices::random(seed_for_other_choices, seed_for_faults), requested_rates)
             }
             // A replay injects only the recorded faults, and no random ones.
             FaultSource::Recorded(schedule) => (Choices::replay(&schedule), Rates::none()),
         };
         Self {
             plan,
-            rates,
+            rates: fault_rates,
             choices,
             now_us: 0,
             steps: 0,
-            slots: 0, // Time is divided into slots, with at most one new fault in each.
+            slots: 0,
             disk_operations: [0; HOSTS_MAX as usize],
             coverage: Coverage::default(),
             trace: Trace::new(print_filter),
-            hash: 0,          // Covers all events, to check that a repeated run is identical.
-            is_healed: false, // Becomes true when all faults are repaired, near the end.
+            hash: 0,
+            is_healed: false,
             is_over: false,
         }
     }
@@ -205,15 +204,14 @@ impl Run {
         node: u8,
         event: EventKind,
         event_hash: u64,
-        describe_contents: impl FnOnce(Payload) -> Option<String>,
+        describe_payload: impl FnOnce(Payload) -> Option<String>,
     ) {
-        // We combine all events into one hash, to check that the same seed gives the same run.
+        // Add the event to the run's hash, which shows whether two runs are identical.
         self.add_to_hash(event_hash);
 
-        // The event doesn't store the contents of its request or command, only a `Payload`: the
-        // request's id or the command's log index. `describe_contents` turns the payload into text.
+        // Add the event to the trace. The callback describes its request or command as text.
         let entry = self.new_trace_entry(Some(node), event);
-        self.trace.record(entry, describe_contents);
+        self.trace.record(entry, describe_payload);
     }
 
     const fn new_trace_entry(&self, node: Option<u8>, event: EventKind) -> Note {

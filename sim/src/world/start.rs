@@ -20,6 +20,7 @@ use crate::trace::EventKind;
 
 /// Time until a failed start is repeated, in microseconds.
 const RETRY_DELAY_US: u64 = 500_000;
+const FULL_DISK_CAPACITY_BYTES: u64 = 0;
 
 impl World {
     /// Schedules the start of a node after `delay_us` microseconds.
@@ -29,34 +30,31 @@ impl World {
 
     /// Starts a node from its disk, unless the node is already running.
     pub(super) fn start(&mut self, host_index: HostIndex) -> Result<(), Violation> {
-        // There is nothing to start if a process is running, or if the disk is already in use.
+        // There is nothing to do if a process is running. A running process owns the disk.
         let host = &mut self.hosts[host_index];
         if host.is_up_or_bootstrapping() {
             return Ok(());
         }
         let Some(mut disk) = host.disk.take() else { return Ok(()) };
 
-        // A full disk stays full across restarts. We also sometimes inject a fault (a sync error or
-        // a power failure), which makes one of the next few disk operations fail.
-        let capacity_bytes = if host.disk_faults.is_full { Some(0) } else { None };
-        disk.set_capacity(capacity_bytes);
+        // A full disk stays full across restarts.
+        let capacity_limit = host.disk_faults.is_full.then_some(FULL_DISK_CAPACITY_BYTES);
+        disk.set_capacity(capacity_limit);
         let fault = self.maybe_inject_open_fault(host_index, &mut disk);
 
-        // `Storage::open` consumes the disk even if it fails. We pass a copy, to keep the original.
+        // `Storage::open` consumes the disk even if it fails, so we pass a copy.
         let (mut storage, recovered) =
             match Storage::open(disk.clone(), self.run.plan.storage_options()) {
                 Ok(opened) => opened,
                 Err(error) => return self.handle_failed_open(host_index, disk, &error, fault),
             };
 
-        // The open has succeeded. That is a violation if we had damaged a synced sector of the
-        // disk, because the storage must detect such damage.
+        // The storage must refuse to open a damaged disk.
         if self.hosts[host_index].disk_faults.is_damaged {
             return Err(undetected_damage(host_index, "a synced sector"));
         }
 
-        // An injected power failure may still be waiting for a later disk operation. We only meant
-        // to interrupt the open, so we cancel the power failure.
+        // If we injected a power failure and it hasn't struck during the open, cancel it.
         cancel_power_failure(storage.disk_mut());
         self.start_with_storage(host_index, storage, recovered)
     }
@@ -68,14 +66,12 @@ impl World {
         host_index: HostIndex,
         disk: &mut MemDisk,
     ) -> Option<Fault> {
-        // Inject no fault into a damaged disk. The storage must refuse such a disk because of the
-        // damage, and we couldn't verify that if a fault made the opening fail anyway.
+        // A disk with corrupt data must fail to open by itself. An injected fault would mask that.
         if self.hosts[host_index].disk_faults.is_damaged {
             return None;
         }
 
-        // A node opens its storage much less often than it writes, so we raise the fault rate. If a
-        // fault is drawn, we set up the disk to fail during one of its next operations.
+        // Decide at random whether one of the disk's next operations fails.
         let fault = self.run.draw_next_disk_fault(host_index, RARE_OPERATION_FAULT_FACTOR)?;
         arm_disk_fault(disk, fault);
         Some(fault)
@@ -133,20 +129,19 @@ impl World {
         // The disk must still contain everything that the node had synced.
         self.hosts[host_index].check_and_record_recovered_state(&recovered)?;
 
-        // If the disk has no cluster id, the node must first bootstrap a cluster with its peers.
-        // The node then saves the cluster's id and restarts, which calls this function again.
+        // Without a cluster id on disk, the node must first bootstrap a cluster with its peers.
         let mut identity = self.recover_identity(host_index, &recovered)?;
         let Some(cluster) = identity.cluster else {
             return self.start_bootstrap_node(host_index, storage, identity);
         };
 
-        // If this is the first start with a cluster id, the node has just completed that bootstrap.
-        if self.hosts[host_index].is_waiting_for_cluster() {
+        // If the node was waiting for a cluster, it has just found one.
+        let has_just_found_cluster = self.hosts[host_index].is_waiting_for_cluster();
+        if has_just_found_cluster {
             self.finish_bootstrap(host_index, cluster)?;
         }
 
-        // `identity.start` counts the node's starts. We increment and save it, so that request ids
-        // differ from those of earlier processes. If the save fails, we retry the start later.
+        // Increment and save the start counter, which keeps request ids unique across restarts.
         identity.start += 1;
         if storage.save_identity(&identity.encode()).is_err() {
             self.hosts[host_index].disk = Some(storage.into_disk());
@@ -200,7 +195,7 @@ impl World {
 
         // Set the node running. It needs time to catch up, so the cluster isn't stable yet.
         self.hosts[host_index].install_node(node, storage);
-        self.schedule_tick(host_index);
+        self.schedule_next_tick(host_index);
         self.mark_cluster_unstable();
         self.trace_member_start(host_index, identity, last_log_index, seed);
         self.process_outputs(host_index)

@@ -23,16 +23,14 @@ impl World {
         last_log_index: u64,
         node_seed: u64,
     ) {
-        // Starts are numbered from 1 on each disk. At the first start on a replacement disk, we add
-        // a remark, since the replacement explains why the node's data is gone.
-        let start_number = identity.start;
-        if start_number == 1 && self.hosts[host].has_replacement_disk() {
+        // At the first start on a replacement disk, explain why the node's data is gone.
+        let start_count = identity.start;
+        if start_count == 1 && self.hosts[host].has_replacement_disk() {
             self.trace_remark(host, "has a new, empty disk");
         }
 
-        // Record the start in the trace. To check that a repeated run is identical, the simulator
-        // also combines a hash of each event. For a start, we hash the seed and the log index.
-        let event = EventKind::node_start(start_number, last_log_index);
+        // Record the start. The hash of what the node starts with must be equal in a repeated run.
+        let event = EventKind::node_start(start_count, last_log_index);
         let event_hash = node_seed ^ last_log_index;
         self.run.record_and_hash(Some(host), event, event_hash);
     }
@@ -89,8 +87,7 @@ impl World {
         is_power_lost: bool,
         crash_seed: u64,
     ) {
-        // A bootstrapping node saves a pledge: its promise to start one particular cluster. A power
-        // failure can lose an unsynced pledge, so we report whether the disk has one.
+        // A pledge is the node's promise to start a cluster. A power failure may lose it.
         let text = if !is_power_lost {
             "is killed before it joins a cluster"
         } else if identity_on_disk.pledge.is_some() {
@@ -98,9 +95,6 @@ impl World {
         } else {
             "loses power before it joins a cluster; its disk has no pledge"
         };
-
-        // Record the text. To check that a repeated run is identical, the simulator also hashes one
-        // number for each event. We pass the seed, which determines all details of the crash.
         self.run.record_text(Some(host), text, crash_seed);
     }
 }
