@@ -32,7 +32,7 @@ const WATCH_RNG_OFFSET: u32 = 1 << 29;
 /// Probability, per million, that a client sends an operation to its usual node instead of a random one.
 const CONNECTED_NODE_CHANCE_PER_MILLION: u32 = 700_000;
 /// Probability, per million, that a list request continues after the client's previous page.
-const CONTINUED_LISTINGS_PER_MILLION: u32 = 500_000;
+const NEXT_PAGE_CHANCE_PER_MILLION: u32 = 500_000;
 /// Upper limit for the number of clients.
 const CLIENTS_MAX: i64 = 16;
 /// Shortest timeout of an operation, in milliseconds.
@@ -128,7 +128,9 @@ impl Clients {
         rng: &mut Rng,
     ) -> GeneratedOperation {
         let client = &self.clients[usize::from(client_index)];
-        let continues_listing = rng.chance(CONTINUED_LISTINGS_PER_MILLION);
+
+        // If the operation lists keys, it asks for the next page or, with no cursor, the first one.
+        let wants_next_page = rng.chance(NEXT_PAGE_CHANCE_PER_MILLION);
 
         // Interleave the numbers of all clients, so that no two operations get the same number.
         let operation_number =
@@ -137,7 +139,7 @@ impl Clients {
             plan,
             keys: &self.keys,
             known_versions: &client.known_versions,
-            list_cursor: if continues_listing { client.list_cursor.as_str() } else { "" },
+            list_cursor: if wants_next_page { client.list_cursor.as_str() } else { "" },
             operation_number,
         };
         generator.generate(rng)
@@ -326,18 +328,17 @@ impl Clients {
         }
     }
 
-    /// Records that the client does not know whether a write took effect, and schedules a retry of the write.
+    /// Records that the client does not know whether a write took effect, and schedules a retry.
     pub(super) fn handle_unknown_outcome(
         &mut self,
         mut write: PendingOperation,
         context: &mut Context<'_>,
     ) {
-        // Keep the stamp (session id and sequence number), so that the cluster can deduplicate
-        // the retry.
+        // The session must remember the write's sequence number, so that a retry can reuse it.
         let stamp = write.session_stamp.expect("a write that was sent has a stamp");
         self.clients[usize::from(write.client)].session.keep_for_retry(stamp);
 
-        // Record the unknown outcome only once.
+        // Record the result as unknown, once. A retry may still replace it with the real result.
         if !write.has_unknown_outcome {
             write.has_unknown_outcome = true;
             self.history.end_call(write.history_index, CallResult::Unknown);
@@ -409,15 +410,12 @@ impl Clients {
         result: CallResult,
         context: &mut Context<'_>,
     ) {
-        // Count the result for the test coverage report. The client now knows whether the operation
-        // succeeded, so also count it as a definite result for the summary of the run.
-        count_final_result(operation, &result, context.coverage);
-        self.definite_result_count += 1;
+        count_for_test_coverage(operation, &result, context.coverage);
+        self.succeeded_or_failed_count += 1;
 
-        // The result may contain data that later requests can use, such as a key's version.
+        // Later requests can use parts of the result, such as a key's version.
         self.remember_for_later_requests(operation.history_index, &result);
 
-        // Add the result to the history, which we check for linearizability after the run.
         self.history.end_call(operation.history_index, result);
 
         // We will never resend this operation, so the cluster may forget its result.
@@ -501,8 +499,7 @@ impl Clients {
         }
     }
 
-    /// Connects a simulated client to a random node.
-    pub(super) fn reconnect(&mut self, client: u8, context: &mut Context<'_>) {
+    pub(super) fn reconnect_to_random_node(&mut self, client: u8, context: &mut Context<'_>) {
         // We need a seed that changes over time, or the client would always pick the same node. Any
         // growing counter will do, so we use the id of the last retry timer.
         let mut rng = client_rng(client, self.last_retry_timer_id, context);
@@ -510,7 +507,11 @@ impl Clients {
     }
 }
 
-fn count_final_result(operation: &PendingOperation, result: &CallResult, coverage: &mut Coverage) {
+fn count_for_test_coverage(
+    operation: &PendingOperation,
+    result: &CallResult,
+    coverage: &mut Coverage,
+) {
     // An earlier attempt may have left the outcome unknown, for example after a timeout. A retry
     // has now resolved the outcome, and we count that as a success of its own.
     if operation.has_unknown_outcome {

@@ -79,7 +79,7 @@ pub struct Clients {
     /// Number of unfinished operations of remote clients.
     remote_pending_count: usize,
     /// Number of operations that have ended with a definite success or failure.
-    definite_result_count: u64,
+    succeeded_or_failed_count: u64,
     /// True in the last phase of a simulation, when faults have stopped and clients start no new
     /// operations.
     is_run_ending: bool,
@@ -176,12 +176,11 @@ impl Clients {
             history: ClientHistory::new(plan.watches),
             pending_requests: BTreeMap::new(),
             retries: BTreeMap::new(),
-            // The lower timer ids are reserved for the clients' own wake-up timers.
             last_retry_timer_id: RETRY_TIMER_IDS_START,
             watches,
             remote_clients: BTreeSet::new(),
             remote_pending_count: 0,
-            definite_result_count: 0,
+            succeeded_or_failed_count: 0,
             is_run_ending: false,
         }
     }
@@ -286,23 +285,24 @@ impl Clients {
 
 impl Workload for Clients {
     fn start(&mut self, context: &mut Context<'_>) {
+        let node_count = context.plan.nodes;
         for (index, client) in (0_u8..).zip(&mut self.clients) {
             // Spread the clients evenly over the nodes.
-            client.connected_node = (u64::from(index) % context.plan.nodes) as u8;
+            client.connected_node = (u64::from(index) % node_count) as u8;
 
-            // Remote clients run in their own processes and need no timer.
-            if self.remote_clients.contains(&index) {
-                continue;
+            // Start the clients one after another. Remote clients start by themselves.
+            if !self.remote_clients.contains(&index) {
+                let start_us = FIRST_CLIENT_START_US + u64::from(index) * CLIENT_START_INTERVAL_US;
+                wake_client_at(index, start_us, context);
             }
-            let start_us = FIRST_CLIENT_START_US + u64::from(index) * CLIENT_START_INTERVAL_US;
-            wake_client_at(index, start_us, context);
         }
     }
 
     fn wake(&mut self, timer_id: u32, context: &mut Context<'_>) {
         self.history.set_current_time(context.time());
 
-        // A small timer id is the index of a client. A larger one identifies a scheduled retry.
+        // Each client pauses between bursts of operations, on a timer whose id is the client's
+        // index. All other timers are for retries.
         if timer_id < RETRY_TIMER_IDS_START {
             let client = u8::try_from(timer_id).expect("a client index fits in u8");
             self.start_operation_burst(client, context);
@@ -330,18 +330,13 @@ impl Workload for Clients {
         is_first_node_to_apply: bool,
         context: &mut Context<'_>,
     ) {
-        // The simulator calls this to report that a node's state machine has made progress, either
-        // by applying one command or by installing a snapshot.
-
-        // The history records what the clients observe and when, so bring its clock up to date.
         self.history.set_current_time(context.time());
 
-        if let StateChange::Applied(applied) = state_change {
-            self.handle_applied_command(node, applied, is_first_node_to_apply, context);
+        // The node has either applied one command or installed a snapshot.
+        if let StateChange::Applied(command) = state_change {
+            self.handle_applied_command(node, command, is_first_node_to_apply, context);
         } else {
-            // A snapshot jumps ahead, say from revision 10 to 50, so the watches at this node would
-            // miss changes 11 to 50. We disconnect them, and they ask for those changes when they
-            // reconnect.
+            // A snapshot skips changes, so the node's watches must reconnect to fetch them.
             self.disconnect_watches(node);
         }
     }
@@ -380,18 +375,12 @@ impl Workload for Clients {
         new_cluster_start: LogPosition,
         context: &mut Context<'_>,
     ) {
-        // The simulator has just built a new cluster from the log of the old cluster's last
-        // surviving node. The clients have nothing to recover, and only record what happened.
-        //
-        // The recovery has applied the remaining commands in that log. These commands still belong
-        // to the old cluster, so we record them under its epoch (a number that each recovery
-        // changes).
+        // A disaster recovery has replaced the cluster. Record the old cluster's final commands in
+        // the history, and then the start of the new cluster.
         let old_cluster_epoch = self.history.epoch();
         for command in commands_applied_by_recovery {
             self.record_command(command, old_cluster_epoch, context);
         }
-
-        // Then record the log position at which the new cluster starts.
         self.history.record_recovery(new_cluster_start);
     }
 
@@ -414,7 +403,7 @@ impl Workload for Clients {
     fn finish(&mut self) -> Result<Summary, Violation> {
         let verdict = self.history.check().map_err(|details| LINEARIZABLE.broken(details))?;
         let verified_count = match verdict {
-            HistoryVerdict::Linearizable => self.definite_result_count,
+            HistoryVerdict::Linearizable => self.succeeded_or_failed_count,
             HistoryVerdict::NothingSucceeded => 0,
         };
         Ok(Summary { operations: self.history.call_count() as u64, definite: verified_count })

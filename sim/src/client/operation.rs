@@ -122,7 +122,7 @@ enum ConditionKind {
     IfLastSeenVersion,
     /// The write expects a version that the client knows is outdated. This tests that such a write
     /// fails.
-    IfOutdatedVersion,
+    IfOldVersion,
     /// The write expects a version with a wrong epoch (cluster identity). This tests that such a
     /// write fails.
     IfVersionOfOtherCluster,
@@ -194,7 +194,6 @@ impl OperationGenerator<'_> {
             _ => (Method::Has, Request::Has(key)),
         };
         GeneratedOperation {
-            // The test coverage report counts a call without optional arguments as plain.
             coverage_category: CoverageCategory::plain(method),
             keyspace_index: key_id.keyspace,
             request,
@@ -247,7 +246,7 @@ impl OperationGenerator<'_> {
         let request = Request::put(key, value, PutOptions { ttl, condition });
 
         GeneratedOperation {
-            coverage_category: categorize_put(condition_kind, ttl),
+            coverage_category: categorize_set_or_put(condition_kind, ttl),
             keyspace_index: key_id.keyspace,
             request,
             write_action: Some(single_write_action(cluster_write)),
@@ -255,15 +254,13 @@ impl OperationGenerator<'_> {
     }
 
     fn generate_delete(&self, key_id: KeyId, condition_kind: ConditionKind) -> GeneratedOperation {
-        // The only condition that a delete supports is that the key has a certain version. Without
-        // such a condition, the delete applies to any version.
+        // A delete can require that the key has a certain version.
         let condition = self.build_condition(key_id, condition_kind);
         let if_version = required_version(condition);
 
-        // We need the delete in two forms: the write that the cluster executes, and the request
-        // that the linearizability checker reads after the run.
-        let cluster_write =
-            Write::Delete { key: self.keys.key_with_keyspace(key_id).clone(), if_version };
+        // The cluster executes the write. The test history records the same delete as a request.
+        let key_with_keyspace = self.keys.key_with_keyspace(key_id).clone();
+        let cluster_write = Write::Delete { key: key_with_keyspace, if_version };
         let request = Request::delete(self.keys.key(key_id).clone(), if_version);
 
         GeneratedOperation {
@@ -275,18 +272,15 @@ impl OperationGenerator<'_> {
     }
 
     fn generate_transaction(&self, first_key: KeyId, rng: &mut Rng) -> GeneratedOperation {
-        // The test coverage report categorizes a transaction by the condition of its first step.
+        // For test coverage, only the condition of the first step counts.
         let first_condition_kind = self.random_condition_kind(rng);
         let coverage_category = categorize_write(Method::Transact, first_condition_kind);
 
-        // A transaction has two or three steps. Each step needs its own key, so there can't be more
-        // steps than keys.
+        // Use two or three steps, each with a different key.
         let step_count = rng.between(2, 3).min(self.keys_per_keyspace());
 
-        // We need each step in two forms. The client's request lists the steps for the
-        // linearizability checker. The write action lists the same steps as writes, for the cluster
-        // to execute.
-        let mut request_steps = Vec::new();
+        // Build each step twice: for the test history to record, and for the cluster to execute.
+        let mut recorded_steps = Vec::new();
         let mut cluster_writes = Vec::new();
         for step_index in 0..step_count {
             let key_id = self.key_for_step(step_index, first_key);
@@ -297,13 +291,13 @@ impl OperationGenerator<'_> {
 
             let key = self.keys.key_with_keyspace(key_id).clone();
             cluster_writes.push(to_cluster_write(&step, key));
-            request_steps.push(step);
+            recorded_steps.push(step);
         }
 
         GeneratedOperation {
             coverage_category,
             keyspace_index: first_key.keyspace,
-            request: Request::transact(request_steps),
+            request: Request::transact(recorded_steps),
             write_action: Some(transaction_action(cluster_writes)),
         }
     }
@@ -377,7 +371,7 @@ impl OperationGenerator<'_> {
             ConditionKind::IfAbsent,
             ConditionKind::IfLastSeenVersion,
             ConditionKind::IfLastSeenVersion,
-            ConditionKind::IfOutdatedVersion,
+            ConditionKind::IfOldVersion,
             ConditionKind::IfVersionOfOtherCluster,
         ])
     }
@@ -396,7 +390,7 @@ impl OperationGenerator<'_> {
             ConditionKind::IfLastSeenVersion => {
                 Condition::Version(seen_versions.latest.unwrap_or(DUMMY_VERSION))
             }
-            ConditionKind::IfOutdatedVersion => {
+            ConditionKind::IfOldVersion => {
                 Condition::Version(seen_versions.previous.unwrap_or(DUMMY_VERSION))
             }
             ConditionKind::IfVersionOfOtherCluster => match seen_versions.latest {
@@ -431,27 +425,27 @@ impl OperationGenerator<'_> {
     }
 }
 
-const fn categorize_put(condition_kind: ConditionKind, ttl: Option<Ttl>) -> CoverageCategory {
-    // The test coverage report counts a write under the client method that would send it. The
-    // client has two methods for storing a value: `put` takes a condition, and `set` doesn't.
-    if !matches!(condition_kind, ConditionKind::Unconditional) {
-        return categorize_write(Method::Put, condition_kind);
+const fn categorize_set_or_put(
+    condition_kind: ConditionKind,
+    ttl: Option<Ttl>,
+) -> CoverageCategory {
+    // The client calls `set` to store a value without a condition, and `put` otherwise.
+    match (condition_kind, ttl) {
+        (ConditionKind::Unconditional, None) => CoverageCategory::plain(Method::Set),
+        (ConditionKind::Unconditional, Some(_)) => {
+            CoverageCategory { method: Method::Set, variant: Variant::Ttl }
+        }
+        _ => categorize_write(Method::Put, condition_kind),
     }
-
-    // A `set` either has a time to live, or is plain (has no optional argument).
-    let variant = if ttl.is_some() { Variant::Ttl } else { Variant::Plain };
-    CoverageCategory { method: Method::Set, variant }
 }
 
 const fn categorize_write(method: Method, condition_kind: ConditionKind) -> CoverageCategory {
-    // The test coverage report counts writes separately for each method and kind of condition, and
-    // calls the kind of condition a variant. For example, an unconditional delete and a delete that
-    // expects an outdated version are two categories.
+    // The test coverage report has one category for each method and kind of condition.
     let variant = match condition_kind {
         ConditionKind::Unconditional => Variant::Plain,
         ConditionKind::IfAbsent => Variant::IfAbsent,
         ConditionKind::IfLastSeenVersion => Variant::LastVersion,
-        ConditionKind::IfOutdatedVersion => Variant::OldVersion,
+        ConditionKind::IfOldVersion => Variant::OldVersion,
         ConditionKind::IfVersionOfOtherCluster => Variant::ForeignVersion,
     };
     CoverageCategory { method, variant }

@@ -36,7 +36,7 @@ pub(crate) struct RemoteOperation {
     history_index: u32,
     /// True once the simulator has recorded this write's stamp (its session id and sequence
     /// number).
-    is_stamp_recorded: bool,
+    is_sequence_number_recorded: bool,
 }
 
 /// Subscription to key changes, held by a client that connects over the simulated network.
@@ -107,20 +107,15 @@ impl Clients {
         choices: &mut Choices,
         request_id: RequestId,
     ) -> RemoteOperation {
-        // A remote client sends its operations over the simulated network itself, so we only
-        // generate a random operation for it. The operation's id seeds the random generator.
+        // Generate a random operation. The remote client will send it later.
         let mut rng = choices.rng_for(self.next_operation_id(client_index));
         let generated = self.generate_operation(client_index, plan, &mut rng);
         let keyspace = self.keys.keyspaces[generated.keyspace_index].clone();
         let request = generated.request;
 
-        // Add the operation to the history, which we check for linearizability after the run. The
-        // node is unknown, because the client picks one later.
+        // Record the operation and its request in the history. The client hasn't picked a node yet.
         let history_index =
             self.history.begin_call(client_index, UNKNOWN_NODE, &keyspace, request.clone());
-
-        // The history identifies the operation by its index, but failure reports identify it by its
-        // request id. Record that the two belong together.
         self.history.record_request(request_id, Purpose::Operation { history_index });
 
         self.remote_pending_count += 1;
@@ -130,8 +125,7 @@ impl Clients {
             request,
             write_action: generated.write_action,
             history_index,
-            // If this is a write, the client stamps it with a sequence number only when sending it.
-            is_stamp_recorded: false,
+            is_sequence_number_recorded: false,
         }
     }
 
@@ -140,8 +134,8 @@ impl Clients {
         // The stamp (session id and sequence number) identifies a write in the Raft log. The
         // history needs the stamp to match the client's write with the command that the nodes
         // apply. A retry reports the stamp again, but we must record it only once.
-        if !write.is_stamp_recorded {
-            write.is_stamp_recorded = true;
+        if !write.is_sequence_number_recorded {
+            write.is_sequence_number_recorded = true;
             self.history.record_session_stamp(write.history_index, stamp);
         }
     }
@@ -165,7 +159,7 @@ impl Clients {
     ) {
         self.remote_pending_count -= 1;
         if result != CallResult::Unknown {
-            self.definite_result_count += 1;
+            self.succeeded_or_failed_count += 1;
         }
 
         // The result may contain key versions, or the cursor for the next page of a key listing.
@@ -205,25 +199,21 @@ impl Clients {
         epoch: u64,
         change: &RevisionChange,
     ) {
-        // The cluster numbers its changes with a counter, the revision. Clients identify a change
-        // by its version, which combines that revision with the cluster's epoch. The watch
-        // remembers the version of its last change.
+        // Clients identify a change by its version: the cluster's epoch and the revision number.
         let version = Version::Numbered { epoch, revision: change.revision };
-        let previous_version = watch.last.replace(version);
+        let previous_version = watch.last;
+        watch.last = Some(version);
 
         let events = change.events.iter().map(KeyEvent::to_event).collect();
         self.history.record_delivery(Delivery {
             watch: watch.id,
             client: u32::from(watch.client),
-            // A remote client picks its node itself, so we don't know which node sent the change.
+            // A remote client picks its node without telling us.
             node: u32::from(UNKNOWN_NODE),
             keyspace: watch.keyspace.clone(),
             prefix: watch.prefix.clone(),
-            // Link to the previous delivery, so that gaps and duplicates show in the history.
             after: previous_version,
-            // The history replaces this placeholder with the current time.
-            delivered_at: 0,
-            // Despite its name, the `revision` field holds the whole version.
+            delivered_at: 0, // The history fills in the time.
             change: Change { revision: version, events },
         });
     }

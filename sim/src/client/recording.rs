@@ -242,8 +242,7 @@ impl ClientHistory {
     /// The copy uses simulated times and request ids instead of event numbers. It keeps the order
     /// of events, so it violates the same invariants.
     fn history_for_report(&self) -> History {
-        // The history numbers its events 1, 2, 3, and so on, but a failure report should show
-        // simulated times. So we make a copy in which each event number is replaced by a timestamp.
+        // The history numbers its events from 1. Replace each number with the event's timestamp.
         let mut history = self.recorder.history.clone();
         let timestamps_ns = self.unique_timestamps_ns();
         let number_to_timestamp = |event_number: u64| {
@@ -259,11 +258,11 @@ impl ClientHistory {
             delivery.delivered_at = number_to_timestamp(delivery.delivered_at);
         }
 
-        // The report also shows request ids, so each call takes the id of its first request.
+        // A call sends one request for each attempt. Label the call with its first request's id.
         for (history_index, call) in (0..).zip(&mut history.calls) {
             call.id = match self.first_request(history_index) {
                 Some(first_request) => first_request.0,
-                // The call was never sent. The offset keeps its id apart from all request ids.
+                // The call was never sent, so pick an id that no request has.
                 None => UNSENT_CALL_ID_OFFSET + call.id,
             };
         }
@@ -305,15 +304,12 @@ impl ClientHistory {
     /// `49.781477 s`.
     ///
     /// Returns None if the number is not the timestamp of any event.
-    fn format_event_time(&self, timestamp_ns: u64) -> Option<String> {
-        // The timestamp is the event's time, adjusted by a few nanoseconds to make it unique. Look
-        // up the event's original time, and format that time in seconds: `49.781477 s`.
-        let event_index = self.find_event_index(timestamp_ns)?;
+    fn format_event_time(&self, event_timestamp_ns: u64) -> Option<String> {
+        let event_index = self.find_event_index(event_timestamp_ns)?;
         let event_time = self.event_times[event_index];
         let seconds = Seconds(event_time.at_us);
 
-        // A reader can find most events in the simulation's trace by their request id. But a change
-        // that is delivered to a watching client has no request id, so we add its step number.
+        // A watch delivery has no request id to search for, so also show the simulator's step.
         if self.is_watch_delivery(event_index) {
             return Some(format!("{seconds} (step {})", event_time.step));
         }
@@ -423,14 +419,12 @@ impl ClientHistory {
     /// Returns all cluster epochs in the recorded operations. Each disaster recovery starts a new
     /// epoch.
     fn epochs(&self) -> Vec<u64> {
-        // The cluster begins a new epoch each time it is rebuilt from one node. Every log position
-        // names its epoch, so we go through all log positions in the history: those of client
-        // calls, and those of the cluster's own maintenance, such as removing expired entries.
-        let History { calls, upkeep: maintenance, .. } = &self.recorder.history;
-        let call_positions = calls.iter().filter_map(log_position_of_call);
-        let maintenance_positions = maintenance.iter().map(log_position_of_maintenance);
+        // Each log position names its epoch, which changes with every disaster recovery. Both
+        // client calls and the cluster's own maintenance commands have log positions.
+        let history = &self.recorder.history;
+        let call_positions = history.calls.iter().filter_map(log_position_of_call);
+        let maintenance_positions = history.upkeep.iter().map(log_position_of_maintenance);
 
-        // Keep each epoch once, in the order in which we find them.
         let mut epochs = Vec::new();
         for log_position in call_positions.chain(maintenance_positions) {
             if !epochs.contains(&log_position.epoch) {

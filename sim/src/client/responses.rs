@@ -42,8 +42,7 @@ impl Clients {
     }
 
     pub(super) fn handle_node_down(&mut self, request_id: RequestId, context: &mut Context<'_>) {
-        // A request has reached a node that is down. If a watch (a subscription to key changes)
-        // sent the request, the watch handles the failure.
+        // If a watch sent the request, let the watch handle the failure.
         let mut watches = self.watches.iter_mut();
         if let Some(watch) = watches.find(|watch| watch.is_waiting_for(request_id)) {
             return watch.handle_node_down(context.coverage);
@@ -52,14 +51,14 @@ impl Clients {
         // There is nothing to do if the request has already timed out.
         let Some(request) = self.pending_requests.remove(&request_id) else { return };
 
-        // Reconnect the client to a random node, and fail the request.
         match request.origin {
             RequestOrigin::OpenSession(client) => {
-                self.reconnect(client, context);
+                self.reconnect_to_random_node(client, context);
                 self.handle_session_failure(client, ErrorKind::Unavailable, context);
             }
             RequestOrigin::Operation(operation) => {
-                self.reconnect(operation.client, context);
+                self.reconnect_to_random_node(operation.client, context);
+                // A node that is down can't have executed the request.
                 let failure = Failure::without_effect(raft::FailureReason::Stopped);
                 self.handle_failure(operation, &failure, context);
             }
@@ -118,15 +117,13 @@ impl Clients {
         reply: &CommandResult,
         context: &mut Context<'_>,
     ) {
-        // Convert the state machine's reply to the result of the client's call. The conversion
-        // fails if the reply reports that the client's session has expired.
+        // The reply contains the write's result, unless the client's session has expired.
         let request = &self.history.call(write.history_index).request;
         let Some(result) = answers::from_reply(request, reply) else {
             return self.handle_expired_session(write, context);
         };
 
-        // If an earlier attempt left the outcome unknown, this reply resolves it. The test coverage
-        // report counts two cases: the write was already applied, or it was applied only now.
+        // For test coverage, count how a retry has resolved an unknown outcome.
         if write.has_unknown_outcome {
             context.coverage.count_situation(if write.was_applied_by_earlier_attempt {
                 Situation::ResolvedApplied
@@ -144,18 +141,16 @@ impl Clients {
     fn handle_expired_session(&mut self, mut write: PendingOperation, context: &mut Context<'_>) {
         context.coverage.count_situation(Situation::SessionExpired);
 
-        // The write's stamp names the session in which we sent it. Drop that session, unless the
-        // client has already replaced it.
+        // Drop the session in which we sent the write, unless the client has already replaced it.
         let session = &mut self.clients[usize::from(write.client)].session;
         let expired_session_id = write.session_stamp.map(|stamp| stamp.session);
         if session.id() == expired_session_id {
             session.mark_expired();
         }
 
-        // If we sent the write more than once, an earlier attempt may have executed it before the
-        // session expired. A new session can't detect that, so resending could execute it twice.
-        let may_have_been_executed = write.send_count > 1 || write.has_unknown_outcome;
-        if may_have_been_executed {
+        // An earlier attempt may have executed the write. A new session could execute it again.
+        let had_earlier_attempt = write.send_count > 1 || write.has_unknown_outcome;
+        if had_earlier_attempt {
             return self.give_up_with_unknown_outcome(&write, context);
         }
 
@@ -173,24 +168,21 @@ impl Clients {
         context: &mut Context<'_>,
     ) {
         if operation.is_write() {
-            // Despite the error, this attempt or an earlier one may have taken effect. In that case
-            // we can't report the write as failed.
-            let may_have_effect =
-                failure.outcome == Outcome::Unknown || operation.has_unknown_outcome;
-            if may_have_effect {
+            // We can't report the write as failed if any attempt may have taken effect.
+            let is_this_attempt_in_doubt = failure.outcome == Outcome::Unknown;
+            let is_earlier_attempt_in_doubt = operation.has_unknown_outcome;
+            if is_this_attempt_in_doubt || is_earlier_attempt_in_doubt {
                 return self.handle_unknown_outcome(operation, context);
             }
 
-            // The write had no effect. To test retries, we give half of the writes a second
-            // attempt, unless the run is ending and the clients should finish quickly.
+            // The write had no effect. To test retries, resend it once if its index is even.
             let is_first_attempt = operation.send_count <= 1;
-            let is_chosen_for_retry = operation.history_index.is_multiple_of(2);
-            if is_first_attempt && is_chosen_for_retry && !self.is_run_ending {
+            let has_even_index = operation.history_index.is_multiple_of(2);
+            if is_first_attempt && has_even_index && !self.is_run_ending {
                 return self.schedule_retry(operation, context);
             }
         }
 
-        // For reads and for the remaining writes, the error is the final result.
         self.finish_failed(&operation, failure.to_error().kind(), context);
     }
 

@@ -118,7 +118,9 @@ const VARIANTS: [Variant; 7] = [
     Variant::ForeignVersion,
     Variant::After,
 ];
-const ENDING_COUNT: usize = 2 + ErrorKind::ALL.len();
+/// Number of endings that are not errors: `Done` and `Unknown`.
+const NON_ERROR_ENDING_COUNT: usize = 2;
+const ENDING_COUNT: usize = NON_ERROR_ENDING_COUNT + ErrorKind::ALL.len();
 
 /// Number of cells in the test coverage table, including cells that can never occur.
 ///
@@ -193,11 +195,11 @@ impl Cell {
             Ending::Unknown => 1,
             Ending::Failed(kind) => {
                 let kind_index = ErrorKind::ALL.iter().position(|other| *other == kind);
-                2 + kind_index.expect("ErrorKind::ALL lists every kind")
+                NON_ERROR_ENDING_COUNT + kind_index.expect("ErrorKind::ALL lists every kind")
             }
         };
 
-        // Flatten the three dimensions [method][variant][ending].
+        // The counters form a flattened array: [method][variant of the call][how the call ended].
         let method_index = self.method as usize;
         let variant_index = self.variant as usize;
         (method_index * VARIANTS.len() + variant_index) * ENDING_COUNT + ending_index
@@ -207,6 +209,7 @@ impl Cell {
     /// is possible.
     #[must_use]
     pub fn why_impossible(self) -> Option<&'static str> {
+        // Check whether this kind of client call can end in this way.
         let possibility = match self.ending {
             Ending::Done => self.can_succeed(),
             Ending::Unknown => self.can_have_unknown_outcome(),
@@ -244,22 +247,19 @@ impl Cell {
     fn can_fail_with(self, kind: ErrorKind) -> Possibility {
         use ErrorKind as Kind;
 
-        // Decide whether a simulation run is expected to end this call with the given error.
+        // Decide whether the test coverage report should expect this call to fail with this error.
         match kind {
             Kind::NotFound | Kind::AlreadyExists | Kind::Conflict => {
                 self.can_fail_precondition(kind)
             }
 
-            // Any call can fail because its node is down or too slow. The exception is `Resolve`,
-            // which keeps resending a write until the client learns the write's outcome.
+            // A node may be down or slow. Only `Resolve` keeps retrying until it gets an answer.
             Kind::Unavailable | Kind::Timeout if self.method == Method::Resolve => {
                 Impossible("the client retries until the outcome is known")
             }
             Kind::Unavailable | Kind::Timeout => Possible,
 
-            // A watch can't resume if the node has discarded changes that the watch missed. That
-            // takes 8,192 newer changes (revisions), or a disaster recovery, which starts a new
-            // epoch. Neither happens in an ordinary run, so we treat the error as impossible.
+            // An ordinary run never discards the changes that a watch needs to resume.
             Kind::Invalid if self.resumes_watch() => {
                 Impossible("needs 8,192 newer revisions or another epoch")
             }
@@ -275,14 +275,12 @@ impl Cell {
     }
 
     fn can_fail_precondition(self, kind: ErrorKind) -> Possibility {
-        // These errors mean that the key didn't meet a precondition: it had to exist, be absent, or
-        // have a certain version. Each error is only possible for a call with that precondition.
+        // The test coverage report expects each error only from calls with the matching condition.
         match kind {
             ErrorKind::NotFound if self.needs_existing_key() => Possible,
             ErrorKind::AlreadyExists if self.variant == Variant::IfAbsent => Possible,
             ErrorKind::Conflict if self.requires_version() => Possible,
-            // A `Resolve` call resends a write to learn its outcome. If the write has failed, we
-            // count the error for that write, and count the `Resolve` call as a success.
+            // `Resolve` only repeats a write, so the report lists the error under that write.
             _ if self.method == Method::Resolve => {
                 Impossible("counted as the result of the repeated write")
             }
@@ -327,8 +325,7 @@ impl Method {
     /// Returns true if this client method can be called in the given way. For example, `Set`
     /// supports `Ttl`.
     const fn supports(self, variant: Variant) -> bool {
-        // A variant shows which extra argument the client passes to the method: a time to live, a
-        // start position, or a condition. A plain call passes none of these.
+        // Check whether this client method accepts the optional argument that `variant` names.
         let is_plain = matches!(variant, Variant::Plain);
         let has_ttl = matches!(variant, Variant::Ttl);
         let has_start_position = variant.is_start_position();
@@ -337,9 +334,7 @@ impl Method {
 
         match self {
             Self::Get | Self::Entry | Self::Has | Self::OpenSession | Self::Resolve => is_plain,
-            // A listing or a watch can start where an earlier one stopped.
             Self::List | Self::Watch => is_plain || has_start_position,
-            // `Set` never has a condition. `Put` always has one, so it can't be plain.
             Self::Set => is_plain || has_ttl,
             Self::Put => requires_absent_key || requires_version,
             Self::Delete => is_plain || requires_version,
@@ -350,7 +345,7 @@ impl Method {
 
 impl fmt::Display for Cell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // For example: `put if absent: ALREADY_EXISTS`.
+        // Formats a kind of client call and its result, such as `put if absent: ALREADY_EXISTS`.
         let method = match self.method {
             Method::Get => "get",
             Method::Entry => "entry",
@@ -364,24 +359,21 @@ impl fmt::Display for Cell {
             Method::Watch => "watch",
             Method::Resolve => "resolve",
         };
-        let variant = match self.variant {
+        let argument = match self.variant {
             Variant::Plain => "",
             Variant::Ttl => " with ttl",
             Variant::IfAbsent => " if absent",
             Variant::LastVersion => " if at the last version",
             Variant::OldVersion => " if at an old version",
-            // The version comes from another cluster.
             Variant::ForeignVersion => " if at a foreign version",
-            // A listing or a watch continues after an earlier position.
             Variant::After => " after",
         };
-        let ending = match self.ending {
+        let result = match self.ending {
             Ending::Done => "done",
             Ending::Unknown => "unknown",
-            // The name of the error's constant, such as `NOT_FOUND`.
             Ending::Failed(error_kind) => error_kind.constant(),
         };
-        write!(f, "{method}{variant}: {ending}")
+        write!(f, "{method}{argument}: {result}")
     }
 }
 

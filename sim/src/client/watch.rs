@@ -42,9 +42,9 @@ enum Connection {
     /// The watch has asked a node to confirm that it is up to date, and waits for the response to
     /// that request.
     Connecting(RequestId),
-    /// The watch is connected to a node, and delivers every change after `revision`.
+    /// The watch is connected to a node, and delivers every change after `last_seen_revision`.
     Connected {
-        revision: u64,
+        last_seen_revision: u64,
     },
 }
 
@@ -107,7 +107,7 @@ impl Watch {
 
         // From now on, the watch receives every change after the node's current revision.
         let state_machine = state_machine_of(self.node, context).clone();
-        self.connection = Connection::Connected { revision: state_machine.revision() };
+        self.connection = Connection::Connected { last_seen_revision: state_machine.revision() };
 
         // If the watch was connected before, deliver the changes that it has missed since then.
         if let Some(last_delivered) = self.last_delivered {
@@ -160,13 +160,12 @@ impl Watch {
         epoch: u64,
         history: &mut ClientHistory,
     ) {
-        let Connection::Connected { revision: seen_revision } = self.connection else { return };
-
-        // The watch only needs changes after the last revision that it has seen.
-        if change.revision <= seen_revision {
+        // Deliver the change only if this watch is connected and hasn't seen the change yet.
+        let Connection::Connected { last_seen_revision } = self.connection else { return };
+        if change.revision <= last_seen_revision {
             return;
         }
-        self.connection = Connection::Connected { revision: change.revision };
+        self.connection = Connection::Connected { last_seen_revision: change.revision };
         self.record_delivery(change, epoch, history);
     }
 
@@ -183,15 +182,13 @@ impl Watch {
         epoch: u64,
         history: &mut ClientHistory,
     ) {
-        // The client only receives the events of the keys that it is watching.
         let watched_events = change.events.iter().filter(|event| self.is_watching(&event.key));
         let events: Vec<_> = watched_events.map(KeyEvent::to_event).collect();
         if events.is_empty() {
             return;
         }
 
-        // The cluster numbers its changes with a counter, the revision. Clients identify a change
-        // by its version, which combines that revision with the cluster's epoch.
+        // Clients identify a change by its version: the cluster's epoch and the revision number.
         let version = Version::Numbered { epoch, revision: change.revision };
         history.record_delivery(Delivery {
             watch: self.id,
@@ -199,11 +196,8 @@ impl Watch {
             node: u32::from(self.node),
             keyspace: self.keyspace.clone(),
             prefix: self.prefix.clone(),
-            // Link to the previous delivery, so that gaps and duplicates show in the history.
             after: self.last_delivered,
-            // The history replaces this placeholder with the current time.
-            delivered_at: 0,
-            // Despite its name, the `revision` field holds the whole version.
+            delivered_at: 0, // The history fills in the time.
             change: Change { revision: version, events },
         });
         self.last_delivered = Some(version);

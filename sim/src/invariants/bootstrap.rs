@@ -238,15 +238,14 @@ mod tests {
         assert_eq!(checker.record_cluster_start(NODE_2, CLUSTER_A), Ok(()));
         assert!(checker.record_cluster_start(NODE_2, CLUSTER_B).is_err());
 
-        // Node 3 is not a founder, so it can only join.
+        // Node 3 is not a founder. It may not start the cluster, and counts as a joining node.
         assert!(checker.record_cluster_start(NODE_3, CLUSTER_A).is_err());
         assert!(checker.joins_existing_cluster(NODE_3, CLUSTER_A));
     }
 
     #[test]
     fn clusters_with_a_common_founder_are_a_violation() {
-        // Node 1 pledges (promises) to start cluster A as its only founder, and node 2 does the
-        // same for cluster B. The clusters have no common founder, so both may start.
+        // Clusters A and B have different founders (initial members), so both may start.
         let mut checker = BootstrapChecker::default();
         let founders_of_a = [NODE_1];
         let founders_of_b = [NODE_2];
@@ -255,9 +254,8 @@ mod tests {
         assert_eq!(checker.record_cluster_start(NODE_1, CLUSTER_A), Ok(()));
         assert_eq!(checker.record_cluster_start(NODE_2, CLUSTER_B), Ok(()));
 
-        // Now let node 2 pledge to start cluster C as well. The checker would already reject a
-        // second pledge, but we want to test the check at the cluster's start. So we first remove
-        // node 2's old pledge from the checker.
+        // Make node 2 the founder of cluster C too. A node may only pledge to found one cluster, so
+        // we erase its first pledge.
         checker.saved_pledges.remove(&NODE_2);
         save_pledge(&mut checker, NODE_2, CLUSTER_C, &[NODE_2]);
 

@@ -65,16 +65,14 @@ impl Write {
         result: &WriteResult,
         time: SimTime,
     ) -> Self {
-        // A replica has just accepted a write and returned `result`. If the replica is on disk, the
-        // result refers to a disk record, and the write is pending until that record is synced. An
-        // in-memory replica has no disk record, and stores the write at once.
+        // A write with a disk record is pending until that record is synced.
         let awaits_disk_sync = result.record.is_some();
         let state = if awaits_disk_sync { WriteState::Pending } else { WriteState::Stored };
         Self {
-            id: result.dot, // CRDT papers call a write's unique id a "dot".
+            id: result.dot, // A "dot" is a unique write id.
             key: key.clone(),
             timestamp: result.stamp,
-            deadline: result.deadline, // The value expires at this time.
+            deadline: result.deadline,
             value,
             node,
             time,
@@ -127,7 +125,7 @@ pub(crate) struct WriteLog {
     fully_replicated_writes: BTreeMap<QualifiedKey, (Stamp, WriteId)>,
     /// For each key, the minimum timestamp that a new replica must have received before it may
     /// serve clients.
-    min_timestamps_for_new_replicas: BTreeMap<QualifiedKey, Stamp>,
+    stamps_required_to_join: BTreeMap<QualifiedKey, Stamp>,
     /// Largest tolerated difference between the clocks of two nodes, in milliseconds.
     max_clock_skew_ms: u64,
 }
@@ -190,7 +188,7 @@ impl ClockReadings {
     /// Returns true if the replica could treat `deadline` as passed, judging by its own clock.
     ///
     /// The clock can jump back, so we compare with `expired_until` instead of the current time.
-    fn own_clock_may_have_reached(self, deadline: UnixMillis) -> bool {
+    fn has_expired_locally(self, deadline: UnixMillis) -> bool {
         deadline <= self.expired_until
     }
 
@@ -215,7 +213,7 @@ impl WriteLog {
             observed_replicas: vec![ObservedReplica::default(); node_count],
             last_timestamp_by_member: BTreeMap::new(),
             fully_replicated_writes: BTreeMap::new(),
-            min_timestamps_for_new_replicas: BTreeMap::new(),
+            stamps_required_to_join: BTreeMap::new(),
             max_clock_skew_ms,
         }
     }
@@ -391,7 +389,7 @@ impl WriteLog {
         let has_source =
             member_nodes.iter().any(|node| self.observed_replicas[usize::from(*node)].has_joined);
         if !has_source {
-            self.min_timestamps_for_new_replicas.clear();
+            self.stamps_required_to_join.clear();
         }
     }
 
@@ -517,23 +515,20 @@ impl WriteLog {
         dropped_tombstones: &[(QualifiedKey, Stamp)],
         members: MemberList<'_>,
     ) {
-        // Once all members have received a write, no replica may return an older value of its key.
         for write_id in newly_received {
             if self.have_all_members_received(*write_id, members) {
-                self.forbid_values_older_than_write(*write_id);
+                self.mark_fully_replicated(*write_id);
             }
         }
 
-        // A member drops a delete's tombstone only once all members have received the delete. So a
-        // dropped tombstone also shows that a write is fully replicated. This only holds if the
-        // node is still a member, since a removed node may have an outdated list of the members.
-        let is_removed_node = !members.contains(node);
-        if is_removed_node {
+        // A member drops a tombstone only once all members have received the delete. A removed node
+        // proves nothing, because its member list may be outdated.
+        if !members.contains(node) {
             return;
         }
         for (key, timestamp) in dropped_tombstones {
             if let Some(delete_id) = self.find_write_id(key, *timestamp) {
-                self.forbid_values_older_than_write(delete_id);
+                self.mark_fully_replicated(delete_id);
             }
         }
     }
@@ -547,15 +542,14 @@ impl WriteLog {
         })
     }
 
-    /// Marks a write as fully replicated. From now on, no replica may return an older value for the
-    /// same key.
-    fn forbid_values_older_than_write(&mut self, id: WriteId) {
+    /// Records that all members have a write. From now on, no replica may return an older value.
+    fn mark_fully_replicated(&mut self, id: WriteId) {
         let Write { key, timestamp: stamp, .. } = &self.writes[&id];
         let oldest = self.fully_replicated_writes.entry(key.clone()).or_insert((*stamp, id));
         *oldest = (*oldest).max((*stamp, id));
 
         // A new replica must receive this write, or a newer one, before it serves clients.
-        let required = self.min_timestamps_for_new_replicas.entry(key.clone()).or_insert(*stamp);
+        let required = self.stamps_required_to_join.entry(key.clone()).or_insert(*stamp);
         *required = (*required).max(*stamp);
     }
 

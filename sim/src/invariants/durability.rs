@@ -53,10 +53,11 @@ impl ReceivedEntries {
     /// Records how far the entries in a leader's append message reach in the log. Ignores other
     /// messages.
     pub fn record_append(&mut self, envelope: &Envelope) {
-        let Body::Raft(message) = &envelope.body else { return };
-        if envelope.body.kind() != "append" {
-            return;
-        }
+        // Track the highest log index that append messages have delivered in each term.
+        let message = match &envelope.body {
+            Body::Raft(message) if envelope.body.kind() == "append" => message,
+            _ => return,
+        };
 
         // `message.index` is the index of the entry before the appended entries.
         let received_index = message.index + message.entries.len() as u64;
@@ -175,19 +176,17 @@ impl DurableState {
     pub fn check_message(
         &self,
         outgoing: &Envelope,
-        received: &ReceivedEntries,
+        received_entries: &ReceivedEntries,
     ) -> Result<(), Violation> {
-        // `self` is the state that the sender has synced to disk. A message must not report a term,
-        // a vote or log entries beyond that state. Otherwise, a crash could make the sender forget
-        // something that the receiver relies on.
-        let Some(unsynced_state) = self.describe_unsynced_state_in(outgoing) else {
+        // A message must only confirm state that is on disk, or a crash could undo the
+        // confirmation.
+        let Some(unsynced_state) = self.describe_unsynced_claim(outgoing) else {
             return Ok(());
         };
 
-        // There is one exception. Suppose that a follower receives entry 7 in term 2, and a leader
-        // of term 3 removes the entry before the follower's response is sent. That delayed response
-        // is harmless: a majority is in term 3 by now, so the old leader can't commit the entry.
-        if self.is_delayed_append_response(outgoing, received) {
+        // A late response to an old leader is harmless, even if a newer leader has removed the
+        // entries.
+        if self.is_delayed_append_response(outgoing, received_entries) {
             return Ok(());
         }
 
@@ -204,16 +203,14 @@ impl DurableState {
     /// them to disk.
     ///
     /// Returns None if the sender has synced everything that the message reports.
-    fn describe_unsynced_state_in(&self, outgoing: &Envelope) -> Option<String> {
-        // `self` is the state that the sender has synced to disk. Look for anything in the message
-        // that goes beyond this state, and that the sender could therefore lose in a crash.
+    fn describe_unsynced_claim(&self, outgoing: &Envelope) -> Option<String> {
+        // Compare what the message claims with `self`, the state on the sender's disk.
         let Body::Raft(message) = &outgoing.body else { return None };
         match outgoing.body.kind() {
             // A pre-vote changes no state, so there is nothing to sync.
             "pre-vote" | "pre-vote-response" => None,
 
-            // A granted vote must be synced, unless the node has already synced a later term, in
-            // which case it can never vote in the message's term again.
+            // A granted vote must be synced. A synced later term also rules out a second vote.
             "vote-response" if !message.reject => {
                 let candidate = outgoing.to;
                 let has_synced_vote = self.has_vote_for(candidate, message.term);
@@ -229,7 +226,7 @@ impl DurableState {
                 Some(format!("the log up to index {}", message.index))
             }
 
-            // Every message carries its sender's term, which must be on disk too.
+            // In all remaining cases, only the message's term must be on disk.
             _ if message.term > self.term => Some(format!("term {}", message.term)),
             _ => None,
         }
@@ -241,6 +238,9 @@ impl DurableState {
 
     /// Returns true if a message is a late acknowledgement of log entries that the node received in
     /// an earlier term.
+    ///
+    /// If a newer leader has removed the entries, a majority has left that term, so the old leader
+    /// can't commit them.
     fn is_delayed_append_response(&self, outgoing: &Envelope, received: &ReceivedEntries) -> bool {
         // A response is delayed if the node has moved on to a later term before sending it.
         let Body::Raft(message) = &outgoing.body else { return false };

@@ -20,7 +20,7 @@ pub(crate) struct CampaignMonitor {
     /// Ticks since the node started or last heard from a leader.
     ticks_without_leader: u64,
     /// True if a leader has transferred leadership to the node.
-    has_received_transfer: bool,
+    has_received_timeout_now: bool,
     /// True if the node was a candidate or pre-candidate at the last check.
     is_campaigning: bool,
 }
@@ -34,9 +34,8 @@ impl CampaignMonitor {
     /// Records an incoming message from the leader, which affects whether the node may start an
     /// election.
     pub fn record_message(&mut self, envelope: &Envelope, node: &Node) {
+        // Track the messages of the current leader that forbid or allow an election by this node.
         let Body::Raft(message) = &envelope.body else { return };
-
-        // Ignore messages from past terms.
         if message.term < node.term() {
             return;
         }
@@ -44,7 +43,7 @@ impl CampaignMonitor {
             // As long as the leader sends these messages, there is no reason for an election.
             "append" | "heartbeat" => self.ticks_without_leader = 0,
             // The leader asks this node to take over the leadership, which needs an election.
-            "timeout-now" => self.has_received_transfer = true,
+            "timeout-now" => self.has_received_timeout_now = true,
             _ => {}
         }
     }
@@ -70,10 +69,10 @@ impl CampaignMonitor {
         // from a leader for an election timeout, or if it is the only voter. A transfer justifies
         // only one campaign, so we clear its flag.
         let status = node.status();
-        let has_received_transfer = std::mem::take(&mut self.has_received_transfer);
+        let has_received_timeout_now = std::mem::take(&mut self.has_received_timeout_now);
         let has_timed_out = self.ticks_without_leader >= election_timeout_ticks;
         let is_only_voter = status.voters.len() <= 1;
-        if has_received_transfer || has_timed_out || is_only_voter {
+        if has_received_timeout_now || has_timed_out || is_only_voter {
             return Ok(());
         }
         Err(ELECTIONS_HAVE_A_CAUSE.broken(format!(

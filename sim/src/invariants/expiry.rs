@@ -84,7 +84,7 @@ struct ExpiringEntry {
     /// in microseconds.
     total_leaderless_at_write_us: u64,
     /// Upper bound for how far the leader's time was behind the true time when it wrote this entry,
-    /// in microseconds.
+    /// in microseconds. The deadline may be too early by as much.
     max_timestamp_lag_us: u64,
 }
 
@@ -120,29 +120,27 @@ impl ExpiryChecker {
     pub fn check_applied(
         &mut self,
         applied: &AppliedCommand,
-        timing: ExpiryConditions,
+        conditions: ExpiryConditions,
     ) -> Result<bool, Violation> {
-        self.record_command_time(timing.now_us);
+        self.record_command_time(conditions.now_us);
 
-        // Check each key that the command has written, deleted or expired. Along the way, we note
-        // whether an entry has expired under a later leader (a higher term) than the one that wrote
-        // it. That isn't an error, and the caller only counts it for test coverage.
         let mut previous_deadline = None;
         let mut has_expired_under_later_leader = false;
         for event in key_events(applied) {
-            // An entry must expire on time, and in the right order after the previous one.
+            // Keys must expire on time, and in the order of their deadlines.
             if event.kind == EventKind::Expire {
                 let entry = self.entry_of_expired_key(&event.key, applied)?;
-                self.check_expired_on_time(&event.key, entry, applied, timing)?;
+                self.check_expired_on_time(&event.key, entry, applied, conditions)?;
                 check_expiry_order(&event.key, entry.deadline, previous_deadline, applied)?;
                 previous_deadline = Some(entry.deadline);
-                has_expired_under_later_leader |= timing.term > entry.write_term;
+                has_expired_under_later_leader |= conditions.term > entry.write_term;
             }
 
-            // A written value must get the right deadline. We track it until the value expires.
             check_written_deadline(event, applied)?;
-            self.track_deadline(event, applied, timing);
+            self.track_deadline(event, applied, conditions);
         }
+
+        // The caller counts this case for test coverage.
         Ok(has_expired_under_later_leader)
     }
 
@@ -190,10 +188,9 @@ impl ExpiryChecker {
         key: &QualifiedKey,
         entry: &ExpiringEntry,
         applied: &AppliedCommand,
-        timing: ExpiryConditions,
+        conditions: ExpiryConditions,
     ) -> Result<(), Violation> {
-        // The state machine's clock is the log time: the timestamp that the leader gave the applied
-        // command. Expiring an entry before the log time reaches its deadline breaks an invariant.
+        // The log time (the command's timestamp) must have reached the deadline.
         if applied.log_time < entry.deadline {
             return Err(EXPIRY_ORDER.broken(format!(
                 "at index {} and log time {:?}, {key:?} expires before its deadline {:?}",
@@ -201,9 +198,9 @@ impl ExpiryChecker {
             )));
         }
 
-        // The log time itself could be wrong, so we also check how long the entry has really lived,
-        // by the simulator's exact clock.
-        self.check_lifetime(key, entry, applied.index, timing)
+        // By the simulator's exact clock, the entry must have expired neither too early nor too
+        // late.
+        self.check_lifetime(key, entry, applied.index, conditions)
     }
 
     /// Checks that an entry's actual lifetime matches its time to live, allowing for clock errors.
@@ -214,16 +211,16 @@ impl ExpiryChecker {
         key: &QualifiedKey,
         entry: &ExpiringEntry,
         index: u64,
-        timing: ExpiryConditions,
+        conditions: ExpiryConditions,
     ) -> Result<(), Violation> {
         // If too many clocks are wrong, the error is unbounded and nothing can be checked.
-        let Some(leader_clock_error_us) = timing.leader_clock_error_max_us else {
+        let Some(leader_clock_error_us) = conditions.leader_clock_error_max_us else {
             return Ok(());
         };
 
         // Two leaders affect an entry: one writes it, and one removes it.
         let two_leaders_error_us = 2 * leader_clock_error_us;
-        let lifetime_us = timing.now_us - entry.written_at_us;
+        let lifetime_us = conditions.now_us - entry.written_at_us;
         let drift_us = entry.ttl_us.max(lifetime_us) * DRIFT_PERCENT_MAX / 100;
         let violation_text = |allowed_us: u64| {
             format!(
@@ -239,11 +236,11 @@ impl ExpiryChecker {
 
         // Check for early expiry. A single leader's clock error cancels out. A later leader has its
         // own error, and also catches up on the lag of the write's timestamp.
-        let has_same_leader = timing.term == entry.write_term;
+        let has_same_leader = conditions.term == entry.write_term;
         let leader_change_error_us =
             if has_same_leader { 0 } else { two_leaders_error_us + entry.max_timestamp_lag_us };
         let allowed_early_us = drift_us + EARLY_TOLERANCE_US + leader_change_error_us;
-        let longest_lifetime_us = timing.now_us - entry.proposed_at_us;
+        let longest_lifetime_us = conditions.now_us - entry.proposed_at_us;
         if longest_lifetime_us + allowed_early_us < entry.ttl_us {
             return Err(NOT_EARLY.broken(violation_text(allowed_early_us)));
         }
@@ -252,7 +249,7 @@ impl ExpiryChecker {
         let allowed_late_us = two_leaders_error_us
             + drift_us
             + (self.total_leaderless_us - entry.total_leaderless_at_write_us)
-            + timing.elections_without_agreed_time * CLOCK_DISAGREEMENT_DELAY_US
+            + conditions.elections_without_agreed_time * CLOCK_DISAGREEMENT_DELAY_US
             + LATE_TOLERANCE_US;
         if lifetime_us > entry.ttl_us + allowed_late_us {
             return Err(NOT_LATE.broken(violation_text(allowed_late_us)));
@@ -266,7 +263,7 @@ impl ExpiryChecker {
         &mut self,
         event: &KeyEvent,
         applied: &AppliedCommand,
-        timing: ExpiryConditions,
+        conditions: ExpiryConditions,
     ) {
         // If the key was removed, or its new value has no deadline, it can no longer expire.
         let deadline = event.record.as_ref().and_then(|record| record.deadline);
@@ -275,22 +272,17 @@ impl ExpiryChecker {
             return;
         };
 
-        // Otherwise, remember when the entry was written and how long it should live. When the
-        // entry expires, we will check that its lifetime was about right.
+        // Remember the write, so that we can check the entry's lifetime when it expires.
         let ttl_ms = deadline.0 - applied.log_time.0;
         let entry = ExpiringEntry {
             deadline,
             ttl_us: ttl_ms * 1_000,
             index: applied.index,
-            write_term: timing.term,
-            proposed_at_us: timing.proposed_us,
-            written_at_us: timing.now_us,
-            // Only a leader expires entries, so time without a leader delays the expiry. Note the
-            // total so far, so that we can later compute the delay during the entry's life.
+            write_term: conditions.term,
+            proposed_at_us: conditions.proposed_us,
+            written_at_us: conditions.now_us,
             total_leaderless_at_write_us: self.total_leaderless_us,
-            // If the leader's time is 5 seconds behind, the deadline is 5 seconds too early. We
-            // must then tolerate an early expiry.
-            max_timestamp_lag_us: timing.timestamp_lag_us,
+            max_timestamp_lag_us: conditions.timestamp_lag_us,
         };
         self.expiring_entries.insert(event.key.clone(), entry);
     }

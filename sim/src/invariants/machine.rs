@@ -92,17 +92,11 @@ impl StateMachineChecker {
     ///
     /// Call this only for the first node that applies the command.
     pub fn check_applied(&mut self, applied: &AppliedCommand, epoch: u64) -> Result<(), Violation> {
-        // The leader gives each command a timestamp (its log time), which must never go backwards.
         self.check_log_time_grows(applied)?;
+        check_revision_grows_by_one(applied, self.last_revision_in(epoch))?;
 
-        // The revision counts the changes to the store, so each change must increase it by one.
-        // The epoch identifies the cluster, and we only compare revisions of the same cluster.
-        check_revision_grows(applied, self.last_revision_in(epoch))?;
-
-        // The cluster must reject the command if its client session belongs to another epoch.
+        // Sessions and versions must belong to the current epoch, which changes with each recovery.
         check_session_epoch(applied, epoch)?;
-
-        // The version of each written entry must be the pair (epoch, revision).
         check_versions(applied, epoch)?;
 
         self.record_last_command(applied, epoch);
@@ -156,7 +150,7 @@ impl StateMachineChecker {
 }
 
 /// Checks that each change to the store increases the revision (the change counter) by exactly one.
-fn check_revision_grows(
+fn check_revision_grows_by_one(
     applied: &AppliedCommand,
     last_revision: Option<u64>,
 ) -> Result<(), Violation> {

@@ -84,26 +84,21 @@ impl MembershipChecker {
         node: &Node,
         applied_change_indexes: &[u64],
     ) -> Result<bool, Violation> {
-        // The node has just applied the membership changes at the given log indexes. If it is the
-        // first node to apply them, record its voters as the expected result.
+        // The first node to apply a membership change sets the voters that all others must match.
         let voters = Voters::from_node(node);
         let applied_index = node.applied();
-        self.record_voters_after_changes(applied_change_indexes, &voters);
-
-        // Compare the node's voters with the voters that we expect at its position in the log.
+        self.record_expected_voters(applied_change_indexes, &voters);
         self.check_same_voters(node.status().id, applied_index, &voters)?;
 
-        // The rest is only needed once for each change, when the first node reaches new voters.
+        // Check each new set of voters once: its quorums must overlap those of the previous set.
         if !self.are_voters_new(applied_index, &voters) {
             return Ok(false);
         }
-
-        // Every quorum of the new voters must overlap every quorum of the previous voters.
         self.check_quorum_overlap(applied_index, &voters)?;
         self.newest_voters = Some((applied_index, voters));
 
-        // Return whether the change has begun joint consensus, which has both old and new voters.
-        Ok(self.is_joint())
+        let has_entered_joint_consensus = self.is_joint();
+        Ok(has_entered_joint_consensus)
     }
 
     /// Returns true if `voters` is a new set of voters: it differs from the last known set, and has
@@ -136,7 +131,7 @@ impl MembershipChecker {
 
     /// Records a node's current voters as the result of the last membership change that it has just
     /// applied.
-    fn record_voters_after_changes(&mut self, change_log_indexes: &[u64], voters_now: &Voters) {
+    fn record_expected_voters(&mut self, change_log_indexes: &[u64], voters_now: &Voters) {
         // A node may apply several membership changes at once, and we only see its voters at the
         // end. For example, if it applies the changes at log indexes 5 and 6, we learn the voters
         // after change 6, but the voters after change 5 remain unknown.
@@ -219,19 +214,18 @@ impl MembershipChecker {
 /// Returns true if every quorum of one configuration shares a member with every quorum of the
 /// other.
 fn quorums_overlap(one: &Voters, other: &Voters) -> bool {
-    // While voters are being replaced, a configuration has both current and old voters.
     let voter_sets = [&one.current, &one.old, &other.current, &other.old];
     let members: BTreeSet<RaftId> = voter_sets.into_iter().flatten().copied().collect();
 
-    // Try every split of the members into two groups, looking for two disjoint quorums.
-    // Each bit of `group_bits` stands for one member.
+    // All quorums overlap unless we can split the members into two groups that each hold a quorum.
+    // Try every split: bit i of `split` puts member i into the first group.
     let split_count = 1_u64 << members.len();
-    for group_bits in 0..split_count {
-        let is_in_group = |id: RaftId| {
+    for split in 0..split_count {
+        let is_in_first_group = |id: RaftId| {
             let position = members.iter().position(|member| *member == id);
-            position.is_some_and(|position| (group_bits & (1 << position)) != 0)
+            position.is_some_and(|position| (split & (1 << position)) != 0)
         };
-        if has_quorum(one, is_in_group) && has_quorum(other, |id| !is_in_group(id)) {
+        if has_quorum(one, is_in_first_group) && has_quorum(other, |id| !is_in_first_group(id)) {
             return false;
         }
     }

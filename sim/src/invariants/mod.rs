@@ -239,14 +239,15 @@ pub(crate) fn check_deadline(
         return Ok(());
     }
 
-    let ttl = ttl.map_or("without a time to live".to_owned(), |ttl| {
+    // Report that the `EXACT_DEADLINE` invariant is broken.
+    let ttl_text = ttl.map_or("without a time to live".to_owned(), |ttl| {
         format!("with a time to live of {} ms", ttl.as_ms())
     });
-    let deadline = deadline.map_or("it has no deadline".to_owned(), |deadline| {
+    let deadline_text = deadline.map_or("it has no deadline".to_owned(), |deadline| {
         format!("its deadline is {deadline:?}")
     });
-    Err(EXACT_DEADLINE
-        .broken(format!("{key:?} was written at {written_at:?} {ttl}, but {deadline}")))
+    let details = format!("{key:?} was written at {written_at:?} {ttl_text}, but {deadline_text}");
+    Err(EXACT_DEADLINE.broken(details))
 }
 
 /// Checks the invariants of a simulated Raft cluster, with one checker for each topic.

@@ -49,12 +49,12 @@ pub(crate) struct RaftChecker {
     proposal_times_us: BTreeMap<EntryId, u64>,
     /// For each log index, the first entry that any node synced to disk. Entries synced later are
     /// compared with it.
-    first_synced_by_index: FirstSeenByIndex<EntryFingerprint>,
+    reference_entries: FirstSeenByIndex<EntryFingerprint>,
     /// First synced entry for each further term at a log index.
     ///
-    /// Leaders of different terms can write to the same index, but `first_synced_by_index` holds
+    /// Leaders of different terms can write to the same index, but `reference_entries` holds
     /// only one entry for each index.
-    first_synced_in_other_terms: BTreeMap<EntryId, EntryFingerprint>,
+    reference_entries_of_reused_indexes: BTreeMap<EntryId, EntryFingerprint>,
     /// For each log index, the term of the entry that was committed there first. All nodes must
     /// commit the same entry.
     committed_terms: FirstSeenByIndex<u64>,
@@ -108,14 +108,11 @@ impl RaftChecker {
     /// nodes, and so are all entries before them.
     pub fn check_entries(&mut self, synced_entries: &[EntryFingerprint]) -> Result<(), Violation> {
         for entry in synced_entries {
-            // Entries with the same index and term must be equal on all nodes. The first one that
-            // any node syncs becomes the reference, and we compare all later ones with it.
+            // Compare the entry with the first one that any node synced with this index and term.
             let reference = self.get_or_insert_reference_entry(*entry);
             let has_same_content = entry.content_hash == reference.content_hash;
 
-            // The logs must also be equal before the entry, and it is enough to compare the
-            // previous term. For example, if two copies of entry 8 both follow an entry 7 of term
-            // 2, we have already compared those copies of entry 7, which in turn covered entry 6.
+            // The previous entry gets this same check, so comparing its term is enough.
             let has_same_previous_entry = entry.previous_term == reference.previous_term;
             if has_same_content && has_same_previous_entry {
                 continue;
@@ -138,17 +135,16 @@ impl RaftChecker {
     ///
     /// If there is no reference entry yet, `entry` becomes the reference.
     fn get_or_insert_reference_entry(&mut self, entry: EntryFingerprint) -> EntryFingerprint {
-        // The first entry that we see with a given index and term is the reference for all later
-        // ones. Most indexes only ever see one term, so we first look the entry up by index alone.
+        // The first entry with a given index and term is the reference that later copies must
+        // match.
         let EntryFingerprint { index, term, .. } = entry;
-        let first_at_index = self.first_synced_by_index.get_or_insert(index, entry);
+        let first_at_index = self.reference_entries.get_or_insert(index, entry);
         if first_at_index.term == term {
             return first_at_index;
         }
 
-        // The index is already taken by an entry of another term, so we use a second map, which is
-        // keyed by both index and term.
-        *self.first_synced_in_other_terms.entry(EntryId { index, term }).or_insert(entry)
+        // Leaders of different terms have used this index, so look it up by index and term.
+        *self.reference_entries_of_reused_indexes.entry(EntryId { index, term }).or_insert(entry)
     }
 
     /// Returns the earliest time at which a log entry could have been proposed, in microseconds.
@@ -164,17 +160,15 @@ impl RaftChecker {
     ///
     /// That node's log ends at `last_index`.
     pub fn reset_after_recovery(&mut self, last_index: u64) {
-        // The cluster has lost its majority, and was rebuilt from the log of one surviving node.
-        // That log ends at `last_index`. All later entries are gone, even committed ones, and the
-        // new cluster will write different entries at their indexes. So this checker must forget
-        // which entries it has seen synced or committed there.
-        self.first_synced_by_index.forget_after(last_index);
+        // The cluster was rebuilt from one node's log, which ends at `last_index`. Later entries
+        // are lost, even committed ones, so the new cluster may write different entries there.
+        self.reference_entries.forget_after(last_index);
         self.committed_terms.forget_after(last_index);
 
         // Forget everything else about the old cluster, except for the number of its leaders.
         self.leader_count_before_recovery += self.leaders.len();
         self.leaders.clear();
-        self.first_synced_in_other_terms.clear();
+        self.reference_entries_of_reused_indexes.clear();
         self.proposal_times_us.clear();
         self.last_commit_by_term.clear();
     }

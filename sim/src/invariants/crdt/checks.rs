@@ -18,16 +18,16 @@ use crate::names::NodeName;
 
 impl WriteLog {
     /// Checks that no newly received write has a timestamp too far ahead of the replica's clock.
+    ///
+    /// Such a write would win against all later writes of its key.
     pub(super) fn check_no_future_write(
         &self,
         node: u8,
         newly_received: &[WriteId],
         highest_clock_reading: UnixMillis,
     ) -> Result<(), Violation> {
-        // A write with a timestamp far in the future would win against all later writes of its key,
-        // so a replica must not accept it. A timestamp may be ahead of the replica's clock only by
-        // the maximum clock skew, also called the clock bound. The clock may have jumped back since
-        // the writes arrived, so the caller gives us the highest clock reading.
+        // A write may be ahead of the replica's clock by at most the maximum clock skew. The clock
+        // can jump back, so we compare with the highest time that it has shown.
         let max_clock_skew_ms = self.max_clock_skew_ms;
         let latest_allowed_time = highest_clock_reading.after(max_clock_skew_ms);
         for id in newly_received {
@@ -59,13 +59,10 @@ impl WriteLog {
                 continue;
             }
 
-            // The entry may be missing if it became a tombstone, since replicas eventually drop
-            // those. A delete leaves a tombstone. So does an expired value, once any node's clock
-            // has passed the deadline by the maximum clock skew. We therefore judge by the fastest
-            // clock.
+            // Replicas eventually drop the entries of deleted keys and of long-expired values.
             let newest_write = &self.writes[newest_id];
-            let may_be_tombstone = self.is_delete_or_long_expired(newest_write, fastest_clock_time);
-            if entry_stamp.is_none() && may_be_tombstone {
+            let may_be_dropped = self.is_delete_or_long_expired(newest_write, fastest_clock_time);
+            if entry_stamp.is_none() && may_be_dropped {
                 continue;
             }
 
@@ -163,22 +160,19 @@ impl WriteLog {
         node: u8,
         member_nodes: &BTreeSet<u8>,
     ) -> Result<(), Violation> {
-        // The node has just finished joining, and begins to serve clients. If the cluster has
-        // removed it in the meantime, it no longer receives writes, so we don't check it.
+        // A node that the cluster has already removed receives no writes, so skip it.
         if !member_nodes.contains(&node) {
             return Ok(());
         }
 
-        // If a write had reached all existing members, the new replica must have received that
-        // write too, or a newer write of the same key. This matters most for deletes: a replica
-        // that missed a delete could bring the deleted value back.
+        // The new replica needs each write that all other members had, or a newer one of that key.
         let replica = self.observed_replica(node);
-        for (key, min_timestamp) in &self.min_timestamps_for_new_replicas {
-            if replica.has_received_write_or_newer(key, *min_timestamp) {
+        for (key, required_stamp) in &self.stamps_required_to_join {
+            if replica.has_received_write_or_newer(key, *required_stamp) {
                 continue;
             }
             let node = NodeName(node);
-            let missing_write = self.describe_stamp(key, Some(*min_timestamp));
+            let missing_write = self.describe_stamp(key, Some(*required_stamp));
             let newest_on_node = self.describe_stamp(key, replica.newest_received_stamp(key));
             let history = self.describe_key_history(key);
             return Err(NO_DELETE_IS_MISSED.broken(format!(

@@ -62,26 +62,23 @@ impl WriteLog {
         converged_replica: &Replica,
         members: &[(u8, &Replica)],
     ) -> Result<(), Violation> {
-        // The replicas have converged, so their entry for the key must come from the newest write
-        // that they know. By now, deleted and expiring values are gone, so we expect an entry only
-        // if that write stored a permanent value.
-        let known_writes = converged_replica.received_writes();
-        let newest_known = self.find_newest_write(key, |id| known_writes.contains(*id));
+        // The key's entry must come from its newest received write. This check runs last, when only
+        // permanent values (neither deleted nor expiring) still have entries.
+        let received = converged_replica.received_writes();
+        let newest_received = self.find_newest_write(key, |id| received.contains(*id));
         let actual_timestamp = converged_replica.map().entry(key).map(|entry| entry.stamp());
-        let expected_timestamp = newest_known.and_then(Write::timestamp_if_permanent);
+        let expected_timestamp = newest_received.and_then(Write::timestamp_if_permanent);
         let has_wrong_entry = actual_timestamp != expected_timestamp;
 
-        // The replicas must also know about the newest write that has survived all faults. A write
-        // survives if the node that accepted it still stores it and is still a member. The replicas
-        // have missed that survivor if they know no write at all, or only an older one.
+        // The replicas must not have missed a newer write that survived all faults.
         let newest_survivor = self.find_newest_write(key, |id| self.has_survived(id, members));
         let has_missed_survivor = newest_survivor.is_some_and(|survivor| {
-            newest_known.is_none_or(|known| known.timestamp < survivor.timestamp)
+            newest_received.is_none_or(|write| write.timestamp < survivor.timestamp)
         });
 
         if has_wrong_entry || has_missed_survivor {
             let entry = self.describe_stamp(key, actual_timestamp);
-            let known = self.describe_stamp(key, newest_known.map(|write| write.timestamp));
+            let known = self.describe_stamp(key, newest_received.map(|write| write.timestamp));
             let survivor = self.describe_stamp(key, newest_survivor.map(|write| write.timestamp));
             let history = self.describe_key_history(key);
             return Err(REPLICAS_CONVERGE.broken(format!(
@@ -113,33 +110,27 @@ impl WriteLog {
     /// Describes how two replicas differ.
     fn describe_difference(
         &self,
-        (node, replica): (u8, &Replica),
-        (other_node, other): (u8, &Replica),
+        (node_a, replica_a): (u8, &Replica),
+        (node_b, replica_b): (u8, &Replica),
     ) -> String {
-        let name = NodeName(node);
-        let other_name = NodeName(other_node);
-        let this_writes = replica.received_writes();
-        let other_writes = other.received_writes();
-        let only_other = other_writes.difference(this_writes);
-        let only_this = this_writes.difference(other_writes);
-        if !only_other.is_empty() || !only_this.is_empty() {
+        let (a, b) = (NodeName(node_a), NodeName(node_b));
+        let only_on_b = replica_b.received_writes().difference(replica_a.received_writes());
+        let only_on_a = replica_a.received_writes().difference(replica_b.received_writes());
+        if !only_on_b.is_empty() || !only_on_a.is_empty() {
             return format!(
-                "{name} and {other_name} know different writes. Only {other_name} knows: {}. Only {name} \
-                 knows: {}",
-                self.describe_writes(&only_other),
-                self.describe_writes(&only_this)
+                "{a} and {b} know different writes. Only {b} knows: {}. Only {a} knows: {}",
+                self.describe_writes(&only_on_b),
+                self.describe_writes(&only_on_a)
             );
         }
 
         // The replicas know the same writes, so they differ in the entry of some key.
         let key = self.writes_by_key.keys().find(|key| {
             let stamp = |replica: &Replica| replica.map().entry(key).map(|entry| entry.stamp());
-            stamp(replica) != stamp(other)
+            stamp(replica_a) != stamp(replica_b)
         });
-        let history_lines = key.map_or(String::new(), |key| self.describe_key_history(key));
-        format!(
-            "{name} and {other_name} know the same writes, but contain different entries{history_lines}"
-        )
+        let history = key.map_or(String::new(), |key| self.describe_key_history(key));
+        format!("{a} and {b} know the same writes, but contain different entries{history}")
     }
 }
 
@@ -161,19 +152,16 @@ fn check_tombstones_dropped(node: u8, replica: &Replica) -> Result<(), Violation
     let status = replica.status();
     let tombstone_count = status.tombstones;
 
-    // The replica must also be able to drop future tombstones. That has two requirements:
-    // - No member is blocking. A member blocks as long as it may be missing a delete.
-    // - The replica is whole, which means that it has fetched its missing data from every other
-    //   member.
+    // It must also be able to drop future tombstones. A member that may lack a delete blocks that,
+    // and so does data that the replica has yet to fetch.
     let blocking_members = &status.blocking;
     let has_fetched_missing_data = status.is_whole;
     let can_drop_future_tombstones = blocking_members.is_empty() && has_fetched_missing_data;
-
     if tombstone_count == 0 && can_drop_future_tombstones {
         return Ok(());
     }
 
-    // Otherwise, report the invariant as broken, and show the state of all three requirements.
+    // The message shows all three conditions, even those that hold.
     let node = NodeName(node);
     let blocking_names = member_names(blocking_members.iter().map(|member| member.0));
     let has_or_has_not = if has_fetched_missing_data { "has" } else { "has not" };

@@ -23,25 +23,21 @@ impl WriteLog {
         requested_value: Option<&Encoded>,
         acknowledgement: (Stamp, Option<UnixMillis>),
     ) -> Result<(), Violation> {
-        // A replica acknowledges a client's write by returning its timestamp and expiry deadline.
-        let (timestamp, deadline) = acknowledgement;
-
-        // Find the write that has this timestamp. Its value and deadline must match too.
+        // The acknowledgement must identify a recorded write with the requested value.
+        let (stamp, deadline) = acknowledgement;
         let matching_write = self
-            .find_write(key, timestamp)
+            .find_write(key, stamp)
             .filter(|write| write.value.as_ref() == requested_value && write.deadline == deadline);
         let Some(write) = matching_write else {
-            // The timestamp doesn't belong to the requested write. Report which write has it.
-            let write_with_timestamp = self.describe_stamp(key, Some(timestamp));
+            let named_write = self.describe_stamp(key, Some(stamp));
             let history = self.describe_key_history(key);
             return Err(ACKNOWLEDGED_WRITE_IS_KEPT.broken(format!(
                 "the acknowledgement of a write to {key:?} names another write: \
-                 {write_with_timestamp}{history}"
+                 {named_write}{history}"
             )));
         };
 
-        // A replica must keep every write that it has acknowledged. We can't require that if a
-        // fault has destroyed the replica's data while the acknowledgement was on its way.
+        // The replica must still have the write, unless a fault has destroyed its data since.
         if write.state == WriteState::Lost {
             return Ok(());
         }

@@ -12,24 +12,22 @@ use crate::names::NodeName;
 impl WriteLog {
     /// Checks that a read returns a value that was really written, and that the value is not stale.
     ///
-    /// A value is stale if it is older than `last_seen_timestamp`, the newest that the client has
+    /// A value is stale if it is older than `last_seen_stamp`, the newest that the client has
     /// seen at this replica. A missing value may have expired by `fastest_clock_time`, the highest
     /// reading of any clock so far.
     pub fn check_read(
         &self,
         key: &QualifiedKey,
         result: Option<&VisibleValue>,
-        last_seen_timestamp: Option<Stamp>,
+        last_seen_stamp: Option<Stamp>,
         fastest_clock_time: UnixMillis,
     ) -> Result<(), Violation> {
-        // If the read found no value, check that a delete or an expiry explains this. Any node can
-        // expire a value for all replicas, so we judge expiry by the fastest clock.
+        // A missing value must be explained by a delete or an expiry.
         let Some(result) = result else {
-            return self.check_absent(key, last_seen_timestamp, fastest_clock_time);
+            return self.check_absent(key, last_seen_stamp, fastest_clock_time);
         };
 
-        // Look up the write that the client has read, by its unique timestamp. The result must have
-        // the same value and expiry deadline as that write.
+        // The result must match the recorded write with the same stamp (a unique timestamp).
         let is_as_written = self.find_write(key, result.stamp).is_some_and(|write| {
             write.deadline == result.deadline && write.value.as_ref() == Some(&result.value)
         });
@@ -43,12 +41,13 @@ impl WriteLog {
             )));
         }
 
-        // At the same replica, a client must not see an older value than before.
-        if last_seen_timestamp.is_some_and(|last_seen| result.stamp < last_seen) {
+        // A client must not read an older value than it has already written or read at this
+        // replica.
+        if last_seen_stamp.is_some_and(|last_seen| result.stamp < last_seen) {
             return Err(READS_OWN_WRITES.broken(format!(
                 "a client read an old value: {}. It had already seen a newer write at this replica: {}{}",
                 self.describe_stamp(key, Some(result.stamp)),
-                self.describe_stamp(key, last_seen_timestamp),
+                self.describe_stamp(key, last_seen_stamp),
                 self.describe_key_history(key)
             )));
         }
@@ -60,21 +59,21 @@ impl WriteLog {
     fn check_absent(
         &self,
         key: &QualifiedKey,
-        last_seen_timestamp: Option<Stamp>,
+        last_seen_stamp: Option<Stamp>,
         fastest_clock_time: UnixMillis,
     ) -> Result<(), Violation> {
         // A client has read the key and found no value. That's fine if it has never seen one.
-        let Some(last_seen_timestamp) = last_seen_timestamp else { return Ok(()) };
+        let Some(last_seen_stamp) = last_seen_stamp else { return Ok(()) };
 
         // The client has seen a value, so something must have removed that value since. Look for a
         // delete or an expired value, starting at the write that the client saw last.
-        for write in self.writes_at_or_after(key, last_seen_timestamp) {
+        for write in self.writes_at_or_after(key, last_seen_stamp) {
             // A value expires first on the node with the fastest clock.
             if write.is_delete() || write.is_expired_at(fastest_clock_time) {
                 return Ok(());
             }
         }
-        let last_seen_write = self.describe_stamp(key, Some(last_seen_timestamp));
+        let last_seen_write = self.describe_stamp(key, Some(last_seen_stamp));
         let history = self.describe_key_history(key);
         Err(READS_OWN_WRITES.broken(format!(
             "a client found no value of {key:?}, but it had seen one at this replica: \
@@ -102,24 +101,21 @@ impl WriteLog {
         returned_value: Option<&VisibleValue>,
         clock_readings: ClockReadings,
     ) -> Result<bool, Violation> {
-        // A client has read `key` from `replica`, which runs on `node`. The read must reflect the
-        // newest write of the key that the replica has received. If it doesn't, we return an error.
+        // The read must reflect the newest write of the key that the replica has received.
         let newest_write = self.newest_received_write(node, key);
         let may_have_expired =
             newest_write.is_some_and(|write| self.may_have_expired(write, replica, clock_readings));
         let is_correct = match (returned_value, newest_write) {
             (Some(value), Some(write)) => is_unexpired_value_of(write, value, clock_readings.now),
-            // The read may return nothing if the newest write is a delete or may have expired.
             (None, Some(write)) => write.is_delete() || may_have_expired,
-            // If the replica has received no write, the read must return nothing.
             (_, None) => returned_value.is_none(),
         };
         if !is_correct {
             let name = NodeName(node);
             let now = clock_readings.now;
             let returned = self.describe_stamp(key, returned_value.map(|value| value.stamp));
-            let newest_timestamp = self.observed_replica(node).newest_received_stamp(key);
-            let newest = self.describe_stamp(key, newest_timestamp);
+            let newest_stamp = self.observed_replica(node).newest_received_stamp(key);
+            let newest = self.describe_stamp(key, newest_stamp);
             let history = self.describe_key_history(key);
             return Err(READS_THE_NEWEST.broken(format!(
                 "{name} returns {returned} when its clock shows {now:?}. \
@@ -127,10 +123,8 @@ impl WriteLog {
             )));
         }
 
-        // The read was correct. Return whether it hit an expired value, so that the caller can
-        // count such reads for test coverage.
-        let has_hit_expired_value = returned_value.is_none() && may_have_expired;
-        Ok(has_hit_expired_value)
+        let was_value_expired = returned_value.is_none() && may_have_expired;
+        Ok(was_value_expired)
     }
 
     /// Returns the newest write of a key that the replica on a node has received.
@@ -141,19 +135,14 @@ impl WriteLog {
 
     /// Returns true if `replica` is allowed to treat the value that `write` stored as expired.
     fn may_have_expired(&self, write: &Write, replica: &Replica, clocks: ClockReadings) -> bool {
-        // Only a value with a deadline can expire.
         let (Some(_value), Some(deadline)) = (&write.value, write.deadline) else { return false };
 
-        // Clocks differ between nodes and can jump, so we only know when expiry is allowed. It is
-        // allowed once the replica's own clock has reached the deadline. The value then stays
-        // expired, even if that clock jumps back.
-        if clocks.own_clock_may_have_reached(deadline) {
+        // The replica may expire the value by its own clock.
+        if clocks.has_expired_locally(deadline) {
             return true;
         }
 
-        // A node with a faster clock may also remove the value from all replicas, once its clock
-        // has passed the deadline by the maximum clock skew. If that has happened, this replica no
-        // longer stores the value.
+        // Or a node with a faster clock has already removed the value from this replica.
         let is_removal_allowed = clocks.any_clock_has_reached(self.earliest_removal_time(deadline));
         let stored_value = replica.map().entry(&write.key).and_then(|entry| entry.value());
         is_removal_allowed && stored_value.is_none()
