@@ -225,21 +225,20 @@ impl Entry {
 
     /// Parses the entry's bytes into its fields.
     fn fields(&self) -> Fields<'_> {
-        // An entry is stored as encoded bytes: a header, followed by the value. Parse the header.
+        // An entry is stored as encoded bytes. Parse only its header, and leave the value as it is.
         let mut reader = FieldReader::new(self);
         let key = reader.read_key();
         let key_end = reader.position;
-        let stamp = reader.read_stamp();
+        let timestamp = reader.read_stamp();
         let _sequence_number = reader.read_varint();
         let metadata = reader.read_value_metadata();
         let header_end = reader.position;
 
         Fields {
             key,
-            stamp,
+            stamp: timestamp,
             metadata,
             header_after_key: &self.bytes()[key_end..header_end],
-            // We don't parse the rest: a marker byte that says if the value follows, and the value.
             marker_and_value: &self.bytes()[header_end..],
         }
     }
@@ -262,14 +261,12 @@ impl Entry {
             return ours.stamp < theirs.stamp;
         }
 
-        // Only a bug gives the same timestamp to two different values. All replicas must still pick
-        // the same winner, so we compare the values' metadata (deadline, length and hash).
+        // Only a bug gives two values the same timestamp. Break the tie the same way everywhere.
         if ours.metadata != theirs.metadata {
             return ours.metadata < theirs.metadata;
         }
 
-        // The timestamp and the metadata are equal, so we normally keep our entry. But ours may be
-        // a copy with the value omitted. A duplicate of the same write may then supply the value.
+        // Our entry may omit its value to save space. Another copy of the write can fill it in.
         self.is_value_omitted() && self.is_duplicate_of(incoming)
     }
 
@@ -360,11 +357,11 @@ fn encode_header(
 
 /// Consumes one encoded entry from `reader`, and fails if any of its fields is invalid.
 fn validate_entry(reader: &mut Reader) -> Result<(), DecodeError> {
-    // Read the fields in order. The strings name what we expected, for the error message.
+    // Read each field only to check it. The string arguments are labels for errors.
     let key = reader.bytes("a key")?;
-    let _key_text = QualifiedKey::checked_text(&key).ok_or(reader.expected("a key"))?;
-    let _timestamp = Stamp::decode(reader)?;
-    let _sequence_number = WriteId::decode_counter(reader)?;
+    let _valid_key = QualifiedKey::checked_text(&key).ok_or(reader.expected("a key"))?;
+    Stamp::decode(reader)?;
+    WriteId::decode_counter(reader)?;
     let deadline = reader.optional("a deadline")?;
     let value_length = reader.unsigned("a length")?;
 

@@ -4,7 +4,8 @@
 //!    writes in chunks, sorted by key. It stores nothing between two requests.
 //! 2. If the server has dropped tombstones that the requester may need, both compare their hash tries. The
 //!    requester thereby finds its entries that the server once received, but no longer stores. It then
-//!    requests the writes since the first response, and drops those entries at the end.
+//!    requests the writes since the first response, and drops those entries at the end. A new
+//!    write can hide a deleted entry: if the server deletes x=1, then gets x=2, both tries have x.
 //! 3. At the end, every write that the server reported in its first response counts as received. Later
 //!    chunks contain those writes or newer ones.
 //!
@@ -117,22 +118,18 @@ impl Exchange {
 
     /// Builds the request that this replica must currently send to fetch its missing entries.
     pub fn current_request(&self, own_state: &ReplicaState) -> ExchangeRequest {
-        // We catch up with another replica, the server, in up to three phases.
         let query = match &self.phase {
-            // First, we ask for its entries, except those that we have or can't accept yet.
+            // Ask the server for the entries that we lack.
             Phase::CopyMissingEntries => self.query_entries_except(self.writes_to_skip.clone()),
 
-            // Second, we look for keys that we store but the server has deleted. We send hashes of
-            // our Merkle trie nodes. The server returns its nodes that differ, down to the leaves,
-            // which list the keys that it still stores.
+            // Send hashes from our Merkle trie, to find the keys that the server has deleted.
             Phase::CompareKeys(comparison) => {
                 let node_hashes =
                     comparison.next_nodes(own_state.map.trie(), CRDT_TRIE_NODES_PER_MESSAGE_MAX);
                 ExchangeQuery::Nodes(node_hashes)
             }
 
-            // Third, we ask for the writes that have reached the server in the meantime. We skip
-            // the writes that it had initially, since we copied them in the first phase.
+            // Ask only for the writes that have reached the server since its first response.
             Phase::CopyNewerWrites => {
                 let mut writes_to_skip = self.writes_to_skip.clone();
                 writes_to_skip.insert_all(self.initial_server_state().received_writes());
@@ -177,8 +174,7 @@ impl Exchange {
         own_state: &mut ReplicaState,
         response: ExchangeResponse,
     ) -> NextStep {
-        // We copy entries from another replica, the server. Each response includes the server's
-        // current state. We remember the first state, so that we notice what changes later.
+        // We are copying entries from a server. Remember its state as of its first response.
         let (server_state, data) = split_response(response);
         let initial_state = self.initial_server_state.get_or_insert_with(|| server_state.clone());
 
@@ -187,8 +183,7 @@ impl Exchange {
             return NextStep::Restart;
         }
 
-        // Once we've joined the cluster, we ignore a server that is still joining, because it may
-        // store deleted values. There is then no point in requesting more.
+        // Stop if the server's entries may be stale, because it is still joining the cluster.
         if own_state.must_ignore_entries_from(&server_state.report) {
             return NextStep::End;
         }
@@ -196,8 +191,8 @@ impl Exchange {
         self.request_number += 1;
         let next_step = self.handle_requested_data(own_state, data, &server_state);
 
-        // Before we take that step, we check that the server hasn't dropped a tombstone while we
-        // were copying. If it has, we may never hear of that delete, so we start over.
+        // The server can't send us a delete whose tombstone it has dropped. Start over if it has
+        // dropped tombstones during the copy, and we may lack one of those deletes.
         if server_state.has_dropped_tombstones_since(self.initial_server_state())
             && own_state.may_have_missed_delete(&server_state)
         {
@@ -214,40 +209,29 @@ impl Exchange {
         server_state: &ServerState,
     ) -> NextStep {
         match data {
-            // The server sends entries in chunks. We keep requesting until the last chunk arrives.
+            // Entries arrive in chunks. Keep requesting until the last chunk.
             ExchangeData::Entries { entries, is_last } => {
                 self.receive_entries(own_state, entries);
-                if is_last {
-                    self.step_after_last_chunk(own_state)
-                } else {
-                    NextStep::SendNextRequest
-                }
+                if is_last { self.step_after_copying(own_state) } else { NextStep::SendNextRequest }
             }
-            // We request Merkle trie nodes to learn which keys the server stores. That reveals the
-            // keys that we still store although the server has deleted them.
-            ExchangeData::Nodes(nodes) => {
-                self.find_keys_deleted_on_server(own_state.map.trie(), nodes, server_state)
+            // We are comparing our keys with the server's keys, using Merkle tries.
+            ExchangeData::Nodes(trie_nodes) => {
+                self.continue_key_comparison(own_state.map.trie(), trie_nodes, server_state)
             }
         }
     }
 
     /// Finishes fetching from a peer: merges the buffered entries, and removes the keys that the
     /// peer has deleted.
-    pub fn complete(self, own_state: &mut ReplicaState) {
-        // This exchange has copied entries from another replica, the server. Merge the entries that
-        // we've buffered. The buffer is empty unless we were still joining the cluster.
+    pub fn apply_results(self, own_state: &mut ReplicaState) {
+        // We've finished copying from the server. Merge any entries that we held back until now.
         for entry in &self.buffered_entries {
             own_state.merge_entry(entry);
         }
 
-        // Mark the server's writes as received, and remove the keys that it has deleted. We use the
-        // server's initial state, because we may have missed writes that reached it later.
-        let server_state = self.initial_server_state();
-        own_state.complete_exchange(
-            &server_state.report,
-            &server_state.dropped_tombstones,
-            &self.deleted_on_server,
-        );
+        // The copy is only sure to cover the state that the server had when we began.
+        let ServerState { report, dropped_tombstones } = self.initial_server_state();
+        own_state.complete_exchange(report, dropped_tombstones, &self.deleted_on_server);
     }
 
     /// Merges a chunk of entries, or buffers it if this replica has not joined the cluster yet.
@@ -260,22 +244,21 @@ impl Exchange {
                 state.merge_entry(entry);
             }
         } else {
-            // A joining replica merges all entries at once, when the exchange is complete.
+            // We're still joining the cluster, and must not end up with a partial copy of its data.
+            // Hold the entries back until all have arrived.
             self.buffered_entries.extend(entries);
         }
     }
 
     /// Decides whether to keep sending requests to a peer after its last entries have arrived.
-    fn step_after_last_chunk(&mut self, own_state: &ReplicaState) -> NextStep {
-        // We catch up with a server in up to three phases: copy its entries, compare keys, and copy
-        // its newer writes. If this chunk ends the third phase, we're done.
+    fn step_after_copying(&mut self, own_state: &ReplicaState) -> NextStep {
+        // We have all the entries that we asked the server for. After the final phase, we stop.
         if self.phase == Phase::CopyNewerWrites {
             return NextStep::End;
         }
 
-        // Otherwise, the first phase has ended, which is usually enough. But if the server has
-        // garbage-collected a tombstone, we may have missed that delete. We then compare our keys
-        // with the server's keys, to find the ones that we must remove.
+        // The server can't send us a delete whose tombstone it has garbage-collected. If we may
+        // have missed such a delete, we find it by comparing our keys with the server's keys.
         let has_keys = !own_state.map.is_empty();
         if has_keys && own_state.may_have_missed_delete(self.initial_server_state()) {
             self.phase = Phase::CompareKeys(TrieComparison::new());
@@ -285,26 +268,23 @@ impl Exchange {
     }
 
     /// Finds the keys that a peer has deleted, by comparing its Merkle trie with the local one.
-    fn find_keys_deleted_on_server(
+    fn continue_key_comparison(
         &mut self,
         own_trie: &Trie,
         server_nodes: Vec<(TriePath, TrieNode)>,
         current_server_state: &ServerState,
     ) -> NextStep {
-        // We only request trie nodes while comparing keys. In any other phase, we ignore them and
-        // ask the server again for what we need.
+        // If we aren't comparing keys, we didn't ask for trie nodes. Ignore the response.
         let Phase::CompareKeys(comparison) = &mut self.phase else {
             return NextStep::SendNextRequest;
         };
 
-        // The server has sent its Merkle trie nodes that differ from ours. The comparison queues
-        // the children of branches for later requests, and gives us the leaves.
+        // Descend further into the parts of the server's Merkle trie that differ from ours.
         let server_leaves =
             comparison.handle_nodes(own_trie, CRDT_TRIE_NODES_PER_MESSAGE_MAX, server_nodes);
         let is_comparison_over = comparison.is_over();
 
-        // Each leaf lists the keys that the server stores under one trie path. We compare that list
-        // with our entries under the same path, to see which ones the server has deleted.
+        // A leaf lists the server's keys under one path. Check our entries against that list.
         for (path, server_keys) in server_leaves {
             self.record_entries_deleted_on_server(own_trie.entries(path), &server_keys);
         }
@@ -318,34 +298,28 @@ impl Exchange {
 
     /// Decides whether to fetch more entries from a peer after comparing all keys with that peer.
     fn step_after_comparison(&mut self, current_server_state: &ServerState) -> NextStep {
-        // We've compared keys with the server, to find our stale entries: those that it has
-        // deleted. That finds them all, unless the server has received new writes in the meantime.
+        // We're done, unless new writes have reached the server since we began copying from it.
         let initial_writes = self.initial_server_state().received_writes();
         let has_new_writes = !current_server_state.received_writes().is_subset(initial_writes);
         if !has_new_writes {
             return NextStep::End;
         }
 
-        // A new write can hide a stale entry from the comparison:
-        //
-        // 1. We store x=1, which the server has deleted.
-        // 2. The server receives x=2.
-        // 3. The comparison finds the key x on both sides, so we keep x=1.
-        //
-        // To replace x=1 with x=2, we copy the server's new writes, starting from the first key.
+        // A new write may have recreated a deleted key, so that the key comparison missed the
+        // delete. Copy the new writes, starting again from the first key.
         self.phase = Phase::CopyNewerWrites;
         self.last_received_key = None;
         NextStep::SendNextRequest
     }
 
     /// Records which of the given local entries a peer (the server) has deleted.
-    ///
-    /// If the server once received an entry but no longer stores its key, then the key was deleted.
     fn record_entries_deleted_on_server(
         &mut self,
         own_entries: Vec<&Entry>,
         server_keys: &[QualifiedKey],
     ) {
+        // If the server had received an entry before we began copying, but no longer stores its
+        // key, then the server has deleted the key.
         for entry in own_entries {
             let was_received_by_server =
                 self.initial_server_state().received_writes().contains(entry.write_id());
@@ -396,18 +370,16 @@ impl ExchangeResponse {
         requested_data: ExchangeData,
     ) -> Self {
         Self {
-            // A server builds this response for a replica that fetches missing entries. The field
-            // names are public API and can't change. The first three identify the request.
+            // The request that we answer.
             asked_by: request_id.requester,
             exchange: request_id.exchange_id,
             step: request_id.request_number,
 
-            // The server's current state: a report of the writes that it has, and its clock.
+            // Our own state as the server: which writes we have, and the time on our clock.
             image: server_report,
             time: server_clock_time,
 
-            // The tombstones that the server has garbage-collected: the highest write counter among
-            // them for each writing replica, and their total number.
+            // Which tombstones we have garbage-collected, and how many.
             collected: dropped_tombstones.highest_counters,
             dropped: dropped_tombstones.count,
 
@@ -440,7 +412,7 @@ pub(super) fn respond(
     chunk_bytes: usize,
 ) -> ExchangeResponse {
     // Another replica, the requester, is catching up with us. Look up the data that it asks for.
-    let request_id = request.id(requester);
+    let request_id = RequestId::new(requester, &request);
     let requested_data = match request.into_query() {
         // It wants the next chunk of our entries, without the writes that it already knows.
         ExchangeQuery::Entries { known: known_writes, after: after_key } => {
@@ -450,8 +422,7 @@ pub(super) fn respond(
         ExchangeQuery::Nodes(node_hashes) => differing_nodes(own_state.map.trie(), node_hashes),
     };
 
-    // Every response also reports which writes we have, and which tombstones we've dropped. From
-    // these, the requester can work out whether it may have missed a delete.
+    // Include our own state, so that the requester can work out which writes it still lacks.
     let report = own_state.report();
     let dropped_tombstones = own_state.dropped_tombstones.clone();
     ExchangeResponse::new(request_id, report, clock_time, dropped_tombstones, requested_data)
@@ -472,17 +443,16 @@ fn differing_nodes(trie: &Trie, requester_hashes: Vec<(TriePath, u128)>) -> Exch
 /// Returns the next chunk of entries that the requester lacks, sorted by key.
 fn next_chunk(
     own_state: &ReplicaState,
-    writes_to_skip: &WriteIdSet,
+    ids_to_skip: &WriteIdSet,
     after_key: Option<&QualifiedKey>,
     chunk_bytes: usize,
 ) -> ExchangeData {
-    // Look up one more entry than a chunk can hold. If any is left over, another chunk must follow.
+    // Look up one more entry than a chunk can hold, to find out whether this chunk is the last.
     let lookup_count = entries_per_chunk_max(chunk_bytes) + 1;
-    let writes_to_send = own_state.received_writes.difference(writes_to_skip);
-    let mut unsent = own_state.map.entries_for_writes(writes_to_send, after_key, lookup_count);
+    let ids_to_send = own_state.received_writes.difference(ids_to_skip);
+    let mut unsent = own_state.map.entries_with_write_ids(ids_to_send, after_key, lookup_count);
 
-    // Add entries until the chunk is full. The last one may overflow it, so that even an entry
-    // larger than a chunk gets sent.
+    // Fill the chunk. The last entry may overflow it, so even a huge entry gets sent.
     let mut entries = Vec::new();
     let mut bytes = 0;
     while bytes < chunk_bytes

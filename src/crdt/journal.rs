@@ -44,18 +44,17 @@ impl Journal {
 
     /// Creates the next log record, which holds all changes since the previous record.
     ///
-    /// `current` is the replica's present state. Returns None if nothing has changed, or if too
-    /// many records are still being saved.
-    pub fn create_record(&mut self, current: SavedState) -> Option<Bytes> {
-        // While the disk is busy, let the changes accumulate for a later record.
-        if self.pending.len() >= CRDT_PENDING_RECORDS_MAX {
+    /// Returns None if nothing has changed, or if too many records are still being saved.
+    pub fn create_record(&mut self, state_to_save: SavedState) -> Option<Bytes> {
+        // We keep one state for each record that is still being written to disk. If there are too
+        // many, let the changes accumulate for a later record.
+        let records_being_written = self.pending.len();
+        if records_being_written >= CRDT_PENDING_RECORDS_MAX {
             return None;
         }
         // If nothing has changed, no record is needed.
-        let record = current.encode_changes_since(self.newest_state())?;
-
-        // The state stays pending until the record is on disk.
-        self.pending.push_back(current);
+        let record = state_to_save.encode_changes_since(self.newest_state())?;
+        self.pending.push_back(state_to_save);
         Some(record)
     }
 

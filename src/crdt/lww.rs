@@ -95,7 +95,6 @@ impl LwwMap {
             by_write_id: WriteIndex::default(),
             live_by_deadline: OrdSet::new(),
             expired_by_deadline: OrdSet::new(),
-            // This is the XOR of the hashes of all values without a deadline, so it starts at 0.
             permanent_values_hash: 0,
             expiry_clock: UnixMillis(0),
             clock_skew_max_ms,
@@ -105,32 +104,30 @@ impl LwwMap {
 
     /// Merges an entry into the map. It replaces the stored entry of its key if its timestamp is newer.
     pub fn merge(&mut self, new: &Entry) -> MergeResult {
-        // Most keys aren't in the map yet. To save a lookup, we put the new entry into the key
-        // index right away. If the key had no old entry, the new entry wins.
+        // The map keeps several indexes of its entries. Most keys are new, so we optimistically
+        // store the entry in the index by key right away.
         let Some(old_in_index) = self.replace_in_key_index(new) else {
             self.update_other_indexes(None, new);
             return MergeResult::Changed;
         };
 
-        // The key index omits large values to save memory, so get the full entry from the trie.
+        // That index omits large values, so look up the complete old entry.
         let old = self.full_entry(&old_in_index).clone();
 
-        // Timestamps are unique, so a conflict indicates a bug. We count it for diagnosis.
+        // Two different values with the same timestamp indicate a bug.
         if old.has_same_stamp_but_other_value(new) {
             self.conflict_count += 1;
         }
 
-        // If the old entry wins, put it back into the key index.
+        // If the old entry wins, put it back.
         if !old.is_replaced_by(new) {
             self.by_key.insert(old_in_index);
             return MergeResult::Same;
         }
 
-        // The new entry wins, so it must replace the old one in the other indexes too.
         self.update_other_indexes(Some(&old), new);
 
-        // A write can arrive twice, first without its value and then with it. We store the second
-        // copy, but don't report a change, since the map already had that write.
+        // Replacing a write with another copy of itself doesn't count as a change.
         if old.is_same_write(new) { MergeResult::Same } else { MergeResult::Changed }
     }
 
@@ -237,12 +234,12 @@ impl LwwMap {
             self.expired_by_deadline.insert((deadline, entry));
         }
 
-        // A node with a slower clock may still need to copy the value from us. So we only replace
-        // the value with a tombstone once its deadline has passed on all clocks.
+        // On a node with a slower clock, the value is still live, and that node may fetch it from
+        // us. So keep the value until its deadline has passed on all clocks.
         while let Some((deadline, entry)) = self.expired_by_deadline.get_min()
             && self.has_passed_on_all_clocks(*deadline)
         {
-            // Overwriting also removes the entry from `expired_by_deadline`.
+            // This takes the entry out of `expired_by_deadline`, so the loop moves on.
             self.overwrite(&entry.to_tombstone());
         }
     }
@@ -309,8 +306,9 @@ impl LwwMap {
 
     /// Returns the next `count_max` tombstones after the entry `cursor`, or fewer if they run out.
     ///
-    /// Tombstones are ordered by key hash, and the search wraps around after the greatest hash.
+    /// The search goes by key hash, and wraps around.
     pub fn tombstones_after(&self, cursor: Option<&Entry>, count_max: usize) -> Vec<Entry> {
+        // Tombstones are ordered by key hash, in a ring. Without a cursor, start at hash 0.
         let Some(cursor) = cursor else { return self.trie.tombstones(0..=u64::MAX, count_max) };
 
         // Search from the cursor to the end.

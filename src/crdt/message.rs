@@ -203,14 +203,14 @@ impl ReplicaReport {
         has_exchanged_with_all: bool,
         permanent_values_hash: u128,
     ) -> Self {
-        // A replica sends this report to show its peers how up to date it is. The field names are
-        // public API and can't change, so some differ from the parameter names.
+        // A replica sends this report to show its peers how up to date it is.
         Self {
             from: sender,
             coverage: received_writes,
             incarnations,
             has_joined,
             is_whole: has_exchanged_with_all,
+            // Permanent ("lasting") values are the values without a TTL.
             lasting: permanent_values_hash,
         }
     }
@@ -267,12 +267,14 @@ impl ExchangeRequest {
         Self { exchange, step: request_number, question: query }
     }
 
-    pub(super) const fn id(&self, requester: Author) -> RequestId {
-        RequestId { requester, exchange_id: self.exchange, request_number: self.step }
-    }
-
     pub(super) fn into_query(self) -> ExchangeQuery {
         self.question
+    }
+}
+
+impl RequestId {
+    pub(super) const fn new(requester: Author, request: &ExchangeRequest) -> Self {
+        Self { requester, exchange_id: request.exchange, request_number: request.step }
     }
 }
 

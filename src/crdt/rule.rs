@@ -11,7 +11,7 @@
 //! | rules | functions |
 //! |---|---|
 //! | 1, 4 | `new_incarnation`, `may_join` |
-//! | 2, 3, 5 | `record_incarnations`, `accepts_message`, `record_incarnation` |
+//! | 2, 3, 5 | `record_reported_restarts`, `accepts_message`, `record_incarnation` |
 //! | 6, 8 | `record_reported_writes`, `drop_tombstones` |
 //! | 7, 9 | `complete_exchange`, `merge_entry` |
 //! | 11, 12 | `accepts_sender`, `set_member_list` |
@@ -113,19 +113,17 @@ impl ReplicaState {
         clock_bound_ms: u64,
         previous: Option<Self>,
     ) -> Self {
-        // A member begins a new incarnation at its first start, and whenever it may have lost data.
-        // It must then join by copying the other members' data, unless it is the only member.
+        // A member begins a new incarnation when it is new or may have lost data. It must then copy
+        // the other members' data to join the cluster, unless it is alone.
         let mut state = Self::new(own_id, member_list, LwwMap::new(clock_bound_ms));
         state.has_joined = state.is_only_member();
 
-        // Some of the previous incarnation's data may have survived on disk. If so, we reuse it, so
-        // that there is less to copy.
+        // Reuse any data that has survived on disk, so that there is less to copy.
         if let Some(previous) = previous {
             state.map = previous.map;
             state.received_writes = previous.received_writes;
             state.incarnations = previous.incarnations;
-            // The reused map lacks the tombstones that were dropped, so we keep the record of them.
-            // Only their count starts again, since each incarnation counts its own.
+            // Remember which tombstones were dropped from the map, but restart their count.
             state.dropped_tombstones =
                 DroppedTombstones { count: 0, ..previous.dropped_tombstones };
         }
@@ -156,18 +154,16 @@ impl ReplicaState {
 
     /// Switches to a new member list, and forgets what the other members have reported under the old list.
     pub fn set_member_list(&mut self, list: Arc<MemberList>) {
-        // What the members have reported is only valid under the old list. So we forget which
-        // writes they have, and which of them haven't joined the cluster yet.
+        // Forget the members' reports, because they were sent under the old list.
         self.reported_writes = OrdMap::new();
         self.unjoined_members = UnjoinedMembers::default();
 
-        // `exchanged_with` holds the members whose data we've copied. We needn't copy it again, so
-        // we only forget the members that were removed.
-        let is_listed = |member: &MemberId| list.members.contains(member);
-        self.exchanged_with = self.exchanged_with.iter().copied().filter(is_listed).collect();
+        // Keep our record of whose data we've copied, except for the removed members.
+        let is_still_member = |member: &MemberId| list.members.contains(member);
+        self.exchanged_with = self.exchanged_with.iter().copied().filter(is_still_member).collect();
         self.member_list = list;
 
-        // A sole member has no data to wait for, so it joins at once.
+        // A replica joins the cluster by copying the others' data. A sole member has none to copy.
         if self.is_only_member() {
             self.has_joined = true;
         }
@@ -212,12 +208,12 @@ impl ReplicaState {
     }
 
     /// Records the member restarts that another replica has reported.
-    pub fn record_incarnations(&mut self, report: &ReplicaReport) {
-        // A member's incarnation is a number that grows each time it restarts without its data.
-        // The report names its sender together with the sender's incarnation, so record that first.
+    pub fn record_reported_restarts(&mut self, report: &ReplicaReport) {
+        // A member's incarnation number grows each time it restarts without its data. A report's
+        // `from` field has the sender's id and incarnation.
         self.record_incarnation(report.from);
 
-        // It also lists the incarnations that the sender knows. Usually, we know the same ones.
+        // The report also lists the other members' incarnations. Usually, we know them already.
         if report.incarnations == self.incarnations {
             return;
         }
@@ -240,23 +236,20 @@ impl ReplicaState {
 
     /// Returns true if an entry that arrives for the second time still needs to be merged.
     fn must_merge_again(&self, resent: &Entry) -> bool {
-        // We've received this write before, so we can usually ignore it. If its key is absent, the
-        // key was deleted and its tombstone dropped, and merging would resurrect the value.
+        // We've merged this write before. If its key is gone, it was deleted and must stay so.
         let Some(stored) = self.map.entry_with_same_key(resent) else { return false };
 
-        // If we store another stamp (timestamp) for the key, the write was overwritten or deleted.
+        // If the key has another timestamp now, the write was overwritten.
         if stored.stamp() != resent.stamp() {
             return false;
         }
 
-        // Replicas send an entry without its value if the value has expired for them. If we only
-        // have such an entry, the resent entry may supply the value.
+        // If our copy of the write lacks its value, the resent copy may have the value.
         if stored.is_value_omitted() {
             return true;
         }
 
-        // An exact duplicate needs no merge. A different entry with the same timestamp can only
-        // come from a bug, and we merge it so that all replicas pick the same winner.
+        // Only a bug gives different entries the same timestamp. The merge then picks the winner.
         !stored.is_duplicate_of(resent)
     }
 
@@ -270,22 +263,19 @@ impl ReplicaState {
         server_dropped_tombstones: &DroppedTombstones,
         deleted_on_server: &Vector<Entry>,
     ) {
-        // We've finished copying entries from another replica, the server. Record that, along with
-        // the member restarts (incarnations) that the server knows of.
-        self.record_incarnations(server_report);
+        // We've finished copying entries from another replica, the server.
+        self.record_reported_restarts(server_report);
         self.exchanged_with.insert(server_report.from.member);
 
-        // A server that is still joining the cluster may store deleted values. If we've ignored its
-        // entries for that reason, we must not count its writes as received.
+        // If we must ignore the server's entries, then we haven't caught up with it.
         if self.must_ignore_entries_from(server_report) {
             return;
         }
 
-        // A delete normally reaches us as a tombstone. But the server can't send tombstones that it
-        // has already dropped. So we remove those keys ourselves, and note which tombstones are
-        // gone.
+        // The server can't send us the tombstones that it has dropped. So we remove those deleted
+        // keys ourselves, and count the tombstones as dropped here too.
         for entry in deleted_on_server {
-            self.drop_unless_overwritten(entry);
+            self.remove_unless_overwritten(entry);
         }
         self.dropped_tombstones.include(server_dropped_tombstones);
 
@@ -311,7 +301,7 @@ impl ReplicaState {
     }
 
     /// Removes an entry from the map, unless its key was written again in the meantime.
-    fn drop_unless_overwritten(&mut self, entry: &Entry) {
+    fn remove_unless_overwritten(&mut self, entry: &Entry) {
         let stored = self.map.entry_with_same_key(entry);
         if stored.is_some_and(|stored| stored.stamp() == entry.stamp()) {
             self.map.remove(entry);
@@ -338,35 +328,31 @@ impl ReplicaState {
 
     /// Garbage-collects the tombstones that all members have received.
     ///
-    /// Examines up to `examined_max` tombstones after `cursor`, and returns the cursor for the next call.
-    pub fn drop_tombstones(
-        &mut self,
-        cursor: Option<&Entry>,
-        examined_max: usize,
-    ) -> Option<Entry> {
+    /// Examines up to `batch_size` tombstones after `cursor`.
+    pub fn drop_tombstones(&mut self, cursor: Option<&Entry>, batch_size: usize) -> Option<Entry> {
         if !self.may_drop_tombstones() || self.map.tombstones_len() == 0 {
             return None;
         }
 
-        // Keep a tombstone until every other member has confirmed that it has received it.
-        // Otherwise, a member that missed the delete could bring the deleted value back.
-        let examined = self.map.tombstones_after(cursor, examined_max);
-        let confirmations: Vec<_> =
+        // Each call examines one batch of tombstones, and returns the last one as the next cursor.
+        let batch = self.map.tombstones_after(cursor, batch_size);
+
+        // A tombstone can go once every other member has confirmed receiving it. Before that, a
+        // member that missed the delete could bring the value back.
+        let confirmed_by_member: Vec<Option<&WriteIdSet>> =
             self.other_members().map(|member| self.writes_confirmed_by(member)).collect();
         let is_confirmed_by_all = |tombstone: &&Entry| {
             let id = tombstone.write_id();
-            confirmations.iter().all(|confirmed| confirmed.is_some_and(|ids| ids.contains(id)))
+            confirmed_by_member.iter().all(|ids| ids.is_some_and(|ids| ids.contains(id)))
         };
-        let droppable: Vec<_> = examined.iter().filter(is_confirmed_by_all).collect();
+        let droppable: Vec<_> = batch.iter().filter(is_confirmed_by_all).collect();
 
         for tombstone in droppable {
             debug_assert_eq!(self.map.key_state(tombstone), Some(KeyState::Tombstone));
             self.map.remove(tombstone);
             self.dropped_tombstones.record(tombstone.write_id());
         }
-
-        // The last examined tombstone is the cursor for the next call.
-        examined.last().cloned()
+        batch.last().cloned()
     }
 
     /// Returns the writes that all members are known to have received.

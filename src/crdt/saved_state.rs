@@ -44,7 +44,7 @@ use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::lww::LwwMap;
-use super::rule::{DroppedTombstones, ReplicaState};
+use super::rule::{DroppedTombstones, MemberList, ReplicaState};
 use super::stamp::{Author, Incarnation, MemberId, WriteId};
 use super::write_id_set::WriteIdSet;
 use crate::codec::{DecodeError, Reader, Writer};
@@ -78,14 +78,13 @@ impl SavedState {
     ///
     /// # Errors
     /// If the bytes are not a snapshot of this format version, or are corrupt.
-    pub fn decode(bytes: &Bytes, clock_bound_ms: u64) -> Result<Self, DecodeError> {
+    pub fn decode(bytes: &Bytes, clock_skew_max_ms: u64) -> Result<Self, DecodeError> {
         // A snapshot ends with a checksum of everything before it.
         let checksum_start = bytes.len().saturating_sub(CHECKSUM_BYTES);
         let (body, checksum) = bytes.split_at(checksum_start);
         let mut reader = Reader::new(bytes.slice(..checksum_start));
 
-        // Check the version first, so that another version is not reported as corruption. The
-        // strings name what we expected to read, for the error message.
+        // Check the version first, so that another version is not reported as corruption.
         if reader.raw(MAGIC.len(), "a snapshot of a replica")? != MAGIC
             || reader.byte("a format version")? != FORMAT_VERSION
         {
@@ -95,15 +94,16 @@ impl SavedState {
             return Err(reader.expected("a snapshot that matches its checksum"));
         }
 
+        // The snapshot replaces all log records up to this one.
         let last_record_number = reader.unsigned("the number of a record")?;
         let metadata = Metadata::decode(&mut reader)?;
         let received_writes = WriteIdSet::decode(&mut reader)?;
-        let mut map = LwwMap::new(clock_bound_ms);
+        let mut map = LwwMap::new(clock_skew_max_ms);
         map.decode_entries(&mut reader, &received_writes)?;
         reader.finish("the end of the snapshot")?;
 
         let saved = Self::from_parts(metadata, received_writes, map, last_record_number);
-        saved.check_consistency().map_err(|what| DecodeError { what, offset: bytes.len() })?;
+        saved.check_consistency(bytes.len())?;
         Ok(saved)
     }
 
@@ -115,7 +115,6 @@ impl SavedState {
         let record_length = record.len();
         let mut reader = Reader::new(record);
 
-        // The strings name what we expected to read, for the error message.
         if reader.byte("a format version")? != FORMAT_VERSION {
             return Err(reader.expected("a record of this format version"));
         }
@@ -124,22 +123,20 @@ impl SavedState {
             return Err(reader.expected("the next record"));
         }
 
-        // A log record contains the complete metadata, followed by the changes since the previous
-        // record. We apply the changes to copies, so that an invalid record has no effect.
+        // A log record has the full metadata, then the changes. We apply the changes to copies, so
+        // that an invalid record has no effect.
         let metadata = Metadata::decode(&mut reader)?;
-
-        // First come the ids of the writes that the replica has received since then.
         let mut received_writes = self.state.received_writes.clone();
         received_writes.insert_all(&WriteIdSet::decode(&mut reader)?);
 
-        // Then come the keys that were garbage-collected, and the entries that were written.
+        // Remove dropped keys, and add new entries. Each entry's id must be in `received_writes`.
         let mut map = self.state.map.clone();
         remove_dropped_keys(&mut reader, &mut map)?;
         map.decode_entries(&mut reader, &received_writes)?;
         reader.finish("the end of the record")?;
 
         let updated = Self::from_parts(metadata, received_writes, map, record_number);
-        updated.check_consistency().map_err(|what| DecodeError { what, offset: record_length })?;
+        updated.check_consistency(record_length)?;
         *self = updated;
         Ok(())
     }
@@ -152,7 +149,7 @@ impl SavedState {
         last_record_number: u64,
     ) -> Self {
         // The member list is saved separately, so it stays empty until the replica starts.
-        let member_list = Arc::default();
+        let member_list = Arc::new(MemberList::default());
         let state = ReplicaState {
             received_writes,
             incarnations: metadata.incarnations,
@@ -161,8 +158,8 @@ impl SavedState {
             dropped_tombstones: metadata.dropped_tombstones,
             ..ReplicaState::new(metadata.own_id, member_list, map)
         };
-        let Metadata { write_counter, clock_time, .. } = metadata;
-        Self { state, write_counter, clock_time, last_record_number }
+        let write_counter = metadata.write_counter;
+        Self { state, write_counter, clock_time: metadata.clock_time, last_record_number }
     }
 
     /// Returns the sequence number of the last log record that was applied to this state.
@@ -195,7 +192,7 @@ impl SavedState {
     pub(super) fn encode_changes_since(&self, previous: &Self) -> Option<Bytes> {
         let changes = self.state.map.changes_since(&previous.state.map);
         let has_entry_changes = !changes.removed.is_empty() || !changes.added.is_empty();
-        if !has_entry_changes && self.equals_apart_from_entries(previous) {
+        if !has_entry_changes && self.has_same_metadata_and_write_ids(previous) {
             return None;
         }
 
@@ -204,8 +201,9 @@ impl SavedState {
         writer.unsigned(self.last_record_number);
         self.encode_metadata(&mut writer);
 
-        let new_writes = self.state.received_writes.difference(&previous.state.received_writes);
-        new_writes.encode(&mut writer);
+        // The changes are the ids of newly received writes, the removed keys and the added entries.
+        let new_ids = self.state.received_writes.difference(&previous.state.received_writes);
+        new_ids.encode(&mut writer);
         writer.count(changes.removed.len());
         changes.removed.iter().for_each(|entry| writer.bytes(entry.key_bytes()));
         writer.count(changes.added.len());
@@ -216,7 +214,7 @@ impl SavedState {
     /// Returns true if both states have the same metadata and the same set of received writes.
     ///
     /// The clock time is ignored, so that a mere clock change causes no log record.
-    fn equals_apart_from_entries(&self, other: &Self) -> bool {
+    fn has_same_metadata_and_write_ids(&self, other: &Self) -> bool {
         self.write_counter == other.write_counter
             && self.state.received_writes == other.state.received_writes
             && self.state.incarnations == other.state.incarnations
@@ -233,25 +231,25 @@ impl SavedState {
         self.clock_time.encode(writer);
         writer.byte(u8::from(state.has_joined));
         writer.unsigned(state.dropped_tombstones.count);
+        // The members that we've copied from, all restart numbers, and the dropped tombstones.
         encode_members(writer, &state.exchanged_with);
         encode_incarnations(writer, &state.incarnations);
         encode_counters_by_author(writer, &state.dropped_tombstones.highest_counters);
     }
 
     /// Checks the invariants of a decoded state.
-    fn check_consistency(&self) -> Result<(), &'static str> {
-        // Each error string names what a valid state would have contained.
-        //
-        // A replica counts its own writes, and also adds each one to its set of received writes. So
-        // the counter and the set must agree.
+    fn check_consistency(&self, input_length: usize) -> Result<(), DecodeError> {
+        let expected = |what| DecodeError { what, offset: input_length };
+
+        // The counter of our own writes must match the last one in the set of received writes.
         let last_own_counter = self.state.received_writes.last(self.author());
         if last_own_counter != self.write_counter {
-            return Err("the replica's last write among the received writes");
+            return Err(expected("the replica's last write among the received writes"));
         }
 
         // A write changes exactly one key, so no two entries may have the same write id.
         if !self.state.map.has_unique_write_ids() {
-            return Err("one key for each write");
+            return Err(expected("one key for each write"));
         }
         Ok(())
     }
@@ -270,25 +268,20 @@ struct Metadata {
 
 impl Metadata {
     fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        // The metadata begins with the identity of the replica that saved it: a member id and an
-        // incarnation, a number that grows each time the member loses data.
+        // A replica is identified by its member id and its incarnation (a restart number).
         let Author { member: own_id, incarnation: own_incarnation } = Author::decode(reader)?;
         let write_counter = reader.unsigned("the number of a write")?;
         let clock_time = HybridTime::decode(reader)?;
         let has_joined = decode_bool(reader, "whether the member has joined")?;
         let dropped_tombstone_count = reader.unsigned("the number of dropped entries")?;
+        let members_copied_from = decode_members(reader)?;
 
-        // These are the members whose data the replica has already copied.
-        let exchanged_with = decode_members(reader)?;
-
-        // The list of all members' incarnations repeats the replica's own, so the two must agree.
+        // The list of all members' incarnations must include our own.
         let incarnations = decode_incarnations(reader)?;
         if incarnations.get(&own_id) != Some(&own_incarnation) {
             return Err(reader.expected("the incarnation of the replica"));
         }
 
-        // The last field records which tombstones were garbage-collected. For each replica that
-        // wrote some of them, it holds the highest write counter among them.
         let highest_counters = decode_counters_by_author(reader)?;
         let dropped_tombstones =
             DroppedTombstones { highest_counters, count: dropped_tombstone_count };
@@ -298,7 +291,7 @@ impl Metadata {
             write_counter,
             clock_time,
             has_joined,
-            exchanged_with,
+            exchanged_with: members_copied_from,
             incarnations,
             dropped_tombstones,
         })
@@ -352,7 +345,7 @@ pub(super) fn encode_incarnations(
 pub(super) fn decode_incarnations(
     reader: &mut Reader,
 ) -> Result<OrdMap<MemberId, Incarnation>, DecodeError> {
-    // Given the minimum size of an item, the reader rejects a count too large for the input.
+    // An incarnation is a member's restart number. It is encoded with the member id as `Author`.
     let count = reader.count(INCARNATION_BYTES_MIN, "the number of incarnations")?;
 
     let mut incarnations = OrdMap::new();
@@ -382,8 +375,10 @@ pub(super) fn encode_counters_by_author(writer: &mut Writer, counters: &OrdMap<A
 pub(super) fn decode_counters_by_author(
     reader: &mut Reader,
 ) -> Result<OrdMap<Author, u64>, DecodeError> {
+    // Each item is a write id: an author (a writing replica), followed by a counter.
+    let item_count = reader.count(WRITE_ID_BYTES_MIN, "the number of authors")?;
     let mut counters = OrdMap::new();
-    for _ in 0..reader.count(WRITE_ID_BYTES_MIN, "the number of authors")? {
+    for _ in 0..item_count {
         let author = Author::decode(reader)?;
         if counters.get_max().is_some_and(|(previous, _)| *previous >= author) {
             return Err(reader.expected("authors in order"));

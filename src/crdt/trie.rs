@@ -73,7 +73,7 @@ enum EnclosingNode<'a> {
     /// Trie node that holds all entries with the searched hash prefix, and no other entries.
     Exact(&'a Node),
     /// Leaf of the trie that holds all entries with the searched hash prefix, and perhaps others.
-    Superset(&'a Node),
+    WithOtherEntries(&'a Node),
 }
 
 impl Trie {
@@ -108,7 +108,7 @@ impl Trie {
     pub fn entries(&self, path: TriePath) -> Vec<&Entry> {
         let mut entries = match self.enclosing_node(path) {
             EnclosingNode::Exact(node) => node.entries(),
-            EnclosingNode::Superset(node) => entries_with_prefix(node, path),
+            EnclosingNode::WithOtherEntries(node) => entries_with_prefix(node, path),
         };
         entries.sort_by_cached_key(|entry| (entry.key_hash(), entry.key_bytes()));
         entries
@@ -162,7 +162,7 @@ impl Trie {
     fn subtree_stats(&self, path: TriePath) -> SubtreeStats {
         match self.enclosing_node(path) {
             EnclosingNode::Exact(node) => node.stats,
-            EnclosingNode::Superset(node) => {
+            EnclosingNode::WithOtherEntries(node) => {
                 SubtreeStats::from_entries(entries_with_prefix(node, path).into_iter())
             }
         }
@@ -170,16 +170,14 @@ impl Trie {
 
     /// Descends the trie along `path` as far as possible, and returns the node that it reaches.
     fn enclosing_node(&self, path: TriePath) -> EnclosingNode<'_> {
-        // A path is a prefix of key hashes. Each level of the trie picks a child by the next few
-        // bits of the prefix. At 2 bits per level, say, an 8-bit prefix leads 4 levels down.
+        // Follow the path from the root. Each level uses the next few bits to pick a child.
         let level_count = path.prefix_bits() / BITS_PER_LEVEL;
         let mut node = &*self.root;
         for level in 0..level_count {
             match &node.content {
                 Content::Branch(children) => node = &children[child_index(path.prefix, level)],
-                // A bucket has no children, so we must stop early. It holds all entries with our
-                // prefix, but possibly also entries that only share the bits used so far.
-                Content::Bucket(_) => return EnclosingNode::Superset(node),
+                // We reached a leaf before the path ended, so it may hold other entries as well.
+                Content::Bucket(_) => return EnclosingNode::WithOtherEntries(node),
             }
         }
         EnclosingNode::Exact(node)
@@ -229,8 +227,8 @@ impl TriePath {
             return Vec::new();
         }
 
-        // A path is a hash prefix of `depth` hex digits. Each child appends one digit, so "AB" has
-        // the children "AB0" to "ABF". A prefix is stored left-aligned, padded with zero bits.
+        // Each child appends one hex digit to the prefix: "AB" has the children "AB0" to "ABF". The
+        // digits fill the `u64` from the left, and the remaining bits are padding.
         let child_depth = self.depth + 1;
         let padding_bits = KEY_HASH_BITS - BITS_PER_DIGIT * child_depth;
         let append_digit =
@@ -270,33 +268,35 @@ mod tests {
     use crate::crdt::test_entries::{author, key, stamp};
 
     const NODES_PER_REQUEST_MAX: usize = 256;
+    const EMPTY_HASH: u128 = 0;
 
     const OLD_TIME_MS: u64 = 1;
     const NEW_TIME_MS: u64 = 2;
 
-    fn tombstone(key_number: u64, time_ms: u64) -> Entry {
+    fn entry_for_key(key_number: u64, time_ms: u64) -> Entry {
         let counter = key_number + 1;
         Entry::delete(&key(key_number), stamp(author(1), time_ms), counter)
     }
 
     /// Builds a test trie with one tombstone for each number. The number determines the key.
-    fn trie_with_tombstones(key_numbers: impl IntoIterator<Item = u64>) -> Trie {
+    fn trie_with_keys(key_numbers: impl IntoIterator<Item = u64>) -> Trie {
         let mut trie = Trie::default();
         for key_number in key_numbers {
-            trie.replace(None, Some(&tombstone(key_number, OLD_TIME_MS).hashed()));
+            trie.replace(None, Some(&entry_for_key(key_number, OLD_TIME_MS).hashed()));
         }
         trie
     }
 
     /// Removes a key from a trie, and returns its entry.
     fn remove(trie: &mut Trie, key_number: u64) -> Entry {
-        let old = trie.entry_with_same_key(&tombstone(key_number, OLD_TIME_MS)).unwrap().clone();
+        let old =
+            trie.entry_with_same_key(&entry_for_key(key_number, OLD_TIME_MS)).unwrap().clone();
         trie.replace(Some(&old.hashed()), None);
         old
     }
 
     /// Replaces the stored entry of a key by `new`, and returns the old entry.
-    fn replace(trie: &mut Trie, new: &Entry) -> Entry {
+    fn swap_entry(trie: &mut Trie, new: &Entry) -> Entry {
         let old = trie.entry_with_same_key(new).unwrap().clone();
         trie.replace(Some(&old.hashed()), Some(&new.hashed()));
         old
@@ -304,14 +304,11 @@ mod tests {
 
     /// Returns all nodes of the trie that contain at least one entry, each with its path.
     fn non_empty_nodes(trie: &Trie) -> Vec<(TriePath, TrieNode)> {
-        // A trie returns only nodes that differ from a given hash, so compare with an empty node.
-        let empty_node_hash = 0;
-        let node_unless_empty = |path| trie.node_if_different(path, empty_node_hash);
-
         let mut nodes = Vec::new();
         let mut paths_to_visit = vec![TriePath::ROOT];
         while let Some(path) = paths_to_visit.pop() {
-            let Some(node) = node_unless_empty(path) else { continue };
+            // Skip empty nodes.
+            let Some(node) = trie.node_if_different(path, EMPTY_HASH) else { continue };
             if matches!(node, TrieNode::Branch(_)) {
                 paths_to_visit.extend(path.children());
             }
@@ -322,8 +319,8 @@ mod tests {
 
     #[test]
     fn equal_contents_have_equal_tries_after_any_changes() {
-        let expected = trie_with_tombstones(0..500);
-        let mut changed = trie_with_tombstones((0..2_000).rev());
+        let expected = trie_with_keys(0..500);
+        let mut changed = trie_with_keys((0..2_000).rev());
         assert_ne!(expected, changed);
 
         // Remove the entries that the expected trie does not contain.
@@ -334,9 +331,9 @@ mod tests {
         assert_eq!(non_empty_nodes(&expected), non_empty_nodes(&changed));
 
         // Replace an entry, then put the old entry back.
-        let old = replace(&mut changed, &tombstone(7, NEW_TIME_MS));
+        let old = swap_entry(&mut changed, &entry_for_key(7, NEW_TIME_MS));
         assert_ne!(expected.root(), changed.root());
-        replace(&mut changed, &old);
+        swap_entry(&mut changed, &old);
         assert_eq!(expected, changed, "replacing an entry can be undone");
 
         // Remove all remaining entries.
@@ -344,14 +341,14 @@ mod tests {
             remove(&mut changed, key_number);
         }
         assert_eq!(changed, Trie::default());
-        assert_eq!(changed.root(), 0);
+        assert_eq!(changed.root(), EMPTY_HASH);
         assert_eq!(expected.entries(TriePath::ROOT).len(), 500, "the other trie is unchanged");
     }
 
     #[test]
     fn small_nodes_are_leaves_and_large_nodes_are_branches() {
         for key_count in [1, 8, 9, 40, 700] {
-            let trie = trie_with_tombstones(0..key_count);
+            let trie = trie_with_keys(0..key_count);
             let mut keys_in_leaves = 0;
             for (path, node) in non_empty_nodes(&trie) {
                 let entries = trie.entries(path);
@@ -382,12 +379,12 @@ mod tests {
     #[test]
     fn changes_since_returns_removed_and_added_entries() {
         // Remove one entry, and overwrite another.
-        let old = trie_with_tombstones(0..3_000);
+        let old = trie_with_keys(0..3_000);
         let mut new = old.clone();
         let (key_to_remove, key_to_overwrite) = (5, 6);
         let removed = remove(&mut new, key_to_remove);
-        let replacement = tombstone(key_to_overwrite, NEW_TIME_MS);
-        let overwritten = replace(&mut new, &replacement);
+        let replacement = entry_for_key(key_to_overwrite, NEW_TIME_MS);
+        let overwritten = swap_entry(&mut new, &replacement);
 
         let mut changes = new.changes_since(&old);
         changes.removed.sort_by_key(|entry| entry.key());
@@ -408,7 +405,8 @@ mod tests {
 
     #[test]
     fn tombstones_are_sorted_by_key_hash() {
-        let trie = trie_with_tombstones(0..1_000);
+        // All test entries are tombstones.
+        let trie = trie_with_keys(0..1_000);
         assert_eq!(trie.tombstones_len(), 1_000);
 
         // Searching the whole range of hashes returns every entry of the trie, in order.
@@ -432,8 +430,8 @@ mod tests {
     #[test]
     fn comparison_finds_different_keys_in_few_rounds() {
         // Only the local trie has the keys 0, 1 and 2. Only the remote trie has the key 70,000.
-        let local = trie_with_tombstones(0..20_000);
-        let remote = trie_with_tombstones((3..20_000).chain([70_000]));
+        let local = trie_with_keys(0..20_000);
+        let remote = trie_with_keys((3..20_000).chain([70_000]));
         let mut differing_keys = Vec::new();
         let mut rounds = 0;
         let mut node_count = 0;
@@ -468,11 +466,10 @@ mod tests {
     #[test]
     fn comparison_ignores_a_duplicate_node() {
         // The tries differ in three keys, and are large enough that their roots have children.
-        let local = trie_with_tombstones(0..300);
-        let remote = trie_with_tombstones(3..300);
+        let local = trie_with_keys(0..300);
+        let remote = trie_with_keys(3..300);
 
-        // A new comparison starts out waiting for the remote trie's root node. We build that
-        // response by hand, once normally and once with the root node duplicated.
+        // A comparison first waits for the remote root, which differs from the local root.
         let mut comparison = TrieComparison::new();
         let local_root_hash = local.hash(TriePath::ROOT);
         let remote_root = remote.node_if_different(TriePath::ROOT, local_root_hash).unwrap();
@@ -485,7 +482,7 @@ mod tests {
         with_duplicate.handle_nodes(&local, NODES_PER_REQUEST_MAX, root_twice);
         assert_eq!(with_duplicate, comparison);
 
-        // The root was really processed: its differing children are now waiting to be compared.
+        // The root wasn't simply ignored, or the comparison would be over.
         assert!(!comparison.is_over());
     }
 }

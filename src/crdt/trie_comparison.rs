@@ -35,16 +35,16 @@ impl TrieComparison {
     /// Handles a peer's reply to the subtree hashes from [`TrieComparison::next_nodes`].
     ///
     /// The reply contains the peer's trie nodes that differ. Returns the path and the keys of each
-    /// leaf among them. `count_max` must be the same as in the call of `next_nodes`.
+    /// leaf among them. `request_size_max` must equal the limit given to `next_nodes`.
     pub fn handle_nodes(
         &mut self,
-        trie: &Trie,
-        count_max: usize,
+        local_trie: &Trie,
+        request_size_max: usize,
         differing_nodes: Vec<(TriePath, TrieNode)>,
     ) -> Vec<(TriePath, Vec<QualifiedKey>)> {
-        // Our last request asked the remote replica about the top `count_max` pending paths. It has
-        // responded with only the nodes that differ, since an equal node needs no more work.
-        let mut requested_paths = self.take_paths_of_last_request(count_max);
+        // We're comparing our Merkle trie with a remote one. We sent the hashes at some paths, and
+        // got back the remote trie nodes that differ.
+        let mut requested_paths = self.take_paths_of_last_request(request_size_max);
 
         let mut differing_leaves = Vec::new();
         for (path, node) in differing_nodes {
@@ -58,7 +58,7 @@ impl TrieComparison {
                 TrieNode::Branch(remote_hashes) => {
                     // Descend into the children whose hashes differ.
                     for (child, remote_hash) in path.children().into_iter().zip(*remote_hashes) {
-                        if trie.hash(child) != remote_hash {
+                        if local_trie.hash(child) != remote_hash {
                             self.pending_paths.push(child);
                         }
                     }

@@ -169,7 +169,7 @@ impl Node {
                 };
                 let mut tombstones: Vec<_> = entries.iter().filter(is_match).collect();
                 tombstones.sort_by_cached_key(|entry| entry.key_hash());
-                // Add all matches in the bucket, even if that yields more than enough tombstones.
+                // This may exceed `wanted_count`. The caller cuts off the excess.
                 found.extend(tombstones.into_iter().cloned());
             }
         }
@@ -253,6 +253,7 @@ impl SubtreeStats {
 
 /// Removes `old` from an unsorted list of entries if given, and inserts `new` if given.
 fn replace_in_bucket(entries: &mut Vec<Entry>, old: Option<&Entry>, new: Option<&Entry>) {
+    // An insert has no `old` entry, and a removal has no `new` one. `old` must be in this bucket.
     let old_index = old.map(|old| {
         let index = entries.iter().position(|entry| entry.ptr_eq(old));
         index.expect("the trie contains all entries of the map")
@@ -263,7 +264,7 @@ fn replace_in_bucket(entries: &mut Vec<Entry>, old: Option<&Entry>, new: Option<
             entries.swap_remove(index);
         }
         (None, Some(new)) => {
-            // Grow in small steps: doubling the capacity would waste a third of the memory on average.
+            // Grow in small steps, because doubling the capacity would waste memory.
             if entries.len() == entries.capacity() {
                 entries.reserve_exact(BUCKET_GROWTH);
             }

@@ -154,8 +154,7 @@ impl Body {
         Ok(match tag {
             PUSH_TAG => Self::Push(decode_pushed_writes(reader)?),
 
-            // Replicas report to each other which writes they have. A digest carries the full
-            // report, and a summary only a hash of it.
+            // Replicas compare which writes they have.
             DIGEST_TAG => Self::Digest(Box::new(ReplicaReport::decode(reader)?)),
             SUMMARY_TAG => Self::Summary(Summary::decode(reader)?),
             WANT_DIGEST_TAG => Self::WantDigest,
@@ -200,15 +199,12 @@ impl ReplicaReport {
         let sender = Author::decode(reader)?;
         let received_writes = WriteIdSet::decode(reader)?;
 
-        // Each member has an incarnation, a number that grows when it loses data. The list of all
-        // incarnations repeats the sender's own, so the two must agree.
+        // The list of all members' incarnations (restart numbers) must include the sender's.
         let incarnations = decode_incarnations(reader)?;
         if incarnations.get(&sender.member) != Some(&sender.incarnation) {
             return Err(reader.expected("the incarnation of the sender"));
         }
 
-        // The flags say whether the sender has joined the cluster, and whether it has exchanged
-        // data with all other members.
         let flags = reader.byte("flags of the sender")?;
         if (flags & !KNOWN_FLAGS) != 0 {
             return Err(reader.expected("flags of the sender"));
@@ -216,6 +212,7 @@ impl ReplicaReport {
         let has_joined = (flags & JOINED_FLAG) != 0;
         let has_exchanged_with_all = (flags & EXCHANGED_WITH_ALL_FLAG) != 0;
 
+        // This hash covers the sender's values that have no TTL.
         let permanent_values_hash = decode_hash(reader)?;
         Ok(Self::new(
             sender,
@@ -269,11 +266,11 @@ impl ExchangeQuery {
                 // Keys are never empty, so an empty key stands for None.
                 writer.bytes(after_key.as_ref().map_or(&[], QualifiedKey::as_bytes));
             }
-            Self::Nodes(node_hashes) => {
+            Self::Nodes(merkle_trie_hashes) => {
                 writer.byte(NODES_TAG);
-                writer.count(node_hashes.len());
-                for (path, hash) in node_hashes {
-                    path.encode(writer);
+                writer.count(merkle_trie_hashes.len());
+                for (trie_path, hash) in merkle_trie_hashes {
+                    trie_path.encode(writer);
                     encode_hash(writer, *hash);
                 }
             }
@@ -281,26 +278,25 @@ impl ExchangeQuery {
     }
 
     fn decode(reader: &mut Reader) -> DecodeResult<Self> {
-        match reader.byte("a kind of query")? {
+        let error_label = "a kind of query";
+        match reader.byte(error_label)? {
+            // A request for the entries after a key, except the writes that the sender knows.
             ENTRIES_TAG => {
                 let known_writes = WriteIdSet::decode(reader)?;
                 let after_key = decode_optional_key(reader)?;
                 Ok(Self::Entries { known: known_writes, after: after_key })
             }
             NODES_TAG => Ok(Self::Nodes(decode_trie_nodes(reader, decode_hash)?)),
-            _ => Err(reader.expected("a kind of query")),
+            _ => Err(reader.expected(error_label)),
         }
     }
 }
 
 impl ExchangeResponse {
     fn encode(&self, writer: &mut Writer) {
-        // This is a server's response to a replica that copies missing entries from it. It begins
-        // by identifying the request that it answers.
         self.request_id().encode(writer);
 
-        // Then it describes the server: which writes it has, its clock, and which tombstones it has
-        // dropped (garbage-collected). The requested data comes last.
+        // Encode the responding server's state, then the data.
         self.server_report().encode(writer);
         self.server_clock_time().encode(writer);
         self.dropped_tombstones().encode(writer);

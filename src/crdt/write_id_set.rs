@@ -130,16 +130,14 @@ impl WriteIdSet {
         &'a self,
         other: &'a Self,
     ) -> impl Iterator<Item = (Author, &'a CounterSet, Option<&'a CounterSet>)> {
-        // `by_author` maps each author (a writing replica) to the counters of its writes. `diff`
-        // lists the edits that would turn our map into the other map.
+        // For each author (a writing replica), yield its write numbers in our set and in `other`,
+        // if they differ. `diff` lists the edits that turn our map into the other map.
         self.by_author.diff(&other.by_author).filter_map(|edit| match edit {
-            // Both maps have the author, but with different counters.
             DiffItem::Update { old: (author, ours), new: (_, theirs) } => {
                 Some((*author, ours, Some(theirs)))
             }
-            // Only our map has the author.
             DiffItem::Remove(author, ours) => Some((*author, ours, None)),
-            // Only the other map has the author. We have no writes by this author, so we skip it.
+            // Skip the authors that only `other` has.
             DiffItem::Add(..) => None,
         })
     }
@@ -200,8 +198,8 @@ impl WriteIdSet {
     /// # Errors
     /// If the bytes are invalid.
     pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        // The set is a list of authors, each followed by the counters of its writes. Given the
-        // minimum size of such an item, the reader rejects a count too large for the input.
+        // Write ids are grouped by author (the writing replica). Each author is followed by the
+        // sequence numbers of its writes.
         let author_count = reader.count(AUTHOR_ITEM_BYTES_MIN, "the number of authors")?;
 
         let mut by_author = OrdMap::new();
@@ -281,12 +279,10 @@ impl CounterSet {
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        // The reader rejects the count if that many ranges can't fit into the remaining input.
+        // Decode a set of counters, stored as sorted ranges such as 1..=3 and 7..=9.
         let range_count = reader.count(RANGE_BYTES_MIN, "the number of ranges")?;
 
-        // We decode a set of write counters (1, 2, 3, ...), stored as sorted ranges. Each range is
-        // stored as an offset from the lowest counter at which it could start. For the first range
-        // that is 1, and for the others it follows from the previous range.
+        // The ranges are delta-encoded: each is relative to the end of the previous one.
         let mut ranges = Vec::new();
         let mut earliest_start = FIRST_COUNTER;
         for _ in 0..range_count {

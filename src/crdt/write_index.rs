@@ -32,10 +32,9 @@ pub(super) struct WriteIndex {
 impl WriteIndex {
     /// Adds an entry, or replaces the entry with the same write id.
     pub fn insert(&mut self, entry: Entry) {
-        // Like a B-tree's leaves, the index keeps entries in small blocks, sorted by write id. Each
-        // block holds the writes of one author (a writing replica). A new author has no block yet.
+        // Entries are kept in small blocks, sorted by write id. Each writer has its own blocks.
         let id = entry.write_id();
-        let Some((_, block)) = self.block_for(id) else {
+        let Some((_block_start, block)) = self.block_for(id) else {
             self.insert_first_block_of_author(entry);
             return;
         };
@@ -51,15 +50,13 @@ impl WriteIndex {
         if let Some(old) = block.get_mut(position)
             && old.write_id() == id
         {
-            // The index already has this write, so we replace its entry.
             *old = entry;
         } else if block.len() < BLOCK_ENTRIES_MAX {
             block.insert(position, entry);
             self.len += 1;
         } else if belongs_at_end {
-            // The block is full, so the entry spills over into the next block. A split would work
-            // too, but sequential writes would then leave every block half empty.
-            self.spill_into_next_block(entry);
+            // Don't split the full block, or sequential writes would leave every block half empty.
+            self.insert_into_next_or_new_block(entry);
         } else {
             // Split the full block, and try again.
             let second_half = block.split_off(BLOCK_ENTRIES_MAX / 2);
@@ -79,7 +76,7 @@ impl WriteIndex {
     /// Inserts an entry that belongs at the end of a full block of the index.
     ///
     /// The entry goes to the front of the following block, or into a new block if that is full too.
-    fn spill_into_next_block(&mut self, entry: Entry) {
+    fn insert_into_next_or_new_block(&mut self, entry: Entry) {
         let id = entry.write_id();
         let mut block = self.take_next_block_with_room(id).unwrap_or_default();
         Arc::make_mut(&mut block).insert(0, entry);
@@ -100,9 +97,11 @@ impl WriteIndex {
     }
 
     /// Removes exactly this entry from the index. Does nothing if the index does not contain it.
+    ///
+    /// Entries are compared by pointer, because corrupt data may have two with the same write id.
     pub fn remove(&mut self, entry: &Entry) {
+        // Entries are kept in small blocks, sorted by write id. Find this very entry in its block.
         let Some((block_start, block)) = self.block_for(entry.write_id()) else { return };
-        // Compare by pointer, because corrupt data may contain two entries with the same write id.
         let Some(position) = block.iter().position(|stored| stored.ptr_eq(entry)) else { return };
         block.remove(position);
         let is_block_small = block.len() < BLOCK_ENTRIES_MIN;
@@ -186,9 +185,8 @@ mod tests {
         let stride = 331;
         let shuffled = (0..WRITES_PER_AUTHOR).map(|n| 1 + n * stride % WRITES_PER_AUTHOR).collect();
 
-        // The index stores entries in blocks of limited size. This order tests a block that
-        // overflows again and again. With blocks of 32, it is 1, 2, ..., 32, then 700, 699, ...,
-        // 33: each of the later numbers falls directly after the full first block.
+        // Fill one block of the index, then count down from the top. Each further number belongs at
+        // the end of that full block, and makes it overflow.
         let block_size = BLOCK_ENTRIES_MAX as u64;
         let first_block = 1..=block_size;
         let rest_descending = (block_size + 1..=WRITES_PER_AUTHOR).rev();
@@ -198,14 +196,14 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_found_by_write_after_any_order_of_changes() {
-        for counters in insertion_orders() {
+    fn index_matches_a_reference_map_for_any_insertion_order() {
+        for write_numbers in insertion_orders() {
             // Insert the same entries into the index and into a reference map.
             let mut index = WriteIndex::default();
             let mut expected = BTreeMap::new();
-            for counter in counters {
+            for write_number in write_numbers {
                 for author in authors() {
-                    let entry = entry(author, counter);
+                    let entry = entry(author, write_number);
                     expected.insert(entry.write_id(), entry.clone());
                     index.insert(entry);
                 }
@@ -230,8 +228,7 @@ mod tests {
         let entry_count = expected.len();
         assert_eq!(index.len(), entry_count);
 
-        // The index stores each author's (writing replica's) entries in blocks, and merges small
-        // blocks. So we expect blocks of the minimum size or more, plus one small block per author.
+        // Check for fragmentation. Each author may have one block below the minimum size.
         let regular_blocks_max = entry_count / BLOCK_ENTRIES_MIN;
         let small_blocks_max = authors().len();
         let block_count = index.blocks.len();
@@ -240,8 +237,7 @@ mod tests {
             "{block_count} blocks of {entry_count} entries"
         );
 
-        // Range queries must return the same entries as the expected map. We try all writes, a
-        // single write, a range over several blocks, and a range that extends past the last write.
+        // Range queries must return the same entries as the expected map.
         let ranges = [(1, WRITES_PER_AUTHOR), (5, 5), (100, 230), (WRITES_PER_AUTHOR, u64::MAX)];
         for author in authors() {
             for (first, last) in ranges {
@@ -255,8 +251,7 @@ mod tests {
 
     #[test]
     fn new_entry_replaces_old_entry_of_the_same_write() {
-        // Create two entries with the same write id. An entry is a reference-counted pointer, so
-        // these two have different addresses, while a clone has the address of its original.
+        // Create two separate entries with the same write id: the same author and counter.
         let counter = 1;
         let old = entry(author(1), counter);
         let new = entry(author(1), counter);
@@ -266,7 +261,7 @@ mod tests {
         index.insert(new.clone());
         assert_eq!(index.len(), 1);
 
-        // `remove` compares addresses, so it shows us which of the two entries the index has kept.
+        // `remove` compares pointers, so it reveals which entry the index has kept.
         index.remove(&old);
         assert_eq!(index.len(), 1, "the old entry was already replaced");
         index.remove(&new);

@@ -50,7 +50,7 @@
 //!
 //! The functions use plainer words than the rules: a *report* is a digest, a member's *received writes* are its
 //! coverage, and a whole member [has exchanged with all](has_exchanged_with_all). The engine's
-//! counterpart of [`merge_data_loss_counts`] is `record_incarnations`, and that of
+//! counterpart of [`merge_data_loss_counts`] is `record_reported_restarts`, and that of
 //! [`restart_with_data_loss`] is `new_incarnation`. A *data loss count* is an incarnation.
 //!
 //! Rule 4 needs two rounds of requests to detect a new cluster, because one peer can join and accept writes

@@ -18,7 +18,7 @@ impl LwwMap {
     /// Returns the stored entries whose write ids are in `write_ids`, sorted by key.
     ///
     /// The result starts after `after_key`, and has at most `limit` entries.
-    pub(in crate::crdt) fn entries_for_writes(
+    pub(in crate::crdt) fn entries_with_write_ids(
         &self,
         write_ids: WriteIdSet,
         after_key: Option<&QualifiedKey>,
@@ -27,7 +27,7 @@ impl LwwMap {
         // For a few writes, look up each entry in the index.
         let is_scan_faster = write_ids.len() > self.len() as u64 / INDEX_LOOKUP_COST;
         if !is_scan_faster {
-            return Box::new(self.look_up_writes(&write_ids, after_key, limit).into_iter());
+            return Box::new(self.look_up_sorted_page(&write_ids, after_key, limit).into_iter());
         }
 
         // For many writes, scan all entries in key order.
@@ -41,7 +41,7 @@ impl LwwMap {
     /// Looks up the entry of each write id in an index, and returns the entries sorted by key.
     ///
     /// Returns only the first `limit` entries after `after_key`.
-    fn look_up_writes(
+    fn look_up_sorted_page(
         &self,
         write_ids: &WriteIdSet,
         after_key: Option<&QualifiedKey>,
@@ -50,10 +50,11 @@ impl LwwMap {
         let is_after_key =
             |entry: &&Entry| after_key.is_none_or(|key| entry.key_bytes() > key.as_bytes());
 
-        // The index is not sorted by key, so collect the smallest keys in a bounded max-heap.
+        // We want the `limit` smallest keys, but the index is sorted by write id. So we collect
+        // them in a max-heap. Once it is full, a smaller key evicts the greatest.
         let mut smallest = BinaryHeap::new();
-        for (author, counter_range) in write_ids.ranges() {
-            for entry in self.by_write_id.range(author, counter_range).filter(is_after_key) {
+        for (writer, sequence_numbers) in write_ids.ranges() {
+            for entry in self.by_write_id.range(writer, sequence_numbers).filter(is_after_key) {
                 let entry = EntryByKey(entry.clone());
                 if smallest.len() < limit {
                     smallest.push(entry);

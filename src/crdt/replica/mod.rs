@@ -94,20 +94,18 @@ impl Replica {
         saved: Option<SavedState>,
         previous_incarnation: Incarnation,
     ) -> Self {
-        // Start a replica for a member that is new or may have lost data. The member gets a new
-        // incarnation number. That number is part of every write id, so we can count writes from 0
-        // again without reusing an id.
+        // Start a member that is new or may have lost data. Each such start gets a new incarnation
+        // number, so that its writes never reuse an old id.
         assert_same_member(&start_options, saved.as_ref());
         let identity =
             Author { member: start_options.member, incarnation: start_options.new_incarnation() };
 
-        // Reusing the saved data leaves less to copy from the other members. But we only reuse data
-        // from the previous incarnation. Older data could bring back values deleted long ago.
+        // Reuse the data on disk only if the previous incarnation saved it. Older data may contain
+        // values whose deletion the cluster no longer remembers.
         let saved = saved.filter(|saved| saved.author().incarnation == previous_incarnation);
         let clock_time = saved.as_ref().map(|saved| saved.clock_time).unwrap_or_default();
         let reusable_data = saved.map(|saved| saved.state);
 
-        // Build the new incarnation's state, and start from it as if we had read it from disk.
         let members = Arc::new(start_options.members.clone());
         let clock_bound_ms = start_options.options.clock_bound_ms;
         let state = ReplicaState::new_incarnation(identity, members, clock_bound_ms, reusable_data);
@@ -129,14 +127,13 @@ impl Replica {
     }
 
     fn from_saved_state(start: &StartOptions, saved: SavedState) -> Self {
-        // A new write must get a later timestamp than every write before the restart. Our own
-        // writes were all below the saved timestamp limit, so the clock starts there. It then
-        // advances to the saved clock time, which also covers the writes that we had received.
+        // New writes must get later timestamps than all writes before the restart. So start the
+        // clock at the upper limit for our own earlier writes.
         let mut clock =
             HybridClock::new(start.options.clock_bound_ms, start.saved_timestamp_limit());
+        // Then move it past the writes that we had received from other replicas.
         clock.resume(saved.clock_time);
 
-        // A durable replica has a journal, which tracks the changes on top of the saved state.
         let journal = start.is_durable.then(|| Journal::new(saved.clone()));
 
         Self {
@@ -171,11 +168,8 @@ impl Replica {
         }
         assert!(old_list.epoch < list.epoch, "a new member list has a greater epoch");
 
-        // Expire the values that are due, while we can still check our clock against all members.
-
+        // Expiry checks our clock against the members' clocks, so run it before we forget any.
         self.expire_values(now);
-
-        // Stop tracking the clocks of the removed members.
         for &MemberId(removed_id) in old_list.members.difference(&list.members) {
             self.peer_clocks.forget(removed_id);
         }
@@ -186,11 +180,10 @@ impl Replica {
             journal.set_member_list(&list);
         }
 
-        // If we're in an exchange (copying missing entries from a peer), abort it. It began under
-        // the old list, and members ignore messages that were sent under another list.
+        // Abort any running data exchange with a peer, because it began under the old list.
         self.exchange = None;
 
-        // The push queue holds new writes to send to our peers. Without peers, we can discard it.
+        // Without peers, we need not push our queued writes.
         let has_peers = self.state.is_member() && !self.state.is_only_member();
         if !has_peers {
             self.push_queue = OrdMap::new();
@@ -411,13 +404,13 @@ impl Replica {
 
     /// Expires the values whose deadlines have passed.
     fn expire_values(&mut self, now: Now) {
-        // There is nothing to do unless the wall clock has advanced since we last expired values.
         let last_expiry_time = self.state.map.expiry_clock();
         if now.wall <= last_expiry_time {
             return;
         }
 
-        // Expiry is irreversible, so don't trust our clock if it is far ahead of our peers' clocks.
+        // Expiry is irreversible, so don't trust a clock that runs far ahead. Cap our time at the
+        // median of our peers' clocks, plus the allowed skew.
         let mut trusted_time = now.wall;
         if let Some(peers_median) = self.peer_clocks.median(now) {
             let clock_skew_max_ms = self.clock.bound_ms();
@@ -425,7 +418,7 @@ impl Replica {
             trusted_time = trusted_time.min(latest_plausible_time);
         }
 
-        // Advancing the map's clock expires every value whose deadline is at or before that time.
+        // The map expires all values that are due by that time.
         self.state.map.advance(trusted_time);
     }
 

@@ -13,7 +13,7 @@ use crate::crdt::message::{
     Body, Envelope, ExchangeRequest, ExchangeResponse, PushedWrite, ReplicaReport, Summary,
 };
 use crate::crdt::rule::MessageKind;
-use crate::crdt::stamp::{Author, WriteId};
+use crate::crdt::stamp::{Author, MemberId, WriteId};
 use crate::crdt::write_id_set::WriteIdSet;
 use crate::limits::CRDT_REFUSED_MAX;
 
@@ -30,24 +30,22 @@ impl Replica {
 
         // Track the sender's clock, unless the message is a delayed one from before its restart.
         if !self.is_outdated(sender) {
-            self.peer_clocks.report(sender.member.0, envelope.sender_wall_clock(), now);
+            let MemberId(sender_id) = sender.member;
+            self.peer_clocks.report(sender_id, envelope.sender_wall_clock(), now);
         }
-
-        // Expire the values that are due, so that we handle the message with up-to-date data.
         self.expire_values(now);
 
         let reply_with = |reply| MessageResult { reply, ..MessageResult::default() };
         match envelope.body {
-            Body::Push(pushes) => {
-                self.handle_push(sender, pushes, now);
+            Body::Push(new_writes) => {
+                self.handle_push(sender, new_writes, now);
                 MessageResult::default()
             }
-            // Replicas report which writes they have. A `Digest` message carries the full report,
-            // while a `Summary` message only carries a hash of it.
-            Body::Digest(full_report) => self.handle_report(sender, &full_report),
-            Body::Summary(summary) => self.handle_summary(sender, summary, now),
+            // Replicas compare which writes they have, by listing the ids or by hashing them.
+            Body::Digest(id_list) => self.handle_report(sender, &id_list),
+            Body::Summary(id_hash) => self.handle_summary(sender, id_hash, now),
             Body::WantDigest => reply_with(self.digest(sender.member, now)),
-            // A replica fetches missing entries with requests (`Ask`) and responses (`Answer`).
+            // A replica fetches the entries that it lacks.
             Body::Ask(request) => reply_with(self.handle_request(sender, request, now)),
             Body::Answer(response) => reply_with(self.handle_response(sender, *response, now)),
         }
@@ -70,8 +68,8 @@ impl Replica {
         let write_id = entry.write_id();
         let is_new = !self.state.received_writes.contains(write_id);
 
-        // Ignore a write that we're already fetching from a peer. That peer may have deleted the
-        // key since, and merging the pushed write would then bring the deleted value back.
+        // If we're already fetching this write from a peer, leave it to that fetch. The peer may
+        // know that the key was deleted since.
         if is_new && self.is_fetching_write(write_id) {
             return;
         }
@@ -84,15 +82,13 @@ impl Replica {
         }
         let merged = self.state.merge_entry(&entry);
 
-        // The push also names older writes that this write has overwritten. We'll never need their
-        // values, so we mark them as received.
+        // We'll never need the writes that this one has overwritten, so they count as received.
         let mut newly_received_ids = self.mark_as_received(overwritten_ids);
         if is_new {
             newly_received_ids.push(write_id);
         }
 
-        // If the write has changed our map, other members may lack it too. So we push it onwards,
-        // along with the ids of the writes that it has overwritten.
+        // If the write was news to us, pass it on with all the ids that we have just received.
         if merged == MergeResult::Changed {
             self.add_to_push_queue(&entry.key(), newly_received_ids);
         }
@@ -122,17 +118,16 @@ impl Replica {
         // If the sender knows of a newer process with our member id, we must stop serving clients.
         self.reject_clients_if_superseded(report);
 
-        // It also shows which members have restarted without their data (each such restart begins
-        // a new incarnation), and which writes the sender has.
-        self.state.record_incarnations(report);
+        // Record which members have restarted without their data, and which writes the sender has.
+        self.state.record_reported_restarts(report);
         self.state.record_reported_writes(report);
 
-        // Replicas with the same writes must have the same values. We count violations as bugs.
+        // Count it as a bug if the sender has the same writes as we do, but different values.
         if self.has_diverged_from(report) {
             self.divergence_count += 1;
         }
 
-        // Return the sender's writes, and whether we need any. If we do, our caller can fetch them.
+        // Our caller decides whether to fetch the writes that we lack.
         let sender_writes = report.received_writes();
         let is_behind_sender = self.needs_any_of(sender_writes);
         MessageResult::with_sender_writes(sender_writes.clone(), is_behind_sender)
@@ -164,18 +159,17 @@ impl Replica {
 
     /// Handles a summary, a message in which another replica sends a hash of the writes it has.
     fn handle_summary(&mut self, sender: Author, summary: Summary, now: Now) -> MessageResult {
-        // A report lists all writes that its sender has received. A summary is a short report, with
-        // only a hash of that list, so we accept it whenever we would accept a report.
         if !self.state.accepts_message(sender, MessageKind::Report) {
             return MessageResult::default();
         }
 
-        // If the hash differs from ours, we need the full list to see which writes differ.
+        // The summary is a hash of the sender's write ids. If it differs from our hash, ask for the
+        // full report, which lists the ids.
         if summary.hash != self.state.summary_hash() {
             return self.request_full_report(sender, now);
         }
 
-        // Otherwise, the sender's list equals ours, so we can rebuild its report from our own.
+        // The sender has the same writes as we do, so we can build its report from our own.
         let sender_report = summary.expand_to_report(sender, self.state.report());
         self.handle_report(sender, &sender_report)
     }
@@ -193,19 +187,15 @@ impl Replica {
         request: ExchangeRequest,
         now: Now,
     ) -> Option<Envelope> {
-        // A member's incarnation number grows whenever it restarts without its data. Ignore a
-        // delayed request from before such a restart.
+        // A replica gets a new incarnation number whenever it loses its data. Ignore a delayed
+        // request from an old incarnation, and take note of a new one.
         if self.is_outdated(requester) {
             return None;
         }
-
-        // If the incarnation is new to us, record it. This makes us forget which writes the
-        // requester had confirmed, since it may have lost them.
         self.state.record_incarnation(requester);
 
-        // We respond from the committed state, that is, from `self.state` as last saved. If the
-        // requester's incarnation isn't saved yet, we send nothing. The requester will time out and
-        // repeat its request.
+        // We only respond from committed state, which a crash can't undo. If the new incarnation
+        // isn't committed yet, stay silent. The requester will retry.
         let committed = self.committed_state();
         if committed.incarnation_of(requester.member) < requester.incarnation {
             return None;
@@ -222,22 +212,18 @@ impl Replica {
     /// Returns None if there is nothing more to request, or if the response is ignored.
     fn handle_response(
         &mut self,
-        server: Author,
+        sender: Author,
         response: ExchangeResponse,
         now: Now,
     ) -> Option<Envelope> {
-        // An exchange is a series of requests with which we copy entries from a server. We take the
-        // exchange out of `self` here, so it ends unless `continue_exchange` puts it back.
-        let exchange = self.take_exchange_if_response_matches(server, &response)?;
-
-        // If the server reports that a newer process runs with our member id, we must stop serving
-        // clients. That doesn't affect the exchange.
+        // We're copying entries from the sender. Once taken, this exchange ends unless we continue
+        // it below.
+        let exchange = self.take_exchange_if_response_matches(sender, &response)?;
         let report = response.server_report();
         self.reject_clients_if_superseded(report);
 
-        // Advance our clock to the latest timestamp in the response. The clock refuses a timestamp
-        // that is too far in the future. In that case, we leave the entries with such timestamps
-        // for later, merge what we can use, and end the exchange.
+        // If the response has a timestamp too far in the future, our clock rejects it. We then
+        // postpone the entries from the future, and merge the rest.
         let clock_update = self.clock.observe(response.latest_time(), now.wall);
         if clock_update.is_err() {
             self.future_timestamp_count += 1;
@@ -246,11 +232,8 @@ impl Replica {
             return None;
         }
 
-        // The clock update succeeded, so none of the server's writes is too far in the future. If
-        // we postponed any of them earlier for that reason, we can accept them now.
+        // None of the sender's writes is too far in the future, so none needs to stay postponed.
         self.postponed_writes.stop_postponing(report.received_writes());
-
-        // Apply the response, and return the next request to send, if any.
         self.continue_exchange(exchange, response, now)
     }
 
@@ -262,25 +245,20 @@ impl Replica {
         sender: Author,
         response: &ExchangeResponse,
     ) -> Option<Exchange> {
-        // An exchange is a series of requests and responses with one peer. First, check that we
-        // accept messages from the sender, and that the response names the same sender.
+        // Ignore a response that we must not accept, or that names another replica as its sender.
         let is_sender_accepted = self.state.accepts_message(sender, MessageKind::ExchangeResponse);
         if !is_sender_accepted || !response.is_from(sender) {
             return None;
         }
 
-        // We get a new identity whenever we lose our data. Ignore a delayed response to a request
-        // that we made under an earlier identity.
-        if !self.is_requester_of(response) {
+        // Ignore a delayed response to a request that we sent before we lost our data.
+        let our_current_identity = self.author();
+        if response.request_id().requester != our_current_identity {
             return None;
         }
 
-        // The running exchange only expects the response to its latest request.
+        // Take the running exchange only if this is the response that it is waiting for.
         self.exchange.take_if(|exchange| exchange.expects(response))
-    }
-
-    fn is_requester_of(&self, response: &ExchangeResponse) -> bool {
-        response.request_id().requester == self.author()
     }
 
     /// Applies the entries that a peer has sent in a response, and returns the next request.
@@ -292,11 +270,11 @@ impl Replica {
         response: ExchangeResponse,
         now: Now,
     ) -> Option<Envelope> {
-        // An exchange is a series of requests with which we copy entries from a server. At its
-        // start, we asked the server to skip writes whose timestamps we couldn't accept yet. If we
-        // need one of those writes now, we must start a new exchange that doesn't skip it.
+        // We asked the server to skip writes whose timestamps were too far in the future. If our
+        // clock has since caught up with such a write, start over so that we fetch it.
+        let own_writes = &self.state.received_writes;
         let server_writes = response.server_report().received_writes();
-        if exchange.skips_needed_write(&self.state.received_writes, server_writes) {
+        if exchange.skips_needed_write(own_writes, server_writes) {
             return Some(self.start_exchange(exchange.server, now));
         }
 
@@ -308,7 +286,7 @@ impl Replica {
                 Some(request)
             }
             NextStep::End => {
-                exchange.complete(&mut self.state);
+                exchange.apply_results(&mut self.state);
                 None
             }
         }
@@ -319,17 +297,17 @@ impl Replica {
     /// The replica requests those entries again later. It merges nothing unless both replicas have
     /// joined the cluster.
     fn merge_usable_entries(&mut self, response: &ExchangeResponse, now: Now) {
-        // A replica that is still joining the cluster must not merge a partial copy of the data.
+        // We may skip some entries below. While we're joining the cluster, we need all or none.
         if !self.state.has_joined {
             return;
         }
-        // A server that is still joining may hold values that the cluster has deleted.
+        // If the sender is still joining, it may hold values that the cluster has deleted.
         if !response.server_report().has_joined {
             return;
         }
 
         for entry in response.entries() {
-            // Advance the clock to the entry's timestamp. Skip a timestamp too far in the future.
+            // Skip the entry if our clock rejects its timestamp as too far in the future.
             let clock_update = self.clock.observe(entry.stamp().time, now.wall);
             if clock_update.is_ok() {
                 self.state.merge_entry(entry);

@@ -18,36 +18,35 @@ impl Replica {
     /// A replica that saves its data on disk holds each write back until the write is saved.
     pub fn poll_push(&mut self) -> Option<Vec<PushedWrite>> {
         let committed_state = self.committed_state();
+        let committed_writes = &committed_state.received_writes;
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
-        let mut ids_left_by_key = Vec::new();
+        let mut ids_to_keep_queued = Vec::new();
 
-        // For each key, the push queue lists the ids of the writes that we have yet to send.
+        // The push queue lists, for each key, the ids of the writes that we have yet to send.
         for (key, write_ids) in &self.push_queue {
             if batch_bytes >= self.options.chunk_bytes {
                 break;
             }
-            // Send only committed writes, which a crash cannot take back.
+            // Send only committed writes, which a crash cannot take back. The rest stay queued.
             let (committed_ids, uncommitted_ids): (Vec<_>, Vec<_>) =
-                write_ids.iter().partition(|id| committed_state.received_writes.contains(**id));
+                write_ids.iter().partition(|id| committed_writes.contains(**id));
             if committed_ids.is_empty() {
                 continue;
             }
-            ids_left_by_key.push((key.clone(), uncommitted_ids));
+            ids_to_keep_queued.push((key.clone(), uncommitted_ids));
 
             // A missing entry was deleted and then garbage-collected, so there is nothing to push.
             let Some(entry) = committed_state.map.entry(key) else { continue };
 
-            // One push covers all committed writes of the key. Only the newest value matters, so
-            // the push carries that entry, and lists the older writes' ids in `superseded`.
+            // Send the key's newest entry, and only the ids of the writes that it has superseded.
             let push = PushedWrite::new(entry, committed_ids);
             let superseded_id_bytes = push.superseded.len() * WRITE_ID_BYTES;
             batch_bytes += key.as_bytes().len() + entry.size() + superseded_id_bytes;
             batch.push(push);
         }
 
-        // Only the uncommitted writes stay in the queue.
-        for (key, uncommitted_ids) in ids_left_by_key {
+        for (key, uncommitted_ids) in ids_to_keep_queued {
             self.set_queued_ids(key, uncommitted_ids);
         }
         if batch.is_empty() { None } else { Some(batch) }
@@ -165,10 +164,12 @@ impl Replica {
         key: &QualifiedKey,
         write_ids: impl IntoIterator<Item = WriteId>,
     ) {
-        // Pushes are best effort: members that miss a write fetch it in a later exchange.
+        // The queue holds new writes to send to other members. If it is full, we skip the write:
+        // the members will fetch it later.
         let is_queue_full =
             self.push_queue.len() >= CRDT_QUEUE_KEYS_MAX && !self.push_queue.contains_key(key);
-        if is_queue_full || self.state.is_only_member() {
+        let has_no_peers = self.state.is_only_member();
+        if is_queue_full || has_no_peers {
             return;
         }
 

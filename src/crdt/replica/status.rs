@@ -41,22 +41,19 @@ impl Replica {
     pub fn status(&self) -> Status {
         let state = &self.state;
         Status {
+            // This replica's identity as a writer.
             author: state.author(),
             epoch: state.member_list.epoch,
             has_joined: state.has_joined,
+            // A replica is "whole" once it has copied the data of all other members.
             is_whole: state.has_exchanged_with_all(),
 
             // The map stores each key as one last-writer-wins register.
             registers: state.map.len(),
-
-            // Garbage collection: how many tombstones remain, how many were dropped, and which
-            // members block the dropping of more.
             tombstones: state.map.tombstones_len(),
             dropped: state.dropped_tombstones.count,
             blocking: state.members_blocking_tombstone_removal(),
-
-            // Three anomalies, which never occur in a healthy cluster: two values with the same
-            // timestamp, replicas whose values differ, and timestamps too far in the future.
+            // A fault is a pair of different values with the same timestamp.
             faults: state.map.conflict_count(),
             divergences: self.divergence_count,
             from_future: self.future_timestamp_count,

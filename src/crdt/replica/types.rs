@@ -116,14 +116,12 @@ impl StartOptions {
 
 impl WriteResult {
     pub(super) fn new(written: &Entry, had_value: bool, log_record_number: Option<u64>) -> Self {
-        // Describe a successful put or delete to the caller that made it: when it was written, and
-        // when the value expires (its deadline). The field names are public API and can't change.
         Self {
             stamp: written.stamp(),
             // "Dot" is the CRDT literature's term for a write id.
             dot: written.write_id(),
             deadline: written.deadline(),
-            // Callers can learn from this whether they have replaced or deleted an existing value.
+            // A key is "shown" to readers while it has a value.
             was_shown: had_value,
             record: log_record_number,
         }
