@@ -148,6 +148,7 @@ fn run_model<G: ModelGroup>(
     args: &Args,
     model: &'static NamedModel<G::Bounds>,
 ) -> Result<Verdict, String> {
+    // The user can override the model's size limits, and inject a deliberate bug (a mutant).
     let custom_bounds = match &args.bounds {
         Some(text) => Some(text.parse()?),
         None => None,
@@ -157,8 +158,9 @@ fn run_model<G: ModelGroup>(
         None => None,
     };
 
+    // Exploring the states by hand runs no check, so there is nothing to fail.
     if args.explore {
-        serve_explorer::<G>(model, mutant_test);
+        serve_states_to_browser::<G>(model, mutant_test);
         return Ok(Verdict::Passed);
     }
     match mutant_test {
@@ -173,13 +175,12 @@ fn check_model<G: ModelGroup>(
     named_model: &NamedModel<G::Bounds>,
     custom_bounds: Option<G::Bounds>,
 ) -> Verdict {
-    // Visit every state that the model can reach within its bounds on writes and faults.
+    // Visit every state of the model within its size limits. `None` injects no deliberate bug.
     let preset = if args.deep { named_model.deep } else { named_model.standard };
-    let model = correct_model::<G>(custom_bounds.unwrap_or(preset.bounds));
+    let model = G::for_search(None, custom_bounds.unwrap_or(preset.bounds));
     let result = search(model.clone(), args.search_options());
 
-    // No state may violate an invariant. We also know how many states the preset bounds give, so a
-    // different count reveals an unintended change to the model.
+    // The preset's state count is known, so a different count reveals a change to the model.
     let has_wrong_state_count =
         custom_bounds.is_none() && result.unique_states != preset.unique_states;
     if let Some(violation) = &result.violation {
@@ -191,8 +192,7 @@ fn check_model<G: ModelGroup>(
         );
     }
 
-    // Each model names situations that must occur, for example that a replica drops a tombstone. If
-    // one never occurs, the invariants may hold only because nothing has put them to the test.
+    // The model must also reach its difficult situations, or the invariants prove little.
     for situation in &result.unreached_situations {
         println!("it never happened that {situation}");
     }
@@ -215,16 +215,14 @@ fn check_mutant<G: ModelGroup>(
     test: &MutantTest<G::Mutant, G::Bounds>,
     custom_bounds: Option<G::Bounds>,
 ) -> Verdict {
-    // We test the model checker by giving it a model with a deliberate bug (a mutant). We search on
-    // a single thread, because only that is sure to find the shortest counterexample.
-    let buggy_model = model_with_bug::<G>(test.mutant, custom_bounds.unwrap_or(test.bounds));
+    // Inject a deliberate bug (a mutant). Use one thread, to get the shortest counterexample.
+    let buggy_model = G::for_search(Some(test.mutant), custom_bounds.unwrap_or(test.bounds));
     let options = SearchOptions { threads: 1, ..args.search_options() };
     let result = search(buggy_model.clone(), options);
     let model_name = test.model;
     let summary = format!("{model_name} mutant={} {}", test.name, format_statistics(&result));
     let mutant_option = format!(" --mutant {}", test.name);
 
-    // If no invariant is violated, the checker has overlooked the bug.
     let Some(violation) = &result.violation else {
         println!("{summary} {BUG_UNDETECTED}");
         print_rerun_command(model_name, &mutant_option);
@@ -232,30 +230,17 @@ fn check_mutant<G: ModelGroup>(
     };
     print_counterexample(&buggy_model, violation);
 
-    // The counterexample must also be the one that the test expects. Custom bounds can lead to a
-    // different one, so with custom bounds we accept any counterexample.
+    // The bug was detected. To pass, the counterexample must also be the expected one, which is
+    // known only for the default bounds.
     let verdict = match custom_bounds {
         Some(_) => Verdict::Passed,
         None => compare_with_expected(test, violation.invariant, result.depth),
     };
-
-    // The output answers one question: did the checker detect the bug? It did, so we print that. If
-    // the counterexample was not the expected one, the test still fails.
     println!("{summary} {BUG_DETECTED}");
     if verdict == Verdict::Failed {
         print_rerun_command(model_name, &mutant_option);
     }
     verdict
-}
-
-/// Creates a model without a deliberate bug.
-fn correct_model<G: ModelGroup>(bounds: G::Bounds) -> G {
-    G::for_search(None, bounds)
-}
-
-/// Creates a model that contains the deliberate bug `mutant`.
-fn model_with_bug<G: ModelGroup>(mutant: G::Mutant, bounds: G::Bounds) -> G {
-    G::for_search(Some(mutant), bounds)
 }
 
 fn print_rerun_command(model_name: &str, options: &str) {
@@ -276,7 +261,7 @@ fn compare_with_expected<M, B>(test: &MutantTest<M, B>, invariant: &str, steps: 
 }
 
 /// Runs the model checker's interactive web explorer on this machine, until the process ends.
-fn serve_explorer<G: ModelGroup>(
+fn serve_states_to_browser<G: ModelGroup>(
     named_model: &NamedModel<G::Bounds>,
     mutant_test: Option<&MutantTest<G::Mutant, G::Bounds>>,
 ) {

@@ -136,8 +136,9 @@ where
     wait_with_progress(&checker, options, started_at);
     let checker = checker.join();
 
-    let paths = checker.discoveries();
-    let violation = shortest_violation(&properties, &paths);
+    // The checker finds counterexamples to invariants, and examples of situations that must occur.
+    let found_paths = checker.discoveries();
+    let violation = shortest_violation(&properties, &found_paths);
     let depth = match &violation {
         Some(violation) => violation.event_count(),
         None => events_on_longest_path(&checker),
@@ -145,7 +146,7 @@ where
     let unreached_situations = match &violation {
         // A violation stops the search early, so it is unknown which situations are unreachable.
         Some(_) => Vec::new(),
-        None => unreached_situations(&properties, &paths),
+        None => unreached_situations(&properties, &found_paths),
     };
     SearchResult {
         unique_states: checker.unique_state_count(),
@@ -165,12 +166,12 @@ fn events_on_longest_path<M: Model>(checker: &impl Checker<M>) -> usize {
 /// Returns the violation with the shortest counterexample, or None if all invariants hold.
 fn shortest_violation<M: Model<State: Clone, Action: Clone>>(
     properties: &[Property<M>],
-    paths: &PathsByProperty<M>,
+    counterexamples: &PathsByProperty<M>,
 ) -> Option<Violation<M::State>> {
     let mut violations = Vec::new();
     for property in properties {
         let is_invariant = property.expectation == Expectation::Always;
-        if is_invariant && let Some(counterexample) = paths.get(property.name) {
+        if is_invariant && let Some(counterexample) = counterexamples.get(property.name) {
             let states = counterexample.clone().into_states();
             violations.push(Violation { invariant: property.name, states });
         }
@@ -182,16 +183,15 @@ fn shortest_violation<M: Model<State: Clone, Action: Clone>>(
 /// model checker never reached.
 fn unreached_situations<M: Model>(
     properties: &[Property<M>],
-    paths: &PathsByProperty<M>,
+    found_examples: &PathsByProperty<M>,
 ) -> Vec<&'static str> {
-    let mut unreached = Vec::new();
-    for property in properties {
-        let must_be_reachable = property.expectation == Expectation::Sometimes;
-        if must_be_reachable && !paths.contains_key(property.name) {
-            unreached.push(property.name);
-        }
-    }
-    unreached
+    // A `Sometimes` property describes a situation that must occur in at least one state.
+    properties
+        .iter()
+        .filter(|property| property.expectation == Expectation::Sometimes)
+        .map(|situation| situation.name)
+        .filter(|name| !found_examples.contains_key(name))
+        .collect()
 }
 
 /// Waits until the model checker has finished. Prints its progress to stderr if the options ask for that.

@@ -38,16 +38,16 @@ impl Bounds {
         drops_wait_for_requester: 0,
     };
 
-    /// Looks up one of these limits by its command-line name, such as `puts` in `--bounds puts=2`.
-    /// Returns None for an unknown name.
+    /// Looks up a limit by its command-line name. Returns None for an unknown name.
     fn field_by_option_name(&mut self, name: &str) -> Option<&mut u8> {
+        // The user sets these limits on the command line, as in `--bounds puts=2,deletes=1`.
         Some(match name {
             "puts" => &mut self.puts,
             "deletes" => &mut self.deletes,
             "authors" => &mut self.authors,
             "snapshots" => &mut self.snapshot_restarts,
-            SERVER_DATA_LOSSES_OPTION => &mut self.server_data_losses,
-            DROPS_WAIT_FOR_REQUESTER_OPTION => &mut self.drops_wait_for_requester,
+            "anew" => &mut self.server_data_losses,
+            "heard" => &mut self.drops_wait_for_requester, // A switch: 0 or 1.
             _ => return None,
         })
     }
@@ -69,9 +69,5 @@ impl FromStr for Bounds {
 
 /// Maximum number of writes in the model.
 pub const WRITES_MAX: u8 = 5;
-
-// Names in the option `--bounds` that differ from the names of their fields.
-const SERVER_DATA_LOSSES_OPTION: &str = "anew";
-const DROPS_WAIT_FOR_REQUESTER_OPTION: &str = "heard";
 
 const OPTION_NAMES: &str = "puts, deletes, authors, snapshots, anew or heard";

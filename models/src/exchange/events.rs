@@ -54,13 +54,10 @@ pub enum Event {
 
 /// Appends all events that can happen next to `events`. Some of the events may have no effect.
 pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>) {
-    // The model checker tries every event that we list here. The model has two replicas: in an
-    // "exchange", the requester copies the state of the server. The requester can start an exchange
-    // at any time, even if it must abandon a running one.
+    // At any time, the requester can start an exchange, which copies the server's state.
     events.push(Event::StartExchange);
 
-    // While the server's answer is in transit, we pause the server. This gives the model checker
-    // fewer states to explore. No case is lost, since the server can still act after the arrival.
+    // To keep the model small, the server pauses while its answer is in transit.
     let is_answer_in_transit = state.answer.is_some();
     if is_answer_in_transit {
         events.push(Event::ReceiveAnswer);
@@ -68,7 +65,7 @@ pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>)
         add_possible_server_events(state, rules, events);
     }
 
-    // A stale answer, to a request for which the requester no longer waits, can arrive too.
+    // An answer to an abandoned request can arrive too.
     if state.stale_answer.is_some() {
         events.push(Event::ReceiveStaleAnswer);
     }
@@ -77,33 +74,29 @@ pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>)
 }
 
 fn add_possible_requester_events(state: &State, events: &mut Vec<Event>) {
-    // The requester is the replica that copies the server's state. It can crash and restart from a
-    // snapshot, but only a limited number of times.
+    // The requester is one of the model's two replicas. It can restart a limited number of times.
     if state.remaining_budget.snapshot_restarts > 0 {
         events.push(Event::RestartRequesterFromSnapshot);
     }
 
-    // After such a restart, the requester must join the cluster again before it can receive writes
-    // from its peers or drop tombstones.
+    // It receives writes and drops tombstones only while it is a member of the cluster.
     if state.requester().has_joined {
-        add_possible_pushes_to_requester(state, events);
+        add_possible_write_arrivals_at_requester(state, events);
         add_possible_tombstone_drops_at_requester(state, events);
     }
 }
 
-fn add_possible_pushes_to_requester(state: &State, events: &mut Vec<Event>) {
-    // The requester is the replica that copies the server's state. Meanwhile, any write can reach
-    // it in a message called a push. We list each push that would bring it something new.
+fn add_possible_write_arrivals_at_requester(state: &State, events: &mut Vec<Event>) {
+    // Any client write can arrive at the requester, one of the model's two replicas.
     let requester_map = &state.requester().map;
     for write in state.history.writes() {
-        // A plain push carries only the write itself.
+        // The write can arrive alone.
         if !requester_map.has_received(write) {
             events
                 .push(Event::RequesterReceivesWrite { write, marks_older_writes_received: false });
         }
 
-        // The second kind of push also lists the older writes to the same key. For example, a push
-        // of x=2 can list the overwritten x=1. The requester then marks both writes as received.
+        // Or it can arrive with a list of the older writes that it overwrote.
         let older_writes = state.history.writes_overwritten_by(write);
         if !requester_map.has_received_all(older_writes) {
             events.push(Event::RequesterReceivesWrite { write, marks_older_writes_received: true });
@@ -124,12 +117,11 @@ fn add_possible_tombstone_drops_at_requester(state: &State, events: &mut Vec<Eve
 /// It can answer a request, receive a write, garbage-collect a tombstone, or restart without its
 /// data.
 fn add_possible_server_events(state: &State, rules: Rules, events: &mut Vec<Event>) {
-    // List every step that the server could take next. The model checker tries each one.
     let State { server, history, remaining_budget, .. } = state;
     let requester = state.requester();
 
-    // During an exchange, the requester copies the server's state. The server can then answer any
-    // request that the requester could have sent.
+    // While the requester copies the server's state, the server can answer its next request.
+    // The requester may have a choice of requests, so we add an event for each.
     if let Some(exchange) = &requester.exchange {
         for request in exchange.possible_requests(&requester.map) {
             let answer = server.answer(rules, history, request);
@@ -137,8 +129,7 @@ fn add_possible_server_events(state: &State, rules: Rules, events: &mut Vec<Even
         }
     }
 
-    // The history holds all writes that clients have made in the cluster. Each of them can reach
-    // the server at any time. If the write is a delete, the server may also drop its tombstone.
+    // Any client write can reach the server, and the server can garbage-collect tombstones.
     for write in history.writes() {
         if !server.map.has_received(write) {
             events.push(Event::ServerReceivesWrite { write });
@@ -160,15 +151,13 @@ fn can_server_drop_tombstone(state: &State, tombstone: Stamp) -> bool {
         return false;
     }
 
-    // The model has two replicas, the server and the requester. A test chooses whether the server
-    // must keep each tombstone until the requester has received it.
+    // A test can make the server wait until the other replica (the requester) has the tombstone.
     let must_wait_for_requester = state.drops_only_tombstones_known_to_requester();
     if !must_wait_for_requester {
         return true;
     }
 
-    // The server waits only for a requester that has joined the cluster. A requester that is still
-    // joining serves no clients, and must copy the server's state before it does.
+    // The server waits only for cluster members.
     let requester = state.requester();
     !requester.has_joined || requester.map.has_received(tombstone)
 }
@@ -209,7 +198,7 @@ pub fn state_after_event(state: &State, rules: Rules, event: Event) -> State {
         Event::StartExchange => {
             let requester = next.requester_mut();
             requester.exchange = Some(Exchange::new(&requester.map));
-            clear_answer_in_transit(&mut next, rules);
+            remove_answer_from_network(&mut next, rules);
         }
         Event::Answer { answer } => next.answer = Some(answer),
         Event::ReceiveAnswer => {
@@ -225,7 +214,7 @@ pub fn state_after_event(state: &State, rules: Rules, event: Event) -> State {
             requester.has_joined = false;
             requester.exchange = None;
             next.remaining_budget.snapshot_restarts -= 1;
-            clear_answer_in_transit(&mut next, rules);
+            remove_answer_from_network(&mut next, rules);
         }
         Event::RestartServerWithoutData => {
             next.server =
@@ -240,28 +229,21 @@ pub fn state_after_event(state: &State, rules: Rules, event: Event) -> State {
 ///
 /// Sets `has_missed_write` if the copy finishes without a write that the server had at the start.
 fn deliver_answer(state: &mut State, rules: Rules, answer: &Answer) {
-    // In an exchange, the requester copies the server's state through a series of requests and
-    // answers. If no exchange is running, we leave the state as it is.
+    // The requester ignores answers unless it is copying the server's state (an exchange).
     let requester = state.requester_mut();
     let Some(exchange) = requester.exchange else { return };
 
     // The exchange must deliver all writes that the server had when it sent its first answer.
-    let status_in_first_answer = match exchange.initial_server_status {
-        Some(stored_status) => stored_status,
-        None => answer.server_status, // This is the first answer.
-    };
+    let status_in_first_answer = exchange.initial_server_status.unwrap_or(answer.server_status);
     let expected_writes = status_in_first_answer.received_writes();
 
-    // Let the requester handle the answer. If this is the last answer, it clears its `exchange`.
     rules.receive_answer(requester, answer);
     let has_exchange_ended = requester.exchange.is_none();
-
-    // If the exchange has ended without an expected write, record that for the model checker, which
-    // reports it as a violation.
     if has_exchange_ended && !requester.map.has_received_all(expected_writes) {
         state.has_missed_write = true;
     }
-    clear_answer_in_transit(state, rules);
+
+    remove_answer_from_network(state, rules);
 }
 
 /// Garbage-collects a tombstone at the server, the replica that sends its state.
@@ -269,9 +251,7 @@ fn deliver_answer(state: &mut State, rules: Rules, answer: &Answer) {
 /// This also covers a server that never received the tombstone, and now learns that another replica
 /// has garbage-collected it.
 fn drop_tombstone_at_server(state: &mut State, tombstone: Stamp) {
-    // The model represents each write, including a tombstone, by its timestamp (`Stamp`). The
-    // server may never have received this tombstone, and may still store the deleted value. So we
-    // remove the key's entry if it is the tombstone or an older write, and count the removal.
+    // Remove the key's entry, unless it is newer than the tombstone.
     let key = state.history.key_of(tombstone);
     let server = &mut state.server;
     if server.map.stored_write(key).is_some_and(|stored_write| stored_write <= tombstone) {
@@ -279,21 +259,18 @@ fn drop_tombstone_at_server(state: &mut State, tombstone: Stamp) {
         server.drop_count += 1;
     }
 
-    // Without the tombstone, an older write that arrives late could revive the key. We mark the
-    // tombstone and all older writes as received, so that the server ignores them as duplicates.
+    // Mark the older writes as received too, so that a late arrival can't revive the key.
     let tombstone_and_older_writes = state.history.write_and_overwritten_writes(tombstone);
     server.map.mark_received(tombstone_and_older_writes);
 
-    // The server remembers which tombstones it has dropped, until it loses its data.
+    // Record the drop twice: the server's record can be lost, but the model checker's cannot.
     server.dropped_tombstones.insert(tombstone);
-
-    // The model checker needs a permanent record, to distinguish a dropped entry from a lost one.
     state.tombstones_dropped_anywhere.insert(tombstone);
 }
 
 /// Removes the server's pending answer from the modelled network, because the replica that asked no
 /// longer waits for it.
-fn clear_answer_in_transit(state: &mut State, rules: Rules) {
+fn remove_answer_from_network(state: &mut State, rules: Rules) {
     // Deliberate bug: keep the answer as a stale one, so that the requester can accept it later.
     if rules.accepts_stale_answers() {
         state.stale_answer = state.stale_answer.or(state.answer);

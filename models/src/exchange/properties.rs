@@ -45,9 +45,7 @@ const REQUESTS_MAX: usize = 16;
 #[must_use]
 pub fn properties() -> Vec<Property<ExchangeModel>> {
     vec![
-        // These invariants must hold in every state. The checker should report only the first
-        // violation, which has the shortest counterexample. In a search, `hide_later_violations`
-        // therefore returns true for every later violation.
+        // These invariants must hold in every state. We report only the first violation.
         Property::always(NEWEST_WRITE_IS_STORED, |model: &ExchangeModel, state| {
             model.run_mode.hide_later_violations(is_newest_write_stored(state))
         }),
@@ -57,8 +55,7 @@ pub fn properties() -> Vec<Property<ExchangeModel>> {
         Property::always(EXCHANGE_TERMINATES, |model: &ExchangeModel, state| {
             model.run_mode.hide_later_violations(exchange_terminates(model.rules, state))
         }),
-        // Each of these situations must occur in at least one state. Otherwise, the invariants
-        // might hold only because the model never reaches the difficult cases.
+        // These difficult cases must occur in at least one state, or the invariants prove little.
         Property::sometimes(DELETED_KEY_FOUND, |_, state| has_found_deleted_key(state)),
         Property::sometimes(NEW_WRITES_REQUESTED, |_, state| is_requesting_new_writes(state)),
         Property::sometimes(NEEDED_TOMBSTONE_DROPPED, |_, state| {
@@ -85,10 +82,8 @@ fn is_newest_write_stored(state: &State) -> bool {
 /// Returns true if the current exchange (one replica copying another's state) finishes once all
 /// writes and faults stop.
 fn exchange_terminates(rules: Rules, state: &State) -> bool {
-    // In an exchange, the requester copies the server's state through a series of requests. We play
-    // the rest of the exchange on a copy of the requester, without any new writes or faults.
+    // In an exchange, the requester copies the server's state. Play it to the end, without faults.
     let mut requester = *state.requester();
-    let State { server, history: client_writes, .. } = state;
     for _ in 0..REQUESTS_MAX {
         // The requester clears `exchange` when the exchange is complete.
         let Some(exchange) = &requester.exchange else { return true };
@@ -96,11 +91,11 @@ fn exchange_terminates(rules: Rules, state: &State) -> bool {
         // Any possible request will do, because their order does not matter.
         let requests = exchange.possible_requests(&requester.map);
         let request = requests.first().expect("an exchange in progress has a next request");
-        let answer = server.answer(rules, client_writes, *request);
+        let answer = state.server.answer(rules, &state.history, *request);
         rules.receive_answer(&mut requester, &answer);
     }
 
-    // A correct exchange needs fewer requests, so we conclude that this one never ends.
+    // A correct exchange needs fewer than `REQUESTS_MAX` requests, so this one is stuck.
     false
 }
 

@@ -8,7 +8,12 @@
 //! 3. The comparison overlooks a key that was deleted and then written again. If the server has received
 //!    writes since its first answer, the requester therefore fetches those too.
 //!
-//! At the end, all writes that the server had at its first answer count as received.
+//! At the end, all writes that the server had at its first answer count as received. This includes
+//! overwritten writes, which the server does not send and the requester never needs.
+//!
+//! Meanwhile, any peer can send the requester a single write, a *push*. The requester ignores a new
+//! write that the server had at its first answer. If the server has deleted that value and dropped
+//! the tombstone, nothing would delete the value again.
 //!
 //! `src/crdt/exchange.rs` implements this in the engine, function by function. `docs/design/crdt.md`
 //! explains the rules. In the model, a chunk contains one entry, and each comparison concerns one key.
@@ -187,49 +192,41 @@ enum Progress {
 pub fn receive_push(
     requester: &mut Requester,
     key: KeyIndex,
-    write: Stamp,
+    write_id: Stamp,
     overwritten_writes: WriteSet,
 ) {
-    // The requester is the replica that copies the server's state. Meanwhile, a peer can send it a
-    // single write (a push), which we identify by its timestamp. Merge the write, if that is safe.
-    if could_push_revive_deleted_value(requester, write) {
+    if could_revive_deleted_value(requester, write_id) {
         return;
     }
-    requester.map.merge(key, write);
+    requester.map.merge(key, write_id);
 
-    // A push of x=2 can also list the overwritten x=1. We no longer need that value, so we count
-    // the older write as received.
+    // The overwritten writes are obsolete, so we need not wait for them.
     requester.map.mark_received(overwritten_writes);
 }
 
-fn could_push_revive_deleted_value(requester: &Requester, pushed_write: Stamp) -> bool {
+fn could_revive_deleted_value(requester: &Requester, write_id: Stamp) -> bool {
     // Merging a write for the second time changes nothing.
-    if requester.map.has_received(pushed_write) {
+    if requester.map.has_received(write_id) {
         return false;
     }
 
-    // Suppose that the server received x=1, deleted x, and dropped the tombstone. The requester is
-    // now copying the server's state, which has no entry for x. If a third replica pushes x=1 to
-    // the requester meanwhile, nothing would delete x again. So a push is unsafe if the state that
-    // is being copied already includes the write, even as an overwritten or deleted one.
-    requester.is_copying_state_that_includes(pushed_write)
+    // The requester may be copying a server's state. If that server had already received the write,
+    // it may also have deleted the value and dropped the tombstone.
+    requester.exchange.is_some_and(|exchange| exchange.server_had_write_at_start(write_id))
 }
 
 /// Computes the server's reply to a request during a state transfer.
 #[must_use]
 pub fn reply(server_map: &Map, request: Request) -> Reply {
     match request {
-        // The requester copies the server's entries one at a time, in key order. We send the next
-        // entry after `last_key`, and skip the writes that the requester already knows.
+        // Send the next entry after `last_key`, skipping the writes that the requester knows.
         Request::NextEntry { known: known_writes, last_key } => {
             let mut remaining = entries_to_send(server_map, known_writes, last_key);
             let entry = remaining.next();
             let is_last = remaining.next().is_none();
             Reply::NextEntry { entry, is_last }
         }
-        // The requester is looking for deletes that it has missed. It asks about every key of the
-        // model, and sends along its own entry, if any. If only the requester has the key, the
-        // server may have deleted it, so we report the key as missing.
+        // Report whether only the requester has the key. If so, it may have missed a delete.
         Request::CompareKey { key, requester_entry } => {
             let requester_has_key = requester_entry.is_some();
             let server_has_key = server_map.stored_write(key).is_some();
@@ -248,14 +245,11 @@ pub(super) fn entries_to_send(
     requester_writes: WriteSet,
     last_sent_key: Option<KeyIndex>,
 ) -> impl Iterator<Item = (KeyIndex, Stamp)> {
-    // Keys are numbered from 0, and we continue after the last key that we've sent.
+    // Continue after the last sent key, and skip the writes that the requester already has.
     let first_key = last_sent_key.map_or(0, |key| key + 1);
-
-    // An entry is a key and its stored write, which the model represents only by its timestamp
-    // (`Stamp`). We send an entry only if the requester lacks its write.
     (first_key..KEYS)
-        .filter_map(|key| server_map.stored_write(key).map(|write| (key, write)))
-        .filter(move |(_key, write)| !requester_writes.contains(*write))
+        .filter_map(|key| server_map.stored_write(key).map(|write_id| (key, write_id)))
+        .filter(move |(_key, write_id)| !requester_writes.contains(*write_id))
 }
 
 /// Handles one answer from the peer whose state the requester is copying. The copy (`exchange`)
@@ -271,23 +265,18 @@ pub fn receive_answer(rules: Rules, requester: &mut Requester, answer: &Answer) 
 
 /// Applies one answer from the peer whose state the requester is copying. Returns whether the copy
 /// continues, starts over, or is complete.
+///
+/// The check for dropped tombstones comes last, because the answer may bring the missing write.
 fn process_answer(
     rules: Rules,
     requester: &mut Requester,
     exchange: &mut Exchange,
     answer: &Answer,
 ) -> Progress {
-    // In an exchange, the requester copies the server's state over many answers. Each answer holds
-    // the server's status and a reply: either an entry, or whether a key still exists. We remember
-    // the status from the first answer, so that we notice when the server changes.
-    let current_server_status = &answer.server_status;
-    if exchange.initial_server_status.is_none() {
-        exchange.initial_server_status = Some(*current_server_status);
-    }
-    let server_at_start = exchange.server_at_start();
-
-    // If the server has lost its data, it can't send us the rest of that state, so we start over.
-    if current_server_status.has_lost_data_since(&server_at_start) {
+    // The requester is copying the server's state. Start over if the server has lost its data.
+    let current_status = &answer.server_status;
+    let initial_status = *exchange.initial_server_status.get_or_insert(*current_status);
+    if current_status.has_lost_data_since(&initial_status) {
         return Progress::Restart;
     }
 
@@ -295,20 +284,13 @@ fn process_answer(
         Reply::NextEntry { entry, is_last } => {
             receive_entry(rules, requester, exchange, entry, is_last)
         }
-        Reply::ComparedKey { key, is_missing } => receive_key_comparison(
-            rules,
-            requester,
-            exchange,
-            current_server_status,
-            key,
-            is_missing,
-        ),
+        Reply::ComparedKey { key, is_missing } => {
+            receive_key_comparison(rules, requester, exchange, current_status, key, is_missing)
+        }
     };
 
-    // We also start over if the server has meanwhile garbage-collected a tombstone, unless we have
-    // received all writes that it may have dropped. Otherwise, we could miss a delete. The reply
-    // may have just brought one of these writes, so we check this only now.
-    if rules.must_restart(requester, &server_at_start, current_server_status) {
+    // Also start over if the server has meanwhile dropped a tombstone that we may still need.
+    if rules.must_restart(requester, &initial_status, current_status) {
         return Progress::Restart;
     }
     progress
@@ -322,25 +304,21 @@ fn receive_entry(
     entry: Option<(KeyIndex, Stamp)>,
     is_last: bool,
 ) -> Progress {
-    // We are the requester, and copy the server's state one entry at a time. An entry is a key and
-    // the timestamp of its write. We store the entry, and remember its key so that our next request
-    // continues after it.
-    if let Some((key, write)) = entry {
+    // We are copying the server's entries. Store this one, and continue after its key next time.
+    if let Some((key, write_id)) = entry {
         exchange.last_key = Some(key);
         if requester.has_joined {
-            requester.map.merge(key, write);
+            requester.map.merge(key, write_id);
         } else {
-            // A joining replica must not use a partial copy, so buffer the entry until the end.
-            exchange.buffered.merge(key, write);
+            // A joining replica applies the entries only once the copy is complete.
+            exchange.buffered.merge(key, write_id);
         }
     }
     if !is_last {
         return Progress::Continue;
     }
 
-    // We have all entries. But once the server has garbage-collected a tombstone, it has no entry
-    // to send for that delete. If we may have missed such a delete, we compare our keys with its
-    // keys.
+    // We have all entries. If we may have missed a delete, ask the server which keys still exist.
     if rules.must_compare_keys(requester, exchange) {
         exchange.start_comparing_keys();
         return Progress::Continue;
@@ -357,7 +335,8 @@ pub fn must_compare_keys(requester: &Requester, exchange: &Exchange) -> bool {
     // We compare the keys at most once. The phase that requests new writes comes after that.
     let has_already_compared = exchange.requests_new_writes;
     let has_entries = requester.map.entries.iter().any(Option::is_some);
-    let may_have_missed_delete = requester.map.may_have_missed_delete(&exchange.server_at_start());
+    let may_have_missed_delete =
+        requester.map.may_have_missed_delete(&exchange.server_status_at_start());
     !has_already_compared && has_entries && may_have_missed_delete
 }
 
@@ -373,15 +352,14 @@ fn receive_key_comparison(
     key: KeyIndex,
     is_missing_on_server: bool,
 ) -> Progress {
-    // To find deletes that it has missed, the requester asks for each key whether the server still
-    // has it. This is the answer for one key. We ignore it if we aren't comparing keys right now.
+    // The requester asks the server about each key, to find missed deletes. This is one answer.
     let Phase::ComparingKeys { remaining_keys } = &mut exchange.phase else {
         return Progress::Continue;
     };
     remaining_keys.remove(key);
     let was_last_key = remaining_keys.is_empty();
 
-    // If the answer shows that the server has deleted the key, mark our own entry for removal.
+    // If the key is missing because the server deleted it, mark our own entry for removal.
     rules.mark_if_deleted(requester, exchange, key, is_missing_on_server);
 
     if was_last_key {
@@ -400,18 +378,12 @@ fn finish_key_comparison(
     exchange: &mut Exchange,
     current_server_status: &ServerStatus,
 ) -> Progress {
-    // We are copying the server's state. We've asked the server which of our keys still exist, so
-    // that we can remove the deleted ones.
-    //
-    // That isn't enough if the server has received new writes since the copy began. For example, we
-    // store x=1. The server deletes x, and then receives x=2. It reports that x exists, so we keep
-    // x=1. To replace x=1 with x=2, we must fetch the server's new writes.
-    if rules.must_fetch_new_writes(&exchange.server_at_start(), current_server_status) {
+    // Comparing keys with the server finds deleted keys, but not keys that were then written again.
+    // So we also fetch any writes that the server has received since we began to copy its state.
+    if rules.must_fetch_new_writes(&exchange.server_status_at_start(), current_server_status) {
         exchange.start_requesting_new_writes();
         return Progress::Continue;
     }
-
-    // The server has no new writes, so our copy of its state is complete.
     Progress::Complete
 }
 
@@ -423,16 +395,14 @@ pub fn mark_if_deleted(
     key: KeyIndex,
     is_missing_on_server: bool,
 ) {
-    // In an exchange, the requester copies the server's state, including its deletes. A key can be
-    // missing on the server for two reasons. If the server once had the requester's write, it has
-    // deleted the key. Otherwise, the write just hadn't reached the server, and must stay.
+    // The requester is copying the server's state. If the server once had the requester's write
+    // but now lacks the key, the key must have been deleted.
     if is_missing_on_server
         && let Some(write) = requester.map.stored_write(key)
         && exchange.server_had_write_at_start(write)
     {
         exchange.mark_for_removal(key, write);
     } else {
-        // The server has not deleted our write, so the key must not be marked for removal.
         exchange.clear_removal_mark(key);
     }
 }
@@ -468,36 +438,29 @@ pub fn must_restart(
 /// Applies the changes that were held back during the copy, and lets the requester join the
 /// cluster.
 pub fn complete_exchange(requester: &mut Requester, exchange: &Exchange) {
-    // In an exchange, the requester copies the server's state. The copy is now complete, so we
-    // apply the writes and removals that we have held back until now.
-    apply_deferred_changes(&mut requester.map, exchange);
+    apply_changes_copied_from_server(&mut requester.map, exchange);
 
-    // The server sends only the newest write to each key: if it had x=1 and then x=2, we got only
-    // x=2. We'll never need x=1. So we mark as received all writes that the server had when the
-    // exchange began.
-    requester.map.mark_received(exchange.server_at_start().received_writes());
+    // The requester has now caught up with everything the server had when the exchange began.
+    let server_writes = exchange.server_status_at_start().received_writes();
+    requester.map.mark_received(server_writes);
 
-    // With a complete copy, the requester can take part in the cluster.
     requester.has_joined = true;
 }
 
-fn apply_deferred_changes(map: &mut Map, exchange: &Exchange) {
-    // In an exchange, we copy the state of another replica, the server. We hold back two kinds of
-    // changes until the copy is complete, and now apply them to each key.
+fn apply_changes_copied_from_server(map: &mut Map, exchange: &Exchange) {
     for key in 0..KEYS {
-        // First, merge the write that we have copied into the buffer.
         if let Some(write) = exchange.buffered.stored_write(key) {
             map.merge(key, write);
         }
-        // Second, remove a write that the server has deleted, unless a newer write has replaced it.
-        if let Some(deleted_write) = exchange.write_marked_for_removal(key)
+        // Remove a write that the server has deleted, unless a newer write has replaced it.
+        if let Some(deleted_write) = exchange.deleted_on_server[key]
             && map.stored_write(key) == Some(deleted_write)
         {
             map.remove_entry(key);
         }
     }
 
-    // The buffer may have received x=1 and then x=2, but we merged only x=2. Mark both as received.
+    // The buffer stores only the newest write to each key. Count the older ones as received too.
     map.mark_received(exchange.buffered.received_writes());
 }
 
@@ -505,12 +468,6 @@ impl Requester {
     /// Creates a replica that has joined the cluster, but has not received any writes yet.
     pub(super) fn empty_cluster_member() -> Self {
         Self { map: Map::default(), has_joined: true, exchange: None }
-    }
-
-    /// Returns true if this replica is copying a peer's state, and the peer had already received
-    /// `write` when the copy began.
-    fn is_copying_state_that_includes(&self, write: Stamp) -> bool {
-        self.exchange.is_some_and(|exchange| exchange.server_had_write_at_start(write))
     }
 }
 
@@ -543,7 +500,7 @@ impl Exchange {
         let mut known = self.received_at_start;
         if self.requests_new_writes {
             // The first pass has already transferred all writes that the server had at the start.
-            known = known.union(self.server_at_start().received_writes());
+            known = known.union(self.server_status_at_start().received_writes());
         }
         Request::NextEntry { known, last_key: self.last_key }
     }
@@ -566,12 +523,12 @@ impl Exchange {
     /// began.
     ///
     /// The status arrives with the server's first answer, and is empty until then.
-    fn server_at_start(&self) -> ServerStatus {
+    fn server_status_at_start(&self) -> ServerStatus {
         self.initial_server_status.unwrap_or_default()
     }
 
     fn server_had_write_at_start(&self, write: Stamp) -> bool {
-        self.server_at_start().has_received(write)
+        self.server_status_at_start().has_received(write)
     }
 
     /// Records that the peer (the server) has deleted `key`, for which this replica still stores
@@ -584,10 +541,6 @@ impl Exchange {
 
     fn clear_removal_mark(&mut self, key: KeyIndex) {
         self.deleted_on_server[key] = None;
-    }
-
-    pub(super) fn write_marked_for_removal(&self, key: KeyIndex) -> Option<Stamp> {
-        self.deleted_on_server[key]
     }
 }
 

@@ -72,23 +72,16 @@ impl State {
     /// later events.
     #[must_use]
     pub fn new(history: History, bounds: &Bounds) -> Self {
-        // This is the state from which the model checker starts. It has two empty replicas, and the
-        // clients' writes in `history` have not reached either of them yet.
+        // The model checker starts with two empty replicas, and no messages in transit.
         Self {
             history,
-            // The requester (`asker`) will copy the state of the server.
             asker: Requester::empty_cluster_member(),
             server: Server::default(),
-            // The network holds neither an answer to the latest request, nor a stale answer to an
-            // earlier one.
             answer: None,
             stale_answer: None,
-            // So far, no replica has dropped a tombstone, and the requester has not finished a copy
-            // that lacks one of the server's writes. The model checker's invariants read both
-            // fields.
             tombstones_dropped_anywhere: WriteSet::default(),
             has_missed_write: false,
-            // The bounds limit how many restarts may happen. We count down from them.
+            // The number of allowed restarts counts down from the bounds.
             remaining_budget: *bounds,
         }
     }
@@ -107,7 +100,7 @@ impl State {
     /// replica (the requester) has received it.
     ///
     /// This is a fixed setting of the model check, although it is stored with the remaining budget.
-    /// The server does not wait for a requester that has not joined the cluster.
+    /// The server does not wait for a joining requester, which must first copy the full state.
     pub(super) fn drops_only_tombstones_known_to_requester(&self) -> bool {
         self.remaining_budget.drops_wait_for_requester != 0
     }
@@ -140,13 +133,9 @@ impl History {
     /// writes, in their keys, and in the replicas that accept them.
     #[must_use]
     pub fn all(bounds: &Bounds) -> Vec<Self> {
-        // A history describes the writes that clients make. Each write is a put or a delete, goes
-        // to one of two keys, and has one of two authors (the replicas that accept writes).
-        let all_writes = oldest_writes(bounds.puts + bounds.deletes);
-
-        // Build one history for each combination of these three choices. For example, with the
-        // writes 1 to 3, one history makes write 3 the delete. It sends writes 1 and 3 to the first
-        // key and write 2 to the second key, so its `keys` are [{1, 3}, {2}].
+        // A history says which writes are deletes, and gives each write a key and an author (the
+        // replica that accepts it). We build one history for each combination.
+        let all_writes = numbered_writes(bounds.puts + bounds.deletes);
         let mut histories = Vec::new();
         for deletes in subsets_of_size(all_writes, bounds.deletes) {
             for writes_by_key in ways_to_assign_keys(all_writes) {
@@ -207,8 +196,8 @@ impl History {
     }
 }
 
-/// Returns the set of the `count` oldest writes, whose ids are 1 to `count`.
-fn oldest_writes(count: u8) -> WriteSet {
+/// Returns a set of `count` writes, whose ids are 1 to `count`.
+fn numbered_writes(count: u8) -> WriteSet {
     // The model identifies a write by its rank in timestamp order, starting at 1.
     let mut writes = WriteSet::default();
     for rank in 1..=count {

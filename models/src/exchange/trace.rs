@@ -44,12 +44,8 @@ pub fn describe_counterexample(
 
 /// Formats the first line of a printed counterexample, which lists the writes to each key.
 fn describe_initial_state(states: &[State]) -> String {
-    // This is the first line of a printed counterexample. The later lines refer to writes by short
-    // names, such as "X1" for a put, and don't show their keys. So we add a legend here for the
-    // model's two keys, a and b: "later writes to a: {X1}, to b: {X2}".
+    // List the writes to the keys `a` and `b`, leaving out those that no replica ever receives.
     let history = &states[0].history;
-
-    // Leave out the writes that never reach a replica in this counterexample.
     let received_writes = writes_received_by_any_replica(states);
     let writes_to_a = history.writes_to_key(KEY_A).intersection(received_writes);
     let writes_to_b = history.writes_to_key(KEY_B).intersection(received_writes);
@@ -74,8 +70,7 @@ fn writes_received_by_any_replica(states: &[State]) -> WriteSet {
 fn describe_event(state: &State, event: Event) -> String {
     let name = |write| format_write(&state.history, write);
     match event {
-        // A write can arrive alone, or with a list of the older writes that it has superseded
-        // (overwritten). The requester then marks these older writes as received.
+        // A write arrives either alone, or with a list of the older writes that it superseded.
         Event::RequesterReceivesWrite { write, marks_older_writes_received: false } => {
             format!("the {REQUESTER} gets {}", name(write))
         }
@@ -83,11 +78,9 @@ fn describe_event(state: &State, event: Event) -> String {
             format!("the {REQUESTER} gets {}, and what it has superseded", name(write))
         }
         Event::ServerReceivesWrite { write } => format!("the {SERVER} gets {}", name(write)),
-        // The server forgets a tombstone. If it stores the tombstone, it drops the tombstone
-        // itself. Otherwise, it only learns that another replica has dropped the tombstone.
+        // A server that doesn't store the tombstone only learns that another replica dropped it.
         Event::ServerDropsTombstone { write: tombstone } => {
-            let server_stores_tombstone = state.server.map.entries.contains(&Some(tombstone));
-            if server_stores_tombstone {
+            if state.server.map.entries.contains(&Some(tombstone)) {
                 format!("the {SERVER} drops {}", name(tombstone))
             } else {
                 format!("the {SERVER} learns that {} was dropped", name(tombstone))
@@ -97,6 +90,7 @@ fn describe_event(state: &State, event: Event) -> String {
             let tombstone = state.requester().map.entries[key].expect("the key has a tombstone");
             format!("the {REQUESTER} drops {}", name(tombstone))
         }
+        // In an exchange, the requester copies the server's state through requests and answers.
         Event::StartExchange => format!("the {REQUESTER} begins an exchange"),
         Event::Answer { answer } => {
             format!("the {SERVER} answers: {}", describe_reply(&state.history, answer.reply))
@@ -115,16 +109,15 @@ fn describe_event(state: &State, event: Event) -> String {
 /// `a is missing` for a key that the server lacks.
 fn describe_reply(history: &History, reply: Reply) -> String {
     match reply {
-        // A replica has requested the server's next entry. We print the entry's write, or "nothing"
-        // if the server had no entry to send, and add "the last" if no more entries follow.
+        // The server sends its entries one at a time, and flags the last reply.
         Reply::NextEntry { entry, is_last } => {
             let content = match entry {
-                Some((_key, write)) => format_write(history, write),
+                Some((_key, write_id)) => format_write(history, write_id),
                 None => "nothing".to_owned(),
             };
             if is_last { format!("{content}, the last") } else { content }
         }
-        // A replica has asked whether one of its keys is missing on the server.
+        // The server reports whether it lacks a key that the asking replica has.
         Reply::ComparedKey { key, is_missing } => {
             let name = KEY_NAMES[key];
             if is_missing { format!("{name} is missing") } else { format!("{name} is not missing") }

@@ -37,70 +37,56 @@ impl Rules {
         self,
         requester: &mut Requester,
         key: KeyIndex,
-        write: Stamp,
+        write_id: Stamp,
         overwritten_writes: WriteSet,
     ) {
-        // While the requester copies the server's state (an exchange), it must ignore a pushed
-        // write that the server already had, because the server may have deleted that value. A test
-        // can inject a bug that merges all pushes. We simulate it by hiding the exchange during the
-        // call.
+        // The real rule rejects some writes while a state transfer (`exchange`) is running. A test
+        // can inject a bug into these rules that hides the transfer, so that no write is rejected.
         if self.has_injected_bug(Mutant::PushesMerged) {
             let hidden_exchange = requester.exchange.take();
-            rule::receive_push(requester, key, write, overwritten_writes);
+            rule::receive_push(requester, key, write_id, overwritten_writes);
             requester.exchange = hidden_exchange;
             return;
         }
-        rule::receive_push(requester, key, write, overwritten_writes);
+        rule::receive_push(requester, key, write_id, overwritten_writes);
     }
 
     /// Computes the reply that a replica (the server) sends to a peer that copies its state.
     #[must_use]
     pub fn reply(self, server_map: &Map, request: Request) -> Reply {
-        // A test can inject a bug with which the server sends its entries oldest first, instead of
-        // in key order. This loses entries, because each request continues after `last_key`. For
-        // example, if key b is older than key a, the server sends b, continues after b, and never
-        // sends a.
+        // A test can inject a bug into these rules: send the oldest entry next, instead of going in
+        // key order. The next request continues after that entry's key, and so skips smaller keys.
         if self.has_injected_bug(Mutant::ChunksUnordered)
-            && let Request::NextEntry { known: known_writes, last_key } = request
+            && let Request::NextEntry { known, last_key } = request
         {
-            let remaining: Vec<_> =
-                rule::entries_to_send(server_map, known_writes, last_key).collect();
+            let remaining: Vec<_> = rule::entries_to_send(server_map, known, last_key).collect();
             let oldest = remaining.iter().copied().min_by_key(|(_key, timestamp)| *timestamp);
             return Reply::NextEntry { entry: oldest, is_last: remaining.len() <= 1 };
         }
-
-        // Without the bug, the server replies correctly.
         rule::reply(server_map, request)
     }
 
     /// Handles one answer from the peer whose state the requester is copying.
     pub fn receive_answer(self, requester: &mut Requester, answer: &Answer) {
-        // The requester is copying the server's state. Each answer carries the server's status:
-        // which writes it has received, and how often it has lost its data. The requester stores
-        // the first status, and compares later ones with it. A test can inject a bug that hides a
-        // difference.
+        // This wraps the real `rule::receive_answer`, which compares the server's current status
+        // with its initial one. A test can inject a bug (`self.mutant`) that hides a difference.
         let mut answer = *answer;
         if let Some(exchange) = &mut requester.exchange
             && let Some(initial_status) = &mut exchange.initial_server_status
         {
             let current_status = &mut answer.server_status;
             match self.mutant {
-                // Overwrite the stored first status, as if the server had had all its current
-                // writes from the start. The requester then counts them as received, even if it
-                // never got them.
+                // Hide that the server has received more writes.
                 Some(Mutant::LaterWritesCountAsReceived) => {
                     initial_status.set_received_writes(current_status.received_writes());
                 }
-                // The server's incarnation number grows whenever it loses its data. Hide such a
-                // loss by resetting the number in our copy of the answer.
+                // Hide that the server has lost its data, which gives it a new incarnation number.
                 Some(Mutant::OtherIncarnationsAccepted) => {
                     current_status.incarnation = initial_status.incarnation;
                 }
                 _ => {}
             }
         }
-
-        // Now let the correct rule handle the answer.
         rule::receive_answer(self, requester, &answer);
     }
 
@@ -126,13 +112,10 @@ impl Rules {
         key: KeyIndex,
         is_missing_on_server: bool,
     ) {
-        // The requester is copying the server's state. If the server has deleted the key, the
-        // requester must remove its own write to that key once the copy is complete. The correct
-        // rule marks the write for that removal.
+        // Run the real rule first. The rest of this wrapper adds bugs that a test can inject.
         rule::mark_if_deleted(requester, exchange, key, is_missing_on_server);
 
-        // A key can also be missing because the server has never received the requester's write.
-        // Such a write is called uncovered. A test can inject a bug that marks it for removal too.
+        // Bug: mark a missing key for removal even if the server never received our write to it.
         let marks_every_missing_key = self.has_injected_bug(Mutant::UncoveredDropped);
         if marks_every_missing_key
             && is_missing_on_server
@@ -141,8 +124,8 @@ impl Rules {
             exchange.mark_for_removal(key, write);
         }
 
-        // Another injected bug removes a marked write right away, before the copy is complete.
-        let is_marked = exchange.write_marked_for_removal(key).is_some();
+        // Bug: remove a marked key right away, instead of after the state transfer.
+        let is_marked = exchange.deleted_on_server[key].is_some();
         if is_marked && self.has_injected_bug(Mutant::DroppedBeforeEnd) {
             requester.map.remove_entry(key);
         }
@@ -156,9 +139,7 @@ impl Rules {
         server_at_start: &ServerStatus,
         current_server_status: &ServerStatus,
     ) -> bool {
-        // The correct rule makes a replica fetch the writes that reach the server while the replica
-        // copies the server's state. To verify that the model checker notices mistakes, a test can
-        // inject a deliberate bug (a mutant) that never fetches them.
+        // This wraps the real rule, so that a test can inject a bug: never fetch new writes.
         if self.has_injected_bug(Mutant::NewWritesNotRequested) {
             return false;
         }
@@ -174,19 +155,15 @@ impl Rules {
         server_at_start: &ServerStatus,
         current_server_status: &ServerStatus,
     ) -> bool {
-        // The requester is copying the server's state. It must restart the copy if the server has
-        // dropped a tombstone during the copy, and the requester may have missed that delete. To
-        // test the model checker, we can inject a deliberate bug (a mutant) into this rule.
+        // The real rule restarts a state transfer if it may have missed a delete. This wrapper lets
+        // a test replace that rule with a deliberate bug (`self.mutant`).
         match self.mutant {
-            // This bug never restarts, so the requester can keep a deleted value.
+            // Bug: never restart.
             Some(Mutant::NeverRestarted) => false,
-            // This bug ignores `server_at_start`, and so also restarts for a tombstone that was
-            // dropped before the copy began. Every new attempt sees that drop again, so the copy
-            // never ends.
+            // Bug: also restart for deletes from before the transfer, so that it never ends.
             Some(Mutant::RestartedForEarlierDrops) => {
                 requester.map.may_have_missed_delete(current_server_status)
             }
-            // Without either bug, apply the correct rule.
             _ => rule::must_restart(requester, server_at_start, current_server_status),
         }
     }

@@ -57,17 +57,17 @@ impl Bounds {
         self.equal_stamps != 0
     }
 
-    /// Looks up one of these limits by its command-line name, such as `puts` in `--bounds puts=2`.
-    /// Returns None for an unknown name.
+    /// Looks up a limit by its command-line name. Returns None for an unknown name.
     fn field_by_option_name(&mut self, name: &str) -> Option<&mut u8> {
+        // The user sets these limits on the command line, as in `--bounds puts=2,leases=1`.
         Some(match name {
             "replicas" => &mut self.replicas,
             "keys" => &mut self.keys,
             "puts" => &mut self.puts,
-            EXPIRING_PUTS_OPTION => &mut self.expiring_puts,
+            "leases" => &mut self.expiring_puts,
             "deletes" => &mut self.deletes,
-            SNAPSHOT_RESTARTS_OPTION => &mut self.snapshot_restarts,
-            EQUAL_STAMPS_OPTION => &mut self.equal_stamps,
+            "snapshots" => &mut self.snapshot_restarts,
+            "faults" => &mut self.equal_stamps, // If 1, a faulty node uses a timestamp twice.
             _ => return None,
         })
     }
@@ -80,14 +80,14 @@ impl Bounds {
         // The command line gives every option as a number, so an on/off switch is 0 or 1.
         let is_valid_switch = |value: u8| value == 0 || value == 1;
         if !is_valid_switch(self.snapshot_restarts) {
-            return Err(format!("{SNAPSHOT_RESTARTS_OPTION} must be 0 or 1"));
+            return Err("snapshots must be 0 or 1".to_owned());
         }
         // A correct node never uses a timestamp twice. The switch `equal_stamps` simulates a faulty
         // node, which gives the same timestamp to the last two writes.
         if !is_valid_switch(self.equal_stamps) {
-            return Err(format!(
-                "{EQUAL_STAMPS_OPTION} must be 0, or 1 for a faulty node that reuses a timestamp"
-            ));
+            return Err(
+                "faults must be 0, or 1 for a faulty node that reuses a timestamp".to_owned()
+            );
         }
 
         if self.writes() > WRITES_MAX {
@@ -115,10 +115,5 @@ impl FromStr for Bounds {
 
 /// Maximum number of writes in the model.
 pub const WRITES_MAX: u8 = 5;
-
-// Names in the option `--bounds` that differ from the names of their fields.
-const EXPIRING_PUTS_OPTION: &str = "leases";
-const SNAPSHOT_RESTARTS_OPTION: &str = "snapshots";
-const EQUAL_STAMPS_OPTION: &str = "faults";
 
 const OPTION_NAMES: &str = "replicas, keys, puts, leases, deletes, snapshots or faults";

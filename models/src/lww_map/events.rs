@@ -98,9 +98,7 @@ pub fn state_after_event(state: &State, map_impl: MapImplementation, event: Even
     let mut next = state.clone();
     let replica = &state.replicas[event.replica];
 
-    // We apply the event to a copy of the replica's map. Every operation on the map goes through
-    // `map_impl`, a thin wrapper into which a test can inject a deliberate bug. We also track which
-    // writes the replica has received, so that the invariants know what the map should contain.
+    // Apply the event to a copy of the replica's map, using the implementation under test.
     let mut map = replica.map().clone();
     let mut received = replica.received_writes();
     match event.kind {
@@ -114,6 +112,7 @@ pub fn state_after_event(state: &State, map_impl: MapImplementation, event: Even
             map_impl.merge_map(&mut map, other_replica.map());
             received = received.union(other_replica.received_writes());
         }
+        // The replica's clock is part of its map.
         EventKind::AdvanceClock { now } => map_impl.advance(&mut map, now),
         // Taking a snapshot leaves the replica unchanged.
         EventKind::TakeSnapshot => {
@@ -123,7 +122,11 @@ pub fn state_after_event(state: &State, map_impl: MapImplementation, event: Even
         // Both kinds of restart replace the replica's data, but its clock keeps its time.
         EventKind::RestartFromSnapshot => {
             let snapshot = state.snapshot.as_ref().expect("a snapshot was taken");
-            map = state.restore(map_impl, snapshot, replica.now());
+            map = map_impl.restore(
+                &snapshot.entries,
+                &state.write_ids(snapshot.received),
+                replica.now(),
+            );
             received = snapshot.received;
         }
         EventKind::RestartEmpty => {

@@ -63,23 +63,19 @@ impl History {
     /// number of puts and deletes.
     #[must_use]
     pub fn all(bounds: &Bounds) -> Vec<History> {
-        // A history is a sequence of client writes, from the oldest to the newest. `bounds` gives
-        // the exact number of puts and deletes. We generate all sequences, and keep those that
-        // match.
+        // A history is a sequence of client writes, oldest first. Generate all sequences, and keep
+        // those with the requested numbers of puts and deletes.
         let mut sequences = all_write_sequences(*bounds);
         sequences.retain(|sequence| has_specified_puts_and_deletes(sequence, *bounds));
 
         // The keys are interchangeable, so keep only the sequences that start with the first key.
         sequences.retain(|sequence| sequence.first().is_none_or(|write| write.key == 0));
 
-        // The bounds can also give the final two writes equal timestamps. A tie-break then decides
-        // which of the two is newer. We list writes from the oldest to the newest, so we keep only
-        // the sequences in which the final write wins the tie-break.
+        // A test can give the last two writes the same timestamp. The last one must still win.
         if bounds.has_equal_stamps() {
             sequences.retain(|sequence| tie_break_favors_final_write(sequence));
         }
 
-        // Give the writes their timestamps and values.
         sequences.iter().map(|sequence| History::from_sequence(sequence, *bounds)).collect()
     }
 
@@ -201,15 +197,15 @@ fn tie_break_favors_final_write(sequence: &[PlannedWrite]) -> bool {
 }
 
 /// Builds the map entry for a write. Its timestamp and author come from row `stamp_index` of the
-/// fixed table [`STAMPS`].
+/// fixed table [`STAMP_PARTS`].
 fn build_entry(stamp_index: usize, key_index: usize, kind: WriteKind) -> Entry {
-    // The model's writes take their timestamps and sequence numbers from a fixed table.
-    let stamp = STAMPS[stamp_index].to_stamp();
-    let sequence_number = STAMPS[stamp_index].sequence_number;
+    // Test writes take their timestamps and sequence numbers from a fixed table.
+    let stamp_parts = STAMP_PARTS[stamp_index];
+    let stamp = stamp_parts.to_stamp();
+    let sequence_number = stamp_parts.sequence_number;
     let key = &KEYS[key_index];
 
-    // The content of a value doesn't matter. We use the index, so that puts with different
-    // timestamps also have different values.
+    // Use `stamp_index` as the value, so that puts with different timestamps differ in value.
     let value = Encoded::new(&Value::from(stamp_index as i64)).expect("a number is a valid value");
     let deadline = (kind == WriteKind::ExpiringPut).then_some(DEADLINE);
     match kind {
@@ -248,7 +244,7 @@ impl StampParts {
 ///
 /// The middle three rows have the same time and differ in their author, which tests how the map
 /// breaks ties.
-const STAMPS: [StampParts; WRITES_MAX as usize] = [
+const STAMP_PARTS: [StampParts; WRITES_MAX as usize] = [
     StampParts { logical_time: 0, member: 2, incarnation: 1, sequence_number: 1 },
     StampParts { logical_time: 1, member: 1, incarnation: 1, sequence_number: 1 },
     StampParts { logical_time: 1, member: 1, incarnation: 2, sequence_number: 1 },

@@ -54,16 +54,16 @@ impl MapImplementation {
         let stored_time = map.entry(&key).map(|stored| stored.stamp().time);
         let is_tie = stored_time == Some(incoming.stamp().time);
 
-        // To test the model checker, we merge with a deliberate bug (a mutant).
+        // `self` wraps the real map operations, and adds a deliberate bug (a mutant) for testing.
         match mutant {
             // Remove the stored entry first, so that the incoming write wins even if it is older.
             Mutant::LastArrivalWins if stored_time.is_some() => {
-                self.remove_without_tombstone(map, &key);
+                self.erase_entry(map, &key);
                 map.merge(incoming);
             }
             // Remove the stored entry first, so that the incoming write wins every tie.
             Mutant::TiesByArrival if is_tie => {
-                self.remove_without_tombstone(map, &key);
+                self.erase_entry(map, &key);
                 map.merge(incoming);
             }
             // Lose the deadline, so that the value never expires.
@@ -75,12 +75,12 @@ impl MapImplementation {
             // Merge correctly, but keep no tombstone for a delete, so an older value can return.
             Mutant::DeletesNotStored => {
                 map.merge(incoming);
-                self.forget_deleted_entry(map);
+                self.remove_first_tombstone(map);
             }
             // Merge correctly, but keep no tombstone for an expired value.
             Mutant::ExpiredValuesForgotten => {
                 map.merge(incoming);
-                self.forget_expired_entry(map);
+                self.remove_first_expired_entry(map);
             }
             // In all other cases, the bug does not affect this merge.
             _ => {
@@ -115,8 +115,8 @@ impl MapImplementation {
 
         // A test can inject a bug (a mutant) that keeps no tombstone, so an older value can return.
         match self.mutant {
-            Some(Mutant::DeletesNotStored) => self.forget_deleted_entry(map),
-            Some(Mutant::ExpiredValuesForgotten) => self.forget_expired_entry(map),
+            Some(Mutant::DeletesNotStored) => self.remove_first_tombstone(map),
+            Some(Mutant::ExpiredValuesForgotten) => self.remove_first_expired_entry(map),
             _ => {}
         }
     }
@@ -124,12 +124,12 @@ impl MapImplementation {
     /// Encodes the entries of a map for a snapshot.
     #[must_use]
     pub fn save(self, map: &LwwMap) -> Bytes {
-        // To verify that the model checker notices mistakes, a test can inject a bug that leaves
-        // the deletes out of the snapshot. We remove them from a copy, so that `map` stays intact.
+        // `self` wraps the real map operations, so that a test can inject a bug. This bug leaves
+        // the tombstones out of the snapshot.
         let mut saved_map = map.clone();
         if self.has_injected_bug(Mutant::DeletesNotSaved) {
-            for entry in map.iter().filter(|entry| entry.is_delete()) {
-                self.remove_without_tombstone(&mut saved_map, &entry.key());
+            for tombstone in map.iter().filter(|entry| entry.is_delete()) {
+                self.erase_entry(&mut saved_map, &tombstone.key());
             }
         }
 
@@ -165,30 +165,25 @@ impl MapImplementation {
         have_same_entries(left, right)
     }
 
-    /// Simulates a bug that loses tombstones, by removing the first tombstone from the map.
-    ///
-    /// One removal is enough, because the test for this bug uses a single key.
-    fn forget_deleted_entry(self, map: &mut LwwMap) {
+    /// Simulates a bug that loses tombstones. Its test has one key, so one removal suffices.
+    fn remove_first_tombstone(self, map: &mut LwwMap) {
         let deleted_key = map.iter().find(|entry| entry.is_delete()).map(Entry::key);
         if let Some(key) = deleted_key {
-            self.remove_without_tombstone(map, &key);
+            self.erase_entry(map, &key);
         }
     }
 
-    /// Simulates a bug that forgets expired values, by removing the first expired entry from the
-    /// map.
-    ///
-    /// One removal is enough, because the test for this bug uses a single key.
-    fn forget_expired_entry(self, map: &mut LwwMap) {
+    /// Simulates a bug that forgets expired values. Its test has one key, so one removal suffices.
+    fn remove_first_expired_entry(self, map: &mut LwwMap) {
         let is_expired = |entry: &&Entry| map.key_state(entry) == Some(KeyState::Expired);
         let expired_key = map.iter().find(is_expired).map(Entry::key);
         if let Some(key) = expired_key {
-            self.remove_without_tombstone(map, &key);
+            self.erase_entry(map, &key);
         }
     }
 
     /// Removes a key without leaving a tombstone. Tests use this to simulate bugs in the map.
-    fn remove_without_tombstone(self, map: &mut LwwMap, key: &QualifiedKey) {
+    fn erase_entry(self, map: &mut LwwMap, key: &QualifiedKey) {
         // The map has no such method, so rebuild the map from all other entries.
         let mut rebuilt = self.new_map(map.expiry_clock());
         for entry in map.iter().filter(|entry| entry.key_str() != key.as_str()) {

@@ -63,9 +63,7 @@ pub fn properties(bounds: &Bounds) -> Vec<Property<LwwMapModel>> {
 }
 
 fn invariants() -> Vec<Property<LwwMapModel>> {
-    // These invariants must hold in every state. The checker should report only the first
-    // violation, which has the shortest counterexample. In a search, `hide_later_violations`
-    // therefore returns true for every later violation.
+    // These invariants must hold in every state. We report only the first violation.
     vec![
         Property::always(NO_STALE_VALUE_IS_VISIBLE, |model: &LwwMapModel, state| {
             let holds = for_all_replicas_and_keys(state, no_stale_value_is_visible);
@@ -96,8 +94,7 @@ fn invariants() -> Vec<Property<LwwMapModel>> {
 /// They show that the model checker really reaches the difficult cases, such as an outdated
 /// snapshot.
 fn reachability_checks(bounds: Bounds) -> Vec<Property<LwwMapModel>> {
-    // A model that avoids the difficult cases would pass without proving anything. So we list
-    // conditions that must hold in at least one state, which is what `Property::sometimes` demands.
+    // Each of these difficult cases must occur in at least one state, or the model proves little.
     let mut checks = Vec::new();
     let mut must_reach = |name, condition: fn(&LwwMapModel, &State) -> bool| {
         checks.push(Property::sometimes(name, condition));
@@ -108,16 +105,14 @@ fn reachability_checks(bounds: Bounds) -> Vec<Property<LwwMapModel>> {
         stores_different_writes_with_same_time(state)
     });
     if bounds.expiring_puts > 0 {
-        // A replica hides a value when it expires, and frees its memory some time later. Clocks
-        // differ, so one replica can take either step before another replica does.
+        // Clocks differ, so replicas expire a value, and later free it, at different moments.
         must_reach(EXPIRED_ON_ONE_REPLICA, |_, state| is_expired_on_only_one_replica(state));
         must_reach(FREED_ON_ONE_REPLICA, |_, state| is_freed_on_only_one_replica(state));
     }
     if bounds.allows_snapshots() {
         must_reach(OUTDATED_SNAPSHOT, |_, state| is_snapshot_outdated(state));
     }
-    // A stamp is a write's time plus its author, and is normally unique. But a test can give two
-    // writes the same stamp, as a faulty author might. Some replica must then merge both writes.
+    // A test can simulate a faulty node that gives two writes the same timestamp.
     if bounds.has_equal_stamps() {
         must_reach(EQUAL_STAMPS_MERGED, |_, state| has_merged_equal_stamps(state));
     }
@@ -178,16 +173,13 @@ fn same_writes_give_same_map(map_impl: MapImplementation, state: &State) -> bool
 
 /// Returns true if merging is commutative, associative and idempotent for the maps in this state.
 fn merge_laws_hold(map_impl: MapImplementation, state: &State) -> bool {
-    // Replicas are interchangeable: if the model checker visits a state with the replicas [A, B],
-    // it also visits one with [B, A]. Both states contain the same maps, so one check is enough. To
-    // save time, we check only the state whose replicas are sorted, and return true for the other.
+    // The model checker also visits this state with the same replicas in every other order. To
+    // save time, we check just the sorted order, and let the other orders pass.
     let are_replicas_sorted = state.replicas.is_sorted_by_key(|replica| replica.received_writes());
     if !are_replicas_sorted {
         return true;
     }
 
-    // Test the merge on all maps in this state: one for each replica, and one for the snapshot, if
-    // any.
     let all_maps = replica_and_snapshot_maps(map_impl, state);
     let maps: Vec<_> = all_maps.into_iter().map(|(map, _received_writes)| map).collect();
     is_merge_idempotent_commutative_and_associative(map_impl, &maps)
@@ -233,19 +225,17 @@ fn merged_map(map_impl: MapImplementation, left: &LwwMap, right: &LwwMap) -> Lww
 /// Returns the map of each replica, plus the map in the snapshot if there is one. Each map is
 /// paired with the writes that went into it.
 fn replica_and_snapshot_maps(map_impl: MapImplementation, state: &State) -> Vec<(LwwMap, Writes)> {
-    // Collect the map of each replica, together with the writes that went into it.
     let mut maps = Vec::new();
     for replica in &state.replicas {
         maps.push((replica.map().clone(), replica.received_writes()));
     }
 
-    // A snapshot holds a map too, but only in encoded form, so we restore it with the
-    // implementation under test (`map_impl`). Restoring needs the current time, to decide which
-    // values have expired. Any replica's clock will do, so we use the first one.
+    // Decode the snapshot's map, as if the first replica were restarting from it.
     if let Some(snapshot) = &state.snapshot {
         let now = state.replicas[0].now();
         let restored_map = state.restore(map_impl, snapshot, now);
-        maps.push((restored_map, snapshot.received));
+        let received_writes = snapshot.received;
+        maps.push((restored_map, received_writes));
     }
     maps
 }

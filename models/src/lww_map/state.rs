@@ -62,8 +62,7 @@ struct Fingerprint {
     encoded_entries: Bytes,
     /// Hash over all entries of the map, taken from the root of its hash trie.
     root_hash: u128,
-    /// Combined hash of all values in the map that never expire.
-    permanent_values_hash: u128,
+    non_expiring_values_hash: u128,
     tombstone_count: usize,
     /// For each of the model's two keys, true if the map has the key's value in memory.
     has_value_in_memory: [bool; 2],
@@ -128,21 +127,15 @@ impl Replica {
 
 impl Fingerprint {
     fn from_map(map: &LwwMap) -> Fingerprint {
-        // The model checker compares maps by their fingerprints, to recognize states that it has
-        // already visited. A fingerprint must therefore hold everything in which two maps can
-        // differ. This includes the map's clock for expiring values, and its hashes over the
-        // entries.
-        //
-        // A map frees an expired value only after a while, so we also note for each key whether its
-        // value is still in memory.
+        // The model checker recognizes visited states by fingerprint, so we record everything
+        // in which two maps can differ. Even an expired value counts while it is still in memory.
         let is_value_in_memory = |key| map.entry(key).is_some_and(has_value);
-        let [key_a, key_b] = &*KEYS; // The model uses only these two keys.
         Fingerprint {
             encoded_entries: map.dump(),
             root_hash: map.trie().root(),
-            permanent_values_hash: map.permanent_values_hash(),
+            non_expiring_values_hash: map.permanent_values_hash(),
             tombstone_count: map.tombstones_len(),
-            has_value_in_memory: [is_value_in_memory(key_a), is_value_in_memory(key_b)],
+            has_value_in_memory: KEYS.each_ref().map(is_value_in_memory),
             now: map.expiry_clock(),
         }
     }

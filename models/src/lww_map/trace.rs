@@ -45,12 +45,8 @@ pub fn describe_counterexample(
 
 /// Formats the first line of a printed counterexample, which lists the writes to each key.
 fn describe_initial_state(states: &[State]) -> String {
-    // This is the first line of a printed counterexample. The later lines refer to writes by short
-    // names, such as "X1" for a put, and don't show their keys. So we add a legend here for the
-    // model's two keys, a and b: "later writes to a: {X1}, to b: {X2}".
+    // List the writes to the keys `a` and `b`, leaving out those that no replica ever receives.
     let history = &states[0].history;
-
-    // Leave out the writes that never reach a replica in this counterexample.
     let received_writes = writes_received_by_any_replica(states);
     let writes_to_a = format_writes(history, history.writes_to_key(KEY_A, received_writes));
     let writes_to_b = format_writes(history, history.writes_to_key(KEY_B, received_writes));
