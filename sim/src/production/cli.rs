@@ -118,7 +118,7 @@ struct Args {
 /// Statistics of all runs.
 #[derive(Debug, Default)]
 struct Totals {
-    seeds: u64,
+    runs: u64,
     /// Number of simulation runs that violated an invariant.
     failed: u64,
     /// Number of weak simulation runs. A run is weak if it passes but proves little, for example
@@ -163,7 +163,7 @@ pub fn main(arguments: impl Iterator<Item = String>) -> ExitCode {
         let start = Instant::now();
         let totals = run_seeds(&args);
         print_summary(&totals, start.elapsed());
-        totals.failed == 0 && coverage_gaps(&totals).is_empty()
+        totals.failed == 0 && test_coverage_warnings(&totals).is_empty()
     };
     if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -273,26 +273,26 @@ const fn deliberate_bugs() -> Vec<&'static str> {
 
 /// Runs the simulation twice with the same seed, and checks that both runs have the same events.
 fn run_and_check_determinism(args: &Args, seed: u64) -> Report {
-    // We skip the second run if the first has already failed, if the user has asked for a single
-    // run (`--once`), or if the user only wants to read the events (`--trace`).
     let first = run_once(args, seed, args.trace_filter());
-    if first.result.is_err() || args.once || args.trace {
+    let should_skip_second_run = first.result.is_err() || args.once || args.trace;
+    if should_skip_second_run {
         return first;
     }
 
-    // A failure can be reproduced only if the seed determines every event. So run the seed again,
-    // with no trace filter (so it prints nothing), and compare the hashes of the two runs' events.
+    // Run the same seed again, without printing its events. The events must have the same hash.
     let second = run_once(args, seed, None);
     if first.hash == second.hash && second.result.is_ok() {
         return first;
     }
 
-    // The runs differ, which violates the invariant that runs are repeatable. We don't know at
-    // which event they differ, so the report shows only the two hashes.
+    // The runs differ, which breaks the invariant that runs are repeatable.
     let details = format!("hash {:016x}, and {:016x}", first.hash, second.hash);
-    let violation = REPEATABLE.broken(details);
     let failure_without_events = Failure::default();
-    Report { result: Err(violation), failure: Some(failure_without_events), ..first }
+    Report {
+        result: Err(REPEATABLE.broken(details)),
+        failure: Some(failure_without_events),
+        ..first
+    }
 }
 
 /// Runs one simulation in a new thread, and prints the events that `trace_filter` selects.
@@ -328,11 +328,10 @@ impl Args {
 impl Totals {
     /// Adds the statistics of one seed.
     fn add(&mut self, report: &Report) {
-        self.seeds += 1;
+        self.runs += 1;
         self.failed += u64::from(report.result.is_err());
-
-        // A run is weak if it has passed but proves little, for example if no fault occurred.
-        self.weak_runs += u64::from(tests_too_little(report));
+        // A weak run has passed but proves little, for example because no fault occurred.
+        self.weak_runs += u64::from(is_weak_run(report));
 
         self.operations += report.result.as_ref().map_or(0, |summary| summary.operations);
         for (kind, count) in &report.faults {
@@ -354,7 +353,7 @@ impl Totals {
 }
 
 /// Returns true if a run succeeded, but had no faults or too few operations with a known outcome.
-fn tests_too_little(report: &Report) -> bool {
+fn is_weak_run(report: &Report) -> bool {
     let Ok(Summary { operations, definite: known_outcomes, .. }) = report.result else {
         return false;
     };
@@ -383,18 +382,17 @@ fn print_summary(totals: &Totals, wall_time: Duration) {
     println!("replicas: {}", totals.replicas);
     println!("voters made learners by leaders: {}", totals.demoted_voters);
 
-    for gap in coverage_gaps(totals) {
-        println!("{gap}");
+    for warning in test_coverage_warnings(totals) {
+        println!("{warning}");
     }
 
-    // End with one line of totals. It calls a seed "weak" if the run has passed but tested too
-    // little, for example because no fault occurred.
+    // End with the totals. A weak run has passed but proves little.
     let fault_count: u64 = totals.faults.values().sum();
     let speedup = totals.speedup();
     println!(
         "seeds={} failed={} weak={} ops={} faults={fault_count} simulated={}s wall={:.1}s \
          ratio={speedup:.0}x",
-        totals.seeds,
+        totals.runs,
         totals.failed,
         totals.weak_runs,
         totals.operations,
@@ -404,14 +402,14 @@ fn print_summary(totals: &Totals, wall_time: Duration) {
 }
 
 /// Lists what the simulation runs have failed to test, such as a fault that never occurred.
-fn coverage_gaps(totals: &Totals) -> Vec<String> {
+fn test_coverage_warnings(totals: &Totals) -> Vec<String> {
     let mut gaps = Vec::new();
-    if totals.seeds == 0 {
+    if totals.runs == 0 {
         gaps.push("no seed was run".to_owned());
     }
 
     // A few seeds may miss a rare fault by chance, so we expect all faults only after many seeds.
-    if totals.seeds >= SEEDS_TO_COVER_ALL_FAULTS {
+    if totals.runs >= SEEDS_TO_COVER_ALL_FAULTS {
         let missing_faults = FaultKind::all().filter(|kind| !totals.faults.contains_key(kind));
         let names: Vec<_> = missing_faults.map(FaultKind::as_str).collect();
         if !names.is_empty() {
@@ -423,15 +421,15 @@ fn coverage_gaps(totals: &Totals) -> Vec<String> {
     }
 
     // After many seeds, some leader should also have demoted a voter to a learner.
-    if totals.seeds >= SEEDS_TO_COVER_DEMOTION && totals.demoted_voters == 0 {
+    if totals.runs >= SEEDS_TO_COVER_DEMOTION && totals.demoted_voters == 0 {
         gaps.push("no leader has made a voter a learner".to_owned());
     }
 
     // The run of a seed is "weak" if it tests too little, for example because no fault occurred. We
     // tolerate a small percentage of weak runs.
     let weak_runs = totals.weak_runs;
-    if weak_runs * 100 > totals.seeds * WEAK_RUNS_PERCENT_MAX {
-        gaps.push(format!("too many weak seeds: {weak_runs} of {}", totals.seeds));
+    if weak_runs * 100 > totals.runs * WEAK_RUNS_PERCENT_MAX {
+        gaps.push(format!("too many weak seeds: {weak_runs} of {}", totals.runs));
     }
     gaps
 }

@@ -3,7 +3,6 @@
 //! A process ends at once, in the middle of any work. The trace shows how much of the logs on its
 //! disks has survived.
 
-use madsim::runtime::Handle;
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::storage::StorageOptions;
 
@@ -38,7 +37,7 @@ impl SharedState {
             let state = self.lock();
             let options = state.plan.storage_options();
             let host = state.host(host_index);
-            Handle::current().kill(host.process);
+            host.abort_tasks();
 
             // Measure the logs before and after the crash, so that the trace shows the loss.
             let before = last_log_indexes(host, options);
@@ -46,17 +45,16 @@ impl SharedState {
             let after = last_log_indexes(host, options);
             describe_crash(crash_kind, &before, &after)
         };
-        self.end_process(host_index, &description);
+        self.take_node_down(host_index, &description);
     }
 
     /// Kills a simulated node's process. The machine keeps running, so its disks lose no data.
     pub fn kill_process(&self, host_index: u8) {
-        self.end_process(host_index, "is killed: its disks kept everything written");
+        self.take_node_down(host_index, "is killed: its disks kept everything written");
     }
 
-    /// Kills a simulated node's process. The node's pending requests and in-memory replica are
-    /// lost.
-    fn end_process(&self, host_index: u8, description: &str) {
+    /// Kills a node's process if it still runs, and records what the node loses with it.
+    fn take_node_down(&self, host_index: u8, description: &str) {
         {
             let mut state = self.lock();
             state.host_mut(host_index).kill_process();
@@ -73,6 +71,8 @@ impl SharedState {
 }
 
 /// Applies a simulated crash to a node's Raft disk and CRDT disk. Returns the kind of crash.
+///
+/// A disk that is broken until the next reboot always loses power. Losing it twice changes nothing.
 fn crash_disks(disks: [&HostDisk; 2], data_loss: DataLoss) -> CrashKind {
     match data_loss {
         DataLoss::AllUnsynced => {
@@ -80,15 +80,13 @@ fn crash_disks(disks: [&HostDisk; 2], data_loss: DataLoss) -> CrashKind {
             CrashKind::PowerFailure
         }
         DataLoss::Random { crash_seed } => {
-            // The seed decides whether the crash includes a power failure. In addition, a disk that
-            // is broken until the next reboot forces a power failure, so we ask both disks.
+            // Crash each disk. Depending on the seed and on its faults, a disk may lose power.
             let crash_kinds = disks.map(|disk| disk.crash_and_maybe_lose_power(crash_seed));
             if !crash_kinds.contains(&CrashKind::PowerFailure) {
                 return CrashKind::ProcessOnly;
             }
 
-            // At least one disk has lost power. The disks are in the same computer, so we cut the
-            // power of both. Cutting it a second time does not change a disk.
+            // The disks share one computer, so if one has lost power, both must lose it.
             disks.into_iter().for_each(|disk| disk.lose_power(crash_seed));
             CrashKind::PowerFailure
         }

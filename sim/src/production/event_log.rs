@@ -136,9 +136,7 @@ impl EventLog {
             event_line(event.time, *node, &readable_names.apply(text))
         };
 
-        // Keep only the events that explain the violation. For example, if the violation mentions
-        // "request 17", we keep the events of request 17. The latest events matter too, but less so
-        // for a violation that was only found at the end of the run.
+        // Keep only the relevant events, such as those of a request that the violation mentions.
         let mentioned_numbers = NumbersInViolation::in_text(&violation.details);
         Failure::with_relevant_events(
             end_time,

@@ -30,7 +30,7 @@ use super::event_log::EventKind;
 use super::observer::HostObserver;
 use super::proxy::{client_listen_address, member_listen_address, member_proxy_address};
 use super::run::MembershipRules;
-use super::state::{RunState, SharedState, create_process, now_us, spawn_in};
+use super::state::{RunState, SharedState, create_process, now_us, restart_process, spawn_in};
 use crate::invariants::{NO_UNEXPECTED_STOP, start_violation};
 use crate::names::NodeName;
 use crate::rng::Rng;
@@ -39,7 +39,7 @@ use crate::scenario::Plan;
 /// Epoch of every simulated cluster. An epoch is a number that is part of each entry's version.
 ///
 /// A real cluster picks a random epoch, so that its versions differ from those of other clusters.
-const EPOCH: u64 = 0x006d_6164_7369_6d31;
+const CLUSTER_EPOCH: u64 = 0x006d_6164_7369_6d31;
 
 /// Simulated computer, on which at most one node runs.
 pub(super) struct Host {
@@ -53,7 +53,7 @@ pub(super) struct Host {
     pub replica_disk: HostDisk,
     pub process_state: ProcessState,
     /// Handle of the running node, or None if no node runs.
-    pub handle: Option<NodeHandle>,
+    pub node_handle: Option<NodeHandle>,
     /// Newest copy of the node's state machine, from which clients read.
     pub readable_state_machine: StateMachine,
     pub is_paused: bool,
@@ -136,17 +136,15 @@ impl Host {
     ///
     /// `clock_offset_ms` is the initial error of its wall clock in milliseconds.
     pub fn new(index: u8, role: HostRole, clock_offset_ms: i64) -> Self {
-        // A host's index also serves as its id (endpoint) in the simulated network.
-        let endpoint = index;
+        let network_endpoint = index;
         Self {
             index,
-            process: create_process(&format!("n{index}"), endpoint),
+            process: create_process(&format!("n{index}"), network_endpoint),
             raft_disk: HostDisk::default(),
             replica_disk: HostDisk::default(),
             process_state: ProcessState::Down,
-            handle: None,
-            // Clients read from this copy of the node's data, which starts out empty.
-            readable_state_machine: StateMachine::new(EPOCH),
+            node_handle: None,
+            readable_state_machine: empty_state_machine(),
             is_paused: false,
             last_resumed_at_us: 0,
             has_disk_fault: false,
@@ -185,7 +183,7 @@ impl Host {
 
     /// Returns true if the node can respond: it runs and is not paused.
     pub fn can_respond(&self) -> bool {
-        self.handle.is_some() && self.is_running()
+        self.node_handle.is_some() && self.is_running()
     }
 
     /// Returns true if the process is up and not paused. Its node may still be starting.
@@ -206,12 +204,17 @@ impl Host {
         HostAndDisks { host_index: self.index, replaced_disks: self.replaced_disks }
     }
 
+    /// Aborts all tasks in the host's process.
+    pub fn abort_tasks(&self) {
+        Handle::current().kill(self.process);
+    }
+
     /// Kills the node's process, which loses its memory. The disks and the clock survive.
     pub fn kill_process(&mut self) {
-        Handle::current().kill(self.process);
+        self.abort_tasks();
         self.process_state = ProcessState::Down;
-        self.handle = None;
-        self.readable_state_machine = StateMachine::new(EPOCH);
+        self.node_handle = None;
+        self.readable_state_machine = empty_state_machine();
         self.is_paused = false;
         self.has_disk_fault = false;
         self.close_sender = None;
@@ -245,7 +248,7 @@ impl Host {
 
     /// Injects the "disk full" fault again if it should still be active. A simulated crash clears
     /// all disk faults.
-    fn keep_full_disks_full(&mut self) {
+    fn restore_disk_full_fault(&mut self) {
         if self.is_disk_full {
             self.set_disk_full(true);
         }
@@ -295,17 +298,15 @@ impl Host {
         let mut options = NodeOptions::alone(self.name(), self.clock.clone());
         options.network = Some(self.network_options(member_addresses));
 
-        // The initial nodes bootstrap the cluster together. All other nodes must join it later.
+        // The initial nodes found (bootstrap) the cluster together. All other nodes join later.
         options.bootstrap_expect = usize::try_from(plan.nodes).expect("a run has few hosts");
-        let may_bootstrap = self.role == HostRole::Bootstrapper;
-        options.may_found = may_bootstrap;
+        options.may_found = self.role == HostRole::Bootstrapper;
 
         options.raft = plan.options();
         options.crdt = replica_options(plan);
         options.storage = plan.storage_options();
 
-        // A CRDT replica takes a snapshot to keep its log short. So the plan's largest size of the
-        // log's records is the smallest size that triggers a snapshot.
+        // A CRDT replica takes a snapshot only after its log has reached this size.
         options.crdt_snapshot_bytes_min = plan.record_bytes_max;
 
         // The probe is the hook through which the simulator observes the node.
@@ -340,19 +341,23 @@ impl Host {
         Rng::for_purpose(host_seed, self.start_count)
     }
 
-    /// Creates the observer for this host's node. The observer reports state changes to the
-    /// invariant checks. It also simulates disk latency.
-    fn observer(&self, shared: SharedState, plan: &Plan, seed: u64) -> HostObserver {
+    /// Creates the observer, which checks the node's state changes and simulates its disk latency.
+    fn observer(&self, shared: SharedState, plan: &Plan, latency_seed: u64) -> HostObserver {
         HostObserver {
             shared,
             host_index: self.index,
+            // Besides observing the node, the observer delays its disk writes by a random latency.
+            write_latency_us_min: plan.disk_us_min,
+            write_latency_us_max: plan.disk_us_max,
+            latency_seed,
             disk_delay_us: Arc::clone(&self.disk_delay_us),
-            write_us_min: plan.disk_us_min,
-            write_us_max: plan.disk_us_max,
-            seed,
             batch_count: AtomicU64::new(0),
         }
     }
+}
+
+fn empty_state_machine() -> StateMachine {
+    StateMachine::new(CLUSTER_EPOCH)
 }
 
 /// Returns the options of the CRDT replicas.
@@ -372,7 +377,7 @@ fn draw_random_numbers(rng: &mut Rng) -> RandomNumbers {
         // Raft ids start at 1.
         id: RaftId(rng.next().max(1)),
         cluster: ClusterId(rng.next()),
-        epoch: EPOCH,
+        epoch: CLUSTER_EPOCH,
         seed: rng.next(),
     }
 }
@@ -393,9 +398,7 @@ impl SharedState {
             return;
         }
 
-        // A simulated crash clears all disk faults, but a real disk that was full would stay full.
-        host.keep_full_disks_full();
-
+        host.restore_disk_full_fault();
         host.process_state = ProcessState::Up;
         host.start_count += 1;
         let text = format_args!("starts (start {})", host.start_count);
@@ -405,12 +408,12 @@ impl SharedState {
         let (close_sender, close_receiver) = oneshot::channel();
         host.close_sender = Some(close_sender);
 
-        // Restart the host's simulated process. It comes back without tasks, so we then run the
-        // node in it.
+        // Restart the host's simulated process, and run the node in it.
         let process = host.process;
-        let config = state.configure_node(host_index, self.clone());
-        Handle::current().restart(process);
-        spawn_in(process, self.clone().run_node(host_index, config, close_receiver));
+        let shared_state = self.clone();
+        let config = state.configure_node(host_index, shared_state.clone());
+        restart_process(process);
+        spawn_in(process, shared_state.run_node(host_index, config, close_receiver));
     }
 
     /// Runs a node until it stops by itself, or until `close_receiver` asks it to close.
@@ -430,7 +433,7 @@ impl SharedState {
         };
 
         // Publish the node's handle, so that clients can send requests to the node.
-        self.lock().host_mut(host_index).handle = Some(node.handle().clone());
+        self.lock().host_mut(host_index).node_handle = Some(node.handle().clone());
 
         tokio::select! {
             biased;
@@ -453,27 +456,23 @@ impl SharedState {
 
 impl RunState {
     /// Returns the configuration of the node that is starting on a host.
-    fn configure_node(&mut self, host_index: u8, shared: SharedState) -> NodeConfig {
-        // A starting node needs a few random numbers, such as its node id. Each start of the node
-        // gets different numbers.
+    fn configure_node(&mut self, host_index: u8, simulation: SharedState) -> NodeConfig {
+        // Draw the random numbers that a node needs, such as the id to use if its disks are empty.
         let host = &self.hosts[usize::from(host_index)];
         let mut rng = host.rng_for_current_start(&self.plan);
         let random_numbers = draw_random_numbers(&mut rng);
 
-        // A host runs a new node each time its disks are replaced. For failure reports, remember
-        // which host and disks this node id belongs to.
+        // Remember where the id belongs, so that failure reports can name the host.
         self.node_hosts.entry(random_numbers.id).or_insert(host.host_and_disks());
 
         // The node looks for its cluster at the addresses of all expected members.
         let expected_members = self.hosts.iter().filter(|host| host.role.should_be_member());
         let addresses = expected_members.map(Host::address).collect();
 
-        // The observer reports the node's state changes to the simulator, which checks them.
-        let observer_seed = rng.next();
-        let observer = host.observer(shared, &self.plan, observer_seed);
+        let disk_latency_seed = rng.next();
+        let observer = host.observer(simulation, &self.plan, disk_latency_seed);
         let options = host.node_options(&self.plan, self.membership_rules, addresses, observer);
 
-        // The node has one disk for its Raft log, and one for its CRDT replicas.
         let disks = Disks { raft: host.raft_disk.clone(), crdt: Some(host.replica_disk.clone()) };
         NodeConfig { disks, options, random_numbers }
     }

@@ -24,11 +24,11 @@ pub(super) struct HostObserver {
     /// Extra duration of each disk write in microseconds, while a fault makes the disks slow.
     pub disk_delay_us: Arc<AtomicU64>,
     /// Shortest duration of a write on a healthy disk, in microseconds.
-    pub write_us_min: u64,
+    pub write_latency_us_min: u64,
     /// Longest duration of a write on a healthy disk, in microseconds.
-    pub write_us_max: u64,
+    pub write_latency_us_max: u64,
     /// Random seed for the simulated latency of each disk write.
-    pub seed: u64,
+    pub latency_seed: u64,
     /// Number of write batches that the node has sent to its disks.
     pub batch_count: AtomicU64,
 }
@@ -59,8 +59,8 @@ impl NodeObserver for HostObserver {
 
     fn disk_wait(&self) -> Duration {
         let batch = self.batch_count.fetch_add(1, Ordering::Relaxed);
-        let write_us =
-            Rng::for_purpose(self.seed, batch).between(self.write_us_min, self.write_us_max);
+        let write_us = Rng::for_purpose(self.latency_seed, batch)
+            .between(self.write_latency_us_min, self.write_latency_us_max);
         Duration::from_micros(write_us + self.disk_delay_us.load(Ordering::Relaxed))
     }
 }

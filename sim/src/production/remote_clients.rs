@@ -72,6 +72,7 @@ pub(super) struct RemoteClient {
     /// Holds the Raft log position of the operation that this client has completed last.
     ///
     /// The next operation overwrites the position, so [`Self::await_response`] takes it at once.
+    /// This is safe because the simulation has only one thread.
     position_recorder: Arc<PositionRecorder>,
     /// Largest number of operations that start at once.
     operations_per_burst_max: u64,
@@ -97,9 +98,8 @@ impl SharedState {
     pub fn start_remote_clients(&self, client_indexes: &[u8]) {
         let mut state = self.lock();
 
-        // Mark the clients as remote, which means that they reach the nodes over the network. In
-        // return we get their watches (subscriptions to key changes), which we must start too.
-        let watches = state.clients.make_remote(client_indexes);
+        // Mark the clients as remote. From now on, we must run their key watches ourselves.
+        let watches_to_run = state.clients.make_remote(client_indexes);
 
         for &index in client_indexes {
             // Give the client its own network endpoint, so that a fault can hit it alone.
@@ -108,8 +108,8 @@ impl SharedState {
             state.remote_clients.push((endpoint, process));
 
             // Run each of the client's watches, and the client itself, as tasks in its process.
-            let client = Arc::new(RemoteClient::new(self.clone(), &state, index, endpoint));
-            for watch in watches.iter().filter(|watch| watch.client == index) {
+            let client = Arc::new(RemoteClient::new(self.clone(), index, endpoint, &state));
+            for watch in watches_to_run.iter().filter(|watch| watch.client == index) {
                 spawn_in(process, Arc::clone(&client).run_watch(watch.clone()));
             }
             spawn_in(process, client.run());
@@ -118,15 +118,13 @@ impl SharedState {
 }
 
 impl RemoteClient {
-    fn new(shared: SharedState, state: &RunState, index: u8, endpoint: Endpoint) -> Self {
-        // Create the library's client. It reports the Raft log position of each operation to the
-        // recorder.
-        let options = client_options(endpoint, state.host_count());
-        let position_recorder = Arc::<PositionRecorder>::default();
+    fn new(shared: SharedState, index: u8, endpoint: Endpoint, locked_state: &RunState) -> Self {
+        // Create the real client under test. It records the Raft log position of each operation.
+        let options = client_options(endpoint, locked_state.host_count());
+        let position_recorder = Arc::new(PositionRecorder::default());
         let client = Client::with_observer(options, position_recorder.clone());
 
-        // Reads use the client directly. Writes go through a session on top of the client, so that
-        // a retried write executes only once.
+        // Writes go through a session, so that a retried write executes only once.
         let session = ClusterSession::new(ClusterAccess::Client(client.clone()));
         Self {
             shared,
@@ -134,10 +132,10 @@ impl RemoteClient {
             session,
             client,
             position_recorder,
-            operations_per_burst_max: state.plan.burst_max,
-            burst_period_ms: state.plan.burst_period_ms,
-            timeout_max_ms: state.client_timeout_ms(),
-            seed: client_seed(&state.plan, index),
+            operations_per_burst_max: locked_state.plan.burst_max,
+            burst_period_ms: locked_state.plan.burst_period_ms,
+            timeout_max_ms: locked_state.client_timeout_ms(),
+            seed: client_seed(&locked_state.plan, index),
         }
     }
 
@@ -173,16 +171,11 @@ impl RemoteClient {
         let request_id = state.next_request_id();
         let RunState { clients, plan, random_choices, event_log, .. } = state;
 
-        // The clients keep a history of their operations. Set its clock to the time of the event
-        // that we log below, so that the history and the event log agree.
-        let start_time = event_log.next_time();
-        clients.set_time(start_time);
-
-        // Generate a random operation, which also adds it to the history.
+        // Generate a random operation that starts now.
+        clients.set_time(event_log.next_time());
         let operation =
             clients.start_remote_operation(self.index, plan, random_choices, request_id);
 
-        // Add the operation to the event log.
         let description = clients.describe(request_id).unwrap_or_default();
         let text = format_args!("sends request {}: {description}", request_id.0);
         event_log.add_client_event(EventKind::Request(request_id.0), text);
@@ -192,15 +185,11 @@ impl RemoteClient {
     /// Performs a read and records its result.
     async fn read(&self, operation: &RemoteOperation) {
         let timeout = self.timeout_for(operation);
-        let read = self.send_read(operation, timeout);
-        let (result, position) = self.await_response(&describe(operation), timeout, read).await;
+        let request = self.send_read(operation, timeout);
+        let (result, position) = self.await_response(&describe(operation), timeout, request).await;
         match result {
-            Ok(result) => {
-                // The linearizability check needs the position in the Raft log at which the cluster
-                // executed the read. The client library calls this position a label.
-                let read_position = position.map(|OperationPosition { label, .. }| label);
-                self.finish_with_read_position(operation, result, read_position);
-            }
+            // The linearizability check needs the Raft log position at which the read was executed.
+            Ok(result) => self.finish_with_read_position(operation, result, log_position(position)),
             Err(error) => self.handle_failure(operation, &error),
         }
     }
@@ -215,9 +204,7 @@ impl RemoteClient {
     ) -> (Result<T, Error>, Option<OperationPosition>) {
         let result = self.await_and_check_timing(description, timeout, call).await;
 
-        // The client library doesn't return the call's position in the Raft log, but leaves it in
-        // `position_recorder`. No concurrent call can overwrite the position before we take it: the
-        // simulation has one thread, and we don't await in between.
+        // The call has recorded its Raft log position. Take it before another call overwrites it.
         let position = self.position_recorder.take();
         (result, position)
     }
@@ -279,6 +266,8 @@ impl RemoteClient {
     }
 
     /// Retries a write until the client learns whether the write took effect.
+    ///
+    /// The cluster executes a write at most once, and responds to a retry with the original result.
     async fn resolve_unknown_outcome(&self, mut operation: RemoteOperation, write_id: &str) {
         // Give each operation its own sequence of random backoffs.
         let salt = u64::from(operation.history_index());
@@ -288,19 +277,18 @@ impl RemoteClient {
         loop {
             sleep(self.draw_retry_backoff(&mut rng)).await;
 
-            // To learn the outcome, we send the write again. This is safe, because the cluster
-            // executes a write at most once, and responds to a retry with the original result.
+            // Ask the cluster what became of the write. A successful response holds its result.
             let request = self.session.resolve(write_id, timeout);
-            let (result, position) = self.await_response(&description, timeout, request).await;
+            let (result, log_position) = self.await_response(&description, timeout, request).await;
             match result {
                 Ok((_command, response)) => {
-                    return self.handle_write_response(&mut operation, &response, position);
+                    return self.handle_write_response(&mut operation, &response, log_position);
                 }
                 // The session no longer knows the write, so the outcome stays unknown for ever.
                 Err(error) if has_reason(&error, "forgotten") => {
                     return self.finish(&operation, CallResult::Unknown);
                 }
-                // After a temporary error, such as a timeout, we try again.
+                // A temporary error must leave the outcome unknown. Check that, and then ask again.
                 Err(error) if is_temporary(&error) => {
                     self.check_outcome_stays_unknown(&operation, write_id, &error);
                 }
@@ -353,20 +341,18 @@ impl RemoteClient {
         response: &CommandResult,
         position: Option<OperationPosition>,
     ) {
-        // Convert the response to the form in which we record results. The conversion fails if the
-        // response does not fit the request.
-        let Some(result) = answers::from_reply(&operation.request, response) else {
+        // The response must fit the request.
+        let Some(call_result) = answers::from_reply(&operation.request, response) else {
             return self.record_invalid_response(operation, &format!("{response:?}"));
         };
 
-        // The client must have learned two things about an executed write: its position in the Raft
-        // log, and its stamp. The stamp identifies the write by session and sequence number.
-        let Some(OperationPosition { label: log_position, stamp: Some(stamp) }) = position else {
+        // The client must know the write's Raft log position and its stamp (a unique id).
+        let stamp = position.and_then(|position| position.stamp);
+        let (Some(log_position), Some(stamp)) = (log_position(position), stamp) else {
             return self.record_invalid_response(operation, &format!("{response:?}"));
         };
 
-        // Record the stamp, so that we can find the write among the commands that the nodes have
-        // applied. Then check that the nodes really applied it at the reported position.
+        // Check that the nodes really applied the write with this stamp at that position.
         {
             let mut state = self.shared.lock();
             state.clients.record_remote_stamp(operation, stamp);
@@ -374,7 +360,7 @@ impl RemoteClient {
                 state.record_violation(violation);
             }
         }
-        self.finish(operation, result);
+        self.finish(operation, call_result);
     }
 
     /// Records that the client does not know yet whether the cluster has executed a write.
@@ -385,18 +371,14 @@ impl RemoteClient {
             format_args!("the outcome of request {request} is unknown to client {}", self.index);
         state.event_log.add_client_event(EventKind::Request(request), text);
 
-        // The nodes may still apply the write. To recognize the write then, we need its stamp (the
-        // client's session and a sequence number). The write id is that stamp as text.
-        let Some(stamp) = parse_write_id(write_id) else {
+        // The nodes may still apply the write. Keep its id, so that we can recognize it then.
+        let Some(parsed_id) = parse_write_id(write_id) else {
             state.record_violation(malformed_write_id(request, write_id));
             return;
         };
-
-        // The clients keep a history of their operations. Add the stamp to the write's entry, and
-        // record that the write has ended just now with an unknown outcome.
-        state.set_history_time_to_now();
-        state.clients.record_remote_stamp(operation, stamp);
-        state.clients.record_unknown_outcome(operation);
+        let clients = state.clients_at_current_time();
+        clients.record_remote_stamp(operation, parsed_id);
+        clients.record_unknown_outcome(operation);
     }
 
     /// Records a failed operation, and checks that the error is temporary and rules out any effect.
@@ -441,8 +423,7 @@ impl RemoteClient {
         // when the operation has ended, which is now. For a successful read, it also needs the read
         // position: the last entry of the Raft log that the read has seen.
         let mut state = self.shared.lock();
-        state.set_history_time_to_now();
-        state.clients.finish_remote_operation(operation, result, read_position);
+        state.clients_at_current_time().finish_remote_operation(operation, result, read_position);
     }
 
     fn log_result(&self, operation: &RemoteOperation, result: &CallResult) {
@@ -494,6 +475,10 @@ fn client_seed(plan: &Plan, client_index: u8) -> u64 {
 /// Returns a random pause between two bursts of operations: 50 % to 150 % of `average_ms`.
 pub(super) fn draw_burst_pause(rng: &mut Rng, average_ms: u64) -> Duration {
     Duration::from_millis(rng.between(average_ms / 2, average_ms * 3 / 2))
+}
+
+fn log_position(position: Option<OperationPosition>) -> Option<LogPosition> {
+    position.map(|position| position.label)
 }
 
 fn describe(operation: &RemoteOperation) -> String {

@@ -78,7 +78,7 @@ impl ReplicaCall {
     /// Sends this client request directly to the node on the given host, without using the network.
     async fn execute_on_host(self, host_index: u8) -> CallStatus {
         let process = self.shared.lock().host(host_index).process;
-        let node = self.shared.lock().host(host_index).handle.clone();
+        let node = self.shared.lock().host(host_index).node_handle.clone();
         let Some(node) = node else {
             // No node runs on the host, which refuses the connection.
             sleep(REFUSAL_DELAY).await;
@@ -124,8 +124,8 @@ impl ReplicaCall {
 
         let request = replicas.put(key.clone(), value.clone(), ttl, self.timeout);
         match self.await_and_check_timing(request).await {
-            Ok(response) => self.handle_successful_write(key, Some(value), response),
-            Err(error) => self.handle_write_error(key, Some(value), &error),
+            Ok(response) => self.check_successful_write(key, Some(value), response),
+            Err(error) => self.check_write_error(key, Some(value), &error),
         }
     }
 
@@ -133,22 +133,20 @@ impl ReplicaCall {
         let no_value = None;
         let request = replicas.delete(key.clone(), self.timeout);
         match self.await_and_check_timing(request).await {
-            Ok(response) => self.handle_successful_write(key, no_value, response),
-            Err(error) => self.handle_write_error(key, no_value, &error),
+            Ok(response) => self.check_successful_write(key, no_value, response),
+            Err(error) => self.check_write_error(key, no_value, &error),
         }
     }
 
     async fn get(&self, replicas: &Replicas, key: &QualifiedKey) -> CallStatus {
-        // As a test client, we read the key only to check the response and its timing.
         let request = replicas.get(key.clone(), self.timeout);
         let value = match self.await_and_check_timing(request).await {
             Ok(value) => value,
-            Err(error) => return self.handle_error(&error),
+            Err(error) => return self.check_error(&error),
         };
 
-        // While we keep using one replica (a session), our reads must never go back in time. We
-        // skip this check if the simulator can't identify the replica, and so has no session.
-        if let Some(session) = self.current_session() {
+        // Check that the value is no older than what this client has seen on the same replica.
+        if let Some(session) = self.session_if_replica_is_known() {
             self.shared.lock().check_read_response(session, key, value.as_ref());
         }
         CallStatus::Succeeded
@@ -156,20 +154,18 @@ impl ReplicaCall {
 
     /// Lists all keys, page by page, and checks each page.
     async fn list(&self, replicas: &Replicas) -> CallStatus {
-        // As a test client, we page through all keys and check each page. We don't keep the keys.
         let mut start_after = String::new();
         loop {
             let query = ListQuery::new().after(start_after.as_str()).limit(self.page_size);
             let request = replicas.page(&query, NO_KEY_FILTER, self.timeout);
             let page = match self.await_and_check_timing(request).await {
                 Ok(page) => page,
-                Err(error) => return self.handle_error(&error),
+                Err(error) => return self.check_error(&error),
             };
 
-            // While we keep using one replica (a session), our reads must never go back in time. If
-            // the simulator can't identify the replica, we can't check that. No request has failed,
-            // so we then end the call as a success.
-            let Some(session) = self.current_session() else {
+            // We list the keys only to check them, which requires knowing the replica that
+            // responded. If we don't know it, we stop early.
+            let Some(session) = self.session_if_replica_is_known() else {
                 return CallStatus::Succeeded;
             };
             self.check_page(session, &start_after, &page);
@@ -207,53 +203,48 @@ impl ReplicaCall {
     /// Checks that the response to a successful write matches what the replica has stored.
     ///
     /// A delete has no `value`.
-    fn handle_successful_write(
+    fn check_successful_write(
         &self,
         key: &QualifiedKey,
         value: Option<&Encoded>,
         response: ReplicaWriteResult,
     ) -> CallStatus {
-        // A session lasts as long as we keep using one replica. We skip the checks if the simulator
-        // can't identify the replica, and so has no session.
-        if let Some(session) = self.current_session() {
+        if let Some(session) = self.session_if_replica_is_known() {
             let mut state = self.shared.lock();
             state.check_write_response(session.replica_kind, key, value, response);
 
-            // Later reads in the session must return this write or a newer one.
+            // This client's later reads from the same replica must return nothing older.
             state.record_seen_write(session, key, response.stamp);
         }
-
-        // The write itself has succeeded. A failed check is reported separately, as a violation.
         CallStatus::Succeeded
     }
 
-    /// Handles a failed put or delete. The error must say whether the write may have taken effect.
-    fn handle_write_error(
+    /// Checks the error of a failed put or delete.
+    fn check_write_error(
         &self,
         key: &QualifiedKey,
         value: Option<&Encoded>,
         error: &Error,
     ) -> CallStatus {
-        // The error of a write must state whether the write may have taken effect.
+        // It is an invariant that the error states whether the write may have taken effect.
         let Some(outcome) = error.outcome() else {
             let details =
                 format!("the error of a failed write to {key:?} lacks its outcome: {error:?}");
             self.shared.lock().record_violation(VALID_RESPONSE.broken(details));
-            return self.handle_error(error);
+            return self.check_error(error);
         };
 
-        // If a put certainly had no effect, remember its value, so that we can check later that no
-        // replica has stored it. A delete has no value to look for.
+        // Remember the value of a put that had no effect, to check later that no replica has it.
         if had_no_effect(outcome)
             && let Some(value) = value
         {
             self.shared.lock().record_rejected_write(self.client, self.replica_kind, key, value);
         }
-        self.handle_error(error)
+        self.check_error(error)
     }
 
     /// Logs the error of a failed request. Fails the simulation unless the error is temporary.
-    fn handle_error(&self, error: &Error) -> CallStatus {
+    fn check_error(&self, error: &Error) -> CallStatus {
         let mut state = self.shared.lock();
         let text = format_args!("replica client {} receives: {error}", self.client);
         state.event_log.add_client_event(EventKind::Normal, text);
@@ -281,7 +272,7 @@ impl ReplicaCall {
     /// replica.
     ///
     /// Returns None if the simulator does not know which replica sent the latest response.
-    fn current_session(&self) -> Option<ReplicaSession> {
+    fn session_if_replica_is_known(&self) -> Option<ReplicaSession> {
         // A session lasts for as long as a client keeps using the same replica. So we have to
         // identify the replica that the client uses now, and return None if we can't.
         let source = match &self.route {

@@ -45,9 +45,9 @@ pub(super) struct ReplicaChecker {
     /// ones.
     write_logs: [WriteLog; 2],
     /// Index of the simulated machine of each current or former member.
-    member_hosts: BTreeMap<MemberId, u8>,
+    host_by_member: BTreeMap<MemberId, u8>,
     /// Version number (epoch) of the newest member list.
-    member_list_epoch: u64,
+    member_list_version: u64,
     /// Hosts of the current cluster members, according to the newest member list.
     current_member_hosts: BTreeSet<u8>,
     /// Timestamps of the newest writes that each client has seen in each kind of replica.
@@ -88,7 +88,7 @@ pub(super) enum ReadSource {
 /// Write that a node has rejected, with the promise to the client that it had no effect.
 struct RejectedWrite {
     client: u8,
-    /// Time of the response.
+    /// Time of the response, which is logged right after this record is made.
     time: SimTime,
     replica_kind: ReplicaKind,
     key: QualifiedKey,
@@ -160,14 +160,12 @@ impl fmt::Display for ReplicaCounts {
 
 impl ReplicaChecker {
     /// Creates a checker for the CRDT replicas of `host_count` hosts.
-    ///
-    /// `clock_bound_ms` is the largest clock skew that the replicas tolerate, in milliseconds.
-    pub fn new(host_count: usize, clock_bound_ms: u64) -> Self {
+    pub fn new(host_count: usize, max_clock_skew_ms: u64) -> Self {
         Self {
             // Volatile and durable replicas hold different data, so each kind has its own log.
-            write_logs: REPLICA_KINDS.map(|_| WriteLog::new(host_count, clock_bound_ms)),
-            member_hosts: BTreeMap::new(),
-            member_list_epoch: 0,
+            write_logs: REPLICA_KINDS.map(|_| WriteLog::new(host_count, max_clock_skew_ms)),
+            host_by_member: BTreeMap::new(),
+            member_list_version: 0,
             current_member_hosts: BTreeSet::new(),
             seen_stamps: BTreeMap::new(),
             requested_ttls: BTreeMap::new(),
@@ -183,12 +181,12 @@ impl ReplicaChecker {
 
     /// Checks at the end of a simulation that all CRDT replicas of one kind have the expected
     /// contents.
-    pub fn check_end(
+    pub fn check_converged(
         &self,
         replica_kind: ReplicaKind,
         replicas: &[(u8, &Replica)],
     ) -> Result<(), Violation> {
-        self.write_logs[replica_kind_index(replica_kind)].check_converged(replicas)
+        self.write_log(replica_kind).check_converged(replicas)
     }
 
     /// Checks at the end of a run that no rejected write has taken effect.
@@ -210,8 +208,7 @@ impl ReplicaChecker {
     /// and the result describes the match.
     fn find_among_accepted_writes(&self, rejected: &RejectedWrite) -> Option<String> {
         // No two writes have the same value, so the key and the value identify the write.
-        let write_log = &self.write_logs[replica_kind_index(rejected.replica_kind)];
-        write_log.describe_write(&rejected.key, &rejected.value)
+        self.write_log(rejected.replica_kind).describe_write(&rejected.key, &rejected.value)
     }
 
     /// Updates the statistic of how many writes the replicas have merged from their peers.
@@ -225,7 +222,7 @@ impl ReplicaChecker {
     /// Call this when the host loses its CRDT disk, which stored how far its timestamps had
     /// advanced.
     pub fn forget_last_stamps(&mut self, host_index: u8) {
-        for (member, host) in &self.member_hosts {
+        for (member, host) in &self.host_by_member {
             if *host == host_index {
                 for write_log in &mut self.write_logs {
                     write_log.forget_last_stamp(*member);
@@ -234,30 +231,27 @@ impl ReplicaChecker {
         }
     }
 
+    fn write_log(&self, replica_kind: ReplicaKind) -> &WriteLog {
+        &self.write_logs[replica_kind_index(replica_kind)]
+    }
+
     fn write_log_mut(&mut self, replica_kind: ReplicaKind) -> &mut WriteLog {
         &mut self.write_logs[replica_kind_index(replica_kind)]
     }
 
     /// Updates the current members from the member list that a node reports.
     fn update_current_members(&mut self, reporter: MemberId, list: &MemberList) {
-        // The member `reporter` has told us which member list it uses. The epoch is the version
-        // number of the list, and we ignore the list unless it is newer than ours.
-        if list.epoch <= self.member_list_epoch {
+        // A newer list takes effect once one of its own members reports it.
+        let is_newer = list.epoch > self.member_list_version;
+        if !is_newer || !list.members.contains(&reporter) {
             return;
         }
 
-        // A reporter that is not on the list has merely learned of its own removal. We wait until
-        // one of the listed members uses the list.
-        if !list.members.contains(&reporter) {
-            return;
-        }
-
-        self.member_list_epoch = list.epoch;
-        let hosts = list.members.iter().filter_map(|member| self.member_hosts.get(member));
+        self.member_list_version = list.epoch;
+        let hosts = list.members.iter().filter_map(|member| self.host_by_member.get(member));
         self.current_member_hosts = hosts.copied().collect();
 
-        // If only a removed member had a write, that write is now lost. Our logs of all writes must
-        // forget it, or we would expect the remaining replicas to have it.
+        // Writes that only a removed member had are now lost, so stop expecting them.
         for write_log in &mut self.write_logs {
             write_log.forget_lost_writes(&self.current_member_hosts);
         }
@@ -280,10 +274,11 @@ impl RunState {
         let text = format_args!("accepts the {operation} of {key:?}");
         self.event_log.add(Some(host_index), EventKind::Normal, text);
 
+        // Recording the write also checks its timestamp and id.
         let now = self.event_log.step_and_time();
         let write_log = self.replica_checker.write_log_mut(replica_kind);
-        let result = write_log.record_write(host_index, key, value.cloned(), write, now);
-        self.record_any_violation(result);
+        let check_result = write_log.record_write(host_index, key, value.cloned(), write, now);
+        self.record_any_violation(check_result);
 
         if let Some(value) = value {
             self.check_expiry_time(host_index, key, value, write);
@@ -335,16 +330,13 @@ impl RunState {
         member_list: Option<&MemberList>,
         replicas: &BTreeMap<ReplicaKind, Replica>,
     ) {
-        // First update the checker's view of the members. If a removed member had the only copy of
-        // a write, that write is lost, and the checks below must not expect it.
-        self.replica_checker.member_hosts.insert(member, host_index);
+        // The checks depend on who the members are, so update the members first.
+        self.replica_checker.host_by_member.insert(member, host_index);
         if let Some(member_list) = member_list {
             self.replica_checker.update_current_members(member, member_list);
         }
 
-        // Check each of the node's replicas. A value may be missing because it has expired. One
-        // fast clock on any node can expire a value, even if that clock jumps back later. So we
-        // judge expiry by the highest time that any clock has ever shown.
+        // One fast clock can expire a value on all nodes, so judge expiry by the highest time.
         let highest_time_on_any_clock = self.highest_clock_reading();
         for (replica_kind, replica) in replicas {
             self.check_replica(host_index, *replica_kind, replica, highest_time_on_any_clock);
@@ -364,28 +356,23 @@ impl RunState {
         let members = &checker.current_member_hosts;
         let write_log = &mut checker.write_logs[replica_kind_index(replica_kind)];
 
-        // Compare the replica's contents with the log of all writes. The comparison needs the
-        // current members and the clock readings, because writes can be lost with a member, or can
-        // expire.
-        let conditions = current_members_and_clock_readings(
+        // Compare the replica with the log of all writes. We also learn whether it has changed.
+        let members_and_clocks = members_and_clocks(
             members,
-            checker.member_list_epoch,
+            checker.member_list_version,
             host,
             highest_time_on_any_clock,
         );
-        let changes = match write_log.check_replica(host_index, replica, &conditions) {
+        let changes = match write_log.check_replica(host_index, replica, &members_and_clocks) {
             Ok(changes) => changes,
             Err(violation) => return self.record_violation(violation),
         };
 
-        // The replica tracks which writes all members have received. Check that it is right.
+        // If the replica assumes that all members have a write, they must really have it.
         if let Err(violation) = write_log.check_assumed_replication(host_index, replica, members) {
             return self.record_violation(violation);
         }
 
-        // If the replica has changed, count any garbage collection of tombstones for the
-        // statistics. Then log the replica's new hash, and look for errors that the replica has
-        // found itself.
         if changes.has_changed {
             checker.counts.tombstone_collections += u64::from(changes.has_dropped_tombstone);
             self.log_replica_hash(host_index, replica_kind, replica);
@@ -449,7 +436,7 @@ impl RunState {
     ///
     /// A replica that loses its data gets a new id.
     pub fn replica_id(&self, host_index: u8, replica_kind: ReplicaKind) -> Option<Author> {
-        self.replica_checker.write_logs[replica_kind_index(replica_kind)].author_at(host_index)
+        self.replica_checker.write_log(replica_kind).author_at(host_index)
     }
 
     /// Checks that the response to a successful write matches what the replica has stored.
@@ -484,10 +471,10 @@ impl RunState {
         key: &QualifiedKey,
         value: &Encoded,
     ) {
+        let time = self.event_log.next_time();
         self.replica_checker.rejected_writes.push(RejectedWrite {
             client,
-            // The rejection is not in the trace yet; it will be the next event.
-            time: self.event_log.next_time(),
+            time,
             replica_kind,
             key: key.clone(),
             value: value.clone(),
@@ -503,18 +490,16 @@ impl RunState {
         key: &QualifiedKey,
         value: Option<&VisibleValue>,
     ) {
-        // Each write has a stamp (a timestamp). Look up the stamp of the newest write to this key
-        // that the client has seen before this read, and then record what it has seen now.
+        // Look up the timestamp of the newest write that the client has seen, and then update it.
         let last_seen_stamp = self.seen_stamps(session).get(key).copied();
         if let Some(value) = value {
             self.record_seen_write(session, key, value.stamp);
         }
 
-        // The read must return the last seen write or a newer write. If the write that it reflects
-        // is a delete or has expired, the read returns no value. Any node may expire a write, so we
-        // judge expiry by the highest time that any clock has shown.
+        // The read must return nothing older. A value may have expired on any node, so the check
+        // needs the highest time that any clock has shown.
         let highest_clock_reading = self.highest_clock_reading();
-        let write_log = self.replica_checker.write_log_mut(session.replica_kind);
+        let write_log = self.replica_checker.write_log(session.replica_kind);
         let result = write_log.check_read(key, value, last_seen_stamp, highest_clock_reading);
         self.record_any_violation(result);
     }
@@ -546,24 +531,22 @@ impl RunState {
 
 /// Collects the current cluster members and clock readings. They determine which writes the CRDT
 /// replica on `host` may contain.
-fn current_members_and_clock_readings<'a>(
+fn members_and_clocks<'a>(
     member_hosts: &'a BTreeSet<u8>,
-    member_list_epoch: u64,
+    member_list_version: u64,
     host: &Host,
     highest_on_any_node: UnixMillis,
 ) -> MembersAndClocks<'a> {
-    // Faults can set a clock back. So besides the current time on the host, we need the highest
-    // time that the host's clock has ever shown.
+    // Faults can set a clock back, so its highest reading can be later than its current one.
     let wall_time = host.wall_time();
     let highest_on_node = host.highest_clock_reading().max(wall_time);
     MembersAndClocks {
         listed_nodes: member_hosts,
-        epoch: member_list_epoch,
+        epoch: member_list_version,
         wall: wall_time,
         highest_on_node,
         highest_on_any_node,
-        // We don't track when writes arrive at the host. The highest time since an arrival can't
-        // exceed the highest time ever, so we use the latter.
+        // We don't track when writes arrive. The all-time high can cause no false alarm.
         highest_since_write_arrival: highest_on_node,
     }
 }

@@ -64,8 +64,8 @@ struct ReplicaClient {
 impl SharedState {
     /// Starts the local and the remote clients of the CRDT replicas.
     pub fn start_replica_clients(&self, proxy: &Proxy, seed: u64) {
-        // Each client runs as a task, with its own handle to the simulation's shared state.
         let start_client = |index: u8, process: ProcessId, route: Route| {
+            // A client uses separate keys for the volatile and the durable replicas.
             let keys = keys_by_replica_kind(&self.lock().plan);
             let rng = rng_for_client(seed, index);
             let client = ReplicaClient { shared: self.clone(), index, route, keys, rng };
@@ -73,20 +73,19 @@ impl SharedState {
         };
         let host_count = self.lock().host_count();
 
-        // Local clients call a host's node directly. They share one process that never crashes, so
-        // they outlive the crashes of their hosts.
+        // Local clients call a host's node directly. They share one process that never crashes.
         let client_process = self.lock().client_process;
         for index in 0..LOCAL_REPLICA_CLIENTS {
             start_client(index, client_process, Route::Local { host_index: index % host_count });
         }
 
-        // Each remote client gets its own process and endpoint (its id in the simulated network).
-        // Its connections pass through the proxy, which injects network faults.
+        // Each remote client has its own process and network endpoint, and connects via the proxy.
         for endpoint in REMOTE_CLIENT_ENDPOINTS {
             let index = replica_client_index(endpoint);
             let process = create_process(&format!("replica client {index}"), endpoint);
             self.lock().remote_clients.push((endpoint, process));
-            let access = ClusterAccess::Client(Client::new(client_options(endpoint, host_count)));
+            let network_client = Client::new(client_options(endpoint, host_count));
+            let access = ClusterAccess::Client(network_client);
             start_client(index, process, Route::Remote { endpoint, access, proxy: proxy.clone() });
         }
     }
@@ -94,26 +93,21 @@ impl SharedState {
     /// Writes a value to the volatile or durable replica of a host. Returns true if the replica
     /// accepts the write.
     pub async fn try_replica_write(&self, host_index: u8, replica_kind: ReplicaKind) -> bool {
-        // At the end of a run, we make a test write to see whether a replica accepts writes again.
-        // Any of the replica's keys will do.
+        // Put a unique value under any of the replica's keys.
         let keys = replica_keys(&self.lock().plan, replica_kind);
         let key = keys[0].clone();
-
-        // The value must be unique, so we build it from the number of the call.
         let call_number = self.lock().begin_replica_call();
         let value = unique_value(call_number, TEST_WRITE_PADDING_BYTES);
         let request = ReplicaRequest::Put { key, value, ttl: None };
 
-        // Perform the put directly on the host, without the network.
         let call = ReplicaCall {
             shared: self.clone(),
             client: TEST_WRITE_CLIENT,
             route: Route::Local { host_index },
             replica_kind,
             request,
-            // A put takes its keyspace from `keys`, and ignores the page size.
             keys,
-            page_size: 1,
+            page_size: 1, // Only a list request uses this.
             timeout: TEST_WRITE_TIMEOUT,
         };
         call.perform().await == CallStatus::Succeeded
@@ -142,16 +136,15 @@ impl ReplicaClient {
         }
     }
 
-    /// Sometimes makes this client send its next requests to a random node, especially after a
-    /// failure.
-    ///
-    /// This only affects a client that calls nodes directly, without the network.
+    /// Sometimes moves this client to a random host, especially after a failure.
     fn maybe_switch_host(&mut self, last_call: CallStatus) {
         let switch_chance = match last_call {
             CallStatus::Succeeded => SWITCH_CHANCE_AFTER_SUCCESS,
             CallStatus::Failed | CallStatus::Unknown => SWITCH_CHANCE_AFTER_FAILURE,
         };
         let should_switch = self.rng.chance(switch_chance);
+
+        // Only a local client has a host to switch. A remote client chooses its node by itself.
         if should_switch && let Route::Local { host_index } = &mut self.route {
             let state = self.shared.lock();
             let used_hosts = state.hosts.iter().filter(|host| host.role != HostRole::Spare);

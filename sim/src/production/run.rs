@@ -23,7 +23,7 @@ use std::time::Duration;
 use madsim::runtime::Handle;
 use madsim::task::NodeId as ProcessId;
 use madsim::time::{sleep, timeout};
-use plimsoll::protocol::{MemberStatus, NodeStatus, Phase};
+use plimsoll::protocol::{MemberStatus, Phase};
 use plimsoll::raft::Role;
 
 use super::crash::DataLoss;
@@ -91,7 +91,7 @@ struct Run {
     /// Index of the only host whose wall clock the simulator disturbs. A cluster must tolerate one
     /// wrong clock, but not several.
     wrong_clock_host: u8,
-    membership: MembershipMonitor,
+    monitor: MembershipMonitor,
 }
 
 /// Action that the simulator performs at a later time, such as ending a fault or restarting a node.
@@ -116,7 +116,7 @@ enum ScheduledEvent {
     EndFullDisk(u8),
     /// Sets the wall clock of a host back, and restarts its node. The seed decides whether the
     /// node shuts down cleanly or crashes.
-    RestartWithEarlierClock { host: u8, crash_seed: u64 },
+    RestartWithEarlierClock { host: u8, seed: u64 },
 }
 
 impl ScheduledEvent {
@@ -155,13 +155,8 @@ impl Run {
         seed: u64,
         trace_filter: Option<Filter>,
     ) -> Self {
-        // Mix a constant (the salt) into the seed, so that faults get their own random numbers.
         let mut rng = Rng::for_purpose(seed, FAULT_SEED_SALT);
-
-        // Create the hosts that will run the nodes. The proxy, the operator and the clients' timers
-        // run in helper processes, which never crash.
-        let has_automatic_membership = membership_rules.is_some();
-        let hosts = new_hosts(&plan, has_automatic_membership, &mut rng);
+        let hosts = new_hosts(&plan, membership_rules, &mut rng);
         let host_count = u8::try_from(hosts.len()).expect("a run has few hosts");
         let processes = HelperProcesses::create();
 
@@ -183,13 +178,11 @@ impl Run {
             proxy_process: processes.proxy,
             operator_process: processes.operator,
             wrong_clock_host,
-            membership: MembershipMonitor::default(),
+            monitor: MembershipMonitor::default(),
         };
 
-        // Start the proxy. All connections pass through it, so that it can inject network faults.
+        // All connections pass through the proxy, so that it can inject network faults.
         run.start_proxy_for_all_hosts();
-
-        // Start the remote clients of the Raft store, and the clients of the CRDT replicas.
         run.shared.start_remote_clients(&remote_clients);
         run.shared.start_replica_clients(&run.proxy, seed);
         run
@@ -215,7 +208,7 @@ impl Run {
     /// that the cluster recovers.
     async fn simulate(&mut self) -> Result<Summary, Violation> {
         // Start the nodes, one shortly after the other, and the clients.
-        for host_index in self.expected_members() {
+        for host_index in self.expected_member_hosts() {
             let start_ms = u64::from(host_index) * START_STAGGER_MS;
             self.schedule(start_ms, ScheduledEvent::StartNode(host_index));
         }
@@ -235,6 +228,7 @@ impl Run {
         let revision = self.expect_equal_state_machines().await?;
         self.expect_watches_to_catch_up(revision).await?;
         self.expect_equal_replicas().await?;
+        self.shared.lock().replica_checker.update_merge_statistics();
         self.check_replica_calls()?;
         self.expect_stable_voters().await?;
         self.expect_tolerance_of_small_faults().await?;
@@ -254,7 +248,7 @@ impl Run {
         self.restart_exited_nodes();
         self.schedule_shutdowns();
         self.handle_due_events();
-        self.observe_hosts();
+        self.record_host_and_network_health();
         self.update_leader().await
     }
 
@@ -279,7 +273,7 @@ impl Run {
                 // The host is unused, or the start of its node is already scheduled.
                 ProcessState::Down => continue,
                 // The node has hit a disk error, so it may lose unsynced data.
-                ProcessState::NodeStoppedByItself => self.random_data_loss(),
+                ProcessState::NodeStoppedByItself => self.random_loss_of_unsynced_data(),
                 // A node that closes must sync all its data. We test that by dropping all unsynced
                 // data: a correct node has none, and so loses nothing.
                 ProcessState::NodeClosedOnRequest => DataLoss::AllUnsynced,
@@ -323,22 +317,23 @@ impl Run {
     /// Returns the status of the node on a host, or None if it is not a running member or does not
     /// respond in time.
     async fn status(&self, host_index: u8) -> Option<MemberStatus> {
-        let handle = {
+        let node = {
             let state = self.shared.lock();
             let host = state.host(host_index);
             if !host.can_respond() {
                 return None;
             }
-            host.handle.clone()?
+            host.node_handle.clone()?
         };
-        match timeout(STATUS_TIMEOUT, handle.status()).await {
-            Ok(Some(NodeStatus { phase: Phase::Member(status), .. })) => {
-                // Keep the last status of each node for the failure report.
-                self.shared.lock().host_mut(host_index).status = Some((now(), (*status).clone()));
-                Some(*status)
-            }
-            _ => None,
-        }
+
+        // Give up if the node is too slow, has stopped, or is not a member of the cluster.
+        let response = timeout(STATUS_TIMEOUT, node.status()).await.ok()??;
+        let Phase::Member(boxed_status) = response.phase else { return None };
+        let status = *boxed_status;
+
+        // Keep a copy for the failure report.
+        self.shared.lock().host_mut(host_index).status = Some((now(), status.clone()));
+        Some(status)
     }
 
     fn host_count(&self) -> u8 {
@@ -347,7 +342,7 @@ impl Run {
 
     /// Picks the random seed for a crash. The seed later decides which unsynced data the crash
     /// destroys.
-    fn random_data_loss(&mut self) -> DataLoss {
+    fn random_loss_of_unsynced_data(&mut self) -> DataLoss {
         DataLoss::Random { crash_seed: self.rng.next() }
     }
 
@@ -357,7 +352,7 @@ impl Run {
     }
 
     /// Returns the hosts that should be members of the cluster.
-    fn expected_members(&self) -> Vec<u8> {
+    fn expected_member_hosts(&self) -> Vec<u8> {
         let state = self.shared.lock();
         let expected = state.hosts.iter().filter(|host| host.role.should_be_member());
         expected.map(|host| host.index).collect()
@@ -379,18 +374,17 @@ impl Run {
 }
 
 /// Creates the hosts of a run, with slightly different wall clocks.
-fn new_hosts(plan: &Plan, has_automatic_membership: bool, rng: &mut Rng) -> Vec<Host> {
-    // With automatic membership changes, the extra hosts join right after the bootstrap.
-    let extra_host_role = if has_automatic_membership { HostRole::Joiner } else { HostRole::Spare };
+fn new_hosts(plan: &Plan, membership_rules: Option<MembershipRules>, rng: &mut Rng) -> Vec<Host> {
+    let (initial_count, extra_count) = (plan.nodes, plan.spares);
 
-    let host_count = u8::try_from(plan.nodes + plan.spares).expect("a run has few hosts");
+    // If the leader picks voters by rules, extra hosts join at once. Otherwise, they stay unused.
+    let extra_role = if membership_rules.is_some() { HostRole::Joiner } else { HostRole::Spare };
+
+    let host_count = u8::try_from(initial_count + extra_count).expect("a run has few hosts");
     let mut hosts = Vec::new();
     for host_index in 0..host_count {
-        let role = if u64::from(host_index) < plan.nodes {
-            HostRole::Bootstrapper
-        } else {
-            extra_host_role
-        };
+        let is_initial = u64::from(host_index) < initial_count;
+        let role = if is_initial { HostRole::Bootstrapper } else { extra_role };
         hosts.push(Host::new(host_index, role, draw_clock_offset_ms(plan, rng)));
     }
     hosts

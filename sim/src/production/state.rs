@@ -159,10 +159,8 @@ impl SharedState {
 
     /// Delivers an event to the simulated clients, then sends their requests and sets their timers.
     pub fn notify_clients(&self, deliver_event: impl FnOnce(&mut Clients, &mut Context<'_>)) {
-        // The simulated clients do no IO. The closure `deliver_event` tells them what has happened,
-        // and they react with actions for us to perform. Each action locks the state, so we must
-        // not hold the lock during the loop.
-        let actions = self.lock().collect_client_actions(deliver_event);
+        // The simulated clients do no IO. They react to the event with actions, which we perform.
+        let actions = self.lock().deliver_event_and_collect_actions(deliver_event);
         for action in actions {
             match action {
                 // A client sets a timer. The token tells the client later which timer has fired.
@@ -189,20 +187,18 @@ impl SharedState {
     /// Sends the request of a client to a node. The client receives the response later.
     fn send_request(&self, node: u8, id: RequestId, request: Request, timeout: Duration) {
         let mut state = self.lock();
+        // The request arrives at once, so log it as an event of the node.
         let text = format_args!("receives request {}: {}", id.0, state.describe_request(id));
         state.event_log.add(Some(node), EventKind::Request(id.0), text);
 
-        // We call a simulated node through its handle, and a node that is down has no handle. In
-        // that case we refuse the request. The node's process may be dead, so the task that sends
-        // the refusal runs in the clients' process.
+        // If the node is down, refuse the request from the clients' simulated process instead.
         let host = state.host(node);
-        let Some(handle) = host.handle.clone() else {
+        let Some(handle) = host.node_handle.clone() else {
             spawn_in(state.client_process, self.clone().refuse_request(node, id));
             return;
         };
 
-        // Run the request in the node's process, so that a crash of the node aborts it. Track its
-        // deadline too, so that we notice if the node never responds.
+        // Run the request in the node's process, so that a crash of the node aborts it.
         let process = host.process;
         state.deadlines.add_request(id, node, timeout);
         spawn_in(process, self.clone().perform_request(handle, node, id, request, timeout));
@@ -225,14 +221,12 @@ impl SharedState {
     ) {
         let mut result = handle.request(request, timeout).await;
 
-        // The result of a read contains no data, only the log index at which it is safe to read.
-        // The simulated client then reads its keys from a copy of the node's state machine. We
-        // update that copy with the latest state that the node has published.
+        // A read returns only a log index. The client will fetch the data from
+        // `readable_state_machine`, so bring that up to date.
         let latest_state = handle.published().borrow().clone();
         self.lock().host_mut(node).readable_state_machine = latest_state.machine;
 
-        // The copy can be newer than the read requires. For example, the read may be safe at index
-        // 10 while the node has applied 12. The client really sees index 12, so we report that.
+        // That state may be newer than the read requires. Report its actual index.
         if let Ok(Success::Read { index }) = &mut result {
             *index = latest_state.applied;
         }
@@ -292,32 +286,28 @@ impl RunState {
         self.plan.patience_ms
     }
 
-    /// Sets the clock of the clients' operation history to the current simulated time. New entries
-    /// in the history get this time.
-    pub fn set_history_time_to_now(&mut self) {
+    /// Returns the clients, after setting the time for new entries in their history to now.
+    pub fn clients_at_current_time(&mut self) -> &mut Clients {
         self.clients.set_time(self.event_log.step_and_time());
+        &mut self.clients
     }
 
     /// Lets the simulated clients react to an event, and collects their actions. An action sends a
     /// request or sets a timer.
-    fn collect_client_actions(
+    fn deliver_event_and_collect_actions(
         &mut self,
         deliver_event: impl FnOnce(&mut Clients, &mut Context<'_>),
     ) -> Vec<ClientAction> {
         let mut actions = Vec::new();
-        let nodes = ClusterView { hosts: &self.hosts, leader: self.leader };
-
-        // The clients do no IO, and see the simulation only through this context. They append their
-        // actions to `orders`, and number their requests with the counter `requests`. The `step` is
-        // the number of events so far, and orders events that happen at the same time.
+        let cluster_view = ClusterView { hosts: &self.hosts, leader: self.leader };
         let mut context = Context {
             now_us: now_us(),
-            step: self.event_log.step_and_time().step,
+            step: self.event_log.step_and_time().step, // The number of events so far.
             plan: &self.plan,
-            nodes: &nodes,
+            nodes: &cluster_view,
             choices: &mut self.random_choices,
             coverage: &mut self.coverage,
-            orders: &mut actions,
+            orders: &mut actions, // The clients append their actions here.
             requests: &mut self.request_count,
         };
         deliver_event(&mut self.clients, &mut context);
@@ -402,17 +392,16 @@ impl RunState {
     ) {
         *self.fault_counts.entry(kind).or_default() += 1;
 
-        // We log the fault as an event. A failure report shows `Major` events even long after they
-        // happened. Connections break so often that they would flood it, so they are only `Normal`.
+        // Connections break so often that they would flood a failure report as major events.
         let is_frequent = matches!(kind, FaultKind::TruncateConnection | FaultKind::CutConnections);
         let event_kind = if is_frequent { EventKind::Normal } else { EventKind::Major };
 
-        // The affected endpoint can be a host or a client. Only a host has a node to log it under.
-        let node = endpoint.filter(|endpoint| self.is_host(*endpoint));
+        // The fault may have hit a host or a client. Only a host has an index in the log.
+        let host_index = endpoint.filter(|endpoint| self.is_host(*endpoint));
         let details = details.to_string();
         let separator = if details.is_empty() { "" } else { " " };
         let text = format_args!("fault: {}{separator}{details}", kind.as_str());
-        self.event_log.add(node, event_kind, text);
+        self.event_log.add(host_index, event_kind, text);
     }
 }
 
@@ -463,6 +452,11 @@ fn describe_result(result: &Result<Success, Failure>) -> String {
 /// Creates a simulated process with the IP address of a host or client.
 pub(super) fn create_process(name: &str, endpoint: Endpoint) -> ProcessId {
     Handle::current().create_node().name(name).ip(ip_address(endpoint)).build().id()
+}
+
+/// Restarts a simulated process, which comes back without tasks.
+pub(super) fn restart_process(process: ProcessId) {
+    Handle::current().restart(process);
 }
 
 /// Spawns a task in a simulated process. The task ends when the process is killed.

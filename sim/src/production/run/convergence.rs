@@ -14,10 +14,8 @@ use plimsoll::node::CrdtHandle;
 use plimsoll::protocol::CrdtStatus;
 
 use super::Run;
-use crate::crdt::REPLICA_KINDS;
-use crate::invariants::{
-    AVAILABLE_AFTER_HEALING, NO_INTERNAL_ERRORS, OPERATION_ENDS, SEEN_AFTER_HEALING, Violation,
-};
+use crate::crdt::{REPLICA_KINDS, replica_kind_index};
+use crate::invariants::{self, Violation};
 use crate::names::{MemberName, NodeName};
 use crate::production::event_log::EventKind;
 use crate::production::replica_checker::{describe_inconsistencies, has_inconsistency};
@@ -58,22 +56,14 @@ impl Run {
     }
 
     /// Checks that all client calls to the CRDT replicas have ended, and that no rejected write
-    /// took effect. Also updates the statistics of the simulation.
+    /// took effect.
     pub(super) fn check_replica_calls(&self) -> Result<(), Violation> {
-        // This is the last check of the replicas, so we also complete their statistics for the
-        // report.
-        let mut state = self.shared.lock();
-        state.replica_checker.update_merge_statistics();
-
-        // Every client call must have ended by now. Otherwise, we report that invariant as broken.
+        let state = self.shared.lock();
         let pending_calls = state.replica_checker.counts.pending;
         if pending_calls > 0 {
             let details = format!("{pending_calls} calls of replica clients have no outcome");
-            let violation = OPERATION_ENDS.broken(details);
-            return Err(violation);
+            return Err(invariants::OPERATION_ENDS.broken(details));
         }
-
-        // Finally, no write that was reported as rejected may have taken effect.
         state.replica_checker.check_rejected_writes()
     }
 
@@ -96,9 +86,7 @@ impl Run {
         let latest_time_in_writes = state.replica_checker.latest_time_in_writes();
         let latest_time = state.highest_clock_reading().max(latest_time_in_writes);
 
-        // A replica reserves timestamps up to `CLOCK_RESERVE_MS` ahead. After a restart it skips
-        // the whole reserved range, so its next timestamp may be that far ahead. We add that
-        // margin.
+        // Add a margin, because a restart can move a replica's timestamps ahead by this much.
         let new_time = latest_time.after(CLOCK_RESERVE_MS);
         for host in &mut state.hosts {
             host.set_wall_time(new_time);
@@ -110,7 +98,7 @@ impl Run {
     /// Waits until every CRDT replica in the cluster has accepted a test write.
     async fn wait_until_replicas_accept_writes(&mut self) -> Result<(), Violation> {
         let deadline = now() + ACCEPT_WRITES_TIMEOUT;
-        for host_index in self.expected_members() {
+        for host_index in self.expected_member_hosts() {
             for replica_kind in REPLICA_KINDS {
                 while !self.shared.try_replica_write(host_index, replica_kind).await {
                     self.run_cluster_briefly().await?;
@@ -120,7 +108,7 @@ impl Run {
                             "the {} replica of {name} rejects writes",
                             replica_kind.as_str()
                         );
-                        return Err(AVAILABLE_AFTER_HEALING.broken(details));
+                        return Err(invariants::AVAILABLE_AFTER_HEALING.broken(details));
                     }
                 }
             }
@@ -132,15 +120,15 @@ impl Run {
     async fn check_convergence(&self) -> Result<(), Violation> {
         // Fetch a copy of the volatile and the durable replica from every member.
         let mut nodes = Vec::new();
-        for host_index in self.expected_members() {
-            let handle = self.shared.lock().host(host_index).handle.clone();
+        for host_index in self.expected_member_hosts() {
+            let handle = self.shared.lock().host(host_index).node_handle.clone();
             let node = match &handle {
                 Some(handle) => NodeReplicas::read(host_index, handle.crdt()).await,
                 None => None,
             };
             let Some(node) = node else {
                 let details = format!("the replicas of {} do not respond", NodeName(host_index));
-                return Err(AVAILABLE_AFTER_HEALING.broken(details));
+                return Err(invariants::AVAILABLE_AFTER_HEALING.broken(details));
             };
             nodes.push(node);
         }
@@ -154,10 +142,11 @@ impl Run {
 
         // Compare the replicas with each other, and with all recorded writes.
         let state = self.shared.lock();
-        for (position, replica_kind) in REPLICA_KINDS.into_iter().enumerate() {
-            let replicas = nodes.iter().map(|node| (node.host_index, &node.replicas[position]));
+        for replica_kind in REPLICA_KINDS {
+            let index = replica_kind_index(replica_kind);
+            let replicas = nodes.iter().map(|node| (node.host_index, &node.replicas[index]));
             let replicas: Vec<_> = replicas.collect();
-            state.replica_checker.check_end(replica_kind, &replicas)?;
+            state.replica_checker.check_converged(replica_kind, &replicas)?;
         }
         Ok(())
     }
@@ -178,13 +167,12 @@ impl NodeReplicas {
 
     /// Checks that this node considers all other members alive.
     fn check_sees_all_peers(&self, members: &BTreeSet<MemberId>) -> Result<(), Violation> {
-        // All faults have healed by now, so it is an invariant that this node sees every other
-        // member as alive. We report the first member for which the invariant is broken.
+        // All faults have healed by now, so this node must see every other member as alive.
         for &member in members {
             if member != self.member() && !self.sees_as_alive(member) {
                 let name = NodeName(self.host_index);
                 let details = format!("{name} does not see {} as alive", MemberName(member.0));
-                return Err(SEEN_AFTER_HEALING.broken(details));
+                return Err(invariants::SEEN_AFTER_HEALING.broken(details));
             }
         }
         Ok(())
@@ -204,7 +192,7 @@ impl NodeReplicas {
         }
 
         let [volatile, durable] = self.replicas.each_ref().map(describe_inconsistencies);
-        Err(NO_INTERNAL_ERRORS.broken(format!(
+        Err(invariants::NO_INTERNAL_ERRORS.broken(format!(
             "{} reports {malformed_messages} malformed messages, {volatile} in its volatile \
              replica, and {durable} in its durable one",
             NodeName(self.host_index)

@@ -121,7 +121,7 @@ impl Run {
         if !self.is_up(host_index) {
             return;
         }
-        let data_loss = self.random_data_loss();
+        let data_loss = self.random_loss_of_unsynced_data();
         let downtime_ms = self.random_downtime_ms();
         self.shared.lock().record_fault(
             kind,
@@ -155,9 +155,8 @@ impl Run {
             return;
         }
 
-        // Choose the random parameters for all kinds of faults, so that every kind draws the same
-        // random numbers. Each kind of fault below uses only those that it needs.
-        let operations_left = self.rng.below(DISK_OPERATIONS_MAX);
+        // Draw all parameters up front. Each kind of fault uses only some of them.
+        let operations_until_failure = self.rng.below(DISK_OPERATIONS_MAX);
         let duration_ms = self.random_duration_ms(DISK_FAULT_MS);
         let delay_us = self.rng.pick(&DISK_DELAYS_US);
         match kind {
@@ -169,10 +168,10 @@ impl Run {
             FaultKind::RaftSyncError => self.fail_next_sync(kind, host, DiskKind::Raft),
             FaultKind::ReplicaSyncError => self.fail_next_sync(kind, host, DiskKind::Replica),
             FaultKind::CrashInRaftWrite => {
-                self.fail_disk_after(kind, host, DiskKind::Raft, operations_left);
+                self.fail_disk_after(kind, host, DiskKind::Raft, operations_until_failure);
             }
             FaultKind::CrashInReplicaWrite => {
-                self.fail_disk_after(kind, host, DiskKind::Replica, operations_left);
+                self.fail_disk_after(kind, host, DiskKind::Replica, operations_until_failure);
             }
             _ => unreachable!("{kind:?} is not a disk fault"),
         }
@@ -227,7 +226,8 @@ impl Run {
     /// Kills a node's process, and schedules its restart. The machine keeps running, so even
     /// unsynced data survives.
     fn kill_process(&mut self, host_index: u8) {
-        // Skip a host with a failing disk: only rebooting the whole host repairs the disk.
+        // A disk fault outlasts a process kill, and could keep the node from restarting. So we skip
+        // a host that has one.
         if !self.is_up(host_index) || self.shared.lock().host(host_index).has_disk_fault {
             return;
         }
@@ -249,49 +249,41 @@ impl Run {
         }
     }
 
-    /// Schedules a restart of a node with its wall clock set back. Until then the node's disks are
-    /// slow, so that the restart is likely to interrupt a write.
+    /// Schedules a restart with an earlier wall clock, to test that the node reuses no timestamp.
+    ///
+    /// A node must save a range of timestamps on disk before it uses them.
     fn schedule_restart_with_earlier_clock(&mut self) {
-        // This fault tests that a node never reuses a timestamp, even if it restarts with an
-        // earlier clock. A cluster only tolerates one wrong clock, so we always pick the same host.
+        // A cluster tolerates only one wrong clock, so we always pick the same host.
         let host = self.wrong_clock_host;
         if !self.is_up(host) {
             return;
         }
 
-        // Choose how and when the node restarts. The crash seed is a random number that later
-        // decides whether the node crashes or closes cleanly.
-        let crash_seed = self.rng.next();
+        let seed = self.rng.next();
         let restart_delay_ms = self.random_duration_ms(RESTART_DELAY_MS);
         let details = format_args!("in {restart_delay_ms} ms");
         self.shared.lock().record_fault(FaultKind::ClockSetBack, Some(host), details);
 
-        // A node must save a range of timestamps on disk before it uses them. A buggy node might
-        // not wait for the disk, and then reuse timestamps after a crash. A slow disk makes that
-        // likelier.
+        // Slow the disk down until the restart, so that the restart likely interrupts a write.
         self.shared.lock().host(host).set_disk_delay(DISK_DELAY_BEFORE_RESTART_US);
-        self.schedule(
-            restart_delay_ms,
-            ScheduledEvent::RestartWithEarlierClock { host, crash_seed },
-        );
+        self.schedule(restart_delay_ms, ScheduledEvent::RestartWithEarlierClock { host, seed });
         self.schedule(restart_delay_ms, ScheduledEvent::EndSlowDisk(host));
     }
 
     /// Sets the wall clock of a host back, and restarts its node, cleanly or by a crash.
-    fn restart_with_earlier_clock(&mut self, host_index: u8, crash_seed: u64) {
+    fn restart_with_earlier_clock(&mut self, host_index: u8, seed: u64) {
         if !self.is_up(host_index) {
             return;
         }
         self.shared.lock().host_mut(host_index).set_clock_back(CLOCK_STEP_BACK_MS);
 
-        // We either close the node cleanly or crash it. The random seed serves as the coin flip.
-        let prefers_to_close = crash_seed % 2 == 1;
-        if prefers_to_close && self.shared.lock().host(host_index).can_close() {
+        // Flip a coin to decide between a clean close and a crash.
+        let should_close = seed % 2 == 1;
+        if should_close && self.shared.lock().host(host_index).can_close() {
             // Closing takes time. Once it is done, `restart_exited_nodes` schedules the restart.
             self.shared.lock().host_mut(host_index).close_node();
         } else {
-            // A crash is immediate, so we can schedule the restart right away.
-            self.shared.crash_host(host_index, DataLoss::Random { crash_seed });
+            self.shared.crash_host(host_index, DataLoss::Random { crash_seed: seed });
             self.schedule(RESTART_DOWNTIME_MS, ScheduledEvent::StartNode(host_index));
         }
     }
@@ -341,7 +333,7 @@ impl Run {
         if leader_host == target_host {
             return;
         }
-        let Some(leader_node) = state.host(leader_host).handle.clone() else { return };
+        let Some(leader_node) = state.host(leader_host).node_handle.clone() else { return };
 
         // Send the request from a background task in the leader's simulated process, so that a
         // crash of the leader aborts it. We ignore the result, since the transfer may fail under
@@ -369,8 +361,8 @@ impl Run {
                     self.schedule(downtime_ms, ScheduledEvent::StartNode(host));
                 }
             }
-            ScheduledEvent::RestartWithEarlierClock { host, crash_seed } => {
-                self.restart_with_earlier_clock(host, crash_seed);
+            ScheduledEvent::RestartWithEarlierClock { host, seed } => {
+                self.restart_with_earlier_clock(host, seed);
             }
             ScheduledEvent::ShutDownRemoved(host) => self.shut_down_removed(host),
 
@@ -415,7 +407,7 @@ impl Run {
         for host_index in self.host_indexes() {
             let has_disk_fault = self.shared.lock().host(host_index).has_disk_fault;
             if has_disk_fault && self.is_up(host_index) {
-                let data_loss = self.random_data_loss();
+                let data_loss = self.random_loss_of_unsynced_data();
                 self.shared.crash_host(host_index, data_loss);
                 self.start_node_soon(host_index);
             }

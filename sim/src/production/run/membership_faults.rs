@@ -42,12 +42,11 @@ pub(super) struct SettledCluster {
 impl Run {
     /// Returns the state of the cluster, or None while a membership change is incomplete.
     pub(super) async fn settled_cluster(&self) -> Option<SettledCluster> {
-        // A cluster is settled when no membership change is in progress. To find out, we ask every
-        // host that should be a member for its status, and build the member list that we expect.
+        // Ask each intended member for its status, and build the expected member list.
         let mut statuses = Vec::new();
         let mut expected_list = BTreeMap::new();
         let mut host_by_member = BTreeMap::new();
-        for host_index in self.expected_members() {
+        for host_index in self.expected_member_hosts() {
             let status = self.status(host_index).await?;
             let id = status.raft.id;
             let state = self.shared.lock();
@@ -60,16 +59,14 @@ impl Run {
         // Find the leader. If several nodes claim to lead, we arbitrarily take the last one.
         let leader = statuses.iter().rfind(|status| status.raft.role == Role::Leader)?;
 
-        // Every member must have the expected member list. The voters must be as configured, and no
-        // host may be in the middle of leaving the cluster.
+        // The cluster is settled when no membership change is in progress.
         let all_know_members = statuses.iter().all(|status| status.members == expected_list);
         let has_expected_voters = self.has_expected_voters(&leader.raft, &host_by_member);
         if !all_know_members || !has_expected_voters || self.has_leaving_host() {
             return None;
         }
 
-        // The membership is settled, even if followers still lag behind the leader's writes. We
-        // report that separately, and compare the state machines by their digests (hashes).
+        // Note whether all members also have the same data, by comparing digests (hashes).
         let has_equal_state_machines = statuses.iter().all(|status| {
             status.raft.applied == leader.raft.applied && status.digest == leader.digest
         });
@@ -83,13 +80,13 @@ impl Run {
 
     /// Replaces the disks of a host with empty ones. The host then joins the cluster as a new node.
     pub(super) async fn lose_disk(&mut self, host_index: u8) {
-        if !self.is_expected_member(host_index) {
+        if !self.should_be_member(host_index) {
             return;
         }
 
         // The cluster only survives if the members that keep their disks are a majority, so we skip
         // the fault in a cluster of one or two members.
-        let member_count = self.expected_members().len();
+        let member_count = self.expected_member_hosts().len();
         let intact_member_count = member_count - 1;
         let is_majority_intact = intact_member_count > member_count / 2;
         if !is_majority_intact {
@@ -123,26 +120,25 @@ impl Run {
 
         // Start a node on the host. As a joiner, the node asks the cluster to add it as a member.
         self.shared.lock().host_mut(host_index).role = HostRole::Joiner;
-        self.record_membership_change(FaultKind::AddMember, host_index);
+        self.record_injected_fault(FaultKind::AddMember, host_index);
         self.start_node_soon(host_index);
     }
 
     /// Starts to remove a random member, as an operator would: the request is repeated until it
     /// succeeds, and the host is shut down later.
     pub(super) async fn remove_member(&mut self) {
-        // We keep a minimum number of members, so that the cluster can still survive the loss of a
-        // disk. We also make only one membership change at a time.
-        let members = self.expected_members();
-        if members.len() <= MEMBERS_MIN || self.is_membership_changing().await {
+        // Keep a minimum number of members, and make only one membership change at a time.
+        let member_hosts = self.expected_member_hosts();
+        if member_hosts.len() <= MEMBERS_MIN || self.is_membership_changing().await {
             return;
         }
 
         // Pick a random member, and ask it for its Raft id. If it does not respond, we give up.
-        let host_index = self.rng.pick(&members);
+        let host_index = self.rng.pick(&member_hosts);
         let Some(status) = self.status(host_index).await else { return };
         let raft_id = status.raft.id;
         self.shared.lock().host_mut(host_index).role = HostRole::Leaving;
-        self.record_membership_change(FaultKind::RemoveMember, host_index);
+        self.record_injected_fault(FaultKind::RemoveMember, host_index);
 
         // Request the removal in the background, with a client that plays the cluster's operator.
         let operator = Client::new(client_options(OPERATOR, self.host_count()));
@@ -150,8 +146,7 @@ impl Run {
         spawn_in(self.operator_process, task);
     }
 
-    fn record_membership_change(&self, kind: FaultKind, host_index: u8) {
-        // A membership change disturbs the cluster, so we record it like any other injected fault.
+    fn record_injected_fault(&self, kind: FaultKind, host_index: u8) {
         let no_details = format_args!("");
         self.shared.lock().record_fault(kind, Some(host_index), no_details);
     }
@@ -176,26 +171,23 @@ impl Run {
 
     /// Restarts a host at a new address that the other members do not know yet.
     pub(super) async fn move_host(&mut self, host_index: u8) {
-        // Moving a host means giving it a new network address. We only move members of the cluster,
-        // and only while no other membership change is in progress.
-        if !self.is_expected_member(host_index) || self.is_membership_changing().await {
+        // Move only members, and only while no other membership change is in progress.
+        if !self.should_be_member(host_index) || self.is_membership_changing().await {
             return;
         }
 
+        // Other members reach the host through a proxy, so the host's address is a proxy address.
         let old_address = self.shared.lock().host(host_index).member_proxy_address();
         let new_address = self.assign_new_address(host_index);
         let details = format_args!("to {new_address}");
         self.shared.lock().record_fault(FaultKind::MoveHost, Some(host_index), details);
 
-        // A node advertises its address to the other members. It reads that address only at
-        // startup, so we crash the node and restart it later.
-        let data_loss = self.random_data_loss();
+        // A node reads its address only at startup, so crash the node and restart it later.
+        let data_loss = self.random_loss_of_unsynced_data();
         let downtime_ms = self.random_downtime_ms();
         self.shared.crash_host(host_index, data_loss);
         self.schedule(downtime_ms, ScheduledEvent::StartNode(host_index));
 
-        // The advertised address belongs to a proxy, which forwards connections to the node's fixed
-        // listen address. So we move the proxy from the old address to the new one.
         self.proxy.close_address(old_address);
         self.start_proxy(host_index, new_address, member_listen_address(host_index));
     }
@@ -213,7 +205,7 @@ impl Run {
         self.shared.lock().host(host_index).role
     }
 
-    fn is_expected_member(&self, host_index: u8) -> bool {
+    fn should_be_member(&self, host_index: u8) -> bool {
         self.host_role(host_index).should_be_member()
     }
 

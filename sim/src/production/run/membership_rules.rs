@@ -59,7 +59,7 @@ pub(in crate::production) struct MembershipRules {
     pub voters_max: usize,
     /// Index of a host that is configured to stay a learner, if any. It tests that the leader never
     /// promotes an ineligible node.
-    never_voting_host: Option<u8>,
+    ineligible_host: Option<u8>,
     /// True if all hosts are spread over two racks. False if each pair of hosts has its own rack.
     has_two_racks: bool,
 }
@@ -99,12 +99,11 @@ impl MembershipRules {
     }
 
     /// Picks random rules for the automatic replacement of failed voters.
-    pub fn draw(rng: &mut Rng) -> Self {
-        // Some simulations have one host that must never become a voter. Hosts 0 to 2 start as
-        // voters, so we use the first host that joins later.
+    pub fn random(rng: &mut Rng) -> Self {
+        // Hosts 0 to 2 start as voters, so only a later host can be ineligible to vote.
         let first_joiner = 3;
         Self {
-            never_voting_host: rng.chance(INELIGIBLE_HOST_CHANCE).then_some(first_joiner),
+            ineligible_host: rng.chance(INELIGIBLE_HOST_CHANCE).then_some(first_joiner),
             failure_timeout_ms: rng.pick(&FAILURE_TIMEOUTS_MS),
             has_two_racks: rng.chance(TWO_RACKS_CHANCE),
             voters_max: 3,
@@ -113,7 +112,7 @@ impl MembershipRules {
 
     /// Returns true if a host may become a voter.
     pub fn is_eligible(&self, host: u8) -> bool {
-        self.never_voting_host != Some(host)
+        self.ineligible_host != Some(host)
     }
 
     /// Returns the failure domain of a host.
@@ -229,13 +228,13 @@ impl Run {
         let Some(rules) = self.automatic_membership_rules() else { return };
 
         // With a second host down, the leader might lack the majority to commit the demotion.
-        let are_all_up = self.expected_members().iter().all(|member| self.is_up(*member));
+        let are_all_up = self.expected_member_hosts().iter().all(|member| self.is_up(*member));
         if !are_all_up {
             return;
         }
 
         // Crash the host, and restart it well after the failure timeout.
-        let data_loss = self.random_data_loss();
+        let data_loss = self.random_loss_of_unsynced_data();
         let extra_ms = self.rng.between(EXTRA_OUTAGE_MS_MIN, EXTRA_OUTAGE_MS_MAX);
         let downtime_ms = rules.failure_timeout_ms + extra_ms;
         let details = format_args!("for {downtime_ms} ms");
@@ -245,7 +244,7 @@ impl Run {
 
         // Remember when the outage ends. Until then we skip most other faults, which could depose
         // the leader before it demotes the host.
-        self.membership.long_outage_until_us = now_us() + downtime_ms * 1_000;
+        self.monitor.long_outage_until_us = now_us() + downtime_ms * 1_000;
     }
 
     /// Decides at random whether to skip a new fault. Most faults are skipped during a long outage.
@@ -253,7 +252,7 @@ impl Run {
     /// A long outage keeps a node down until the leader demotes it. Other faults would often depose
     /// the leader first.
     pub(super) fn should_skip_fault(&mut self) -> bool {
-        let has_long_outage = now_us() < self.membership.long_outage_until_us;
+        let has_long_outage = now_us() < self.monitor.long_outage_until_us;
         has_long_outage && !self.rng.chance(FAULT_DURING_OUTAGE_CHANCE)
     }
 
@@ -264,36 +263,35 @@ impl Run {
 
         // All faults are repaired by now, and the right members are voters. The leader therefore
         // has no reason to change the voters.
-        let voters_before = self.membership.voters.clone();
+        let voters_before = self.monitor.voters.clone();
 
         // Wait long enough for the leader to contact every host, and for a failure timeout to pass.
         let end_us = now_us() + rules.failure_timeout_ms * 1_000 + TIME_TO_REACH_HOST_US;
         while now_us() < end_us {
             self.run_cluster_briefly().await?;
         }
-        if self.membership.voters == voters_before {
+        if self.monitor.voters == voters_before {
             return Ok(());
         }
         Err(MEMBERSHIP_RULES.broken(format!(
             "the voters were as configured and reachable, but the leader changed them from {} to {}",
             member_list_text(&voters_before),
-            member_list_text(&self.membership.voters)
+            member_list_text(&self.monitor.voters)
         )))
     }
 
     /// Records which hosts are running, and whether the network has a fault.
-    ///
-    /// Later checks use these records to tell which voters the leader could reach.
-    pub(super) fn observe_hosts(&mut self) {
+    pub(super) fn record_host_and_network_health(&mut self) {
+        // The membership checks use these times to tell which voters the leader could reach.
         if self.has_network_fault() {
-            self.membership.last_network_fault_us = now_us();
+            self.monitor.last_network_fault_us = now_us();
         }
         for host in &self.shared.lock().hosts {
             if host.is_running() {
-                self.membership.running_since_us.entry(host.index).or_insert_with(now_us);
-                self.membership.last_running_us.insert(host.index, now_us());
+                self.monitor.running_since_us.entry(host.index).or_insert_with(now_us);
+                self.monitor.last_running_us.insert(host.index, now_us());
             } else {
-                self.membership.running_since_us.remove(&host.index);
+                self.monitor.running_since_us.remove(&host.index);
             }
         }
     }
@@ -301,40 +299,35 @@ impl Run {
     /// Records the Raft id of the node that runs on a simulated machine.
     pub(super) fn observe_node(&mut self, host_index: u8, id: RaftId) {
         let host_and_disks = self.shared.lock().host(host_index).host_and_disks();
-        self.membership.raft_ids.insert(host_and_disks, id);
+        self.monitor.raft_ids.insert(host_and_disks, id);
     }
 
     /// Checks that the leader has followed the membership rules since the previous check.
     pub(super) fn check_membership(&mut self, leader: &MemberStatus) -> Result<(), Violation> {
-        // We check the membership changes that the leader makes automatically. Only some runs
-        // enable such changes.
         let Some(rules) = self.automatic_membership_rules() else { return Ok(()) };
 
-        // A new leader may still be applying old log entries, and then reports an older membership
-        // than we have already checked. We skip that, and also a half-finished change of voters.
-        let is_outdated = leader.raft.applied < self.membership.last_checked_log_index;
+        // Skip a status that is older than the last checked one, or taken during a voter change.
+        let applied_index = leader.raft.applied;
+        let is_outdated = applied_index < self.monitor.last_checked_log_index;
         if is_outdated || is_changing_voters(&leader.raft) {
             return Ok(());
         }
 
-        // The checks need to know the host of every member, including new members.
-        self.membership.record_member_hosts(leader);
-
-        // Check the current members, the members that were removed, and any change of the voters.
+        self.monitor.record_member_hosts(leader);
         self.check_members(&rules, leader)?;
-        let removed = self.membership.removed_since_last_check(leader);
+        let removed = self.monitor.removed_since_last_check(leader);
         self.check_removals(&removed, leader)?;
-        if leader.raft.voters != self.membership.voters {
+        if leader.raft.voters != self.monitor.voters {
             self.log_voter_change(&leader.raft.voters);
             self.check_voter_change(&rules, &leader.raft)?;
         }
 
-        self.membership.remember_for_next_check(&leader.raft, removed);
+        self.monitor.remember_for_next_check(&leader.raft, removed);
         Ok(())
     }
 
     fn log_voter_change(&self, new_voters: &BTreeSet<RaftId>) {
-        let before = member_list_text(&self.membership.voters);
+        let before = member_list_text(&self.monitor.voters);
         let after = member_list_text(new_voters);
         let text = format_args!("the voters change from {before} to {after}");
         self.shared.lock().event_log.add(None, EventKind::Major, text);
@@ -347,7 +340,7 @@ impl Run {
         rules: &MembershipRules,
         status: &MemberStatus,
     ) -> Result<(), Violation> {
-        let MembershipMonitor { removed, host_by_member, .. } = &self.membership;
+        let MembershipMonitor { removed, host_by_member, .. } = &self.monitor;
         if let Some(id) = status.members.keys().find(|id| removed.contains(id)) {
             let details = format!("{id} was removed, but is a member again");
             return Err(MEMBERSHIP_RULES.broken(details));
@@ -368,13 +361,13 @@ impl Run {
     /// Checks that each removed member was either removed by the operator, or replaced after losing
     /// its disks.
     fn check_removals(&self, removed: &[RaftId], leader: &MemberStatus) -> Result<(), Violation> {
-        let host_of = |member: &RaftId| self.membership.host_by_member[member];
+        let host_of = |member: &RaftId| self.monitor.host_by_member[member];
         for member in removed {
             let host = host_of(member);
 
             // A removal is fine if the operator asked for it. We then no longer expect the host to
             // be in the cluster.
-            let was_removed_by_operator = !self.expected_members().contains(&host);
+            let was_removed_by_operator = !self.expected_member_hosts().contains(&host);
 
             // It is also fine if the host lost its disks and has rejoined as a new member.
             let was_replaced = leader.members.keys().any(|other| host_of(other) == host);
@@ -393,7 +386,7 @@ impl Run {
     /// - A reachable voter may only be demoted to spread the voters over more failure domains.
     /// - A demoted voter must be replaced if an eligible learner is reachable.
     fn check_voter_change(&self, rules: &MembershipRules, raft: &Status) -> Result<(), Violation> {
-        let monitor = &self.membership;
+        let monitor = &self.monitor;
         let before = &monitor.voters;
         let after = &raft.voters;
 
@@ -444,19 +437,19 @@ impl Run {
     /// be able to reach the member.
     fn is_reachable(&self, member: RaftId) -> bool {
         // A member is gone for good if its host has lost its disks and now runs a new member.
-        let host = self.membership.host_by_member[&member];
+        let host = self.monitor.host_by_member[&member];
         if self.current_member_on(host) != Some(member) {
             return false;
         }
 
-        // The member is also unreachable while its host is down or paused.
-        let Some(&running_since_us) = self.membership.running_since_us.get(&host) else {
+        // A host that is down or paused has no entry in this map.
+        let Some(&running_since_us) = self.monitor.running_since_us.get(&host) else {
             return false;
         };
 
         // After a restart or a network fault, the leader needs some time to reach the host again.
         // So both the host and the network must have been healthy for longer than that.
-        let healthy_since_us = running_since_us.max(self.membership.last_network_fault_us);
+        let healthy_since_us = running_since_us.max(self.monitor.last_network_fault_us);
         let healthy_for_us = now_us() - healthy_since_us;
         healthy_for_us > TIME_TO_REACH_HOST_US
     }
@@ -466,7 +459,7 @@ impl Run {
     fn current_member_on(&self, host: u8) -> Option<RaftId> {
         // Each time a host gets empty disks, it runs a new node with a new Raft id.
         let host_and_disks = self.shared.lock().host(host).host_and_disks();
-        self.membership.raft_ids.get(&host_and_disks).copied()
+        self.monitor.raft_ids.get(&host_and_disks).copied()
     }
 }
 

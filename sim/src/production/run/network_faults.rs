@@ -101,14 +101,13 @@ impl Run {
     ///
     /// Depending on `kind`, all their connections close now, or one closes after some more bytes.
     pub(super) fn break_connections(&mut self, kind: FaultKind, host: Endpoint) {
-        // Pick a random peer. If we hit the host itself, there is no connection to break.
+        // Pick a random peer. A host has no connection to itself.
         let (peer, _peer_process) = self.random_endpoint();
         if peer == host {
             return;
         }
 
-        // Pick a byte limit and a direction at random. Only a truncation uses the byte limit.
-        let byte_limit = self.rng.below(TRUNCATE_AFTER_BYTES_MAX);
+        let byte_limit = self.rng.below(TRUNCATE_AFTER_BYTES_MAX); // Only a truncation uses this.
         let outgoing = Link { from: host, to: peer };
         let link = if self.rng.chance(EVEN_CHANCE) { outgoing } else { outgoing.reversed() };
         let from = endpoint_name(link.from);

@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use plimsoll::entry::Version;
 use plimsoll::protocol::MemberStatus;
-use plimsoll::raft::Role;
+use plimsoll::raft::{RaftId, Role};
 
 use super::Run;
-use crate::invariants::{
-    CONVERGED_AFTER_HEALING, LEADER_AFTER_HEALING, Promise, RESOLVED_AFTER_HEALING, Violation,
-};
+use crate::invariants::{self, Promise, Violation};
 use crate::names::{MemberName, NodeName, member_names};
 use crate::production::event_log::EventKind;
 use crate::production::hosts::Host;
@@ -36,7 +34,7 @@ const FAILURE_TIMEOUT_MULTIPLE: u32 = 6;
 /// simulation.
 const WATCH_TIME: Duration = Duration::from_secs(15);
 
-const WATCHES_CATCH_UP: Promise = Promise {
+const WATCHES_CATCH_UP_INVARIANT: Promise = Promise {
     name: "watches catch up",
     sentence: "every watch receives all changes soon after all faults are repaired",
 };
@@ -60,7 +58,7 @@ impl Run {
         // By now all members must follow the same leader, or else the invariant is broken.
         if self.common_leader().await.is_none() {
             let leaders = self.describe_leaders().await;
-            return Err(LEADER_AFTER_HEALING.broken(format!(
+            return Err(invariants::LEADER_AFTER_HEALING.broken(format!(
                 "the members have no common leader {allowed_time:?} after the repair: {leaders}"
             )));
         }
@@ -70,12 +68,15 @@ impl Run {
     /// Describes which leader each member follows, for a failure report.
     async fn describe_leaders(&self) -> String {
         let mut texts = Vec::new();
-        for host_index in self.expected_members() {
+        for host_index in self.expected_member_hosts() {
             let name = NodeName(host_index);
-            texts.push(match self.status(host_index).await.map(|status| status.raft.leader) {
-                None => format!("{name} does not respond as a member"),
-                Some(None) => format!("{name} knows no leader"),
-                Some(Some(leader)) => format!("{name} follows {}", MemberName(leader.0)),
+            let Some(status) = self.status(host_index).await else {
+                texts.push(format!("{name} does not respond as a member"));
+                continue;
+            };
+            texts.push(match status.raft.leader {
+                Some(RaftId(leader_id)) => format!("{name} follows {}", MemberName(leader_id)),
+                None => format!("{name} knows no leader"),
             });
         }
         texts.join(", ")
@@ -86,7 +87,7 @@ impl Run {
         // Ask each member which leader it follows. A leader follows itself.
         let mut followed_ids = Vec::new();
         let mut leader_status = None;
-        for host_index in self.expected_members() {
+        for host_index in self.expected_member_hosts() {
             // There is no common leader if a member does not respond, or knows no leader.
             let status = self.status(host_index).await?;
             let followed_id = status.raft.leader?;
@@ -105,7 +106,7 @@ impl Run {
     /// Waits until the clients know for every operation whether it took effect. Fails if that takes
     /// too long.
     pub(super) async fn expect_known_outcomes(&mut self) -> Result<(), Violation> {
-        // A client may ask several times for an outcome, and each query may take the full timeout.
+        // Clients must learn whether their operations took effect. Allow for several queries.
         let query_timeout = Duration::from_millis(self.shared.lock().client_timeout_ms());
         let deadline = now() + query_timeout * OUTCOME_QUERIES_MAX + TIME_FOR_BACKOFFS;
         while self.shared.lock().clients.pending() > 0 {
@@ -125,17 +126,17 @@ impl Run {
         for operation in state.clients.describe_pending().iter().take(REPORTED_OPERATIONS_MAX) {
             details += &format!("\n  {operation}");
         }
-        RESOLVED_AFTER_HEALING.broken(details)
+        invariants::RESOLVED_AFTER_HEALING.broken(details)
     }
 
     /// Waits until all membership changes are complete, and all members have the same state.
     /// Returns the revision of that state.
     pub(super) async fn expect_equal_state_machines(&mut self) -> Result<Revision, Violation> {
-        let deadline = now() + SETTLE_TIME + self.time_to_replace_voters();
+        let deadline = now() + SETTLE_TIME + self.time_to_replace_failed_voters();
         loop {
-            // We are done once no membership change is in progress, and all members have the same
-            // state. We then log the digest (hash) of that state, and return its revision.
             self.run_cluster_briefly().await?;
+
+            // We are done once the membership has settled and all members have the same state.
             if let Some(cluster) = self.settled_cluster().await
                 && cluster.has_equal_state_machines
             {
@@ -148,16 +149,14 @@ impl Run {
                 return Ok(revision);
             }
 
-            // It is an invariant that the members converge after all faults have healed. If they
-            // have not by the deadline, we report the invariant as broken.
             if now() > deadline {
                 let details = self.describe_members().await;
-                return Err(CONVERGED_AFTER_HEALING.broken(details));
+                return Err(invariants::CONVERGED_AFTER_HEALING.broken(details));
             }
         }
     }
 
-    fn time_to_replace_voters(&self) -> Duration {
+    fn time_to_replace_failed_voters(&self) -> Duration {
         // Without automatic membership changes, the leader replaces no voters.
         let Some(rules) = self.automatic_membership_rules() else { return Duration::ZERO };
 
@@ -169,7 +168,7 @@ impl Run {
     /// Describes how the members differ from each other, for a failure report.
     async fn describe_members(&self) -> String {
         // The first line says what we expected.
-        let expected = self.expected_members();
+        let expected = self.expected_member_hosts();
         let names = expected.iter().map(|host_index| NodeName(*host_index).to_string());
         let names = names.collect::<Vec<_>>().join(", ");
         let mut text = format!("the members should be {names}, with equal states");
@@ -227,14 +226,15 @@ impl Run {
     /// Checks that every watch has caught up with the cluster's latest revision.
     fn check_watches_caught_up(&self, cluster_revision: Revision) -> Result<(), Violation> {
         for (watch_id, last_version) in &self.shared.lock().watch_versions {
-            let received = match last_version {
-                Some(Version::Numbered { revision, .. }) if *revision >= cluster_revision => {
-                    continue;
-                }
-                Some(Version::Numbered { revision, .. }) => format!("revision {revision}"),
-                _ => "no revision".to_owned(),
+            let revision = match last_version {
+                Some(Version::Numbered { revision, .. }) => Some(*revision),
+                _ => None,
             };
-            return Err(WATCHES_CATCH_UP.broken(format!(
+            if revision.is_some_and(|revision| revision >= cluster_revision) {
+                continue;
+            }
+            let received = revision.map_or("no revision".to_owned(), |n| format!("revision {n}"));
+            return Err(WATCHES_CATCH_UP_INVARIANT.broken(format!(
                 "watch {watch_id} has received {received}, and the cluster is at revision \
                  {cluster_revision}"
             )));

@@ -202,9 +202,7 @@ impl RunState {
         let end_us =
             u64::try_from(end_time.as_micros()).expect("the simulated time fits into 64 bits");
 
-        // Most checks fail right after the cause, so the report focuses on the latest events. But
-        // we check the clients' history only at the end of the run. If that check has failed, the
-        // latest events matter less.
+        // Only the check of the clients' history examines the whole run at its end.
         let is_found_at_end_of_run = self.is_checking_history;
         self.event_log.failure_report(
             violation,

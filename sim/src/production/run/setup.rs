@@ -16,8 +16,7 @@ const SETTINGS_SEED_SALT: u64 = 0x6d61_6473;
 ///
 /// Also returns [`MembershipRules`] if the leader is to replace failed voters automatically.
 pub(super) fn draw_settings(seed: u64) -> (Plan, Option<MembershipRules>) {
-    // A plan holds the settings of a run. Start from the default plan, but without its faults,
-    // because we choose the faults separately.
+    // Start with the settings (the plan) of a scenario without faults. We draw faults later.
     let (name, description) = ("production", "the production node");
     let scenario = Scenario::custom(name, description, Rates::none());
     let requested_node_count = None;
@@ -28,24 +27,21 @@ pub(super) fn draw_settings(seed: u64) -> (Plan, Option<MembershipRules>) {
     plan.nodes = rng.pick(&[3, 3, 3, 5, 1]);
     plan.spares = rng.pick(&[0, 1, 1, 2]);
 
-    // Clients send their operations in bursts. Keep the number of operations in a burst small,
-    // because real connections are slow to simulate.
+    // Keep bursts of client operations small, because connections are slow to simulate.
     plan.burst_max = 6;
+    plan.delete_percent = 30;
 
     // In a third of the runs, the CRDT replicas soon reach their tombstone limit.
     plan.tombstones_max = rng.pick(&[1_000_000, 1_000_000, 4]);
-    plan.delete_percent = 30;
 
-    // A CRDT replica takes a snapshot when the records in its log reach `record_bytes_max`. We keep
-    // that limit small, so that even short runs test snapshots.
+    // Keep the CRDT logs small, so that even short runs take snapshots.
     plan.record_bytes_max = rng.pick(&[4 * 1024, 32 * 1024]);
 
-    // In some runs, the leader automatically replaces failed voters. These runs need spare hosts as
-    // replacements, and rules such as how long a voter may be unreachable.
+    // In some runs, the leader automatically replaces failed voters, which needs spare hosts.
     let mut membership_rules = None;
     if MembershipRules::should_enable(&plan, &mut rng) {
         plan.spares = 2;
-        membership_rules = Some(MembershipRules::draw(&mut rng));
+        membership_rules = Some(MembershipRules::random(&mut rng));
     }
     (plan, membership_rules)
 }

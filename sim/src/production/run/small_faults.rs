@@ -51,18 +51,20 @@ impl Run {
     ///
     /// No call may fail, and no node may start an election.
     pub(super) async fn expect_tolerance_of_small_faults(&mut self) -> Result<(), Violation> {
-        let elections_before = self.count_elections();
+        let election_count_before = self.count_elections();
         self.check_calls_over_cut_connections().await?;
-        self.check_short_pauses(elections_before).await?;
+        self.check_pauses_cause_no_election(election_count_before).await?;
 
         // If the cluster was too small for pauses, only the broken connections can be the cause.
-        self.check_no_election_since(elections_before, "some connections of a client broke")
+        self.check_no_election_since(election_count_before, "some connections of a client broke")
     }
 
-    /// Checks that a short pause of the leader or of a follower causes no election.
-    async fn check_short_pauses(&mut self, elections_before: u64) -> Result<(), Violation> {
+    async fn check_pauses_cause_no_election(
+        &mut self,
+        election_count_before: u64,
+    ) -> Result<(), Violation> {
         // A cluster of one or two members has no majority while a member pauses.
-        let members = self.expected_members();
+        let members = self.expected_member_hosts();
         if members.len() <= 2 {
             return Ok(());
         }
@@ -74,7 +76,7 @@ impl Run {
         for (host_index, pause) in [(leader, LEADER_PAUSE), (follower, FOLLOWER_PAUSE)] {
             self.pause_for(host_index, pause).await?;
             let cause = format!("{} paused for {pause:?}", NodeName(host_index));
-            self.check_no_election_since(elections_before, &cause)?;
+            self.check_no_election_since(election_count_before, &cause)?;
         }
         Ok(())
     }
@@ -91,7 +93,7 @@ impl Run {
     /// Returns the number of elections that the running nodes have started.
     fn count_elections(&self) -> u64 {
         let state = self.shared.lock();
-        let handles = state.hosts.iter().filter_map(|host| host.handle.as_ref());
+        let handles = state.hosts.iter().filter_map(|host| host.node_handle.as_ref());
         handles.map(|handle| handle.metrics().elections_started.value()).sum()
     }
 
@@ -119,22 +121,19 @@ impl Run {
     /// Checks that a client's calls succeed even if the simulator cuts the client's connections.
     async fn check_calls_over_cut_connections(&mut self) -> Result<(), Violation> {
         let host_count = self.host_count();
-        let client = Client::new(client_options(OPERATOR, host_count));
+        let client_endpoint = OPERATOR; // Our client borrows the operator's network address.
+        let client = Client::new(client_options(client_endpoint, host_count));
         for call_number in 0..INTERRUPTED_CALL_COUNT {
             let pending_call = self.start_call_in_background(client.clone(), call_number);
 
             // Cut the client's connections to all hosts, usually before the response has arrived.
             sleep(Duration::from_micros(self.rng.below(CUT_WITHIN_US))).await;
-            let links = (0..host_count).map(|host| Link { from: OPERATOR, to: host });
+            let links = (0..host_count).map(|host| Link { from: client_endpoint, to: host });
             self.proxy.cut(links.collect());
 
             // The client must reconnect and complete the call. Anything else breaks the invariant.
-            let Ok(call_result) = pending_call.await else {
-                return Err(CALLS_SURVIVE_BROKEN_CONNECTIONS.broken("a call has panicked"));
-            };
-            if let Err(details) = call_result {
-                return Err(CALLS_SURVIVE_BROKEN_CONNECTIONS.broken(details));
-            }
+            let call_result = pending_call.await.unwrap_or(Err("a call has panicked".to_owned()));
+            call_result.map_err(|details| CALLS_SURVIVE_BROKEN_CONNECTIONS.broken(details))?;
         }
         Ok(())
     }
@@ -160,7 +159,7 @@ impl Run {
 ///
 /// Neither request touches the keys that the simulation's other clients use.
 async fn perform_call(client: &Client, call_number: u32) -> Result<(), String> {
-    // Our caller cuts the connection during each call. We want to test both writes and reads.
+    // Alternate between a write and a read.
     if call_number.is_multiple_of(2) {
         // Opening a client session is a write that changes no key.
         let response = client.write(Command::new(Action::OpenSession), CALL_TIMEOUT).await;
