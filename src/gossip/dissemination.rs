@@ -45,12 +45,12 @@ pub(super) struct Disseminator {
     pusher: Pusher,
     fetcher: Fetcher,
     lag_trackers: BTreeMap<MemberId, LagTracker>,
-    /// Member to which this replica sent its last summary (a hash of its writes).
+    /// Member to which this replica sent its last summary, a hash of its writes.
     ///
     /// The next summary goes to the member with the next greater id.
-    last_summary_receiver: MemberId,
+    last_hash_receiver: MemberId,
     gossip_round_due_ms: u64,
-    summary_due_ms: u64,
+    hash_due_ms: u64,
     tombstone_gc_due_ms: u64,
 }
 
@@ -63,13 +63,12 @@ impl Disseminator {
             fetcher: Fetcher::new(),
             lag_trackers: BTreeMap::new(),
 
-            // We regularly send a hash of our writes to one member, going round in the order of
-            // ids. Starting from our own id makes node 3, for example, send to node 4 first.
-            last_summary_receiver: own_id,
+            // Members take turns to get a hash of our writes, starting with the one after us.
+            last_hash_receiver: own_id,
 
             // All periodic tasks are due at once, so the first tick runs them.
             gossip_round_due_ms: now.monotonic_ms,
-            summary_due_ms: now.monotonic_ms,
+            hash_due_ms: now.monotonic_ms,
             tombstone_gc_due_ms: now.monotonic_ms,
         }
     }
@@ -77,10 +76,13 @@ impl Disseminator {
     /// Handles a message from another member.
     pub fn handle(&mut self, message: Incoming, context: &mut CallContext<'_>) {
         match message {
+            // An envelope holds a message for the replica itself.
             Incoming::Envelope(envelope) => self.handle_envelope(*envelope, context),
+            // The sender announces writes that it has.
             Incoming::Hint { from, write_ids } => {
                 self.pusher.request_announced_writes(from, &write_ids, &self.replica, context);
             }
+            // The sender requests writes that we have announced.
             Incoming::Pull { from, write_ids } => {
                 self.pusher.send_requested_writes(from, &write_ids, &self.replica, context);
             }
@@ -126,15 +128,13 @@ impl Disseminator {
     fn finish_fetch_if_complete(&mut self, context: &mut CallContext<'_>) {
         let Some(fetch) = self.fetcher.take_completed(&self.replica) else { return };
 
-        // Other members may lack the fetched writes too. We'll send a few members the ids of all
-        // our writes, so that they can fetch what they lack.
+        // Other members may lack the fetched writes too, so we let them know what we have.
         let has_new_writes = fetch.write_ids_at_start != *self.replica.received_writes();
         if has_new_writes {
-            self.pusher.schedule_digest();
+            self.pusher.schedule_sending_all_write_ids();
         }
 
-        // A new replica joins the cluster once it has fetched the cluster's data. If this fetch
-        // wasn't enough for that, we start the next one at once.
+        // A new replica keeps fetching until it has enough data to join the cluster.
         if !self.replica.has_joined() {
             self.fetcher.fetch_missing_writes(&mut self.replica, context);
         }
@@ -144,9 +144,7 @@ impl Disseminator {
     pub fn tick(&mut self, context: &mut CallContext<'_>) {
         let now_ms = context.now.monotonic_ms;
 
-        // Gossip runs in rounds. In each round, we send the ids of recent writes to a few members,
-        // which can then request those that they lack. Ending the round ages those writes, so that
-        // we eventually stop announcing them. We also fetch the writes that we lack.
+        // Once per gossip round, announce our recent writes and fetch those that we lack.
         if now_ms >= self.gossip_round_due_ms {
             self.gossip_round_due_ms = now_ms + GOSSIP_ROUND_MS;
             self.replica.handle_tick(context.now);
@@ -155,14 +153,12 @@ impl Disseminator {
             self.fetcher.fetch_missing_writes(&mut self.replica, context);
         }
 
-        // A summary is a hash of all our writes. The receiver compares it with its own hash.
-        if now_ms >= self.summary_due_ms {
-            self.summary_due_ms = now_ms + SUMMARY_INTERVAL_MS;
-            self.send_summary(context);
-
-            // At the same interval, we refresh the replication lag of each peer.
+        // Check for differences between us and the other members.
+        if now_ms >= self.hash_due_ms {
+            self.hash_due_ms = now_ms + SUMMARY_INTERVAL_MS;
+            self.send_hash_of_writes(context);
             for tracker in self.lag_trackers.values_mut() {
-                tracker.update_in_sync_time(self.replica.received_writes(), now_ms);
+                tracker.refresh_last_in_sync(self.replica.received_writes(), now_ms);
             }
         }
 
@@ -172,7 +168,6 @@ impl Disseminator {
             self.replica.drop_tombstones(TOMBSTONES_PER_GC_MAX, context.now);
         }
 
-        // Finally, send new writes, with their values, to a few members.
         self.push_new_writes(context);
     }
 
@@ -200,7 +195,7 @@ impl Disseminator {
     /// Returns the monotonic time in milliseconds at which [`Disseminator::tick`] is due next.
     pub fn due_ms(&self) -> u64 {
         let timer_due_ms =
-            self.gossip_round_due_ms.min(self.summary_due_ms).min(self.tombstone_gc_due_ms);
+            self.gossip_round_due_ms.min(self.hash_due_ms).min(self.tombstone_gc_due_ms);
         match self.pusher.delayed_push_due_ms() {
             Some(push_due_ms) => timer_due_ms.min(push_due_ms),
             None => timer_due_ms,
@@ -224,16 +219,16 @@ impl Disseminator {
         }
     }
 
-    /// Sends a hash of all received writes to the next member in round-robin order.
-    fn send_summary(&mut self, context: &mut CallContext<'_>) {
-        // Choose the member with the next greater id, and wrap around after the last member.
+    /// Sends a summary, which is a hash of all received writes, to one member.
+    fn send_hash_of_writes(&mut self, context: &mut CallContext<'_>) {
+        // The members take turns in the order of their ids. After the last one, we wrap around.
         let members = context.live_members;
-        let next_index = members.partition_point(|member| *member <= self.last_summary_receiver);
+        let next_index = members.partition_point(|member| *member <= self.last_hash_receiver);
         let Some(&receiver) = members.get(next_index).or(members.first()) else { return };
 
-        self.last_summary_receiver = receiver;
-        if let Some(summary) = self.replica.summary(receiver, context.now) {
-            context.send(summary);
+        self.last_hash_receiver = receiver;
+        if let Some(hash_message) = self.replica.summary(receiver, context.now) {
+            context.send(hash_message);
         }
     }
 }

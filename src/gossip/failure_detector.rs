@@ -32,13 +32,13 @@ const SUSPICION_TIMEOUT_MS: u64 = 4_000;
 /// Time after which a node that is down is forgotten.
 const FORGET_AFTER: Duration = Duration::from_hours(24);
 
-/// Interval in milliseconds at which this node contacts one seed address to discover other nodes.
-const SEED_CONTACT_INTERVAL_MS: u64 = 10_000;
+/// Interval in milliseconds at which this node contacts one address to discover other nodes.
+const DISCOVERY_INTERVAL_MS: u64 = 10_000;
 
 /// Interval in milliseconds at which an isolated node retries its configured contact addresses.
 ///
 /// A node is isolated while it knows of no other running node.
-const ISOLATED_SEED_CONTACT_INTERVAL_MS: u64 = 500;
+const ISOLATED_DISCOVERY_INTERVAL_MS: u64 = 500;
 
 /// Last known state of another node: its id, address and metadata, and whether it is running.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,8 +57,8 @@ pub(super) struct FailureDetector {
     runtime: SwimRuntime,
     random: Random,
     /// Addresses that this node contacts to discover other nodes.
-    seed_addresses: Vec<Arc<str>>,
-    seed_contact_due_ms: u64,
+    contact_addresses: Vec<Arc<str>>,
+    discovery_due_ms: u64,
     invalid_packet_count: u64,
 }
 
@@ -77,16 +77,15 @@ struct SwimRuntime {
 
 impl FailureDetector {
     pub fn new(me: Peer, random_seed: u64) -> Self {
-        // We detect failed nodes with the SWIM protocol, which the `foca` crate implements. It does
-        // no IO itself: it leaves packets to send and timers to run in our `SwimRuntime`.
+        // The `foca` crate implements SWIM, a protocol that detects failed nodes.
         let mut random = Random::new(random_seed);
         let codec = PeerCodec { own_id: me.id };
         Self {
             swim_protocol: Foca::new(me, swim_config(), random.fork(), codec),
             runtime: SwimRuntime::default(),
             random,
-            seed_addresses: Vec::new(),
-            seed_contact_due_ms: 0,
+            contact_addresses: Vec::new(),
+            discovery_due_ms: 0,
             invalid_packet_count: 0,
         }
     }
@@ -101,7 +100,7 @@ impl FailureDetector {
     /// It contacts them regularly, and more often while it knows no running node.
     pub fn set_seeds(&mut self, seeds: impl IntoIterator<Item = Arc<str>>) {
         let own_address = &self.swim_protocol.identity().address;
-        self.seed_addresses =
+        self.contact_addresses =
             seeds.into_iter().filter(|seed| seed != own_address && !seed.is_empty()).collect();
     }
 
@@ -142,10 +141,8 @@ impl FailureDetector {
             _ = self.swim_protocol.handle_timer(timer, &mut self.runtime);
         }
 
-        // Seeds are addresses at which we expect other nodes. We contact them regularly, to
-        // discover nodes that we don't know yet.
-        if now_ms >= self.seed_contact_due_ms {
-            self.contact_seeds();
+        if now_ms >= self.discovery_due_ms {
+            self.discover_nodes();
         }
     }
 
@@ -158,8 +155,8 @@ impl FailureDetector {
     /// monotonic clock in milliseconds.
     pub fn due_ms(&self) -> u64 {
         match self.runtime.timers.first_key_value() {
-            Some(((timer_due_ms, _), _)) => self.seed_contact_due_ms.min(*timer_due_ms),
-            None => self.seed_contact_due_ms,
+            Some(((timer_due_ms, _), _)) => self.discovery_due_ms.min(*timer_due_ms),
+            None => self.discovery_due_ms,
         }
     }
 
@@ -182,23 +179,22 @@ impl FailureDetector {
         self.invalid_packet_count
     }
 
-    /// Asks one random seed address for its list of nodes.
-    ///
-    /// If this node knows no running node, it asks all seed addresses.
-    fn contact_seeds(&mut self) {
-        // An isolated node contacts all seeds, and more often.
+    /// Asks one random contact address for its list of nodes, or all if no node is known to be up.
+    fn discover_nodes(&mut self) {
+        // We normally contact one random address. If we're isolated, we contact all addresses, and
+        // repeat that at a shorter interval.
         let is_isolated = !self.peers().any(|node| node.is_up);
-        let seed_count = if is_isolated { self.seed_addresses.len() } else { 1 };
+        let contact_count = if is_isolated { self.contact_addresses.len() } else { 1 };
         let interval_ms =
-            if is_isolated { ISOLATED_SEED_CONTACT_INTERVAL_MS } else { SEED_CONTACT_INTERVAL_MS };
-        self.seed_contact_due_ms = self.runtime.now_ms + interval_ms;
+            if is_isolated { ISOLATED_DISCOVERY_INTERVAL_MS } else { DISCOVERY_INTERVAL_MS };
+        self.discovery_due_ms = self.runtime.now_ms + interval_ms;
 
-        // A seed responds to an announcement with its list of nodes.
-        self.random.shuffle(&mut self.seed_addresses);
-        for address in self.seed_addresses.iter().take(seed_count) {
-            let seed = Peer::from_address(address);
+        // We announce ourselves, and each contact responds with the nodes that it knows.
+        self.random.shuffle(&mut self.contact_addresses);
+        for address in self.contact_addresses.iter().take(contact_count) {
+            let contact = Peer::from_address(address);
             self.swim_protocol
-                .announce(seed, &mut self.runtime)
+                .announce(contact, &mut self.runtime)
                 .expect("an announcement fits into a packet");
         }
     }
@@ -234,19 +230,17 @@ impl SwimRuntime {
 
 impl Runtime<Peer> for SwimRuntime {
     fn notify(&mut self, notification: Notification<'_, Peer>) {
-        let (peer, is_up) = match notification {
-            Notification::MemberUp(peer) => (peer, true),
-            Notification::MemberDown(peer) => (peer, false),
-            // The node has a new identity, for example after it was wrongly considered down.
-            Notification::Rename(_, peer) => {
-                if let Some(node) = self.peers.get_mut(&peer.id) {
-                    node.peer = peer.clone();
+        match notification {
+            Notification::MemberUp(peer) => self.record_liveness(peer, true),
+            Notification::MemberDown(peer) => self.record_liveness(peer, false),
+            // A peer has restarted or rejoined. It keeps its id, but its other details may change.
+            Notification::Rename(_old, updated) => {
+                if let Some(known) = self.peers.get_mut(&updated.id) {
+                    known.peer = updated.clone();
                 }
-                return;
             }
-            _ => return,
-        };
-        self.record_liveness(peer, is_up);
+            _ => {}
+        }
     }
 
     fn send_to(&mut self, to: Peer, packet: &[u8]) {

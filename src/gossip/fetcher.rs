@@ -125,25 +125,22 @@ impl Fetcher {
         replica: &Replica,
         context: &mut CallContext<'_>,
     ) -> Option<MemberId> {
-        // There are three reasons to fetch writes from another member. First, a replica that has
-        // just started or is still joining the cluster doesn't know what it lacks, so any member
-        // will do.
+        // We choose a member to fetch writes from. Right after a start, or while we're still
+        // joining the cluster, any live member will do.
         if self.needs_initial_fetch || !replica.has_joined() {
             let source = self.choose_any_live_member(context);
-
             // If no member is live, we try again next time.
             self.needs_initial_fetch = source.is_none();
             return source;
         }
 
-        // Second, each member may have writes that no other has, so we fetch from each one once.
+        // A member may have writes that no other member has, so we visit every member once.
         if let Some(source) = self.choose_member_not_yet_fetched_from(replica, context) {
             return Some(source);
         }
 
-        // Third, a member may have reported writes that we lack. We scheduled a fetch from that
-        // member at the time, and it may be due now.
-        self.poll_scheduled_fetch(replica, context)
+        // From then on, we only fetch from a member that has reported writes that we lack.
+        self.take_source_of_due_fetch(replica, context)
     }
 
     /// Chooses a random responsive member whose data the replica has not copied yet.
@@ -160,7 +157,7 @@ impl Fetcher {
     /// Returns the member from which a scheduled fetch of missing writes should start now, if any.
     ///
     /// A fetch that is due is removed from the schedule, even if it is no longer needed.
-    fn poll_scheduled_fetch(
+    fn take_source_of_due_fetch(
         &mut self,
         replica: &Replica,
         context: &CallContext<'_>,

@@ -65,15 +65,13 @@ impl LagTracker {
         own_writes: &WriteIdSet,
         now_ms: u64,
     ) -> Self {
-        // The checkpoint lists all writes that we or the peer have now. Once both replicas have
-        // received all of those writes, we'll count the replicas as in sync up to `now_ms`.
-        let checkpoint = Checkpoint::new(own_writes, &peer_writes, now_ms);
         Self {
             peer_identity,
+            // Record which writes the two sides have now, to see later when both have caught up.
+            checkpoint: Checkpoint::new(own_writes, &peer_writes, now_ms),
             peer_writes,
             last_report_ms: now_ms,
-            checkpoint,
-            // We don't know when we were last in sync with the peer, so we assume it was just now.
+            // The lag is measured from now on, so it starts at zero.
             last_in_sync_ms: now_ms,
         }
     }
@@ -85,14 +83,14 @@ impl LagTracker {
         own_writes: &WriteIdSet,
         now_ms: u64,
     ) {
-        // Reports can arrive out of order, so add to the known writes instead of replacing them.
+        // The peer reports which writes it has. Reports can arrive out of order, so we merge them.
         self.peer_writes.insert_all(peer_writes);
         self.last_report_ms = now_ms;
-        self.update_in_sync_time(own_writes, now_ms);
+        self.refresh_last_in_sync(own_writes, now_ms);
     }
 
     /// Updates the time at which the local replica and the peer were last in sync.
-    pub fn update_in_sync_time(&mut self, own_writes: &WriteIdSet, now_ms: u64) {
+    pub fn refresh_last_in_sync(&mut self, own_writes: &WriteIdSet, now_ms: u64) {
         // If we and the peer have the same writes, we're in sync right now.
         if self.peer_writes == *own_writes {
             self.last_in_sync_ms = now_ms;
@@ -100,10 +98,9 @@ impl LagTracker {
             return;
         }
 
-        // While clients keep writing, one side is always a little ahead. So we also compare both
-        // sides with a checkpoint: the union of both sides' writes at some earlier time. For
-        // example, once both sides have every write from before 10:00, they are in sync up to
-        // 10:00. We then take a new checkpoint.
+        // Under constant writes, the two sides are never equal. The checkpoint holds all writes
+        // that either side had at an earlier time. Once both have those, they're in sync as of that
+        // time.
         let have_both_reached_checkpoint = self.checkpoint.writes.is_subset(&self.peer_writes)
             && self.checkpoint.writes.is_subset(own_writes);
         if have_both_reached_checkpoint {
@@ -157,23 +154,26 @@ mod tests {
     }
 
     /// Test fixture: a replica named A, which measures its replication lag to a peer named B.
-    struct ReplicaA {
+    struct TestReplica {
         writes: Writes,
         tracker: LagTracker,
     }
 
     /// Replication lag between the test replicas A and B, with fields that name the lagging side.
     #[derive(Debug, PartialEq)]
-    struct Measured {
+    struct LagSeenByA {
         a_lacks: u64,
         b_lacks: u64,
         out_of_sync_ms: u64,
-        report_age_ms: u64,
+        since_report_ms: u64,
     }
 
-    impl ReplicaA {
+    const NO_LAG: LagSeenByA =
+        LagSeenByA { a_lacks: 0, b_lacks: 0, out_of_sync_ms: 0, since_report_ms: 0 };
+
+    impl TestReplica {
         /// Creates test replica A, which knows that its peer B has exactly the same `writes`.
-        fn in_sync_with_b(writes: Writes, now_ms: u64) -> Self {
+        fn new_in_sync(writes: Writes, now_ms: u64) -> Self {
             Self { writes, tracker: LagTracker::new(B, writes.ids(), &writes.ids(), now_ms) }
         }
 
@@ -182,73 +182,60 @@ mod tests {
         }
 
         fn run_periodic_check_at(&mut self, now_ms: u64) {
-            self.tracker.update_in_sync_time(&self.writes.ids(), now_ms);
+            self.tracker.refresh_last_in_sync(&self.writes.ids(), now_ms);
         }
 
-        fn lag_at(&self, now_ms: u64) -> Measured {
+        fn lag_at(&self, now_ms: u64) -> LagSeenByA {
             let lag = self.tracker.lag(&self.writes.ids(), now_ms);
-            Measured {
+            LagSeenByA {
                 a_lacks: lag.missing,
                 b_lacks: lag.unconfirmed,
                 out_of_sync_ms: lag.apart_ms,
-                report_age_ms: lag.told_ms,
+                since_report_ms: lag.told_ms,
             }
         }
     }
 
     #[test]
     fn lag_counts_missing_writes_of_both_sides_and_time_out_of_sync() {
-        // Replica A measures the lag between itself and replica B. At 1.0 s, B reports that it has
-        // the same writes as A.
+        // Replicas A and B start with the same writes, so there is no lag.
         let mut writes_on_b = Writes { made_by_a: 3, made_by_b: 5 };
-        let mut a = ReplicaA::in_sync_with_b(writes_on_b, 1_000);
-        assert_eq!(
-            a.lag_at(2_000),
-            Measured { a_lacks: 0, b_lacks: 0, out_of_sync_ms: 0, report_age_ms: 1_000 }
-        );
+        let mut a = TestReplica::new_in_sync(writes_on_b, 1_000);
+        assert_eq!(a.lag_at(2_000), LagSeenByA { since_report_ms: 1_000, ..NO_LAG });
 
-        // At 9.0 s, A's periodic check notes that the two are still in sync. Then A makes a new
-        // write. `out_of_sync_ms` counts from the last time that they were seen in sync, 9.0 s.
+        // A makes a write just after 9 s. The time out of sync counts from 9 s.
         a.run_periodic_check_at(9_000);
         a.writes.made_by_a += 1;
         assert_eq!(
             a.lag_at(9_100),
-            Measured { a_lacks: 0, b_lacks: 1, out_of_sync_ms: 100, report_age_ms: 8_100 }
+            LagSeenByA { a_lacks: 0, b_lacks: 1, out_of_sync_ms: 100, since_report_ms: 8_100 }
         );
 
-        // B makes two writes, and reports them at 9.5 s.
+        // B makes two writes, and reports them.
         writes_on_b.made_by_b += 2;
         a.receive_report_from_b(writes_on_b, 9_500);
         assert_eq!(
             a.lag_at(10_000),
-            Measured { a_lacks: 2, b_lacks: 1, out_of_sync_ms: 1_000, report_age_ms: 500 }
+            LagSeenByA { a_lacks: 2, b_lacks: 1, out_of_sync_ms: 1_000, since_report_ms: 500 }
         );
 
-        // B receives A's new write, and reports that at 11.0 s.
+        // B receives A's write, and reports that.
         writes_on_b.made_by_a += 1;
         a.receive_report_from_b(writes_on_b, 11_000);
-        assert_eq!(
-            a.lag_at(11_000),
-            Measured { a_lacks: 2, b_lacks: 0, out_of_sync_ms: 2_000, report_age_ms: 0 }
-        );
+        assert_eq!(a.lag_at(11_000), LagSeenByA { a_lacks: 2, out_of_sync_ms: 2_000, ..NO_LAG });
 
-        // A receives B's two writes, so the replicas are in sync again.
+        // A receives B's two writes, so the lag is gone.
         a.writes.made_by_b += 2;
-        assert_eq!(
-            a.lag_at(12_000),
-            Measured { a_lacks: 0, b_lacks: 0, out_of_sync_ms: 0, report_age_ms: 1_000 }
-        );
+        assert_eq!(a.lag_at(12_000), LagSeenByA { since_report_ms: 1_000, ..NO_LAG });
     }
 
     #[test]
     fn lag_under_continuous_writes_grows_only_if_the_peer_falls_behind() {
-        // Replica A measures the lag between itself and replica B. Once a second, B reports which
-        // writes it has. At the start, neither replica has any writes.
+        // Replicas A and B start empty. Once a second, B reports to A which writes it has.
         let (start_ms, report_interval_ms) = (0, 1_000);
-        let mut a = ReplicaA::in_sync_with_b(Writes { made_by_a: 0, made_by_b: 0 }, start_ms);
+        let mut a = TestReplica::new_in_sync(Writes { made_by_a: 0, made_by_b: 0 }, start_ms);
 
-        // For 99 s, both make ten writes per second, and each always lacks the other's newest
-        // write. The two never have the same writes, but the lag must stay small.
+        // Both keep writing, and each lacks only the other's newest write. The lag stays small.
         let small_lag_ms = 2 * report_interval_ms;
         let mut writes_on_b = a.writes;
         for second in 1..100 {
@@ -261,32 +248,28 @@ mod tests {
             assert!(a.lag_at(now_ms).out_of_sync_ms <= small_lag_ms, "{second}");
         }
 
-        // Now A gets all of B's writes, and makes many more of its own. B falls behind, and keeps
-        // reporting the same writes for 100 s. The lag grows by that whole time.
+        // A makes many more writes, but B receives none of them for 100 s. The lag grows.
         a.writes = Writes { made_by_a: 5_000, made_by_b: writes_on_b.made_by_b };
         for second in 100..200 {
             a.receive_report_from_b(writes_on_b, second * report_interval_ms);
         }
         let lag = a.lag_at(200_000);
-        assert_eq!(lag.b_lacks, a.writes.made_by_a - writes_on_b.made_by_a);
+        let undelivered_writes = a.writes.made_by_a - writes_on_b.made_by_a;
+        assert_eq!(lag.b_lacks, undelivered_writes);
         assert!(lag.out_of_sync_ms >= 100_000);
     }
 
     #[test]
     fn outdated_report_causes_no_lag() {
-        // Replica B regularly reports to replica A which writes it has. So far, both have the same.
+        // Replicas A and B have the same writes.
         let start_ms = 0;
-        let mut a = ReplicaA::in_sync_with_b(Writes { made_by_a: 2, made_by_b: 2 }, start_ms);
+        let mut a = TestReplica::new_in_sync(Writes { made_by_a: 2, made_by_b: 2 }, start_ms);
 
-        // A delayed report arrives, from a time when B had fewer writes.
+        // A receives a delayed report, from a time when B had fewer writes.
         let now_ms = start_ms + 10;
         a.receive_report_from_b(Writes { made_by_a: 1, made_by_b: 1 }, now_ms);
 
-        // Replica A must not conclude that B lacks any writes. `report_age_ms` counts from the
-        // arrival of the last report, so it is 0 even though that report was delayed.
-        assert_eq!(
-            a.lag_at(now_ms),
-            Measured { a_lacks: 0, b_lacks: 0, out_of_sync_ms: 0, report_age_ms: 0 }
-        );
+        // A must not conclude that B has fallen behind.
+        assert_eq!(a.lag_at(now_ms), NO_LAG);
     }
 }

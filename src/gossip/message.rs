@@ -98,6 +98,7 @@ impl Message {
 
 impl Incoming {
     fn decode(message_type: u8, mut reader: Reader) -> Result<Self, DecodeError> {
+        // The string in each read says what we expect there, for the error message.
         if message_type == ENVELOPE {
             let bytes = reader.raw(reader.remaining(), "an envelope")?;
             return Ok(Self::Envelope(Box::new(Envelope::decode(bytes)?)));

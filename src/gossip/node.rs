@@ -59,10 +59,9 @@ impl Node {
     pub fn new(me: Peer, seed: u64) -> Self {
         Self {
             failure_detector: FailureDetector::new(me, seed),
-            // Each replica that starts gets a disseminator, which spreads its writes.
             disseminators: BTreeMap::new(),
             other_members: BTreeSet::new(),
-            // Invert the seed, to get other random numbers than the failure detector.
+            // Invert the seed, so that we don't repeat the failure detector's random numbers.
             random: Random::new(!seed),
             outbox: VecDeque::new(),
             malformed_messages: 0,
@@ -117,7 +116,7 @@ impl Node {
         now: Now,
     ) -> Result<WriteResult, ReplicaRejection> {
         let result = self.replica_mut(kind).put(key, value, ttl, now)?;
-        self.with_disseminator(kind, now, Disseminator::push_new_writes);
+        self.gossip_new_writes(kind, now);
         Ok(result)
     }
 
@@ -135,7 +134,7 @@ impl Node {
         now: Now,
     ) -> Result<WriteResult, ReplicaRejection> {
         let result = self.replica_mut(kind).delete(key, now)?;
-        self.with_disseminator(kind, now, Disseminator::push_new_writes);
+        self.gossip_new_writes(kind, now);
         Ok(result)
     }
 
@@ -205,20 +204,14 @@ impl Node {
     /// reserved, or if the local clock is wrong.
     #[must_use]
     pub fn wanted_reservation(&self, now: Now) -> Option<UnixMillis> {
-        // Writes may only use timestamps below a limit that is saved on disk, so that a restart
-        // never repeats one. All our replicas share one limit, so we take the highest they want.
-        let wanted_limit = |replica: &Replica| replica.wanted_reservation(now);
+        // Our clock may be wrong. If some replicas can check it against the clocks of other
+        // members, we rely only on those replicas.
+        let can_any_check_clock = self.can_check_clock(now);
+        let is_reliable = |replica: &&Replica| !can_any_check_clock || replica.can_check_clock(now);
+        let reliable_replicas = self.replicas().filter(is_reliable);
 
-        // A replica derives its limit from our clock, which may be far ahead. A replica that knows
-        // other members' clocks notices that, and then wants no new limit. So if we have such
-        // replicas, we only ask them.
-        if self.can_check_clock(now) {
-            let checking_replicas = self.replicas().filter(|replica| replica.can_check_clock(now));
-            return checking_replicas.filter_map(wanted_limit).max();
-        }
-
-        // No replica can check the clock, so we have to trust it.
-        self.replicas().filter_map(wanted_limit).max()
+        // Each replica wants to reserve timestamps up to some time. The latest time covers all.
+        reliable_replicas.filter_map(|replica| replica.wanted_reservation(now)).max()
     }
 
     /// Returns true if this node knows another member's clock, and can check its own against it.
@@ -290,6 +283,10 @@ impl Node {
     fn replica_mut(&mut self, kind: ReplicaKind) -> &mut Replica {
         let disseminator = self.disseminators.get_mut(&kind);
         &mut disseminator.expect("the replica was started before the write").replica
+    }
+
+    fn gossip_new_writes(&mut self, kind: ReplicaKind, now: Now) {
+        self.with_disseminator(kind, now, Disseminator::push_new_writes);
     }
 
     /// Runs `action` on the gossip logic of one replica, and queues the messages that it sends.

@@ -72,21 +72,7 @@ impl Peer {
         assert_ne!(id, UNKNOWN_ID, "a node has an id greater than 0");
         assert!(address.len() <= GOSSIP_ADDRESS_BYTES_MAX, "the address is within its limit");
         assert!(metadata.len() <= GOSSIP_METADATA_BYTES_MAX, "the metadata is within its limit");
-        let renewal_count = 0;
-        Self::from_parts(id, start_number, renewal_count, address, metadata)
-    }
-
-    fn from_parts(
-        id: MemberId,
-        restart_counter: u64,
-        renewal_count: u64,
-        address: &str,
-        metadata: Bytes,
-    ) -> Self {
-        // A node renews its identity each time it rejoins after being wrongly declared down. The
-        // field names are public API and can't change, so three differ from the parameter names.
-        let address = Arc::from(address);
-        Self { id, start: restart_counter, renewal: renewal_count, address, about: metadata }
+        Self { id, start: start_number, renewal: 0, address: address.into(), about: metadata }
     }
 
     /// Returns the metadata that the node publishes about itself.
@@ -111,9 +97,9 @@ impl Peer {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         // Each read names what it expects, for the error message in case the bytes are invalid.
         let id = MemberId(reader.fixed("a peer's id")?);
-        let restart_counter = reader.unsigned("a restart counter")?;
-        // A peer renews its identity each time that other nodes wrongly declare it down.
-        let renewal_count = reader.unsigned("the number of identity renewals")?;
+        let start = reader.unsigned("a restart counter")?;
+        // A peer renews its identity to rejoin the cluster after it was wrongly declared down.
+        let renewal = reader.unsigned("the number of identity renewals")?;
 
         let address = reader.bytes("an address")?;
         let metadata = reader.bytes("the metadata of a node")?;
@@ -122,7 +108,7 @@ impl Peer {
         }
         let address = std::str::from_utf8(&address).map_err(|_| reader.expected("an address"))?;
 
-        Ok(Self::from_parts(id, restart_counter, renewal_count, address, metadata))
+        Ok(Self { id, start, renewal, address: address.into(), about: metadata })
     }
 }
 
@@ -152,24 +138,21 @@ pub(super) struct PeerCodec {
 impl PeerCodec {
     fn read_header(&self, reader: &mut Reader) -> Result<Header<Peer>, DecodeError> {
         let sender = Peer::read(reader)?;
-        // Each node has a counter, its incarnation. If others wrongly suspect that the node is
-        // down, it raises the counter, so that its "I'm alive" overrides the older suspicion.
-        let sender_incarnation = read_incarnation(reader)?;
+        let sender_version = read_liveness_version(reader)?;
         let mut receiver = Peer::read(reader)?;
 
-        // A sender always knows its own id, so we fail with the error "expected a sender" if not.
+        // A valid packet always has the sender's id.
         if sender.id == UNKNOWN_ID {
             return Err(reader.expected("a sender"));
         }
 
-        // On first contact, though, a sender may know only the receiver's address and not its id.
-        // Since the packet has reached us, we are that receiver, and fill in our own id.
+        // On first contact, the sender knows only our address, so we fill in our id.
         if receiver.id == UNKNOWN_ID {
             receiver.id = self.own_id;
         }
 
         let message = read_message(reader)?;
-        Ok(Header { src: sender, src_incarnation: sender_incarnation, dst: receiver, message })
+        Ok(Header { src: sender, src_incarnation: sender_version, dst: receiver, message })
     }
 }
 
@@ -181,21 +164,18 @@ impl Codec<Peer> for PeerCodec {
         header: &Header<Peer>,
         packet: impl BufMut,
     ) -> Result<(), Self::Error> {
-        // The sender's incarnation is a counter that it raises to refute a rumor that it's down.
-        let Header { src: sender, src_incarnation: sender_incarnation, dst: receiver, message } =
-            header;
         let mut writer = Writer::with_capacity(128);
-        sender.write(&mut writer);
-        writer.unsigned(u64::from(*sender_incarnation));
-        receiver.write(&mut writer);
-        write_message(&mut writer, message);
+        header.src.write(&mut writer);
+        writer.unsigned(u64::from(header.src_incarnation));
+        header.dst.write(&mut writer);
+        write_message(&mut writer, &header.message);
 
         // This only fails if the packet has no room for the header.
         append_to_packet(writer, packet)
     }
 
-    fn decode_header(&mut self, buf: impl Buf) -> Result<Header<Peer>, DecodeError> {
-        decode_from_packet(buf, |reader| self.read_header(reader))
+    fn decode_header(&mut self, mut packet: impl Buf) -> Result<Header<Peer>, DecodeError> {
+        decode_from_packet(&mut packet, |reader| self.read_header(reader))
     }
 
     fn encode_member(
@@ -217,21 +197,21 @@ impl Codec<Peer> for PeerCodec {
         append_to_packet(writer, packet)
     }
 
-    fn decode_member(&mut self, buf: impl Buf) -> Result<Member<Peer>, DecodeError> {
-        decode_from_packet(buf, |reader| {
+    fn decode_member(&mut self, mut packet: impl Buf) -> Result<Member<Peer>, DecodeError> {
+        decode_from_packet(&mut packet, |reader| {
             let peer = Peer::read(reader)?;
-            let incarnation = read_incarnation(reader)?;
+            let liveness_version = read_liveness_version(reader)?;
             let state = match reader.byte("a state")? {
                 0 => State::Alive,
                 1 => State::Suspect,
                 2 => State::Down,
                 _ => return Err(reader.expected("a state")),
             };
-            // The placeholder id stands for a node known only by its address. A member has a real id.
+            // A member without an id is not a valid peer.
             if peer.id == UNKNOWN_ID {
                 return Err(reader.expected("a peer"));
             }
-            Ok(Member::new(peer, incarnation, state))
+            Ok(Member::new(peer, liveness_version, state))
         })
     }
 }
@@ -320,7 +300,8 @@ fn read_message(reader: &mut Reader) -> Result<Message<Peer>, DecodeError> {
     })
 }
 
-fn read_incarnation(reader: &mut Reader) -> Result<u16, DecodeError> {
+/// Reads a node's SWIM incarnation: a counter that the node raises to prove that it is still alive.
+fn read_liveness_version(reader: &mut Reader) -> Result<u16, DecodeError> {
     let number = reader.unsigned("an incarnation")?;
     u16::try_from(number).map_err(|_| reader.expected("an incarnation"))
 }
@@ -336,15 +317,16 @@ fn append_to_packet(writer: Writer, mut buf: impl BufMut) -> Result<(), DecodeEr
 
 /// Decodes the next item of a packet with `decode`, and advances the packet past the item.
 fn decode_from_packet<T>(
-    mut packet: impl Buf,
+    packet: &mut impl Buf,
     decode: impl FnOnce(&mut Reader) -> Result<T, DecodeError>,
 ) -> Result<T, DecodeError> {
-    // A packet is contiguous, so one chunk holds all unread bytes. `Reader` needs an owned copy.
+    // Our packets are plain byte slices, so the first chunk holds all unread bytes.
     let unread = Bytes::copy_from_slice(packet.chunk());
     let unread_len = unread.len();
     let mut reader = Reader::new(unread);
     let item = decode(&mut reader)?;
-    packet.advance(unread_len - reader.remaining());
+    let item_len = unread_len - reader.remaining();
+    packet.advance(item_len);
     Ok(item)
 }
 
@@ -358,7 +340,7 @@ mod tests {
 
     #[test]
     fn packets_round_trip_and_truncated_ones_are_rejected() {
-        // Every type of message that the failure detection library defines.
+        // One message of each type in the `foca` crate. Their meaning doesn't matter here.
         let messages = [
             Message::Ping(7),
             Message::Ack(255),
@@ -384,6 +366,11 @@ mod tests {
                 assert!(codec.decode_header(&bytes[..end]).is_err(), "cut at {end}");
             }
         }
+    }
+
+    #[test]
+    fn members_round_trip() {
+        let mut codec = PeerCodec { own_id: MemberId(2) };
         for state in [State::Alive, State::Suspect, State::Down] {
             let member = Member::new(peer(1), 9, state);
             let mut bytes = Vec::new();

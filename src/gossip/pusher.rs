@@ -32,7 +32,7 @@ pub(super) struct Pusher {
     /// True if this replica must send a few members a digest, the list of all its write ids.
     ///
     /// That is how members learn of writes that are too large to gossip, or were fetched in bulk.
-    must_send_digest: bool,
+    must_send_all_write_ids: bool,
     /// Earliest time at which the next batch of writes may be sent.
     next_push_ms: u64,
     /// True if new writes are waiting for the rate limit, so that a timer must push them later.
@@ -45,7 +45,7 @@ impl Pusher {
             recent_writes: RecentWrites::default(),
             requested_writes: WriteIdSet::default(),
             next_receivers: Vec::new(),
-            must_send_digest: false,
+            must_send_all_write_ids: false,
             next_push_ms: now_ms,
             needs_timer_for_next_push: false,
         }
@@ -54,8 +54,7 @@ impl Pusher {
     /// Sends the replica's new writes to a few random members, at most once per
     /// [`PUSH_INTERVAL_MS`].
     pub fn push_new_writes(&mut self, replica: &mut Replica, context: &mut CallContext<'_>) {
-        // We limit the rate of pushes, so that writes in quick succession share a message. If it's
-        // too early to push and writes are queued, we need a timer to call us again.
+        // We limit the rate of pushes, so that writes in quick succession share a message.
         let now_ms = context.now.monotonic_ms;
         if now_ms < self.next_push_ms {
             self.needs_timer_for_next_push = replica.has_queued_pushes();
@@ -63,25 +62,26 @@ impl Pusher {
         }
         self.needs_timer_for_next_push = false;
 
+        // Push the writes that the replica has queued.
         while let Some(writes) = replica.poll_push() {
             self.next_push_ms = now_ms + PUSH_INTERVAL_MS;
             self.push_to_random_members(writes, replica, context);
         }
 
-        // Some writes never go through the queue above, or are too large to push. Members learn of
-        // them from a digest, a list of all our write ids, and then fetch what they lack.
-        if self.must_send_digest {
-            self.must_send_digest = false;
+        // Some writes aren't pushed, such as large ones. We send the ids of all our writes instead,
+        // so that members can fetch what they lack.
+        if self.must_send_all_write_ids {
+            self.must_send_all_write_ids = false;
             self.next_push_ms = now_ms + PUSH_INTERVAL_MS;
-            self.send_digest(replica, context);
+            self.send_all_write_ids(replica, context);
         }
     }
 
     /// Schedules a digest: a message that lists the ids of all writes that this replica has.
     ///
     /// A few members get the digest, and can then fetch the writes that they lack.
-    pub const fn schedule_digest(&mut self) {
-        self.must_send_digest = true;
+    pub const fn schedule_sending_all_write_ids(&mut self) {
+        self.must_send_all_write_ids = true;
     }
 
     /// Returns the time at which a push that the rate limit has delayed is due, if there is one.
@@ -136,12 +136,13 @@ impl Pusher {
         &self,
         member: MemberId,
         requested: &WriteIdSet,
-        replica: &Replica,
+        own_replica: &Replica,
         context: &mut CallContext<'_>,
     ) {
+        // We only gossip with live members. Any other member fetches the writes when it's back.
         if context.is_live(member) {
             let writes = self.recent_writes.find(requested);
-            send_writes(member, &writes, replica, context);
+            send_writes(member, &writes, own_replica, context);
         }
     }
 
@@ -152,20 +153,19 @@ impl Pusher {
         replica: &Replica,
         context: &mut CallContext<'_>,
     ) {
-        // Some of the writes are our own, and others we're relaying for their authors. Each author
-        // pushes to FANOUT members, which in a small cluster is everyone, so we needn't relay.
+        // In a small cluster, each author reaches all members directly, so we send only our own
+        // writes.
         let is_small_cluster = context.live_members.len() <= FANOUT;
         if is_small_cluster {
             let this_replica = replica.author();
             writes.retain(|write| write.entry.write_id().author == this_replica);
         }
 
-        // We don't push large writes, because members would receive them several times. Instead, we
-        // send a digest (a list of our write ids), so that members can fetch what they lack.
+        // Large writes are too costly to push. Members see their ids, and fetch them instead.
         let is_small = |write: &PushedWrite| write.entry.size() <= GOSSIP_PUSHED_BYTES_MAX;
         let (small_writes, large_writes): (Vec<_>, Vec<_>) = writes.into_iter().partition(is_small);
         if !large_writes.is_empty() {
-            self.schedule_digest();
+            self.schedule_sending_all_write_ids();
         }
         if small_writes.is_empty() {
             return;
@@ -175,14 +175,13 @@ impl Pusher {
             send_writes(member, &small_writes, replica, context);
         }
 
-        // The pushes may miss some members. So we cache the writes, and announce their ids to
-        // further members for a few rounds. A larger cluster needs more announcement rounds.
+        // Keep the writes for a while, to announce them to the members that we didn't choose.
         let rounds = announcement_rounds(context.live_members.len());
         self.recent_writes.add(small_writes, rounds);
     }
 
     /// Sends the ids of all writes that this replica has to a few random members.
-    fn send_digest(&mut self, replica: &Replica, context: &mut CallContext<'_>) {
+    fn send_all_write_ids(&mut self, replica: &Replica, context: &mut CallContext<'_>) {
         for member in self.choose_receivers(context) {
             if let Some(digest) = replica.digest(member, context.now) {
                 context.send(digest);

@@ -32,13 +32,13 @@ struct CachedWrite {
 impl RecentWrites {
     /// Adds writes to the cache, and evicts the oldest writes if the cache is full.
     pub fn add(&mut self, writes: Vec<PushedWrite>, announcement_rounds: u32) {
+        // A write stays cached for the gossip rounds in which we announce it, and a few more.
         let rounds_left = announcement_rounds + ROUNDS_FOR_LATE_REQUESTS;
         for write in writes {
             self.total_bytes += approximate_size(&write);
             self.writes.push_back(CachedWrite { write, rounds_left });
         }
 
-        // Evict the oldest writes until the cache is within its size limit.
         while self.total_bytes > GOSSIP_CACHE_BYTES_MAX
             && let Some(oldest) = self.writes.pop_front()
         {

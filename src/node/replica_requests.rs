@@ -117,11 +117,10 @@ pub(crate) async fn read_page(
     query: ListQuery,
     filter: Option<impl Fn(&str) -> bool + Send + 'static>,
 ) -> Result<KeyPage<VisibleValue>> {
-    // We scan a copy of the replica. The scan omits expired values, so it needs the current time.
     let replica = replicas.replica(kind).await?;
-    let wall_clock_time = replicas.wall();
+    let now = replicas.wall(); // The wall-clock time, which decides which keys have expired.
 
-    // To fill the page, the scan must skip tombstones. With a filter, it may have to skip any key.
+    // A scan is slow if it skips many keys. It skips tombstones, and a filter may reject any key.
     let map = replica.map();
     let worst_case_skipped_keys = if filter.is_some() { map.len() } else { map.tombstones_len() };
     let is_scan_short = worst_case_skipped_keys <= INLINE_SKIPPED_KEYS_MAX;
@@ -132,7 +131,7 @@ pub(crate) async fn read_page(
     };
     let scan = move || {
         let page_query = PageQuery { keyspace: keyspace.as_str(), query: &query };
-        replica.page(page_query, wall_clock_time, passes_filter).map_err(rejection_error)
+        replica.page(page_query, now, passes_filter).map_err(rejection_error)
     };
 
     // Run a short scan right here. A long one would stall the async runtime, so it gets a thread.
@@ -156,11 +155,10 @@ fn error_response(error: Error) -> ClientResponse {
         return ClientResponse::Error(error);
     }
 
-    // The client must learn that its write may have been executed, which only a `Failed` response
-    // can express. This happens in two cases: the write timed out, or this node stopped midway.
+    // Only a `Failed` response can tell the client that its write may have been executed.
     let reason = match error.kind() {
         ErrorKind::Timeout => FailureReason::Timeout,
-        // To the client, a node that has stopped is the same as having no node to talk to.
+        // The only other cause is that this node has stopped during the write.
         _ => FailureReason::NoNode(error.message().to_owned()),
     };
     ClientResponse::Failed(Failure { reason, outcome: Outcome::Unknown })

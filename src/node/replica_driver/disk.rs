@@ -120,8 +120,7 @@ impl DiskTask {
             options: options.storage,
             metadata,
             events: event_sender,
-            // Only simulated nodes have a probe.
-            simulation: options.probe.clone(),
+            simulation_observer: options.observer().cloned(),
             snapshot_job: None,
         };
         let worker = tokio::spawn(worker.run(command_receiver));
@@ -156,7 +155,7 @@ struct DiskWorker<D> {
     metadata: ReplicaMetadata,
     events: mpsc::UnboundedSender<DiskEvent>,
     /// Hooks of the simulation that runs this node, or None in production.
-    simulation: Option<Arc<dyn NodeObserver>>,
+    simulation_observer: Option<Arc<dyn NodeObserver>>,
     /// Background job that is saving a snapshot, if any.
     snapshot_job: Option<SnapshotJob>,
 }
@@ -192,7 +191,7 @@ impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
             }
 
             // In a simulation, add the latency of a real disk.
-            if let Some(simulation) = &self.simulation {
+            if let Some(simulation) = &self.simulation_observer {
                 sleep(simulation.disk_wait()).await;
             }
 
@@ -233,13 +232,10 @@ impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
             DiskCommand::SaveMetadata(metadata) => {
                 self.save_metadata(take_newest_metadata(metadata, backlog)).await?;
             }
-            DiskCommand::StartLog(source) => {
-                let snapshot = self.reset_log_to_snapshot(source).await?;
-                self.report(DiskEvent::LogStarted { snapshot_bytes: snapshot.bytes });
-            }
+            DiskCommand::StartLog(replica) => self.start_log(replica).await?,
             DiskCommand::AppendRecord(entry) => self.append(take_batch(entry, backlog)).await?,
-            DiskCommand::ReplaceLog(source) => self.replace_log(source).await?,
-            DiskCommand::SaveSnapshot(source) => self.start_snapshot_job(source),
+            DiskCommand::ReplaceLog(replica) => self.replace_log(replica).await?,
+            DiskCommand::SaveSnapshot(replica) => self.start_snapshot_job(replica),
         }
         Ok(())
     }
@@ -265,12 +261,17 @@ impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
         Ok(())
     }
 
+    async fn start_log(&mut self, source: Box<SnapshotSource>) -> Result<(), String> {
+        // A new log consists only of a snapshot.
+        let snapshot = self.reset_log_to_snapshot(source).await?;
+        self.report(DiskEvent::LogStarted { snapshot_bytes: snapshot.bytes });
+        Ok(())
+    }
+
     /// Replaces the CRDT replica's whole log with a snapshot, and notifies the replica's task that
     /// its changes are on disk.
     async fn replace_log(&mut self, source: Box<SnapshotSource>) -> Result<(), String> {
-        // We're about to save a new snapshot, but a background job may still be saving an older
-        // one. That job must not finish after us, so we wait for it and complete it as usual, by
-        // compacting the log.
+        // If an older snapshot is still being saved, finish that first, so that ours comes last.
         if self.snapshot_job.is_some() {
             let older_snapshot = wait_for_snapshot_job(&mut self.snapshot_job).await?;
             self.compact_log(older_snapshot).await?;
@@ -279,7 +280,7 @@ impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
         let snapshot = self.reset_log_to_snapshot(source).await?;
         self.report(DiskEvent::SnapshotSaved { bytes: snapshot.bytes });
 
-        // The snapshot contains the changes of all log records so far, so they count as saved too.
+        // The snapshot covers every log record so far, so those records are now saved too.
         self.report(DiskEvent::RecordsSaved { last_index: snapshot.meta.index });
         Ok(())
     }
@@ -330,13 +331,12 @@ impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
     /// Records a disk failure on the disk, if still possible, and reports it to the replicas' task.
     async fn record_and_report_failure(self, reason: String) {
         // Try to mark the disk as failed, so that the next start knows that data may be missing.
-        // We can't if a panic has destroyed the storage, or if the disk rejects this write too.
-        if let Some(storage) = self.storage.into_inner() {
+        let storage_unless_lost_in_panic = self.storage.into_inner();
+        if let Some(storage) = storage_unless_lost_in_panic {
             let mark = move || mark_failed(storage.into_disk(), self.options, &self.metadata);
             _ = run_blocking(mark).await;
         }
 
-        // Report the failure to the task that sends us commands, unless that task has ended.
         _ = self.events.send(DiskEvent::Failed(reason));
     }
 

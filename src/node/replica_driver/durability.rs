@@ -91,8 +91,8 @@ impl MemberSettings<'_> {
 
     /// Collects for each CRDT namespace which members want it on disk, and which want it in memory.
     fn votes_by_namespace(&self) -> BTreeMap<NameHash, Votes> {
-        // Each member publishes a setting for each of its namespaces: durable or volatile. A
-        // setting counts as that member's vote. We regroup the settings by namespace.
+        // Each member publishes its settings. A setting packs the hash of a namespace's name with a
+        // vote to make that namespace durable or volatile.
         let own_settings = published_settings(self.own_settings);
         let mut settings_by_member = self.other_settings.clone();
         settings_by_member.insert(self.own_id, &own_settings);
@@ -105,8 +105,7 @@ impl MemberSettings<'_> {
             }
         }
 
-        // We can publish only a limited number of settings. For any further namespaces of ours, our
-        // own vote is missing above. We leave those namespaces out, so they stay undecided.
+        // If we have too many namespaces to publish them all, the rest takes no part in the vote.
         for namespace in unpublished_namespaces(self.own_settings) {
             votes_by_namespace.remove(&hash_name(namespace.as_str()));
         }
@@ -117,38 +116,30 @@ impl MemberSettings<'_> {
     ///
     /// May return None, for "undecided", but only if this node does not use the namespace itself.
     fn decide_namespace(&self, name_hash: NameHash, votes: Votes) -> Option<Decision> {
-        // Each member that has configured the namespace votes for durable or volatile. To win, a
-        // side must lead by more votes than there are members that we haven't heard from.
-        let winner = majority(&votes, self.unheard_members);
-
+        // Each member that uses the namespace votes on which kind of replica stores it.
         let do_we_use_namespace = votes.contains_key(&self.own_id);
-        match winner {
-            // If we use the namespace, we save the decision, so that it survives a restart.
-            Some(kind) if do_we_use_namespace => Some(Decision::saved(kind, votes)),
-            Some(kind) => Some(Decision::unsaved(kind, votes)),
-
-            // Without a winner, we still need a decision if we use the namespace. If we don't use
-            // it, the decision can wait.
+        match certain_winner(&votes, self.unheard_members) {
+            Some(kind) if do_we_use_namespace => Some(Decision::persistent(kind, votes)),
+            Some(kind) => Some(Decision::until_restart(kind, votes)),
+            // The vote is tied or still open. We only force a decision if we need one ourselves.
             None if do_we_use_namespace => Some(self.decide_without_winner(name_hash, votes)),
             None => None,
         }
     }
 
-    fn decide_without_winner(&self, name_hash: NameHash, votes: Votes) -> Decision {
-        // The members vote on whether the durable or the volatile replica stores the namespace, but
-        // the vote is tied or still open. If we've chosen a replica before, it may already have
-        // data, so we stay with it.
-        if let Some(kind) = self.earlier_decision(name_hash) {
-            return Decision::saved(kind, votes);
+    fn decide_without_winner(&self, namespace: NameHash, votes: Votes) -> Decision {
+        // The vote on which kind of replica stores the namespace has no winner. We keep our earlier
+        // decision, because that replica may already have data.
+        if let Some(kind) = self.earlier_decision(namespace) {
+            return Decision::persistent(kind, votes);
         }
 
-        // The namespace is new to us, and we need some choice now, so we go with whichever side is
-        // ahead. Missing votes could change that, so we save it only if no votes are missing.
+        // Otherwise, choose from the votes so far. The choice only persists if no vote is missing.
         let kind = self.replica_kind_for_new_namespace(&votes);
         if self.unheard_members == 0 {
-            Decision::saved(kind, votes)
+            Decision::persistent(kind, votes)
         } else {
-            Decision::unsaved(kind, votes)
+            Decision::until_restart(kind, votes)
         }
     }
 
@@ -169,28 +160,28 @@ impl MemberSettings<'_> {
         if self.is_newcomer {
             let mut other_votes = votes.clone();
             other_votes.remove(&self.own_id);
-            if let Some(kind) = majority_so_far(&other_votes) {
+            if let Some(kind) = winner_so_far(&other_votes) {
                 return kind;
             }
         }
 
         // Otherwise, we count all votes, including ours. A tie yields no majority, and we then
         // choose the durable replica, because it doesn't lose data in a restart.
-        majority_so_far(votes).unwrap_or(ReplicaKind::Durable)
+        winner_so_far(votes).unwrap_or(ReplicaKind::Durable)
     }
 }
 
 /// Returns the storage mode (durable or volatile) that most of the members heard so far have voted
 /// for. Returns None for a tie.
-fn majority_so_far(votes: &Votes) -> Option<ReplicaKind> {
+fn winner_so_far(votes: &Votes) -> Option<ReplicaKind> {
     let outstanding_votes = 0;
-    majority(votes, outstanding_votes)
+    certain_winner(votes, outstanding_votes)
 }
 
 /// Counts the members' votes on a namespace, and returns the winner: durable or volatile.
 ///
 /// Returns None for a tie, or if the votes that have not arrived yet could change the result.
-fn majority(votes: &Votes, outstanding_votes: usize) -> Option<ReplicaKind> {
+fn certain_winner(votes: &Votes, outstanding_votes: usize) -> Option<ReplicaKind> {
     let durable_votes = votes.values().filter(|vote| **vote == ReplicaKind::Durable).count();
     let volatile_votes = votes.len() - durable_votes;
     if durable_votes > volatile_votes + outstanding_votes {
@@ -204,12 +195,12 @@ fn majority(votes: &Votes, outstanding_votes: usize) -> Option<ReplicaKind> {
 
 impl Decision {
     /// Creates a decision on where to store a namespace. The decision survives a restart.
-    const fn saved(chosen_kind: ReplicaKind, votes: Votes) -> Self {
+    const fn persistent(chosen_kind: ReplicaKind, votes: Votes) -> Self {
         Self { votes, chosen_kind, is_saved: true }
     }
 
     /// Creates a decision on where to store a namespace. The decision is forgotten at a restart.
-    const fn unsaved(chosen_kind: ReplicaKind, votes: Votes) -> Self {
+    const fn until_restart(chosen_kind: ReplicaKind, votes: Votes) -> Self {
         Self { votes, chosen_kind, is_saved: false }
     }
 
@@ -247,14 +238,12 @@ impl DurabilityDecisions {
         &self,
         own_votes: &BTreeMap<Keyspace, ReplicaKind>,
     ) -> Vec<DurabilityConflict> {
-        // For each keyspace, the members vote on which kind of replica stores it: the durable or
-        // the volatile one. We list the keyspaces for which our own vote is contested.
+        // The members vote on whether each keyspace is durable or volatile. We have a conflict if a
+        // member has voted differently from us, or if the decision differs from our vote.
         let mut conflicts = Vec::new();
         for (keyspace, &own_vote) in own_votes {
             let Some(decision) = self.decision_for(keyspace.as_str()) else { continue };
 
-            // Usually, a conflict shows in the votes of other members. But a decision from before
-            // our restart can also go against us, even before we've received any opposing vote.
             let disagreeing_members = decision.members_voting_against(own_vote);
             let is_decided_against_us = decision.chosen_kind != own_vote;
             if is_decided_against_us || !disagreeing_members.is_empty() {
@@ -279,8 +268,7 @@ impl DurabilityDecisions {
 /// Returns the error for a request that disagrees with the cluster on whether a namespace is stored
 /// on disk.
 fn wrong_durability_error(kind_in_cluster: ReplicaKind, namespace: &str) -> Error {
-    // The caller treats a namespace as durable although the cluster keeps it volatile, or vice
-    // versa. We quote both settings as a configuration file spells them.
+    // The caller has configured the opposite of what the cluster uses.
     let (cluster_setting, caller_setting) = match kind_in_cluster {
         ReplicaKind::Durable => ("durable: true", "durable: false"),
         ReplicaKind::Volatile => ("durable: false", "durable: true"),
@@ -289,15 +277,11 @@ fn wrong_durability_error(kind_in_cluster: ReplicaKind, namespace: &str) -> Erro
         "the namespace {namespace} has {cluster_setting} in this cluster, and {caller_setting} here"
     );
 
-    // Suggest a fix for both kinds of callers. A configuration file must use the cluster's setting.
-    // On the command line, a prefix before the namespace's name selects the setting.
-    let prefixed_name = match kind_in_cluster {
+    // Suggest how to match the cluster: in a configuration file, and on the command line.
+    let cli_name = match kind_in_cluster {
         ReplicaKind::Durable => format!("crdt-durable:{namespace}"),
         ReplicaKind::Volatile => format!("crdt:{namespace}"),
     };
-    let fix =
-        format!("write the same in all configurations, and {prefixed_name} on the command line");
-
-    // Add a machine-readable detail, so that programs can recognize this error.
+    let fix = format!("write the same in all configurations, and {cli_name} on the command line");
     Error::invalid(format!("{problem}; {fix}")).with_detail("reason", "durable")
 }

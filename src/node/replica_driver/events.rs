@@ -166,8 +166,7 @@ impl EventLogger {
 
     /// Logs each new disagreement between nodes about whether a namespace is durable.
     pub fn log_new_conflicts(&mut self, conflicts: Vec<DurabilityConflict>) {
-        // In a conflict, some nodes have configured a namespace as durable and others have not. We
-        // get all current conflicts on each call, so we skip those that we've already logged.
+        // In a conflict, nodes disagree on the setting `durable` of a namespace (or keyspace).
         for conflict in &conflicts {
             if self.logged_conflicts.contains(conflict) {
                 continue;

@@ -12,7 +12,7 @@ use super::durability::DurabilityDecisions;
 use super::gossip_queue::GossipSender;
 use super::writes::{Write, WriteAction};
 use crate::clock::{Clock, UnixMillis};
-use crate::crdt::{Incarnation, Replica, ReplicaRejection, WriteResult};
+use crate::crdt::{Replica, ReplicaRejection, WriteResult};
 use crate::entry::Ttl;
 use crate::error::{Error, Outcome, Result};
 use crate::gossip::ReplicaKind;
@@ -255,7 +255,8 @@ pub(crate) fn rejection_error(rejection: ReplicaRejection) -> Error {
         ReplicaRejection::Removed => {
             ("removed", "this node was removed from the cluster".to_owned())
         }
-        ReplicaRejection::Superseded(Incarnation(start_number)) => {
+        ReplicaRejection::Superseded(other_process) => {
+            let start_number = other_process.0;
             let message = format!(
                 "another process has started as the same node, with start number {start_number}"
             );
@@ -264,7 +265,7 @@ pub(crate) fn rejection_error(rejection: ReplicaRejection) -> Error {
         ReplicaRejection::Clock(ClockRejection::Ahead { ahead_ms }) => {
             ("clock", format!("the clocks of the cluster differ too much: by {ahead_ms} ms"))
         }
-        // The node reserves timestamps on disk before it uses them, so none repeats after a crash.
+        // A write needs a timestamp from a clock reservation, which must first be saved to disk.
         ReplicaRejection::Clock(ClockRejection::Unreserved) => {
             ("clock", "the clock reservation is not durable yet".to_owned())
         }

@@ -106,12 +106,12 @@ impl Context {
 }
 
 /// Receiving ends of the channels through which a [`CrdtHandle`] calls the CRDT replicas.
-pub(super) struct Channels {
+pub(super) struct TaskChannels {
     requests: mpsc::Receiver<Request>,
     gossip_messages: GossipReceiver,
     close_signal: Arc<Notify>,
     /// Channel that publishes read-only copies of the CRDT replicas, to serve client reads.
-    published: watch::Sender<PublishedReplicas>,
+    replica_copies: watch::Sender<PublishedReplicas>,
 }
 
 /// Access to the on-disk storage of the CRDT replicas. A background task does the writing.
@@ -119,30 +119,29 @@ pub(super) struct ReplicaDisk {
     persister: Persister,
 }
 
-/// Creates the channels to the task that runs the CRDT replicas.
-///
-/// Returns both sides: a handle for the callers, and the `Channels` for the task.
-pub(super) fn channels(options: &NodeOptions, has_disk: bool) -> (CrdtHandle, Channels) {
+/// Creates the channels between a handle and the task that runs the CRDT replicas.
+pub(super) fn channels(options: &NodeOptions, has_disk: bool) -> (CrdtHandle, TaskChannels) {
     let (request_sender, request_receiver) = mpsc::channel(CRDT_INBOX_MAX);
     let (gossip_sender, gossip_receiver) = gossip_queue::channel();
     let close_signal = Arc::new(Notify::new());
-    let published = watch::Sender::new(PublishedReplicas::default());
+    // The task publishes copies of its replicas, and the handle reads them.
+    let replica_copies = watch::Sender::new(PublishedReplicas::default());
 
     let handle = CrdtHandle {
         requests: request_sender,
         close_signal: Arc::clone(&close_signal),
         gossip: gossip_sender,
-        published: published.subscribe(),
+        published: replica_copies.subscribe(),
         clock: Arc::clone(&options.clock),
         has_disk,
     };
-    let channels = Channels {
+    let task_channels = TaskChannels {
         requests: request_receiver,
         gossip_messages: gossip_receiver,
         close_signal,
-        published,
+        replica_copies,
     };
-    (handle, channels)
+    (handle, task_channels)
 }
 
 /// Starts the background task that runs gossip and the CRDT replicas.
@@ -150,7 +149,7 @@ pub(super) fn channels(options: &NodeOptions, has_disk: bool) -> (CrdtHandle, Ch
 /// Without a disk, the node has no replicas and only takes part in gossip.
 pub(super) fn start(
     context: Context,
-    channels: Channels,
+    channels: TaskChannels,
     disk: Option<ReplicaDisk>,
 ) -> JoinHandle<()> {
     let persister = disk.map(|disk| disk.persister);

@@ -32,9 +32,9 @@ pub(super) struct Persister {
     /// Newest metadata of the replicas. It was sent to the disk task, and may not be durable yet.
     newest_metadata: ReplicaMetadata,
     /// State of the CRDT replica as read from disk at startup. None once the replica has started.
-    recovered: Option<ReplayedLog>,
+    log_to_start_from: Option<ReplayedLog>,
     /// Holds the CRDT replica during its start, while a new log for it is being written to disk.
-    starting_replica: Option<Replica>,
+    replica_awaiting_new_log: Option<Replica>,
     /// Number to add to a record's sequence number to get its index in the on-disk log.
     ///
     /// A record is a batch of the replica's changes. With a base of 100, record 3 is at index 103.
@@ -63,26 +63,20 @@ impl Persister {
     ) -> Self {
         Self {
             disk_task,
-
-            // We haven't changed the metadata yet, so the newest version is the one on disk.
             newest_metadata: metadata_on_disk.clone(),
             metadata_on_disk,
 
-            // These positions in the log of changes are placeholders until the replica starts.
+            // These are set when the replica starts.
             log_base_index: 0,
             last_record_sent_to_disk: 0,
             last_durable_record: 0,
 
-            // These sizes determine when a snapshot replaces the log. No snapshot has started yet.
             snapshot_bytes: recovered.snapshot_bytes,
             log_bytes: recovered.record_bytes,
             log_bytes_at_snapshot_start: None,
             snapshot_threshold_bytes_min,
-
-            // The replica starts later, from the state that was recovered from disk. Until then,
-            // there is no replica.
-            recovered: Some(recovered),
-            starting_replica: None,
+            log_to_start_from: Some(recovered),
+            replica_awaiting_new_log: None,
         }
     }
 
@@ -91,31 +85,30 @@ impl Persister {
     /// At the first start or after a disk failure, there is no usable log, so a new log must be
     /// written first. This method then returns None, and [`Persister::handle_log_started`] returns
     /// the replica later.
-    pub fn start_replica(&mut self, options: StartOptions) -> Option<Replica> {
-        let recovered = self.recovered.take().expect("the replica starts once");
+    pub fn start_replica_if_ready(&mut self, options: StartOptions) -> Option<Replica> {
+        let recovered = self.log_to_start_from.take().expect("the replica starts once");
 
-        // If we've recovered the replica's state from an intact log, the replica is ready at once.
+        // With an intact log, the replica is ready at once.
         let is_log_intact = !self.metadata_on_disk.has_disk_failed;
         if is_log_intact && let Some(saved_state) = recovered.saved_state {
-            return Some(self.resume_log(options, saved_state, recovered.last_index));
+            return Some(self.resume_replica(options, saved_state, recovered.last_index));
         }
 
-        // Otherwise, this is the first start, or a disk failure may have left the log incomplete.
-        // The replica isn't ready until a new log is on disk, so we can't return it yet.
+        // Otherwise, we first write a new log in the background. When that is done,
+        // `handle_log_started` returns the replica.
         self.start_new_log(options, recovered.saved_state, recovered.last_index);
         None
     }
 
     /// Restores the CRDT replica from an intact log. New changes will be appended to the same log.
-    fn resume_log(
+    fn resume_replica(
         &mut self,
         options: StartOptions,
         saved_state: SavedState,
         last_log_index: u64,
     ) -> Replica {
-        // The replica numbers its batches of changes, called records. We store each record at the
-        // log index `log_base_index + record number`, so the last record reveals the base. For
-        // example, if record 3 is at index 103, the base is 100.
+        // A record's log index is its number plus a fixed base. The last record is at the last
+        // index, so the base is the difference of the two.
         let last_record = saved_state.last_record_number();
         self.log_base_index = last_log_index - last_record;
 
@@ -133,20 +126,18 @@ impl Persister {
         salvaged_state: Option<SavedState>,
         old_last_index: u64,
     ) {
-        // The replica is new, or a disk failure may have destroyed some of its data. It will copy
-        // what it lacks from other members. It keeps any salvaged state, to have less to copy.
+        // Keep any data that has survived a disk failure. The rest comes from other members.
         let replica = match salvaged_state {
             Some(state) => begin_replica_with_salvaged_state(options, state),
             None => begin_empty_replica(options),
         };
 
-        // A new log begins with a snapshot of the replica, stored at the log's base index. We never
-        // reuse a log index, so we set the base index to the first index after the old log.
+        // The new log starts right after the old one, with a snapshot of the replica.
         self.log_base_index = old_last_index + 1;
         self.disk_task.send(DiskCommand::StartLog(self.copy_for_snapshot(&replica)));
 
-        // The replica must not serve requests until the new log is on disk, so we keep it here.
-        self.starting_replica = Some(replica);
+        // The replica must not run until the new log is on disk.
+        self.replica_awaiting_new_log = Some(replica);
     }
 
     /// Finishes the start of the CRDT replica, now that its new log is on disk. Returns the
@@ -163,7 +154,8 @@ impl Persister {
 
     /// Returns the CRDT replica that is being started. Call this only once its log is on disk.
     fn take_starting_replica(&mut self) -> Replica {
-        let mut replica = self.starting_replica.take().expect("a replica waits for its new log");
+        let mut replica =
+            self.replica_awaiting_new_log.take().expect("a replica waits for its new log");
 
         // A replica may only use timestamps that are reserved on disk, so that a restart never
         // repeats one. We may have reserved more while the replica was waiting, so we let it know.
@@ -192,17 +184,15 @@ impl Persister {
 
     /// Saves a member list if it is newer than the last one.
     pub fn save_member_list(&mut self, member_list: &MemberList) {
-        // A list's epoch is its version number.
+        // The epoch is the list's version number.
         let is_newer = member_list.epoch > self.newest_metadata.member_list.epoch;
         if !is_newer {
             return;
         }
 
-        // If this is our first list, and the cluster existed before it, we've just joined that
-        // cluster. We save this fact together with the list, so that we remember it after a
-        // restart.
-        let is_becoming_member = !self.has_ever_been_member();
-        if is_becoming_member && !is_list_of_new_cluster(member_list) {
+        // Remember if we're joining an existing cluster, whose members may already have data.
+        let is_joining = !self.has_ever_been_member();
+        if is_joining && is_list_of_existing_cluster(member_list) {
             self.newest_metadata.is_newcomer = true;
         }
 
@@ -232,21 +222,17 @@ impl Persister {
         decisions: BTreeSet<PackedSetting>,
         has_heard_all_members: bool,
     ) {
-        // Each decision states whether one namespace is durable or volatile, packed into a number.
-        // We save the decisions in the metadata, so that they still apply after a restart.
+        // Each decision says whether one namespace is stored on disk.
         let metadata = &mut self.newest_metadata;
         let have_decisions_changed = decisions != metadata.durability_decisions;
         metadata.durability_decisions = decisions;
 
-        // A newcomer has just joined the cluster. If a namespace has neither a clear majority nor
-        // an earlier decision, it follows the other members. It stops being a newcomer once it has
-        // heard from all members.
+        // A node that joins a cluster is a newcomer until it has heard from all members.
         let stops_being_newcomer = metadata.is_newcomer && has_heard_all_members;
         if stops_being_newcomer {
             metadata.is_newcomer = false;
         }
 
-        // We're called often, so we only write to disk if something has changed.
         if have_decisions_changed || stops_being_newcomer {
             self.save_metadata();
         }
@@ -273,10 +259,7 @@ impl Persister {
         }
     }
 
-    /// Returns true while a new value of `reserved_until` is being written to disk.
-    ///
-    /// That value is the upper limit for write timestamps, at which the clock resumes after a
-    /// restart.
+    /// Returns true while a new upper limit for write timestamps is being written to disk.
     pub fn is_saving_timestamp_limit(&self) -> bool {
         self.newest_metadata.reserved_until != self.metadata_on_disk.reserved_until
     }
@@ -373,7 +356,7 @@ fn begin_replica_with_salvaged_state(options: StartOptions, state: SavedState) -
     Replica::begin(options, Some(state), previous_incarnation)
 }
 
-const fn is_list_of_new_cluster(member_list: &MemberList) -> bool {
+const fn is_list_of_existing_cluster(member_list: &MemberList) -> bool {
     // A list's epoch is the index of its Raft log entry, and the first entry creates the cluster.
-    member_list.epoch <= FIRST_INDEX
+    member_list.epoch > FIRST_INDEX
 }

@@ -93,12 +93,7 @@ impl ReplicaMetadata {
         let mut writer = Writer::with_capacity(64);
         writer.byte(FORMAT_VERSION);
         writer.fixed(self.member.0);
-
-        // The node's writes only use timestamps below `reserved_until`. After a restart, the node's
-        // clock resumes at that time, so no timestamp repeats.
-        writer.unsigned(self.reserved_until.0);
-
-        // After a disk failure, the next start must assume that saved data is missing.
+        writer.unsigned(self.reserved_until.0); // Upper limit for write timestamps.
         writer.byte(u8::from(self.has_disk_failed));
 
         // The member list consists of its epoch (a version number) and the member ids.
@@ -108,11 +103,9 @@ impl ReplicaMetadata {
             writer.fixed(member.0);
         }
 
-        // A newcomer has joined an existing cluster, and hasn't heard from all members yet.
         writer.byte(u8::from(self.is_newcomer));
 
-        // For each namespace, the members decide by vote whether it is durable or only kept in
-        // memory. Each decision is packed into one number: a hash of the name, and a "durable" bit.
+        // Each decision is one number, which says whether one namespace is stored on disk.
         writer.count(self.durability_decisions.len());
         for packed_decision in &self.durability_decisions {
             writer.fixed(*packed_decision);
@@ -129,13 +122,12 @@ impl ReplicaMetadata {
         }
 
         let mut metadata = Self::new(MemberId(reader.fixed("a member")?));
-        // All timestamps that the node has used so far lie before `reserved_until`.
-        metadata.reserved_until = UnixMillis(reader.unsigned("a reserved clock time")?);
+        let timestamp_limit = UnixMillis(reader.unsigned("a reserved clock time")?);
+        metadata.reserved_until = timestamp_limit;
         metadata.has_disk_failed = read_flag(&mut reader)?;
         metadata.member_list = read_member_list(&mut reader)?;
 
-        // Version 2 added two fields: whether the node is new to its cluster, and which namespaces
-        // the cluster has decided to make durable. In version 1, both keep their defaults.
+        // Version 2 added these two fields. In version 1, they keep their defaults.
         if version >= 2 {
             metadata.is_newcomer = read_flag(&mut reader)?;
             metadata.durability_decisions = read_durability_decisions(&mut reader)?;
@@ -170,15 +162,14 @@ pub(super) fn open<D: Disk>(
     own_id: MemberId,
     clock_skew_max_ms: u64,
 ) -> Result<OpenedDisk<D>> {
-    // Open the directory in which this node saves its CRDT replicas.
     let opened = Storage::open(disk, options);
     let (storage, recovered) = opened.map_err(|error| storage_error(&error))?;
 
     // A new directory has no metadata yet.
     let metadata = decode_metadata(&recovered)?.unwrap_or_else(|| ReplicaMetadata::new(own_id));
 
-    // The node keeps its id in a separate Raft directory. If someone has replaced the Raft
-    // directory, the node has a new id, and must not use replicas that were saved under the old id.
+    // The node's id is stored in its Raft directory, so a different id means that the Raft
+    // directory was replaced. The user can restore it, or start over without these replicas.
     if metadata.member != own_id {
         return Err(Error::invalid(format!(
             "the directory has the replicas of member {:016x}, but this node is {:016x}: its Raft \
@@ -188,7 +179,6 @@ pub(super) fn open<D: Disk>(
         )));
     }
 
-    // Restore the replica's data by replaying its log: the last snapshot, and the later changes.
     let log = replay(recovered, own_id, clock_skew_max_ms).map_err(|error| unreadable(&error))?;
     Ok(OpenedDisk { storage, metadata, log })
 }
@@ -239,26 +229,24 @@ fn replay(
     let Some((meta, snapshot)) = recovered.snapshot else { return Ok(ReplayedLog::default()) };
     let mut saved_state = SavedState::decode(&snapshot, clock_skew_max_ms)?;
 
-    // A replica gets a new incarnation number each time it may have lost data. Our log borrows
-    // Raft's format, and stores that number in the `term` field.
+    // The snapshot must belong to this member and to this incarnation (lifetime) of the replica.
+    // The log stores the incarnation as its term.
     let incarnation = Incarnation(meta.term);
-
-    // The snapshot must have been written by this member, in that incarnation.
     let snapshot_author = saved_state.author();
     if snapshot_author.member != member || snapshot_author.incarnation != incarnation {
         return Err(expected("a snapshot of this member's latest incarnation"));
     }
 
-    // Apply the log entries after the snapshot. Each entry holds one record: a batch of changes.
+    // Apply the log records that follow the snapshot.
     let mut last_index = meta.index;
     let mut record_bytes = 0;
-    for entry in recovered.entries {
-        if Incarnation(entry.term) != incarnation {
+    for record in recovered.entries {
+        if Incarnation(record.term) != incarnation {
             return Err(expected("a record of the snapshot's incarnation"));
         }
-        last_index = entry.index;
-        record_bytes += entry.data.len() as u64;
-        saved_state.apply(entry.data)?;
+        last_index = record.index;
+        record_bytes += record.data.len() as u64;
+        saved_state.apply(record.data)?;
     }
 
     let snapshot_bytes = snapshot.len() as u64;

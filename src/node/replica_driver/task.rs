@@ -26,7 +26,7 @@ use super::handle::Request;
 use super::persister::Persister;
 use super::replica_metadata::ReplicaMetadata;
 use super::writes::PendingWrites;
-use super::{Channels, Context};
+use super::{Context, TaskChannels};
 use crate::clock::{Now, UnixMillis};
 use crate::crdt::MemberList;
 use crate::gossip::{Node, Peer, ReplicaKind};
@@ -50,7 +50,7 @@ const SHUTDOWN_LINGER_MS: u64 = 1_500;
 /// Background task that runs gossip and the CRDT replicas of a node.
 pub(super) struct ReplicaDriver {
     context: Context,
-    channels: Channels,
+    channels: TaskChannels,
     /// State machine of the gossip protocol. It owns the CRDT replicas and syncs them with peers.
     gossip_node: Node,
     /// Saves the replicas to disk. None if the node runs without CRDT replicas.
@@ -72,19 +72,18 @@ pub(super) struct ReplicaDriver {
 }
 
 impl ReplicaDriver {
-    pub fn new(context: Context, channels: Channels, persister: Option<Persister>) -> Self {
+    pub fn new(context: Context, channels: TaskChannels, persister: Option<Persister>) -> Self {
         let options = &context.options;
         let metadata = context.metadata.clone();
         // The start number grows with each restart, so that peers can recognize a new process.
         let me = Peer::new(context.own_id, context.start_number, &options.address(), metadata);
+        let simulation_observer = options.observer().cloned();
         Self {
             gossip_node: Node::new(me, context.seed),
-            persister, // Saves the replicas to disk.
+            persister,
             member_list_in_use: None,
-            // In a simulation, an observer is notified of each write.
-            writes: PendingWrites::new(options.observer().cloned()),
-            // We haven't yet decided which namespaces are durable and which are volatile.
-            durability: Arc::default(),
+            writes: PendingWrites::new(simulation_observer),
+            durability: Arc::new(DurabilityDecisions::default()),
             logger: EventLogger::new(options.name.clone()),
             started_ms: context.monotonic_ms(),
             next_status_report_ms: 0,
@@ -98,21 +97,19 @@ impl ReplicaDriver {
     /// Runs gossip and the CRDT replicas. Ends when the node closes, its Raft task stops, or the
     /// disk fails.
     pub async fn run(mut self) {
-        // If the CRDT replicas fail, the Raft driver (another task) must stop the whole node. So we
-        // create a guard that notifies the Raft driver if we panic. `context.driver` is a weak
-        // sender to its inbox.
-        let weak_raft_driver = self.context.driver.clone();
-        let _panic_guard = PanicGuard(weak_raft_driver.clone());
+        // If this task fails, the Raft task must stop the whole node. The guard reports a panic.
+        let raft_task_inbox = self.context.driver.clone();
+        let _panic_guard = PanicGuard(raft_task_inbox.clone());
         let result = self.run_event_loop().await;
 
-        // If we've failed with an error, notify the Raft driver too, unless it has already stopped.
+        // Report an error too, unless the Raft task has already stopped.
         if let Err(reason) = &result
-            && let Some(raft_driver) = weak_raft_driver.upgrade()
+            && let Some(inbox) = raft_task_inbox.upgrade()
         {
-            _ = raft_driver.send(driver_inbox::Input::ReplicasFailed(reason.clone())).await;
+            _ = inbox.send(driver_inbox::Input::ReplicasFailed(reason.clone())).await;
         }
 
-        // From now on, calls to the replicas fail with "the node has stopped: <stop reason>".
+        // Let callers know why we've stopped.
         let stop_reason = result.err().unwrap_or_else(|| "it was closed".to_owned());
         self.publish_stop_reason(stop_reason);
 
@@ -124,7 +121,7 @@ impl ReplicaDriver {
 
     fn publish_stop_reason(&self, reason: String) {
         // Readers watch this channel for copies of the replicas, so they find the reason there too.
-        self.channels.published.send_modify(|copies| copies.stop_reason = Some(reason));
+        self.channels.replica_copies.send_modify(|copies| copies.stop_reason = Some(reason));
     }
 
     /// Processes events until the node is closed, the Raft driver has stopped, or the disk fails.
@@ -249,22 +246,20 @@ impl ReplicaDriver {
     ///
     /// Returns an error message if the write has failed.
     fn handle_disk_event(&mut self, event: DiskEvent) -> Result<(), String> {
-        // Our persister writes to disk in the background, and reports each finished write with an
-        // event. We now do whatever had to wait for that write.
+        // A background disk write has ended, so we do whatever had to wait for it.
         let now = self.now();
         match event {
             DiskEvent::MetadataSaved(metadata) => self.handle_metadata_saved(metadata, now),
 
-            // The durable replica can't run without a log on disk. Now that we've created its log,
-            // we start the replica, and give it the member list.
+            // The on-disk replica was waiting for its new log, and can now start. A new log
+            // consists of one snapshot.
             DiskEvent::LogStarted { snapshot_bytes } => {
-                let replica = self.persister_mut().handle_log_started(snapshot_bytes);
-                self.gossip_node.start(ReplicaKind::Durable, replica, now);
+                let waiting_replica = self.persister_mut().handle_log_started(snapshot_bytes);
+                self.gossip_node.start(ReplicaKind::Durable, waiting_replica, now);
                 self.pass_member_list_to_replicas(now);
             }
 
-            // The writes in these log records are now durable, so gossip can send them to other
-            // members, and we can acknowledge them to their clients.
+            // The writes in these records may now be sent to other members, and acknowledged.
             DiskEvent::RecordsSaved { last_index } => {
                 let last_record = self.persister_mut().handle_records_saved(last_index);
                 self.gossip_node.handle_durable(last_record, now);
@@ -281,9 +276,7 @@ impl ReplicaDriver {
     }
 
     fn handle_metadata_saved(&mut self, metadata: ReplicaMetadata, now: Now) {
-        // The metadata holds an upper limit for write timestamps. Our clock resumes at the saved
-        // limit after a restart, so staying below it ensures that no timestamp repeats. The limit
-        // is now on disk, so the replicas may use timestamps up to it.
+        // Writes may only use timestamps that are reserved on disk. Reserve up to the saved limit.
         self.gossip_node.reserve(metadata.reserved_until);
 
         // The metadata also holds the member list, which we may use now that it's on disk.
@@ -296,13 +289,11 @@ impl ReplicaDriver {
 
     /// Makes the CRDT replicas stop accepting requests, and schedules the end of their task.
     fn begin_shutdown(&mut self) {
-        const IMMEDIATELY: u64 = 0;
-
-        // Keep gossiping for a moment, so that recent in-memory writes reach other nodes.
+        // Stay up for a short time after the last write, so that the write can reach our peers.
         let has_live_peers = self.gossip_node.peers().any(|peer| peer.is_up);
         self.shutdown_deadline_ms = match self.last_write_ms {
             Some(last_write_ms) if has_live_peers => Some(last_write_ms + SHUTDOWN_LINGER_MS),
-            _ => Some(IMMEDIATELY),
+            _ => Some(0), // A deadline in the past stops us at once.
         };
 
         // Drop the queued requests, so that their callers fail at once.
@@ -312,29 +303,26 @@ impl ReplicaDriver {
 
     /// Completes or rejects all pending writes before the node stops.
     async fn finish_writes(&mut self) -> Result<(), String> {
-        // We're shutting down, but each write that we've accepted should still get its result.
+        // We're shutting down, but each accepted write should still get its result.
         self.process_output();
         while self.writes.has_unfinished_writes() {
-            // Write timestamps must stay below a limit on disk, so that none repeats after a
-            // restart. A blocked write is waiting for a higher limit. If we aren't saving one, the
-            // write would wait forever, so we reject it.
+            // A blocked write waits for a higher timestamp limit to be saved. If no such save is
+            // running, the write would wait forever.
             if self.writes.has_blocked_writes() && !self.is_saving_timestamp_limit() {
                 self.writes.reject_blocked_writes();
                 continue;
             }
 
-            // All remaining writes are waiting for the disk, so we wait for it too.
+            // The remaining writes are waiting for the disk.
             let event = next_disk_event(&mut self.persister).await;
             self.handle_disk_event(event)?;
             self.process_output();
         }
 
-        // After a restart, our clock resumes at the limit. No more writes will come, so we lower
-        // the limit to keep the clock from jumping ahead.
-        self.lower_timestamp_limit_at_shutdown().await
+        self.release_unused_timestamps().await
     }
 
-    async fn lower_timestamp_limit_at_shutdown(&mut self) -> Result<(), String> {
+    async fn release_unused_timestamps(&mut self) -> Result<(), String> {
         // While running, we keep a limit on disk that is ahead of every timestamp we've used. After
         // a restart, our clock resumes at that limit, so it never repeats a timestamp.
         //

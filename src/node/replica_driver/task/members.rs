@@ -12,27 +12,27 @@ impl ReplicaDriver {
     /// Handles a change of the cluster's members or their addresses, which Raft has reported.
     pub(super) fn update_members(&mut self) {
         // Raft decides who the members are. Get its latest view of the cluster.
-        let members = self.context.members.borrow_and_update().clone();
-        self.context.links.set_cluster(members.cluster);
+        let view = self.context.members.borrow_and_update().clone();
+        self.context.links.set_cluster(view.cluster);
 
-        // Gossip looks for other nodes at seed addresses. As seeds, we use the join addresses from
-        // our configuration, and the addresses of all members.
+        // Gossip looks for other nodes at the configured join addresses and at those of all
+        // members.
         let mut seeds: Vec<Arc<str>> = Vec::new();
         if let Some(network) = &self.context.options.network {
             seeds.extend(network.join.iter().map(|address| Arc::from(address.as_str())));
         }
-        seeds.extend(members.addresses.values().map(Arc::clone));
+        seeds.extend(view.addresses.values().map(Arc::clone));
         self.gossip_node.set_seeds(seeds);
 
-        // The rest is only for the CRDT replicas. A node that runs without them has no persister.
+        // A node without a persister has no replicas, so it needs no member list.
         let Some(persister) = &mut self.persister else { return };
 
-        // Save the member list. The replicas start using it once it is on disk. If we're not in the
-        // list, we either haven't joined yet or were removed. Our replicas must learn of a removal.
-        let is_member = members.list.members.contains(&self.context.own_id);
+        // Saving the first list starts our replicas, so we wait until we're a member. After that,
+        // we save every list, even one that removes us.
+        let is_member = view.list.members.contains(&self.context.own_id);
         let was_removed = !is_member && persister.has_ever_been_member();
         if is_member || was_removed {
-            persister.save_member_list(&members.list);
+            persister.save_member_list(&view.list);
         }
     }
 
@@ -63,12 +63,13 @@ impl ReplicaDriver {
         let volatile_options = self.start_options(ReplicaKind::Volatile, members);
         let durable_options = self.start_options(ReplicaKind::Durable, members);
 
-        // The volatile replica always begins empty, and gets its data from the other members.
-        self.gossip_node.start(ReplicaKind::Volatile, begin_empty_replica(volatile_options), now);
+        // The volatile replica starts empty, and gets its data from the other members.
+        let volatile_replica = begin_empty_replica(volatile_options);
+        self.gossip_node.start(ReplicaKind::Volatile, volatile_replica, now);
 
-        // The durable replica usually resumes from its log at once. If the persister must first
-        // write a new log, it returns None, and `handle_disk_event` starts the replica afterwards.
-        if let Some(durable_replica) = self.persister_mut().start_replica(durable_options) {
+        // The durable replica starts now if it is ready, or else once its new log is on disk.
+        if let Some(durable_replica) = self.persister_mut().start_replica_if_ready(durable_options)
+        {
             self.gossip_node.start(ReplicaKind::Durable, durable_replica, now);
         }
     }
@@ -76,12 +77,9 @@ impl ReplicaDriver {
     fn start_options(&self, kind: ReplicaKind, members: &MemberList) -> StartOptions {
         StartOptions {
             member: self.context.own_id,
-            // The number of this start of the node. It lets members tell this run from earlier
-            // runs.
             number: self.context.start_number,
             members: members.clone(),
-            // The time at which the replica's clock starts. Earlier runs only used timestamps below
-            // the limit on disk, so starting there ensures that no timestamp repeats.
+            // Timestamps below this limit were reserved by earlier runs, and must not be reused.
             reserved: self.timestamp_limit_on_disk(),
             is_durable: kind == ReplicaKind::Durable,
             options: self.context.options.crdt,

@@ -36,26 +36,23 @@ impl ReplicaDriver {
     /// Saves a higher upper limit for write timestamps to disk, before writes reach the current
     /// limit.
     fn raise_timestamp_limit_if_needed(&mut self) {
-        // Writes may only use timestamps below a limit that is saved on disk, so that a restart
-        // never repeats a timestamp. While clients are writing, we raise the limit in advance.
+        // Writes may only use timestamps that are reserved on disk, up to a limit. While clients
+        // are writing, we raise that limit in advance.
         let now = self.now();
         if self.is_idle(now) || self.is_saving_timestamp_limit() {
             return;
         }
 
-        // The new limit is based on our clock, so we first want to compare ours with a peer's.
+        // The new limit comes from our clock, so we first want to compare clocks with a peer.
         if self.is_waiting_for_peer_clocks(now) {
             return;
         }
 
-        // Ask the gossip node, which owns the replicas and their clocks, for the new limit.
         let Some(persister) = &mut self.persister else { return };
         if let Some(new_limit) = self.gossip_node.wanted_reservation(now) {
             persister.raise_timestamp_limit(new_limit);
         } else {
-            // There is no new limit, because the current one is high enough or our clock is wrong.
-            // Blocked writes would wait for a new limit forever. So we retry them now, which lets
-            // them either succeed or fail with a clock error.
+            // No higher limit is coming, so writes that wait for one must succeed or fail now.
             self.writes.retry_blocked_writes(&mut self.gossip_node, now);
         }
     }
@@ -76,16 +73,12 @@ impl ReplicaDriver {
 
     /// Queues the CRDT replica's new changes for writing to disk, in batches called records.
     fn save_records(&mut self) {
-        // The gossip node owns our durable replica, which batches its changes into numbered
-        // records. We hand the records to the persister, which saves them in a log on disk.
         let Some(persister) = &mut self.persister else { return };
 
-        // If the disk falls behind, the persister accepts no more records, and we continue later.
+        // Save the replica's new changes, one log record at a time, while the disk keeps up.
         while persister.accepts_record() {
             let Some((record_number, record)) = self.gossip_node.poll_record() else { break };
-
-            // We pass the replica too, because the persister may save a snapshot of the whole
-            // replica in place of a huge record.
+            // A huge record is saved as a snapshot instead, which needs the whole replica.
             let Some(replica) = self.gossip_node.replica(ReplicaKind::Durable) else { break };
             persister.save_record(record_number, record, replica);
         }
@@ -109,8 +102,7 @@ impl ReplicaDriver {
 
     /// Makes the latest state of the CRDT replicas visible to client reads, by publishing copies.
     fn publish_replicas(&mut self) {
-        // The gossip node owns our two replicas (durable and volatile), and only this task can
-        // access it. Readers get copies of the replicas, so that they never wait for this task.
+        // Readers get copies of the replicas, so that they never wait for this task.
         let mut replicas = BTreeMap::new();
         for kind in REPLICA_KINDS {
             if let Some(replica) = self.gossip_node.replica(kind) {
@@ -123,13 +115,12 @@ impl ReplicaDriver {
             observer.replicas(self.context.own_id, self.member_list_in_use.as_ref(), &replicas);
         }
 
-        // Publish the copies. We add the durability (durable or volatile) of each namespace, so
-        // that readers can check that they use the right replica.
+        // Readers also need to know which namespaces are durable, to check their requests.
         let durability = Arc::clone(&self.durability);
-        self.channels.published.send_replace(PublishedReplicas {
+        self.channels.replica_copies.send_replace(PublishedReplicas {
             replicas,
             durability,
-            stop_reason: None,
+            stop_reason: None, // We're still running.
         });
     }
 }

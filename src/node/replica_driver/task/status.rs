@@ -40,9 +40,8 @@ impl ReplicaDriver {
         let Some(member_list) = &self.member_list_in_use else { return };
         let Some(persister) = &mut self.persister else { return };
 
-        // Each member has a setting for each of its namespaces: durable or volatile. If the members
-        // disagree, the majority wins. Collect the settings that the others have sent us through
-        // gossip, and count the members whose settings we haven't heard yet.
+        // Each member configures its namespaces as durable or volatile. Collect the settings of the
+        // other members, and count the members that we haven't heard from.
         let own_id = self.context.own_id;
         let gossip_view = self.context.gossip.borrow();
         let mut other_settings = BTreeMap::new();
@@ -55,8 +54,6 @@ impl ReplicaDriver {
             }
         }
 
-        // Count the settings as votes. Without a clear majority, we keep our earlier decision. If
-        // we have none and are a newcomer (we've just joined), we follow the other members.
         let settings = MemberSettings {
             own_id,
             own_settings: &self.context.options.namespaces,
@@ -67,11 +64,10 @@ impl ReplicaDriver {
         };
         let decisions = settings.decide_by_majority();
 
-        // Save the decisions, so that they still apply after a restart. Once we've heard from all
-        // members, the persister also clears our newcomer flag.
+        // Save the decisions that must survive a restart.
         let has_heard_all_members = unheard_members == 0;
-        let decisions_to_save = decisions.decisions_to_save();
-        persister.save_decisions_and_newcomer_flag(decisions_to_save, has_heard_all_members);
+        let persistent_decisions = decisions.decisions_to_save();
+        persister.save_decisions_and_newcomer_flag(persistent_decisions, has_heard_all_members);
         if decisions != *self.durability {
             self.durability = Arc::new(decisions);
         }
@@ -79,7 +75,6 @@ impl ReplicaDriver {
 
     /// Returns the status of the replicas and of gossip, for clients and monitoring.
     pub(super) fn status(&self, now: Now) -> CrdtStatus {
-        // Report each running replica, with the replication lag between it and the other members.
         let mut replicas = BTreeMap::new();
         for kind in REPLICA_KINDS {
             if let Some(replica) = self.gossip_node.replica(kind) {
@@ -88,24 +83,21 @@ impl ReplicaDriver {
             }
         }
 
-        // Report each other node that we know of through gossip.
         let peers = self
             .gossip_node
             .peers()
             .map(|peer| PeerStatus::from_peer(peer, now.monotonic_ms))
             .collect();
 
-        // Report the namespaces that some members have configured as durable, and others not.
         let durability_conflicts = self.durability.conflicts(&self.context.options.namespaces);
 
+        // The field names are public API, and older than the names that we use here.
         CrdtStatus {
             spaces: replicas,
             sights: peers,
             disputes: durability_conflicts,
-            // Write timestamps up to this limit are reserved for this node's use.
             reserved: self.timestamp_limit_on_disk(),
             clock_refusals: self.writes.clock_rejections,
-            // Gossip messages that we couldn't decode, and those lost because our queue was full.
             malformed: self.gossip_node.malformed(),
             lost: self.channels.gossip_messages.dropped(),
         }
