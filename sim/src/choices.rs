@@ -78,19 +78,18 @@ impl Subject {
     /// Returns a unique number for this event, which seeds the event's random choices.
     #[must_use]
     pub const fn id(self) -> u64 {
-        // Each simulated event, such as a message or a file operation, needs a unique id. Each kind
-        // of event has its own tag, and we use 0 in place of a field that it doesn't have.
-        let (variant_tag, node_or_client, receiver, sequence_number) = match self {
+        // Describe every kind of event by the same four numbers, padding with zeros.
+        let (kind, node_or_client, receiver, sequence_number) = match self {
             Self::Message { from, to, n } => (1, from, to, n),
             Self::Operation { client, n } => (2, client, 0, n),
             Self::File { node, n } => (3, node, 0, n),
             Self::Start { node, n } => (4, node, 0, n),
-            Self::Slot { n } => (5, 0, 0, n), // The n-th slot of simulated time.
-            Self::Joint { n } => (6, 0, 0, n), // The n-th membership change.
+            Self::Slot { n } => (5, 0, 0, n), // A 100 ms time slot.
+            Self::Joint { n } => (6, 0, 0, n), // A membership change.
         };
 
         // Pack the four numbers into separate bits of the id.
-        ((variant_tag as u64) << 56)
+        ((kind as u64) << 56)
             | ((node_or_client as u64) << 48)
             | ((receiver as u64) << 40)
             | sequence_number as u64
@@ -99,20 +98,16 @@ impl Subject {
 
 impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Write the variant's name and fields, ending with the sequence number `n`. For example,
-        // `message n0>n2 17` is message number 17 from node 0 to node 2.
+        // Name a simulated event: `message n0>n2 17` is message 17 from node 0 to node 2.
         match self {
             Self::Message { from, to, n } => {
                 write!(f, "message {}>{} {n}", NodeName(*from), NodeName(*to))
             }
             Self::Operation { client, n } => write!(f, "operation {client} {n}"),
-            // The n-th file operation of a node.
             Self::File { node, n } => write!(f, "file {} {n}", NodeName(*node)),
             Self::Start { node, n } => write!(f, "start {} {n}", NodeName(*node)),
-            // The n-th slot (short interval) of simulated time.
-            Self::Slot { n } => write!(f, "slot {n}"),
-            // The n-th membership change, named after Raft's joint consensus.
-            Self::Joint { n } => write!(f, "joint {n}"),
+            Self::Slot { n } => write!(f, "slot {n}"), // A 100 ms time slot.
+            Self::Joint { n } => write!(f, "joint {n}"), // A membership change.
         }
     }
 }
@@ -124,8 +119,7 @@ impl FromStr for Subject {
         let invalid = || format!("{text:?} is not a fault target, such as `message n0>n2 17`");
         let node_index = |word: &str| parse_node(word).map_err(|_| invalid());
 
-        // The text consists of a variant's name and fields, and ends with the sequence number `n`.
-        // For example, `message n0>n2 17` is message number 17 from node 0 to node 2.
+        // The text names an event: `message n0>n2 17` is message 17 from node 0 to node 2.
         let mut words: Vec<_> = text.split_whitespace().collect();
         let n = words.pop().and_then(|word| word.parse().ok()).ok_or_else(invalid)?;
         match words[..] {
@@ -136,12 +130,11 @@ impl FromStr for Subject {
             ["operation", client] => {
                 Ok(Self::Operation { client: client.parse().map_err(|_| invalid())?, n })
             }
+            // The n-th file operation or start of a node.
             ["file", node] => Ok(Self::File { node: node_index(node)?, n }),
             ["start", node] => Ok(Self::Start { node: node_index(node)?, n }),
-            // The n-th slot (short interval) of simulated time.
-            ["slot"] => Ok(Self::Slot { n }),
-            // The n-th membership change, named after Raft's joint consensus.
-            ["joint"] => Ok(Self::Joint { n }),
+            ["slot"] => Ok(Self::Slot { n }), // The n-th 100 ms time slot.
+            ["joint"] => Ok(Self::Joint { n }), // The n-th membership change.
             _ => Err(invalid()),
         }
     }
@@ -332,20 +325,19 @@ mod tests {
     fn sample_schedule() -> Schedule {
         let plan = Scenario::named("elections").unwrap().plan_for_seed(7);
 
-        // The faults are arbitrary. The crash has a negative `amount` to test parsing a minus sign.
+        // The numbers are arbitrary. One is negative, to test the parsing of a minus sign.
         let lost = Fault::new(FaultKind::Drop);
         let sync_error = Fault { node: 1, ..Fault::new(FaultKind::SyncError) };
         let pause = Fault { for_ms: 5, ..Fault::new(FaultKind::Pause) };
         let crash = Fault { node: 2, for_ms: 300, amount: -3, ..Fault::new(FaultKind::Crash) };
 
-        // Each fault hits the n-th event of some kind: a message, a client operation, a file
-        // operation, a node start or a time slot. For example, message 17 from node 0 to 2 is lost.
+        // Pair each fault with the event that it hits, such as message 17 from node 0 to node 2.
         let faults = [
             (Subject::Message { from: 0, to: 2, n: 17 }, lost),
             (Subject::Operation { client: 3, n: 4 }, lost),
             (Subject::File { node: 1, n: 9 }, sync_error),
             (Subject::Start { node: 1, n: 2 }, pause),
-            (Subject::Slot { n: 30 }, crash),
+            (time_slot(30), crash),
         ];
         Schedule::new(plan, faults.into())
     }
@@ -375,11 +367,10 @@ mod tests {
 
     #[test]
     fn recorded_fault_is_replayed_and_unused_ones_are_counted() {
-        // Replay a run that had five faults, including a crash in time slot 30 and none in slot 31.
+        // The schedule records five faults, including a crash in time slot 30.
         let schedule = sample_schedule();
-        let recorded_faults = schedule.faults();
-        assert_eq!(recorded_faults.len(), 5);
-        let recorded_crash = recorded_faults[&time_slot(30)];
+        assert_eq!(schedule.faults().len(), 5);
+        let recorded_crash = schedule.faults()[&time_slot(30)];
         let mut choices = Choices::replay(&schedule);
         let never_draw = |_: &mut Rng| panic!("a replay draws no random faults");
 
@@ -387,24 +378,21 @@ mod tests {
         assert_eq!(choices.choose_fault(time_slot(30), never_draw), Some(recorded_crash));
         assert_eq!(choices.choose_fault(time_slot(31), never_draw), None);
 
-        // One of the five faults has now been injected. The remaining four count as skipped.
-        let injected_count = |choices: &Choices| choices.faults().len();
-        assert_eq!(injected_count(&choices), 1);
+        // A recorded fault counts as skipped until the replay injects it.
+        assert_eq!(choices.faults().len(), 1, "only the crash is injected");
         assert_eq!(choices.skipped(), 4);
 
-        // A chosen fault can turn out to be impossible, such as the crash of a node that is already
-        // down. `skip` takes the fault back, so that it counts as skipped instead of injected.
+        // Cancelling the crash makes it count as skipped again.
         choices.skip(time_slot(30));
-        assert_eq!(injected_count(&choices), 0);
+        assert_eq!(choices.faults().len(), 0, "no fault is injected");
         assert_eq!(choices.skipped(), 5);
     }
 
     #[test]
     fn random_choices_do_not_depend_on_their_order() {
-        // Create two sources of random choices with the same seeds.
-        let (non_fault_seed, fault_seed) = (5, 6);
-        let mut forwards = Choices::random(non_fault_seed, fault_seed);
-        let mut backwards = Choices::random(non_fault_seed, fault_seed);
+        let (seed, fault_seed) = (5, 6);
+        let mut forwards = Choices::random(seed, fault_seed);
+        let mut backwards = Choices::random(seed, fault_seed);
         let draw_pause = |rng: &mut Rng| {
             let random_ms = rng.between(1, 1_000_000);
             Some(Fault::new(FaultKind::Pause).lasting(random_ms))
@@ -419,8 +407,7 @@ mod tests {
         assert_eq!(backwards.choose_fault(time_slot(2), draw_pause), second_fault);
         assert_eq!(backwards.choose_fault(time_slot(1), draw_pause), first_fault);
 
-        // `rng_for` derives a generator from `non_fault_seed`, for choices such as message delays.
-        // The order in which we drew the faults doesn't affect this generator either.
+        // The slot's generator for other choices, such as delays, is in the same state too.
         assert_eq!(forwards.rng_for(time_slot(1)), backwards.rng_for(time_slot(1)));
     }
 }

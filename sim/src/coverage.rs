@@ -273,8 +273,7 @@ impl Coverage {
         &self,
         is_expected: impl Fn(Situation) -> bool,
     ) -> Vec<String> {
-        // The simulations should reach certain situations, such as a change of leader. We return
-        // one line for each that never occurred, such as "mark: a second leader is elected".
+        // The output calls a situation a "mark", as in "mark: a second leader is elected".
         Situation::ALL
             .iter()
             .filter(|&&situation| is_expected(situation) && self.situation_count(situation) == 0)

@@ -191,20 +191,17 @@ impl fmt::Display for Fault {
         let Self { kind, node, set, for_ms, amount } = *self;
         write!(f, "{}", kind.as_str())?;
 
-        // A node of 0 is ambiguous: it means the first node if this kind of fault takes a node, and
-        // "unused" otherwise.
-        let is_node_used = node != 0 || kind.has_node_parameter();
-        if is_node_used {
+        // Node 0 is a real node, so we also write it if this kind of fault targets a node.
+        if node != 0 || kind.has_node_parameter() {
             write!(f, " node={}", NodeName(node))?;
         }
-        // We write `set` in hex. It is usually a bit set, such as the links that a partition cuts.
+        // Hex suits a bitmask, such as the set of links that a partition cuts.
         if set != 0 {
             write!(f, " set={set:x}")?;
         }
         if for_ms != 0 {
             write!(f, " for_ms={for_ms}")?;
         }
-        // `amount` is the size of the fault, such as the milliseconds by which a clock jumps.
         if amount != 0 {
             write!(f, " amount={amount}")?;
         }

@@ -147,33 +147,22 @@ impl Report {
         world: &impl Simulated,
         result: Result<Summary, Violation>,
         failure: Option<Failure>,
-        real_time: Duration,
+        wall_clock_time: Duration,
     ) -> Self {
-        let run = world.state();
+        let state = world.state();
+        let newest_events = state.trace.newest();
+        let skipped_fault_count = state.choices.skipped();
         Self {
-            // If the run failed, `result` names the violated invariant, and `failure` lists the
-            // events that led to the violation.
             result,
             failure,
-
-            steps: run.steps,
-            coverage: run.coverage.clone(),
-
-            // The duration of the run in simulated time, and in wall-clock time.
-            simulated: Duration::from_micros(run.now_us),
-            wall: real_time,
-
-            // A hash of all effects, such as sent messages, with which we can compare two runs.
-            hash: run.hash,
-
-            // The settings and faults that are needed to replay the run.
-            schedule: run.schedule(),
-
-            // The number of skipped faults, such as crashes of nodes that were already down.
-            skipped: run.choices.skipped(),
-
-            // The newest events and the final state of each node, as text.
-            newest: run.trace.newest(),
+            steps: state.steps,
+            coverage: state.coverage.clone(),
+            simulated: Duration::from_micros(state.now_us),
+            wall: wall_clock_time,
+            hash: state.hash,
+            schedule: state.schedule(), // The settings and faults, for a replay.
+            skipped: skipped_fault_count,
+            newest: newest_events,
             overview: world.overview(),
         }
     }
@@ -219,26 +208,25 @@ pub fn run_with(
 
     // Check that the simulation is deterministic, by running it again without printing its events.
     let second = run_once(job, &options.without_trace(), &new_workload, &prepare);
-    fail_if_runs_differ(first, &second)
+    mark_as_failed_if_runs_differ(first, &second)
 }
 
 /// Compares two runs of the same simulation, and returns the report of the first run.
 ///
 /// If the runs differ, the simulator is not deterministic, so the report is marked as failed.
-fn fail_if_runs_differ(first: Report, second: &Report) -> Report {
+fn mark_as_failed_if_runs_differ(first: Report, second: &Report) -> Report {
     // The hash covers all effects of a run, such as sent messages.
     if (first.hash, first.steps) == (second.hash, second.steps) {
         return first;
     }
 
-    // The runs differ, so we report the invariant `REPEATABLE` as broken.
+    // The simulator has broken its invariant that runs are repeatable.
     let violation = REPEATABLE.broken(format!(
         "hash {:016x} after {} steps, and {:016x} after {} steps",
         first.hash, first.steps, second.hash, second.steps
     ));
 
-    // In the report, `result` states what went wrong, and `failure` states when, with the events
-    // that led there. We don't know where the runs diverged, so we give the end time and no events.
+    // We don't know when the runs diverged, so we report the end time.
     let failure = Failure { time: first.end_time(), ..Failure::default() };
     Report { result: Err(violation), failure: Some(failure), ..first }
 }
@@ -264,6 +252,7 @@ pub(crate) fn in_new_thread<T: Send>(
     thread::scope(|scope| {
         let thread =
             thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, move || {
+                // To test the simulator itself, a run can switch on a bug that it should find.
                 enable_deliberate_bug(deliberate_bug);
                 simulate()
             });

@@ -39,33 +39,32 @@ pub struct Scenario {
     /// Rate of each kind of fault.
     pub rates: Rates,
     /// Changes the default settings of a run to suit this scenario.
-    override_defaults: fn(&mut Plan, &mut Rng),
+    override_default_settings: fn(&mut Plan, &mut Rng),
 }
 
 impl Scenario {
     /// Returns all built-in scenarios.
     #[must_use]
     pub fn all() -> Vec<Self> {
-        let all_raft_faults = [NETWORK, NON_NETWORK].concat();
+        let raft_faults = [NETWORK, NON_NETWORK].concat();
 
-        // Each row defines one scenario: its name, its description, its fault rates, and a function
-        // that overrides some of the default settings of a run.
+        // Each row has a name, a description, fault rates, and overrides of the default settings.
         vec![
-            row("elections", "leaders change often", ELECTIONS, overrides::none),
-            row("crash-recovery", "nodes crash and restart", CRASHES, overrides::none),
-            row("partitions", "the network is partitioned", NETWORK, overrides::none),
-            row("clocks", "clocks jump and drift", CLOCKS, overrides::frequent_ttls),
-            row("disks", "disks fail, fill up or corrupt data", DISKS, overrides::small_segments),
-            row("membership", "nodes join and leave", MEMBERSHIP, overrides::membership_changes),
-            row("laggards", "followers need snapshots", LAGGARDS, overrides::frequent_snapshots),
-            row("ttl", "entries expire while leaders change", TTL, overrides::frequent_ttls),
-            row("restarts", "nodes crash in quick succession", RESTARTS, overrides::none),
-            row("calm", "faults are rare", CALM, overrides::none),
-            row("races", "conditional writes race", RACES, overrides::contended_keys),
-            row("lost-majority", "one node survives", LOST_MAJORITY, overrides::add_spare_nodes),
-            row("founding", "nodes bootstrap a cluster", FOUNDING, overrides::bootstrap),
-            row("everything", "all faults at once", &all_raft_faults, overrides::mix_all_features),
-            row("crdt", "CRDT replicas instead of Raft", CRDT, overrides::switch_to_crdt),
+            build("elections", "leaders change often", ELECTIONS, overrides::none),
+            build("crash-recovery", "nodes crash and restart", CRASHES, overrides::none),
+            build("partitions", "the network is partitioned", NETWORK, overrides::none),
+            build("clocks", "clocks jump and drift", CLOCKS, overrides::frequent_ttls),
+            build("disks", "disks fail, fill up or corrupt data", DISKS, overrides::small_segments),
+            build("membership", "nodes join and leave", MEMBERSHIP, overrides::membership_changes),
+            build("laggards", "followers need snapshots", LAGGARDS, overrides::frequent_snapshots),
+            build("ttl", "entries expire while leaders change", TTL, overrides::frequent_ttls),
+            build("restarts", "nodes crash in quick succession", RESTARTS, overrides::none),
+            build("calm", "faults are rare", CALM, overrides::none),
+            build("races", "conditional writes race", RACES, overrides::contended_keys),
+            build("lost-majority", "one node survives", LOST_MAJORITY, overrides::add_spare_nodes),
+            build("founding", "nodes bootstrap a cluster", FOUNDING, overrides::bootstrap),
+            build("everything", "all faults at once", &raft_faults, overrides::mix_all_features),
+            build("crdt", "CRDT replicas instead of Raft", CRDT, overrides::switch_to_crdt),
         ]
     }
 
@@ -78,7 +77,7 @@ impl Scenario {
     /// Creates a scenario with custom fault rates. It keeps the defaults for all other settings.
     #[must_use]
     pub fn custom(name: &'static str, about: &'static str, rates: Rates) -> Self {
-        Self { name, about, rates, override_defaults: overrides::none }
+        Self { name, about, rates, override_default_settings: overrides::none }
     }
 
     /// Returns true if the scenario simulates CRDT nodes instead of Raft nodes.
@@ -112,22 +111,19 @@ impl Scenario {
     /// simulations need a larger cluster, so a request for 1 or 2 nodes may be raised.
     #[must_use]
     pub fn plan(&self, seed: u64, requested_nodes: Option<u64>) -> Plan {
-        // A plan holds the settings of one run. We draw random defaults, and then let the scenario
-        // override some of them.
+        // Draw random default settings, and let the scenario override some of them.
         let mut rng = Rng::for_purpose(seed, SETTINGS_SEED_SALT);
         let mut plan = self.draw_default_plan(requested_nodes, &mut rng);
-        (self.override_defaults)(&mut plan, &mut rng);
+        (self.override_default_settings)(&mut plan, &mut rng);
 
-        // The default plan had the requested number of nodes, but the scenario may have changed
-        // that number. Decide which of the two numbers applies.
+        // A request for three or more nodes wins over the scenario.
         plan.nodes = choose_node_count(requested_nodes, plan.nodes);
 
         // Spare nodes may join during the run, and each needs a free host.
         let free_hosts = HOSTS_MAX - plan.nodes;
         plan.spares = plan.spares.min(free_hosts);
 
-        // A node keeps a snapshot in memory only up to a size limit. Half of the runs set that
-        // limit to 0, to test reading snapshots from disk.
+        // In any scenario, half of the runs keep no snapshot in memory, to test reads from disk.
         plan.snapshot_kept_bytes = rng.pick(&[0, RAFT_SNAPSHOT_KEPT_BYTES]);
         plan
     }
@@ -141,6 +137,7 @@ impl Scenario {
         // This seed drives the run's random choices other than faults, such as message delays.
         let fault_free_seed = rng.next();
         let plan = Plan {
+            scenario: self.name.to_owned(),
             nodes: requested_nodes.unwrap_or_else(|| draw_node_count(rng)),
             duration_ms: 60_000,
 
@@ -176,24 +173,23 @@ impl Scenario {
             disk_us_max: disk_us_min * rng.between(2, 4),
 
             // All other settings are 0, which turns off optional features such as CRDT nodes.
-            ..Plan::zeroed(self.name.to_owned())
+            ..Plan::zeroed()
         };
         plan.with_fault_free_seed(fault_free_seed)
     }
 }
 
-/// Creates a scenario from one row of the table in [`Scenario::all`].
-fn row(
+fn build(
     name: &'static str,
-    about: &'static str,
+    description: &'static str,
     fault_rates: &[(FaultKind, u32)],
-    override_defaults: fn(&mut Plan, &mut Rng),
+    override_default_settings: fn(&mut Plan, &mut Rng),
 ) -> Scenario {
     let mut rates = Rates::none();
     for &(kind, per_million) in fault_rates {
         rates = rates.with(kind, per_million);
     }
-    Scenario { name, about, rates, override_defaults }
+    Scenario { name, about: description, rates, override_default_settings }
 }
 
 /// Returns the cluster size that the user has requested if it is 3 or more, else `scenario_nodes`.

@@ -135,20 +135,17 @@ fn runs_code_with_bug(scenario_name: &str, bug: &str) -> bool {
 }
 
 /// Returns the scenarios in which the simulator looks for a deliberate bug.
-fn scenarios_to_search(bug: &str, args: &Args, selected: &[Scenario]) -> Vec<Scenario> {
-    // If the user has selected a scenario with `--scenario`, we search only there.
+fn scenarios_to_search(bug: &str, args: &Args, candidates: &[Scenario]) -> Vec<Scenario> {
+    // With `--scenario`, the user has already narrowed down the candidates.
     if args.scenario.is_some() {
-        return selected.to_vec();
+        return candidates.to_vec();
     }
 
-    // We planted the bug ourselves, so we may already know which scenario finds it fastest.
     let fastest = known_bugs::scenario_that_finds_bug_fastest(bug).and_then(Scenario::named);
     if let Some(scenario) = fastest {
         return vec![scenario];
     }
-
-    // Otherwise, we try every scenario that runs the code in which we planted the bug.
-    selected.iter().filter(|scenario| runs_code_with_bug(scenario.name, bug)).cloned().collect()
+    candidates.iter().filter(|scenario| runs_code_with_bug(scenario.name, bug)).cloned().collect()
 }
 
 /// Simulates one seed after another with a deliberate bug enabled, until an invariant is violated.

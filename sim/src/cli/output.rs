@@ -1,4 +1,6 @@
 //! Prints the progress, the failures and the summary of `cargo sim`.
+//!
+//! Scripts read the JSON output, so its keys must not change.
 
 use std::fs;
 use std::io::{IsTerminal, Write};
@@ -35,49 +37,46 @@ fn clear_progress_line() {
 /// Prints the report of a failed run, and saves a file from which the run can be replayed.
 pub(super) fn print_failure(args: &Args, job: &Job, report: &Report, violation: &Violation) {
     clear_progress_line();
-    let schedule_path = save_schedule(args, job, report);
-    let command = reproduction_command(args, job, &schedule_path);
+    let replay_file = save_replay_file(args, job, report).unwrap_or_else(|error_text| error_text);
+    let rerun_command = command_to_rerun_job(args, job, &replay_file);
     if args.json {
-        print_failure_as_json(job, report, violation, &schedule_path, &command);
+        print_failure_as_json(job, report, violation, &replay_file, &rerun_command);
         return;
     }
 
     let failure = report.failure.clone().unwrap_or_default();
     print!("{}", failure.report(&run_name(job), violation));
-    let fault_count = report.schedule.faults().len();
-    println!("faults: {fault_count}, listed in {schedule_path}");
-    // A seed reproduces the run only at this commit, but the saved file survives code changes.
+    println!("faults: {}, listed in {replay_file}", report.schedule.faults().len());
+    // A seed reproduces the run only at this commit, but the replay file survives code changes.
     if let Job::Seed { .. } = job {
-        println!("reproduce at a later commit: {}", replay_command(args, &schedule_path));
+        println!("reproduce at a later commit: {}", command_to_replay_file(args, &replay_file));
     }
-    println!("reproduce: {command}");
+    println!("reproduce: {rerun_command}");
 }
 
 fn print_failure_as_json(
     job: &Job,
     report: &Report,
     violation: &Violation,
-    schedule_path: &str,
-    reproduction_command: &str,
+    replay_file: &str,
+    rerun_command: &str,
 ) {
-    let Violation { name: invariant_name, sentence: invariant_description, details } = violation;
     let failure = json_object(&[
         ("failed", json_string(&run_name(job))),
         ("step", report.steps.to_string()),
-        // The next two keys keep their old names, so that scripts that read them still work.
-        ("promise", json_string(invariant_name)),
-        ("sentence", json_string(invariant_description)),
-        ("details", json_string(details)),
-        ("schedule", json_string(schedule_path)),
-        ("reproduce", json_string(reproduction_command)),
+        // The violated invariant's name and description.
+        ("promise", json_string(violation.name)),
+        ("sentence", json_string(violation.sentence)),
+        ("details", json_string(&violation.details)),
+        ("schedule", json_string(replay_file)),
+        ("reproduce", json_string(rerun_command)),
     ]);
     println!("{failure}");
 }
 
-/// Returns the shell command that repeats a run.
-fn reproduction_command(args: &Args, job: &Job, schedule_path: &str) -> String {
+fn command_to_rerun_job(args: &Args, job: &Job, replay_file: &str) -> String {
     match job {
-        Job::Schedule(_) => replay_command(args, schedule_path),
+        Job::Schedule(_) => command_to_replay_file(args, replay_file),
         Job::Seed { scenario, seed, nodes } => {
             let nodes = nodes.map_or(String::new(), |nodes| format!(" --nodes {nodes}"));
             let mutant = mutant_argument(args);
@@ -86,8 +85,8 @@ fn reproduction_command(args: &Args, job: &Job, schedule_path: &str) -> String {
     }
 }
 
-fn replay_command(args: &Args, schedule_path: &str) -> String {
-    format!("cargo sim --replay {schedule_path}{}", mutant_argument(args))
+fn command_to_replay_file(args: &Args, replay_file: &str) -> String {
+    format!("cargo sim --replay {replay_file}{}", mutant_argument(args))
 }
 
 /// Returns the argument ` --mutant "name"`, which enables a deliberate bug in the simulator.
@@ -97,19 +96,19 @@ fn mutant_argument(args: &Args) -> String {
     args.deliberate_bug.as_ref().map_or(String::new(), |name| format!(" --mutant {name:?}"))
 }
 
-/// Saves the settings and faults of a run for `--replay`. Returns the path or an error message.
-fn save_schedule(args: &Args, job: &Job, report: &Report) -> String {
+/// Saves a simulation for `--replay`, and returns the path of the file.
+fn save_replay_file(args: &Args, job: &Job, report: &Report) -> Result<String, String> {
+    // The file holds the run's schedule: its settings and injected faults.
     let file_name = match job {
         Job::Seed { scenario, seed, .. } => format!("{}-{seed}.schedule", scenario.name),
         Job::Schedule(schedule) => format!("{}-replayed.schedule", schedule.plan.scenario),
     };
     let path = args.schedules.join(file_name);
     let text = format!("# Recorded at commit {}.\n{}", git_commit(), report.schedule);
-    let result = fs::create_dir_all(&args.schedules).and_then(|()| fs::write(&path, text));
-    match result {
-        Ok(()) => path.display().to_string(),
-        Err(error) => format!("not written to {}: {error}", path.display()),
-    }
+    fs::create_dir_all(&args.schedules)
+        .and_then(|()| fs::write(&path, text))
+        .map_err(|error| format!("not written to {}: {error}", path.display()))?;
+    Ok(path.display().to_string())
 }
 
 /// Prints the totals and the requested coverage, and returns the exit code of `cargo sim`.
@@ -125,12 +124,12 @@ pub(super) fn print_summary(args: &Args, totals: &Totals, elapsed: Duration) -> 
         }
     }
     if args.print_untested_combinations {
-        for combination in untested_combinations(args, &totals.coverage) {
-            println!("never together: {combination}");
+        for fault_and_situation in untested_combinations(args, &totals.coverage) {
+            println!("never together: {fault_and_situation}");
         }
     }
 
-    // Each seed is one run. A weak run (no faults, or mostly unknown outcomes) proves little.
+    // A run (one per seed) is weak if it tests too little, for example if no fault occurs.
     if totals.has_too_many_weak_runs() {
         let examples = totals.weak_run_examples.join(", ");
         println!("too many weak seeds: {} of {}: {examples}", totals.weak_runs, totals.runs);

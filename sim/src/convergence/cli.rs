@@ -65,13 +65,13 @@ pub fn main(args: impl Iterator<Item = String>) -> ExitCode {
 fn measure_and_print_spread(args: &Args) -> Vec<Spread> {
     // We measure how fast writes spread through a cluster, and print the results as a table with
     // one row for each combination of cluster size and message loss rate.
-    print_spread_header();
+    print_latency_and_traffic_header();
     let mut measurements = Vec::new();
     for &node_count in &args.nodes {
         for &loss_percent in &args.loss {
             let start = Instant::now();
             let measurement = spread::measure(node_count, loss_percent, args.writes, args.seed);
-            print_spread_row(&measurement);
+            print_latency_and_traffic_row(&measurement);
             measurements.push(measurement);
 
             // The real time that the measurement took varies, so it goes to stderr, not the table.
@@ -81,19 +81,14 @@ fn measure_and_print_spread(args: &Args) -> Vec<Spread> {
     measurements
 }
 
-fn print_spread_header() {
-    // The table has these columns:
-    // - nodes, lost: the cluster size and the percentage of lost messages.
-    // - half: the typical time until a write has reached half of the nodes.
-    // - all p50, all p99: percentiles of the time until a write has reached all nodes.
-    // - B/write: the bytes that a node sends for each write.
-    // - idle B/s, SWIM B/s: the bytes per second that an idle node sends for replication, and for
-    //   failure detection (the SWIM protocol).
+fn print_latency_and_traffic_header() {
+    // The table shows how long a write takes to reach half of the nodes and all of them, and how
+    // many bytes each node sends: for each write, while idle, and for failure detection (SWIM).
     println!("a write on half of the nodes, and on all of them; bytes that each node sent");
     println!(" nodes  lost      half   all p50   all p99  B/write   idle B/s  SWIM B/s");
 }
 
-fn print_spread_row(measurement: &Spread) {
+fn print_latency_and_traffic_row(measurement: &Spread) {
     // A `Spread` is one measurement of how fast writes spread through a cluster. We print it as a
     // table row, which starts with the cluster's size and its rate of message loss.
     print!("{:>6} {:>4}%", measurement.nodes, measurement.loss_percent);
@@ -117,14 +112,12 @@ fn measure_and_print_repairs(key_count: usize) {
     println!("   how        differing       bytes     payload    overhead  messages");
     let mut pair = ReplicaPair::new(key_count);
 
-    // In the usual case, one replica has missed some writes. Each replica tracks the ids of the
-    // writes that it has (its "coverage"), so it can simply request all other writes.
+    // A replica that has missed writes requests all write ids that it does not yet cover.
     for missed_count in [10, 1_000, key_count / 10] {
         print_repair("by coverage", pair.measure_repair_of_missed_writes(missed_count));
     }
 
-    // In a rare case, one replica is restored from an old snapshot, which brings back keys that
-    // were deleted long ago. The replicas find these keys by comparing hash tries (Merkle trees).
+    // A replica restored from an old snapshot finds deleted keys by comparing Merkle tries.
     for deleted_count in [10, 1_000] {
         print_repair("by trie", pair.measure_repair_after_restore(deleted_count));
     }

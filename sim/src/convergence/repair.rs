@@ -9,10 +9,10 @@
 
 use bytes::Bytes;
 use plimsoll::clock::Now;
-use plimsoll::crdt::{Replica, SavedState};
+use plimsoll::crdt::{Incarnation, Replica, SavedState};
 use plimsoll::kv::QualifiedKey;
 
-use super::swarm::{Sent, Swarm, key, value};
+use super::swarm::{Swarm, key, value};
 
 /// Id of the node on which all keys are written and deleted.
 const WRITER_NODE: u64 = 1;
@@ -62,7 +62,7 @@ pub type Twins = ReplicaPair;
 ///
 /// Both replicas hold the same test data: 22-byte keys with 64-byte values.
 pub struct ReplicaPair {
-    swarm: Swarm,
+    cluster: Swarm,
     /// Number of keys in each replica.
     key_count: usize,
 }
@@ -77,12 +77,12 @@ impl ReplicaPair {
         // Start a simulated cluster of two nodes.
         let node_count = 2;
         let seed = 1;
-        let mut swarm = Swarm::new(node_count, seed);
-        assert!(swarm.run_until(JOIN_TIME_MAX_MS, Swarm::has_converged), "both nodes join");
+        let mut cluster = Swarm::new(node_count, seed);
+        assert!(cluster.run_until(JOIN_TIME_MAX_MS, Swarm::has_converged), "both nodes join");
 
         // Fill both replicas with the same keys. Replicating each write separately would be slow,
         // so we write all keys on one node, and then let the other node fetch them in bulk.
-        let mut pair = Self { swarm, key_count };
+        let mut pair = Self { cluster, key_count };
         pair.write_without_replicating(0..key_count);
         pair.run_until_equal();
         pair
@@ -99,8 +99,8 @@ impl ReplicaPair {
         self.write_without_replicating(new_key_numbers);
         self.key_count += missed_count;
 
-        let payload_bytes = (missed_count * (KEY_BYTES + VALUE_BYTES)) as u64;
-        self.measure_repair(missed_count, payload_bytes)
+        let missing_data_bytes = (missed_count * (KEY_BYTES + VALUE_BYTES)) as u64;
+        self.measure_repair(missed_count, missing_data_bytes)
     }
 
     /// Measures the cost of repairing a replica that was restored from an old snapshot.
@@ -110,24 +110,21 @@ impl ReplicaPair {
     /// # Panics
     /// Panics if the two replicas do not become equal, or do not drop the tombstones.
     pub fn measure_repair_after_restore(&mut self, deleted_count: usize) -> Repair {
-        // We have two nodes with equal replicas. Take a snapshot of one node, and then delete some
-        // keys on both nodes. Restoring the snapshot makes that node miss the deletes. The other
-        // node has dropped the tombstones by then, so it can't simply send the deletes again.
-        let (_, old_snapshot) = self.swarm.replica(LAGGING_NODE).snapshot();
+        // Make the lagging node miss some deletes, by restoring a snapshot from before them.
+        let (_, old_snapshot) = self.cluster.replica(LAGGING_NODE).snapshot();
         let deleted_keys = self.delete_and_drop_tombstones(deleted_count);
         self.restore_lagging_node(&old_snapshot);
 
-        // Measure the traffic and the time that the nodes need to repair the difference. The repair
-        // only has to remove keys, so it transfers no values as payload.
-        let payload_bytes = 0;
-        let repair_cost = self.measure_repair(deleted_count, payload_bytes);
-        let repaired_map = self.swarm.replica(LAGGING_NODE).map();
+        // The repair only has to remove keys, so no data is missing.
+        let missing_data_bytes = 0;
+        let repair_cost = self.measure_repair(deleted_count, missing_data_bytes);
+        let repaired_map = self.cluster.replica(LAGGING_NODE).map();
         let is_gone = |key| repaired_map.entry(key).is_none();
         assert!(deleted_keys.iter().all(is_gone), "deleted keys are gone");
 
         // Write the deleted keys again, so that the next measurement starts with all keys.
         for key in &deleted_keys {
-            self.swarm.put(WRITER_NODE, key, &value(VALUE_BYTES, ANY_FILL_BYTE));
+            self.cluster.put(WRITER_NODE, key, &value(VALUE_BYTES, ANY_FILL_BYTE));
         }
         self.run_until_equal();
         repair_cost
@@ -141,42 +138,42 @@ impl ReplicaPair {
         let stride = self.key_count / count;
         let keys: Vec<_> = (0..count).map(|index| numbered_key(index * stride)).collect();
         for key in &keys {
-            self.swarm.delete(WRITER_NODE, key);
+            self.cluster.delete(WRITER_NODE, key);
         }
 
         // Each delete leaves a tombstone. We want both replicas to forget the deletes completely,
         // so we wait until they have garbage-collected all tombstones.
-        let has_no_tombstones =
-            |swarm: &Swarm| swarm.ids().all(|id| swarm.replica(id).map().tombstones_len() == 0);
-        let are_forgotten_in_time = self.swarm.run_until(REPAIR_TIME_MAX_MS, has_no_tombstones);
+        let has_no_tombstones = |cluster: &Swarm| {
+            cluster.ids().all(|id| cluster.replica(id).map().tombstones_len() == 0)
+        };
+        let are_forgotten_in_time = self.cluster.run_until(REPAIR_TIME_MAX_MS, has_no_tombstones);
         assert!(are_forgotten_in_time, "deletes are forgotten");
         keys
     }
 
     fn restore_lagging_node(&mut self, snapshot: &Bytes) {
-        // A node gets a new incarnation number each time it loses data. Going back to the snapshot
-        // loses data, so the node needs the next number.
-        let previous_incarnation = self.swarm.replica(LAGGING_NODE).author().incarnation;
-        let new_incarnation_number = previous_incarnation.0 + 1;
-        self.swarm.stop(LAGGING_NODE);
+        // Each time a node loses data, as in a restore, it starts a new numbered incarnation.
+        let old_incarnation = self.cluster.replica(LAGGING_NODE).author().incarnation;
+        let Incarnation(old_number) = old_incarnation;
+        let new_number = old_number + 1;
+        self.cluster.stop(LAGGING_NODE);
 
-        // Create a replica from the snapshot, and restart the node with that replica. The replica
-        // only reuses data from its previous incarnation, so we tell it which one that was.
-        let parameters = self.swarm.start_parameters(LAGGING_NODE, new_incarnation_number);
+        // Restart the node with the data that its old incarnation saved in the snapshot.
+        let parameters = self.cluster.start_parameters(LAGGING_NODE, new_number);
         let saved_state = SavedState::decode(snapshot, parameters.options.clock_bound_ms)
             .expect("the snapshot is valid");
-        let restored_replica = Replica::begin(parameters, Some(saved_state), previous_incarnation);
-        self.swarm.start(LAGGING_NODE, new_incarnation_number, Some(restored_replica));
+        let restored_replica = Replica::begin(parameters, Some(saved_state), old_incarnation);
+        self.cluster.start(LAGGING_NODE, new_number, Some(restored_replica));
     }
 
     /// Writes a range of keys to one of the two replicas. The other replica misses these writes.
     fn write_without_replicating(&mut self, key_numbers: std::ops::Range<usize>) {
         // A running node would send each write at once, so we stop it and use its replica directly.
-        let mut replica = self.swarm.stop(WRITER_NODE).expect("the node runs");
+        let mut replica = self.cluster.stop(WRITER_NODE).expect("the node runs");
 
         // The replica still queues each write for sending. We clear that queue regularly to keep it
         // short, and once more at the end so that the node has nothing to send when it restarts.
-        let now = self.swarm.now();
+        let now = self.cluster.now();
         for key_number in key_numbers {
             write_numbered_key(&mut replica, key_number, now);
             if key_number % WRITES_PER_QUEUE_CLEARING == 0 {
@@ -185,31 +182,34 @@ impl ReplicaPair {
         }
         clear_send_queue(&mut replica);
 
-        self.swarm.restart_with_data(WRITER_NODE, replica);
+        self.cluster.restart_with_data(WRITER_NODE, replica);
     }
 
     /// Runs the simulation until the two replicas are equal. Returns the traffic and the time that
     /// this repair took.
-    fn measure_repair(&mut self, differing_keys: usize, payload_bytes: u64) -> Repair {
-        let start_ms = self.swarm.now_ms();
-        self.swarm.sent = Sent::default();
+    fn measure_repair(&mut self, differing_keys: usize, missing_data_bytes: u64) -> Repair {
+        let start_ms = self.cluster.now_ms();
+        self.cluster.reset_traffic_counters();
         self.run_until_equal();
         Repair {
             keys: self.key_count,
             differing: differing_keys,
-            bytes: self.swarm.sent.replica_bytes,
-            payload: payload_bytes,
-            messages: self.swarm.sent.replica_messages,
-            took_ms: self.swarm.now_ms() - start_ms,
+            bytes: self.cluster.sent.replica_bytes,
+            payload: missing_data_bytes,
+            messages: self.cluster.sent.replica_messages,
+            took_ms: self.cluster.now_ms() - start_ms,
         }
     }
 
     fn run_until_equal(&mut self) {
-        let are_equal = |swarm: &Swarm| {
-            let entry_count = |id| swarm.replica(id).map().len();
-            swarm.has_converged() && entry_count(WRITER_NODE) == entry_count(LAGGING_NODE)
+        let are_equal = |cluster: &Swarm| {
+            let entry_count = |id| cluster.replica(id).map().len();
+            cluster.has_converged() && entry_count(WRITER_NODE) == entry_count(LAGGING_NODE)
         };
-        assert!(self.swarm.run_until(REPAIR_TIME_MAX_MS, are_equal), "both replicas become equal");
+        assert!(
+            self.cluster.run_until(REPAIR_TIME_MAX_MS, are_equal),
+            "both replicas become equal"
+        );
     }
 }
 

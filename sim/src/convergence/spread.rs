@@ -1,13 +1,13 @@
 //! Measures how soon a write reaches all nodes.
 
-use super::swarm::{Sent, Swarm, key, value};
+use super::swarm::{Swarm, key, value};
 use crate::rng::Rng;
 
 /// Largest cluster whose nodes the benchmark starts together.
 ///
 /// In a larger cluster, the nodes would take too long to find each other. The benchmark then starts
 /// each node as a one-node cluster, and merges these clusters.
-const BOOTSTRAP_NODES_MAX: u64 = 200;
+const NODES_STARTED_TOGETHER_MAX: u64 = 200;
 /// Time for which the traffic of the idle cluster is measured, in milliseconds.
 const IDLE_MS: u64 = 60_000;
 /// Time that the benchmark waits after a write before it measures idle traffic, in milliseconds.
@@ -27,6 +27,10 @@ const VALUE_BYTES: usize = 64;
 /// Size of a large value, in bytes. A node does not send such a value to its peers unasked, so the
 /// peers must fetch it.
 const LARGE_VALUE_BYTES: usize = 20_000;
+/// Byte that fills a value whose content does not matter.
+const ANY_FILL_BYTE: u8 = 1;
+/// Byte that fills the value of a timed write.
+const TIMED_WRITE_FILL_BYTE: u8 = 7;
 
 /// Measurement of how writes spread through a cluster: how long it takes, and how many bytes.
 #[derive(Clone, Debug, PartialEq)]
@@ -90,22 +94,23 @@ impl Spread {
 /// Panics if a write does not reach all nodes within a minute.
 #[must_use]
 pub fn measure(nodes: u64, loss_percent: u32, writes: usize, seed: u64) -> Spread {
-    // Nodes gossip even without writes, so we first measure that traffic as a baseline.
-    let mut swarm = start_cluster(nodes, seed);
-    swarm.lost_per_million = loss_percent * PPM_PER_PERCENT;
-    let idle = measure_idle_traffic(&mut swarm, nodes);
+    // Start a cluster that loses the given share of its messages.
+    let mut cluster = start_cluster(nodes, seed);
+    cluster.lost_per_million = loss_percent * PPM_PER_PERCENT;
 
-    // Perform the writes, and measure how long they take to spread to the other nodes.
-    let start_ms = swarm.now_ms();
-    let bytes_before = swarm.sent.replica_bytes;
-    let WriteDelays { until_all_ms, arrivals_ms } = measure_writes(&mut swarm, nodes, writes, seed);
+    // Nodes gossip even without writes, so we first measure that idle traffic.
+    let idle = measure_idle_traffic(&mut cluster, nodes);
 
-    // To get the traffic of the writes alone, subtract the baseline for the time that they took.
-    let seconds = (swarm.now_ms() - start_ms) as f64 / 1_000.0;
-    let bytes_per_node = (swarm.sent.replica_bytes - bytes_before) as f64 / nodes as f64;
+    // Measure how long each write takes to reach all nodes, and to arrive at each single node.
+    let start_ms = cluster.now_ms();
+    let bytes_before = cluster.sent.replica_bytes;
+    let WriteDelays { until_all_ms, arrivals_ms } =
+        measure_writes(&mut cluster, nodes, writes, seed);
+
+    // To get the traffic of the writes alone, subtract the idle traffic.
+    let seconds = (cluster.now_ms() - start_ms) as f64 / 1_000.0;
+    let bytes_per_node = (cluster.sent.replica_bytes - bytes_before) as f64 / nodes as f64;
     let bytes_per_write = (bytes_per_node - idle.replica_bytes_per_s * seconds) / writes as f64;
-
-    // The result also reports the baseline, separately for replication and failure detection.
     let idle_bytes = (idle.replica_bytes_per_s, idle.failure_detector_bytes_per_s);
     Spread { nodes, loss_percent, until_all_ms, arrivals_ms, bytes_per_write, idle_bytes }
 }
@@ -117,7 +122,7 @@ struct WriteDelays {
     arrivals_ms: Vec<u64>,
 }
 
-fn measure_writes(swarm: &mut Swarm, node_count: u64, writes: usize, seed: u64) -> WriteDelays {
+fn measure_writes(cluster: &mut Swarm, node_count: u64, writes: usize, seed: u64) -> WriteDelays {
     // Mix the cluster size into the seed, so that each size gets its own sequence of writers.
     let mut rng = Rng::for_purpose(seed, node_count);
 
@@ -126,7 +131,7 @@ fn measure_writes(swarm: &mut Swarm, node_count: u64, writes: usize, seed: u64) 
         // Write a new key on a random node, and record when it arrives at each of the other nodes.
         let key_name = format!("session/{write_number:014}");
         let writer = rng.between(1, node_count);
-        let arrivals_ms = write_and_measure_arrivals_ms(swarm, writer, &key_name);
+        let arrivals_ms = write_and_measure_arrivals_ms(cluster, writer, &key_name);
 
         // The slowest arrival is the time until all nodes have the write.
         if let Some(&slowest_ms) = arrivals_ms.iter().max() {
@@ -135,7 +140,7 @@ fn measure_writes(swarm: &mut Swarm, node_count: u64, writes: usize, seed: u64) 
         delays.arrivals_ms.extend(arrivals_ms);
 
         // Let the network calm down before the next write.
-        swarm.run(PAUSE_AFTER_WRITE_MS);
+        cluster.run(PAUSE_AFTER_WRITE_MS);
     }
 
     // Sort the delays, so that the caller can read percentiles from them.
@@ -146,28 +151,26 @@ fn measure_writes(swarm: &mut Swarm, node_count: u64, writes: usize, seed: u64) 
 
 /// Starts a cluster and waits until every node has exchanged data with all others.
 fn start_cluster(nodes: u64, seed: u64) -> Swarm {
-    let mut swarm = if nodes <= BOOTSTRAP_NODES_MAX {
+    let mut cluster = if nodes <= NODES_STARTED_TOGETHER_MAX {
         Swarm::new(nodes, seed)
     } else {
-        // Starting this many nodes together would take too long. It is faster to start each node
-        // as a cluster of its own, and then merge the clusters.
+        // For many nodes, it is faster to start one-node clusters and merge them.
         Swarm::from_single_nodes(nodes, seed)
     };
 
-    // A new replica asks each member of the cluster for its data once. That startup traffic would
-    // distort our measurements, so we wait until no replica has a member left to ask.
-    let have_asked_all =
-        |swarm: &Swarm| swarm.ids().all(|id| swarm.replica(id).members_to_ask().next().is_none());
-    let has_finished_in_time = swarm.run_until(START_TIME_MAX_MS, have_asked_all);
+    // At startup, each replica asks every member for its data. Wait until that traffic is over.
+    let have_asked_all = |cluster: &Swarm| {
+        cluster.ids().all(|id| cluster.replica(id).members_to_ask().next().is_none())
+    };
+    let has_finished_in_time = cluster.run_until(START_TIME_MAX_MS, have_asked_all);
     assert!(has_finished_in_time, "all nodes exchange data");
 
-    // Gossip messages have an entry for each node that has ever written. We let every node write
-    // once now, so that messages already have their full size when we begin to measure traffic.
-    let fill_byte = 1;
+    // Gossip messages grow with each new writer, so let every node write once before we measure.
     for id in 1..=nodes {
-        swarm.put(id, &key(&format!("first/{id}")), &value(VALUE_BYTES, fill_byte));
+        let first_key = key(&format!("first/{id}"));
+        cluster.put(id, &first_key, &value(VALUE_BYTES, ANY_FILL_BYTE));
     }
-    swarm
+    cluster
 }
 
 /// Traffic that one node causes while no client writes.
@@ -176,17 +179,18 @@ struct IdleTraffic {
     failure_detector_bytes_per_s: f64,
 }
 
-fn measure_idle_traffic(swarm: &mut Swarm, node_count: u64) -> IdleTraffic {
+fn measure_idle_traffic(cluster: &mut Swarm, node_count: u64) -> IdleTraffic {
     // Wait until earlier writes cause no more messages.
-    swarm.run(PAUSE_BEFORE_IDLE_MS);
-    swarm.sent = Sent::default();
-    swarm.run(IDLE_MS);
+    cluster.run(PAUSE_BEFORE_IDLE_MS);
+    cluster.reset_traffic_counters();
+    cluster.run(IDLE_MS);
 
     let seconds = IDLE_MS as f64 / 1_000.0;
     let per_node_and_second = |bytes: u64| bytes as f64 / node_count as f64 / seconds;
     IdleTraffic {
-        replica_bytes_per_s: per_node_and_second(swarm.sent.replica_bytes),
-        failure_detector_bytes_per_s: per_node_and_second(swarm.sent.swim_bytes),
+        replica_bytes_per_s: per_node_and_second(cluster.sent.replica_bytes),
+        // SWIM is the failure detection protocol.
+        failure_detector_bytes_per_s: per_node_and_second(cluster.sent.swim_bytes),
     }
 }
 
@@ -203,59 +207,54 @@ pub fn longest_delay_while_member_is_down(writes: usize, seed: u64) -> u64 {
     const WRITER: u64 = 2;
     const DOWN_MEMBER: u64 = 3;
     let node_count = 3;
-    let mut swarm = Swarm::new(node_count, seed);
+    let mut cluster = Swarm::new(node_count, seed);
     assert!(
-        swarm.run_until(ARRIVAL_TIME_MAX_MS, Swarm::have_running_nodes_joined),
+        cluster.run_until(ARRIVAL_TIME_MAX_MS, Swarm::have_running_nodes_joined),
         "all nodes join"
     );
 
-    // Stop one member for good, and restart the reader without its data. The reader now wants to
-    // fetch data from all other members, including the member that is down.
-    swarm.stop(DOWN_MEMBER);
-    swarm.restart_without_data(READER);
-    let has_rejoined = swarm.run_until(ARRIVAL_TIME_MAX_MS, Swarm::have_running_nodes_joined);
+    // Stop one member, and wipe the reader, which then tries to fetch data from every member.
+    cluster.stop(DOWN_MEMBER);
+    cluster.restart_without_data(READER);
+    let has_rejoined = cluster.run_until(ARRIVAL_TIME_MAX_MS, Swarm::have_running_nodes_joined);
     assert!(has_rejoined, "the restarted node joins");
 
-    // Write large values, which reach the reader only when the reader fetches them. If the reader
-    // is stuck waiting for the member that is down, we will measure a long delay.
-    let fill_byte = 1;
+    // Time values that are too large to be pushed, so that the reader must fetch them too.
     let mut longest_ms = 0;
     for number in 0..writes {
-        let key = key(&format!("large/{number}"));
-        let start_ms = swarm.now_ms();
-        swarm.put(WRITER, &key, &value(LARGE_VALUE_BYTES, fill_byte));
-        let has_arrived = |swarm: &Swarm| swarm.replica(READER).map().entry(&key).is_some();
+        let new_key = key(&format!("large/{number}"));
+        let start_ms = cluster.now_ms();
+        cluster.put(WRITER, &new_key, &value(LARGE_VALUE_BYTES, ANY_FILL_BYTE));
+        let has_arrived = |cluster: &Swarm| cluster.replica(READER).map().entry(&new_key).is_some();
         assert!(
-            swarm.run_until(ARRIVAL_TIME_MAX_MS, has_arrived),
+            cluster.run_until(ARRIVAL_TIME_MAX_MS, has_arrived),
             "the reader receives large value {number}"
         );
-        longest_ms = longest_ms.max(swarm.now_ms() - start_ms);
+        longest_ms = longest_ms.max(cluster.now_ms() - start_ms);
     }
     longest_ms
 }
 
 /// Writes a key on one node, and returns the delay until each of the other nodes has received it.
-fn write_and_measure_arrivals_ms(swarm: &mut Swarm, writer: u64, key_name: &str) -> Vec<u64> {
+fn write_and_measure_arrivals_ms(cluster: &mut Swarm, writer: u64, key_name: &str) -> Vec<u64> {
     // Write the key. The returned stamp identifies this write on every node.
-    let key = key(key_name);
-    let start_ms = swarm.now_ms();
-    let fill_byte = 7;
-    let stamp = swarm.put(writer, &key, &value(VALUE_BYTES, fill_byte));
-    let has_write = |swarm: &Swarm, id: u64| {
-        swarm.replica(id).map().entry(&key).is_some_and(|entry| entry.stamp() == stamp)
+    let new_key = key(key_name);
+    let start_ms = cluster.now_ms();
+    let stamp = cluster.put(writer, &new_key, &value(VALUE_BYTES, TIMED_WRITE_FILL_BYTE));
+    let has_write = |cluster: &Swarm, id: u64| {
+        cluster.replica(id).map().entry(&new_key).is_some_and(|entry| entry.stamp() == stamp)
     };
 
     // Run the cluster for one millisecond at a time, until all other nodes have the write.
-    let mut waiting_nodes: Vec<_> = swarm.ids().filter(|id| *id != writer).collect();
+    let mut waiting_nodes: Vec<_> = cluster.ids().filter(|id| *id != writer).collect();
     let mut arrivals_ms = Vec::new();
     while !waiting_nodes.is_empty() {
-        swarm.run(1);
-        let elapsed_ms = swarm.now_ms() - start_ms;
+        cluster.run(1);
+        let elapsed_ms = cluster.now_ms() - start_ms;
 
-        // Record the elapsed time once for each node at which the write has just arrived.
-        for _arrived_node in waiting_nodes.extract_if(.., |id| has_write(swarm, *id)) {
-            arrivals_ms.push(elapsed_ms);
-        }
+        // Remove the nodes that now have the write, and record the elapsed time for each.
+        let arrival_count = waiting_nodes.extract_if(.., |id| has_write(cluster, *id)).count();
+        arrivals_ms.extend(std::iter::repeat_n(elapsed_ms, arrival_count));
         assert!(elapsed_ms < ARRIVAL_TIME_MAX_MS, "{waiting_nodes:?} never got {key_name}");
     }
     arrivals_ms

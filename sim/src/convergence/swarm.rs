@@ -23,6 +23,8 @@ const IDLE_CHECK_MS: u64 = 50;
 const DELAY_MS_MIN: u64 = 1;
 /// Longest delay of a message, in milliseconds.
 const DELAY_MS_MAX: u64 = 3;
+/// Monotonic time at the start of a simulation, in milliseconds.
+const MONOTONIC_START_MS: u64 = 1;
 /// Wall clock time at the start of a simulation, in November 2023.
 const WALL_START_MS: u64 = 1_700_000_000_000;
 /// First byte of every SWIM message. SWIM is the protocol that detects failed nodes.
@@ -126,8 +128,9 @@ impl Swarm {
             events: BTreeMap::new(),
             next_tick_ms: BTreeMap::new(),
             event_count: 0,
-            now_ms: 1,
+            now_ms: MONOTONIC_START_MS,
             rng: Rng::new(seed),
+            // The network loses no messages, cuts off no nodes, and has sent nothing yet.
             lost_per_million: 0,
             cut_off: BTreeSet::new(),
             sent: Sent::default(),
@@ -162,20 +165,19 @@ impl Swarm {
     /// If the node has lost any data since its previous start, pass a higher `incarnation_number`
     /// than at that start.
     pub fn start(&mut self, id: u64, incarnation_number: u64, existing_replica: Option<Replica>) {
-        // Create the gossip node. Its incarnation number grows each time it loses data, so its
-        // peers can notice the loss. Every node discovers its peers through node 1.
+        // The incarnation number grows each time the node loses its data.
         let now = self.now();
         let no_metadata = Bytes::new();
         let identity = Peer::new(MemberId(id), incarnation_number, &address(id), no_metadata);
         let mut node = Node::new(identity, self.rng.next());
+
+        // Every node discovers its peers through the address of node 1.
         node.set_seeds([address(1).as_str().into()]);
 
-        // Give the node its replica. We simulate no disks, so replicas are volatile (in memory).
+        // Give the node an in-memory replica and the list of cluster members.
         let replica =
             existing_replica.unwrap_or_else(|| self.empty_replica(id, incarnation_number));
         node.start(ReplicaKind::Volatile, replica, now);
-
-        // Tell the node who the members are, and add the node to the simulated network.
         node.set_list(&self.member_list, now);
         self.nodes.insert(id, node);
 
@@ -288,10 +290,13 @@ impl Swarm {
     pub fn run_until(&mut self, timeout_ms: u64, mut is_done: impl FnMut(&Self) -> bool) -> bool {
         let deadline_ms = self.now_ms + timeout_ms;
         while !is_done(self) {
-            // Advance to the next event, but at most to the next check: the condition may depend on time.
+            // Process the next event, or else advance the clock to the next check of `is_done`.
             let next_check_ms = (self.now_ms + IDLE_CHECK_MS).min(deadline_ms);
-            let has_processed_event = self.step(next_check_ms);
-            if !has_processed_event && self.now_ms >= deadline_ms {
+            let was_event_due = self.step(next_check_ms);
+
+            // Events that are due exactly at the deadline still get processed.
+            let has_timed_out = self.now_ms >= deadline_ms && !was_event_due;
+            if has_timed_out {
                 return is_done(self);
             }
         }
@@ -345,6 +350,10 @@ impl Swarm {
         first.has_joined() && replicas.all(is_equal)
     }
 
+    pub(super) fn reset_traffic_counters(&mut self) {
+        self.sent = Sent::default();
+    }
+
     /// Returns the virtual time in milliseconds.
     #[must_use]
     pub const fn now_ms(&self) -> u64 {
@@ -361,20 +370,16 @@ impl Swarm {
     fn tick(&mut self, id: u64) {
         let now = self.now();
         let Some(node) = self.nodes.get_mut(&id) else { return };
-
-        // A node reserves the timestamps for its writes in advance, so that it never reuses one
-        // after a restart. As time passes, it must reserve more.
         reserve_timestamps_if_needed(node, now);
 
-        // Run the node's timers if the earliest one has expired.
-        let earliest_timer_ms = node.due_ms();
-        if earliest_timer_ms <= now.monotonic_ms {
+        // Run the node's timers if one is due.
+        if node.due_ms() <= now.monotonic_ms {
             node.tick(now);
         }
 
-        // Tick again when the next timer expires, but at least 1 ms from now, so time advances.
-        let next_timer_ms = node.due_ms();
-        self.schedule_tick(id, next_timer_ms.max(now.monotonic_ms + 1));
+        // Tick again when the next timer is due, but at least 1 ms from now, so time advances.
+        let next_tick_ms = node.due_ms().max(now.monotonic_ms + 1);
+        self.schedule_tick(id, next_tick_ms);
         self.send_outgoing_messages(id);
     }
 

@@ -21,12 +21,12 @@ pub(crate) fn action_text(action: &Action) -> String {
         Action::Advance => "remove expired entries".to_owned(),
         Action::OpenSession => "open a client session".to_owned(),
         Action::Write { .. } | Action::Transact { .. } => {
-            action.writes().iter().map(write_text).collect::<Vec<_>>().join("; ")
+            action.writes().iter().map(describe_write).collect::<Vec<_>>().join("; ")
         }
     }
 }
 
-fn write_text(write: &Write) -> String {
+fn describe_write(write: &Write) -> String {
     let key = write.key();
     let text = match write {
         Write::Put { value, ttl, .. } => {
@@ -51,13 +51,13 @@ pub(crate) fn last_change(machine: &StateMachine) -> String {
     let previous_revision = revision.saturating_sub(1);
     let change = machine.changes_after(previous_revision).and_then(|mut changes| changes.next());
     let key_events = match change {
-        Some(change) => change.events.iter().map(event_text).collect(),
+        Some(change) => change.events.iter().map(describe_key_event).collect(),
         None => Vec::new(),
     };
     format!("revision {revision} ({}), log time {:?}", key_events.join("; "), machine.log_time())
 }
 
-fn event_text(event: &KeyEvent) -> String {
+fn describe_key_event(event: &KeyEvent) -> String {
     let deadline = event.record.as_ref().and_then(|record| record.deadline);
     let deadline = deadline.map_or(String::new(), |UnixMillis(ms)| format!(" until {ms}ms"));
     format!("{} {:?}{deadline}", event.kind.as_str(), event.key)

@@ -34,29 +34,24 @@ impl Failure {
     pub(crate) fn from_world(
         world: &impl Simulated,
         violation: &Violation,
-        replacements: &Replacements,
+        readable_names_and_times: &Replacements,
     ) -> Self {
-        // The simulated cluster (`world`) has violated an invariant. We report only the relevant
-        // events, which we find through numbers in the error message, such as "request 17".
         let run = world.state();
-        let traced_events = run.trace.notes();
-        let all_events: Vec<_> = traced_events.iter().map(Event::from).collect();
-        let mentioned_numbers = NumbersInViolation::in_text(&violation.details);
-
-        // Each reported event becomes a line of text. We make the line easier to read, for example
-        // by replacing Unix timestamps with the time since the start.
+        let events = run.trace.notes();
+        let event_summaries: Vec<_> = events.iter().map(Event::from).collect();
         let format_event = |position: usize| {
-            let line = traced_events[position].format_line(|payload| world.describe(payload));
-            replacements.apply(&line)
+            let line = events[position].format_line(|payload| world.describe(payload));
+            readable_names_and_times.apply(&line)
         };
 
+        // The violation's text mentions the relevant events by number, as in "request 17".
+        let mentioned_numbers = NumbersInViolation::in_text(&violation.details);
         let node_states = world.overview().lines().map(str::to_owned).collect();
-        let is_found_at_end_of_run = run.is_over;
         Self::with_relevant_events(
             run.time(),
-            &all_events,
+            &event_summaries,
             &mentioned_numbers,
-            is_found_at_end_of_run,
+            run.is_over,
             format_event,
             node_states,
         )
@@ -67,33 +62,30 @@ impl Failure {
         time: SimTime,
         all_events: &[Event],
         mentioned_numbers: &NumbersInViolation,
-        is_found_at_end_of_run: bool,
+        is_whole_run_check: bool,
         format_event_at_position: impl Fn(usize) -> String,
         node_states: Vec<String>,
     ) -> Self {
-        // We build the report of a failed run. The run has too many events to list, so we select
-        // the relevant ones, and format each as a line of text.
+        // Keep only the relevant events, such as those that the violation mentions by number.
         let positions =
-            timeline::select_relevant_events(all_events, mentioned_numbers, is_found_at_end_of_run);
+            timeline::select_relevant_events(all_events, mentioned_numbers, is_whole_run_check);
         let events = positions.into_iter().map(format_event_at_position).collect();
-
-        // A violation is found at the end of the run if its check has to examine the whole run.
-        Self { time, is_whole_run: is_found_at_end_of_run, events, nodes: node_states }
+        Self { time, is_whole_run: is_whole_run_check, events, nodes: node_states }
     }
 
     /// Returns the text of the failure report: the violation, the relevant events and the node states.
     #[must_use]
     pub fn report(&self, run_name: &str, violation: &Violation) -> String {
-        // A check of the whole run happens at its end, so its time says nothing about the cause.
+        // If the failed check examined the whole run, the time of the failure would not help.
         let when = if self.is_whole_run {
             "found at the end of the run".to_owned()
         } else {
             format!("at {}", self.time)
         };
         let mut text = format!("FAILED: {run_name}, {when}\n");
-        let invariant_description = violation.sentence;
-        text += &format!("violated invariant \"{}\": {invariant_description}\n", violation.name);
-        text += &indent(violation.details.lines());
+        let Violation { name, sentence: description, details } = violation;
+        text += &format!("violated invariant \"{name}\": {description}\n");
+        text += &indent(details.lines());
         text += "events around the violation (--trace prints all events):\n";
         text += &format!("  {:>7} {:>11} node\n", "step", "seconds");
         text += &indent(&self.events);

@@ -9,8 +9,6 @@ const VALUE_CHARS_MAX: usize = 24;
 const LINE_CHARS_MAX: usize = 600;
 /// Milliseconds in a day.
 const DAY_MS: u64 = 86_400_000;
-/// A failure report treats a number as a Unix timestamp only if it is larger than this.
-const LARGEST_ORDINARY_NUMBER: u64 = 86_400_000;
 
 /// Rules that make the report of a failed simulation easier to read.
 ///
@@ -34,20 +32,22 @@ impl Replacements {
     /// Member ids become node names, and long values are shortened. Timestamps become the time
     /// since the simulation began.
     pub fn apply(&self, text: &str) -> String {
-        let readable_word =
-            |word: &str| self.names.get(word).cloned().or_else(|| self.relative_time(word));
+        let readable_word = |word: &str| {
+            self.names.get(word).cloned().or_else(|| self.timestamp_to_time_since_start(word))
+        };
         shorten(&replace_words(text, readable_word))
     }
 
     /// Converts a Unix timestamp to the time since the start of the run, such as `12.345 s`.
     ///
     /// Returns None if the word is not a timestamp in milliseconds.
-    fn relative_time(&self, word: &str) -> Option<String> {
+    fn timestamp_to_time_since_start(&self, word: &str) -> Option<String> {
+        // A word of a report may be a timestamp, such as "1700000012345ms".
         let unix_ms: u64 = word.strip_suffix("ms").unwrap_or(word).parse().ok()?;
 
-        // A timestamp is a large number within a day of the start of the run.
+        // Small numbers, and numbers far from the start of the run, are not timestamps.
         let distance_ms = unix_ms.abs_diff(self.clock_start_ms);
-        let is_timestamp = unix_ms > LARGEST_ORDINARY_NUMBER && distance_ms < DAY_MS;
+        let is_timestamp = unix_ms > DAY_MS && distance_ms < DAY_MS;
         if !is_timestamp {
             return None;
         }
@@ -58,12 +58,12 @@ impl Replacements {
 
 /// Shortens quoted values and very long lines.
 pub(crate) fn shorten(text: &str) -> String {
-    let lines: Vec<_> = text.lines().map(|line| truncate_line(&shorten_values(line))).collect();
+    let lines: Vec<_> =
+        text.lines().map(|line| truncate_line(&shorten_quoted_values(line))).collect();
     lines.join("\n")
 }
 
-/// Shortens each long quoted value to a form such as `"xxxxxxxxxxxx…" (403 characters)`.
-fn shorten_values(line: &str) -> String {
+fn shorten_quoted_values(line: &str) -> String {
     let mut parts: Vec<String> = split_quotes(line).map(str::to_owned).collect();
 
     // Every second part lies between quotes.
@@ -72,6 +72,8 @@ fn shorten_values(line: &str) -> String {
         if length <= VALUE_CHARS_MAX {
             continue;
         }
+
+        // The result looks like `"xxx…" (403 characters)`.
         let prefix: String = parts[position].chars().take(VALUE_CHARS_MAX / 2).collect();
         parts[position] = format!("{prefix}…");
         if let Some(after_closing_quote) = parts.get_mut(position + 1) {

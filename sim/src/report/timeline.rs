@@ -3,7 +3,8 @@
 //! A run has 100,000 events or more, and a report shows about 40 of them:
 //! - the events of the requests, steps and log indexes that the violation mentions
 //! - the last events before the check that failed, unless the check judged the whole run
-//! - the last faults, starts and changes of leaders before these events
+//! - the last faults, starts and changes of leaders before these events, since a cause can
+//!   lie long before its effect
 
 use std::collections::BTreeSet;
 
@@ -35,25 +36,21 @@ pub(crate) struct Event {
 
 impl Event {
     /// Returns true if this event is mentioned in the error message of a failed simulation.
-    ///
-    /// `in_error` holds the numbers from that message, such as the 17 of "request 17".
-    fn is_mentioned(&self, in_error: &NumbersInViolation) -> bool {
-        // The error message of a violation can mention an event by its log index, its request or
-        // its simulation step. If the event applies a command, we only compare the log index. The
-        // step would match too many events, because one step can apply hundreds of commands.
+    fn is_mentioned(&self, mentioned: &NumbersInViolation) -> bool {
+        // Match an applied command only by its log index, since hundreds can share one step.
         if let Some(index) = self.applied_index {
-            return in_error.log_indexes.contains(&index);
+            return mentioned.log_indexes.contains(&index);
         }
 
-        // If both the event and the error message name a request, we only compare the requests.
+        // Match a request by its id, if any request is mentioned.
         if let Some(request) = self.request
-            && !in_error.requests.is_empty()
+            && !mentioned.requests.is_empty()
         {
-            return in_error.requests.contains(&request);
+            return mentioned.requests.contains(&request);
         }
 
-        // Otherwise, we compare the step, but ignore unimportant events such as timer ticks.
-        in_error.steps.contains(&self.time.step) && self.importance >= Importance::Normal
+        // Match all other events by their simulation step, unless they are unimportant.
+        mentioned.steps.contains(&self.time.step) && self.importance >= Importance::Normal
     }
 
     const fn is_request_or_applied_command(&self) -> bool {
@@ -85,14 +82,14 @@ pub(crate) struct NumbersInViolation {
 impl NumbersInViolation {
     /// Extracts the request numbers, step numbers and log indexes from the text of a violation.
     pub fn in_text(text: &str) -> Self {
-        // Extract, for example, 17 and 120 from "request 17 found nothing at index 120".
-        let numbers_after_any = |words: [&str; 2]| {
-            words.into_iter().flat_map(|word| numbers_after(text, word)).collect()
+        // For example, "request 17 found nothing at index 120" has one request and one log index.
+        let numbers_labeled = |singular, plural| {
+            numbers_after(text, singular).into_iter().chain(numbers_after(text, plural)).collect()
         };
         Self {
-            requests: numbers_after_any(["request", "requests"]),
-            steps: numbers_after_any(["step", "steps"]),
-            log_indexes: numbers_after_any(["index", "indexes"]),
+            requests: numbers_labeled("request", "requests"),
+            steps: numbers_labeled("step", "steps"),
+            log_indexes: numbers_labeled("index", "indexes"),
         }
     }
 }
@@ -105,8 +102,7 @@ pub(crate) fn select_relevant_events(
     mentioned_numbers: &NumbersInViolation,
     is_found_at_end_of_run: bool,
 ) -> Vec<usize> {
-    // An invariant is violated, and we select a few events that explain why. We start with the
-    // latest events that the error message mentions, as in "request 17", and their direct effects.
+    // Select the latest events that the error mentions (as in "request 17"), and their effects.
     let mentioned = positions_of_mentioned_events(events, mentioned_numbers);
     let mut selected = BTreeSet::new();
     for &position in mentioned.iter().rev().take(MENTIONED_EVENTS_MAX) {
@@ -114,42 +110,34 @@ pub(crate) fn select_relevant_events(
         selected.extend(positions_of_request_effects(events, position));
     }
 
-    // Add the most recent events, except for routine ones such as timer ticks. We may need none: a
-    // violation that is only found at the end of the run can have happened long before.
-    let error_mentions_events = !mentioned.is_empty();
-    let recent_count = recent_event_count(error_mentions_events, is_found_at_end_of_run);
+    // Add the last events of the run, except routine ones such as timer ticks.
+    let error_points_to_events = !mentioned.is_empty();
+    let recent_count = recent_event_count(error_points_to_events, is_found_at_end_of_run);
     let is_not_routine = |&position: &usize| events[position].importance != Importance::Routine;
     selected.extend((0..events.len()).rev().filter(is_not_routine).take(recent_count));
 
-    // A major event, such as a fault or a leader change, can cause a violation much later. So we
-    // add the last few major events before the newest event that we have selected.
-    if let Some(&last_selected) = selected.last() {
-        selected.extend(major_events_before(events, last_selected));
-    }
-
-    // That may not be enough. If we selected up to event 9000, but the error message mentions event
-    // 100, the cause lies before event 100. So we add the major events before that one, too.
-    if let Some(&last_mentioned) = mentioned.last() {
-        selected.extend(major_events_before(events, last_mentioned));
+    // Add likely causes, such as faults, before the last selected and the last mentioned event.
+    let last_selected = selected.last().copied();
+    let last_mentioned = mentioned.last().copied();
+    for position in [last_selected, last_mentioned].into_iter().flatten() {
+        selected.extend(major_events_before(events, position));
     }
     selected.into_iter().collect()
 }
 
 /// Returns how many of a simulation's last events to show in its failure report.
-const fn recent_event_count(error_mentions_events: bool, is_found_at_end_of_run: bool) -> usize {
-    // To explain a violated invariant, we print the events that its error message mentions, and
-    // some recent events. If the message mentions no events, the recent ones get all the space.
-    if !error_mentions_events {
+const fn recent_event_count(error_points_to_events: bool, is_found_at_end_of_run: bool) -> usize {
+    // If the error points to no specific events, a failure report relies on the recent ones.
+    if !error_points_to_events {
         return RECENT_EVENTS_MAX;
     }
 
-    // A violation that we only find at the end of the run may have happened long before, so the
-    // recent events would explain nothing.
+    // An error found at the end of the run may have arisen long before the recent events.
     if is_found_at_end_of_run {
         return 0;
     }
 
-    // Otherwise, we print both kinds of events, so the recent ones get half as much space.
+    // Leave room in the report for the events that the error points to.
     RECENT_EVENTS_MAX / 2
 }
 
@@ -162,21 +150,18 @@ fn major_events_before(events: &[Event], end: usize) -> impl Iterator<Item = usi
 }
 
 /// Finds the events that an error message mentions, and returns their positions in `events`.
-fn positions_of_mentioned_events(events: &[Event], violation: &NumbersInViolation) -> Vec<usize> {
-    // The text of a violated invariant mentions events by number, as in "request 17", "step 900" or
-    // "index 120". We find these events, so that the failure report can show them.
-    let mut applied_commands = BTreeSet::new();
+fn positions_of_mentioned_events(events: &[Event], numbers: &NumbersInViolation) -> Vec<usize> {
+    let mut applied_entries = BTreeSet::new();
     let mut positions = Vec::new();
     for (position, event) in events.iter().enumerate() {
-        // A restarted node applies its log again. We keep only the first time that each node
-        // applies each command.
-        if let Some(index) = event.applied_index {
-            let is_first_time = applied_commands.insert((event.node, index));
+        // A restarted node applies its log entries again. Skip these repeats.
+        if let Some(log_index) = event.applied_index {
+            let is_first_time = applied_entries.insert((event.node, log_index));
             if !is_first_time {
                 continue;
             }
         }
-        if event.is_mentioned(violation) {
+        if event.is_mentioned(numbers) {
             positions.push(position);
         }
     }
@@ -212,6 +197,7 @@ fn positions_of_request_effects(events: &[Event], request_position: usize) -> Ve
 mod tests {
     use super::*;
 
+    const REQUEST_ID: u64 = 7;
     const FAULT_STEP: usize = 50;
     const REQUEST_STEP: usize = 100;
     const RESPONSE_STEP: usize = 110;
@@ -224,7 +210,8 @@ mod tests {
         let event_at = |step: usize| {
             let (importance, request) = match step {
                 FAULT_STEP => (Importance::Major, None),
-                REQUEST_STEP | RESPONSE_STEP => (Importance::Normal, Some(7)),
+                REQUEST_STEP | RESPONSE_STEP => (Importance::Normal, Some(REQUEST_ID)),
+                // Fill the other steps with a mix of routine and normal events.
                 _ if step.is_multiple_of(2) => (Importance::Routine, None),
                 _ => (Importance::Normal, None),
             };
@@ -256,20 +243,14 @@ mod tests {
 
     #[test]
     fn recent_events_are_selected_if_the_violation_mentions_no_event() {
-        // The sample run has one event in each step, and a single fault long before its end.
-        let events = sample_events();
-        let fault_position = FAULT_STEP;
-
-        // An error message can mention events, as in "request 7". This message mentions none.
+        // Unlike "request 7 failed", this text mentions no event by number.
         let numbers = NumbersInViolation::in_text("the replicas differ");
-
-        // A violation that is found at the end of the run usually gets no recent events.
         let is_found_at_end_of_run = true;
-        let positions = select_relevant_events(&events, &numbers, is_found_at_end_of_run);
+        let selected = select_relevant_events(&sample_events(), &numbers, is_found_at_end_of_run);
 
-        // But here there is little else to show, so we get the fault and the most recent events.
-        let (first_position, recent_positions) = positions.split_first().unwrap();
-        assert_eq!(*first_position, fault_position);
-        assert_eq!(recent_positions.len(), RECENT_EVENTS_MAX);
+        // We get the sample's only fault, followed by the most recent events.
+        let (first, recent) = selected.split_first().unwrap();
+        assert_eq!(*first, FAULT_STEP);
+        assert_eq!(recent.len(), RECENT_EVENTS_MAX);
     }
 }

@@ -7,13 +7,13 @@ use super::{FAULT_TOLERANT_NODES_MIN, KIB};
 use crate::rng::Rng;
 
 /// Probability that a CRDT run lasts four minutes instead of one, in parts per million.
-const LONG_RUN_PROBABILITY_PPM: u32 = 40_000;
+const LONG_RUNS_PER_MILLION: u32 = 40_000;
 /// Probability that a CRDT simulation has spare nodes, in parts per million.
 ///
 /// Spare nodes start outside the cluster, and may join it while the simulation runs.
-const SPARES_PROBABILITY_PPM: u32 = 400_000;
+const RUNS_WITH_SPARES_PER_MILLION: u32 = 400_000;
 /// Probability that a CRDT simulation hunts for deleted values that reappear, in parts per million.
-const RESURRECTION_TEST_PROBABILITY_PPM: u32 = 500_000;
+const RESURRECTION_RUNS_PER_MILLION: u32 = 500_000;
 /// Generous limit for the number of tombstones in a CRDT replica.
 ///
 /// A replica that reaches its limit rejects writes. With this limit, that rarely happens.
@@ -61,19 +61,16 @@ pub(super) fn contended_keys(plan: &mut Plan, rng: &mut Rng) {
 }
 
 pub(super) fn mix_all_features(plan: &mut Plan, rng: &mut Rng) {
-    // Let nodes join during the run, let 30 % of the writes expire, and use small log segments, so
-    // that the log often starts a new one.
+    // Test joining nodes, expiring keys, and frequent rollover of log segments.
     add_spare_nodes(plan, rng);
     plan.ttl_percent = 30;
     plan.segment_bytes = rng.pick(&[4 * KIB, 16 * KIB]);
 
+    // Half of the runs form the cluster during the run, where faults can disturb it.
     plan.set_bootstrap_mode(rng.pick(&[
-        // Half of the runs start with a cluster that already exists.
         BootstrapMode::BeforeRun,
         BootstrapMode::BeforeRun,
-        // A quarter bootstrap the cluster during the run, where faults can disturb it.
         BootstrapMode::DuringRun,
-        // The last quarter also bootstrap during the run, but with one more node than expected.
         BootstrapMode::DuringRunWithExtraNode,
     ]));
 }
@@ -88,24 +85,22 @@ pub(super) fn bootstrap(plan: &mut Plan, rng: &mut Rng) {
 pub(super) fn switch_to_crdt(plan: &mut Plan, rng: &mut Rng) {
     plan.use_crdt_nodes();
 
-    // With only one or two nodes, there is little to replicate, so we pick a medium or a large
-    // cluster instead. Some runs also get spare nodes, which may join later.
+    // One or two nodes have little to replicate, so use four or seven instead.
     if plan.nodes < FAULT_TOLERANT_NODES_MIN {
         plan.nodes = rng.pick(&[4, 7]);
     }
-    plan.spares = if rng.chance(SPARES_PROBABILITY_PPM) { rng.between(1, 2) } else { 0 };
+    plan.spares = if rng.chance(RUNS_WITH_SPARES_PER_MILLION) { rng.between(1, 2) } else { 0 };
 
     // Clients use few keys, so that their writes conflict, and TTLs that expire during the run.
     plan.keys = rng.pick(&[1, 2, 3, 8, 30]);
     plan.ttl_ms_max = rng.pick(&[300, 2_000, 8_000]);
     plan.delete_percent = 30;
 
-    // Pick the replicas' limits, such as the maximum number of tombstones, and the run's duration.
     pick_replica_limits(plan, rng);
-    plan.duration_ms = if rng.chance(LONG_RUN_PROBABILITY_PPM) { 4 * MINUTE_MS } else { MINUTE_MS };
+    plan.duration_ms = if rng.chance(LONG_RUNS_PER_MILLION) { 4 * MINUTE_MS } else { MINUTE_MS };
 
     // Some runs focus on a classic CRDT bug: a deleted value that reappears.
-    if rng.chance(RESURRECTION_TEST_PROBABILITY_PPM) {
+    if rng.chance(RESURRECTION_RUNS_PER_MILLION) {
         try_to_resurrect_deleted_values(plan, rng);
     }
 }
@@ -131,22 +126,18 @@ fn pick_replica_limits(plan: &mut Plan, rng: &mut Rng) {
 
 /// Tunes a simulation to expose a classic CRDT bug: a deleted value that reappears.
 fn try_to_resurrect_deleted_values(plan: &mut Plan, rng: &mut Rng) {
-    // A deleted value is resurrected if one replica drops its tombstone while another replica still
-    // has the value. So we want replicas to drop tombstones often, which is easier in a small
-    // cluster: fewer nodes have to acknowledge each delete.
+    // A deleted value can reappear if a replica drops its tombstone too early. Small clusters drop
+    // tombstones sooner, and spare nodes that join change who must acknowledge a delete.
     plan.nodes = rng.pick(&[3, 3, 3, 4]);
-
-    // Spare nodes may join later. A join changes which nodes have to acknowledge a delete.
     plan.spares = rng.pick(&[0, 1, 1, 2]);
 
-    // Three in four operations are reads, so that we notice a resurrected value. Of the remaining
-    // writes, half are deletes, and few or none have a time to live (TTL).
+    // Read a few keys often, to notice a resurrected value. Half of the writes are deletes.
     plan.keys = rng.pick(&[4, 8]);
     plan.read_percent = 75;
     plan.ttl_percent = rng.pick(&[0, 0, 10]);
     plan.delete_percent = 50;
 
-    // Each delete leaves a tombstone. A replica with too many rejects writes, so we allow plenty.
+    // Allow plenty of tombstones, since a replica at its limit rejects writes.
     plan.tombstones_max = AMPLE_TOMBSTONES_MAX;
 
     // Keep switching to new keys, so that no later write hides a resurrected value.

@@ -39,9 +39,9 @@ macro_rules! plan {
         }
 
         impl Plan {
-            /// Returns a plan in which every setting is 0.
-            pub(super) const fn zeroed(scenario: String) -> Self {
-                Self { scenario, $($name: 0,)+ }
+            /// Returns a plan without a scenario name, in which every setting is 0.
+            pub(super) const fn zeroed() -> Self {
+                Self { scenario: String::new(), $($name: 0,)+ }
             }
 
             fn set(&mut self, name: &str, value: u64) -> Result<(), String> {
@@ -163,7 +163,7 @@ impl Plan {
     /// Parses the settings of a recorded simulation. Each line is a name and a value, as in
     /// `nodes 3`.
     pub(crate) fn parse(lines: &[&str]) -> Result<Self, String> {
-        let mut plan = Self::zeroed(String::new());
+        let mut plan = Self::zeroed();
         for line in lines {
             let Some((name, value)) = line.split_once(' ') else {
                 return Err(format!("expected a setting and its value, found {line:?}"));

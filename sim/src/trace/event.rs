@@ -118,6 +118,8 @@ pub struct Crash {
     /// Last log index that the node had written to disk before it crashed, whether synced or not.
     pub written: u64,
     /// Last log index on the disk after the crash.
+    ///
+    /// It can exceed `written`, because a crash can undo a truncation of the log.
     pub kept: u64,
     /// Last log index that the node had in memory.
     pub in_memory: u64,
@@ -285,9 +287,7 @@ impl fmt::Display for EventKind {
 /// Describes how much of the log the disk has kept and lost in the crash.
 impl fmt::Display for Crash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // We know the last log index at three stages: in the node's memory, written to disk, and
-        // kept by the disk after the crash. For example, with 10 in memory, 9 written and 7 kept,
-        // entries 8 to 9 were written but not synced, and entry 10 was never written.
+        // The numbers are last log indexes: in memory, written to disk, and kept after the crash.
         let Self { is_power_lost, in_memory, written, kept } = *self;
         f.write_str(if is_power_lost { "loses power" } else { "is killed" })?;
         write!(f, ": its disk kept the log up to index {kept}")?;
@@ -297,8 +297,7 @@ impl fmt::Display for Crash {
             write!(f, " and lost {unsynced}, written but not synced")?;
         }
 
-        // Entries that never reached the disk are lost too. We take the maximum because `kept` can
-        // exceed `written`: a crash can undo a truncation of the log, and so bring entries back.
+        // Entries that were only in memory are lost too.
         let last_on_disk = written.max(kept);
         if in_memory > last_on_disk {
             let unwritten = IndexRange { first: last_on_disk + 1, last: in_memory };

@@ -124,7 +124,7 @@ impl Links {
     ///
     /// `>` marks a one-way link, and `-` a two-way link.
     fn write_each_link(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut separator = "on ";
+        let mut prefix = "on ";
         for from in 0..NODES_MAX {
             for to in (0..NODES_MAX).filter(|to| self.contains(from, *to)) {
                 // Write a two-way link only once.
@@ -133,8 +133,8 @@ impl Links {
                     continue;
                 }
                 let sign = if has_both_directions { "-" } else { ">" };
-                write!(f, "{separator}{}{sign}{}", NodeName(from), NodeName(to))?;
-                separator = ", ";
+                write!(f, "{prefix}{}{sign}{}", NodeName(from), NodeName(to))?;
+                prefix = ", ";
             }
         }
         Ok(())

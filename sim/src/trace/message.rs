@@ -235,9 +235,7 @@ impl CrdtMessage {
         let header = self.header();
         f.write_str(": ")?;
 
-        // A node has a durable and a volatile replica. Failure detection concerns the whole node,
-        // but every other message comes from one replica, which we describe. Its incarnation number
-        // changes when it restarts after losing data.
+        // Describe the sending replica. Failure detection messages do not come from a replica.
         if !self.is_failure_detection() {
             write!(f, "{}, ", replica_name(self.is_durable))?;
             write!(f, "incarnation {}, ", header.sender_incarnation)?;
