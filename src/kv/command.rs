@@ -296,12 +296,10 @@ impl Rejection {
                 Error::unavailable("the client session is no longer known")
                     .with_detail("reason", "session_expired")
             }
-            // A client numbers its operations, and announces the oldest one that it still asks
-            // about. If it has announced number 10, it has given up on 9, so we reject 9.
+            // The client has already declared that it will no longer retry this operation.
             RejectionReason::SequenceTooLow => {
                 Error::invalid("the client has given up asking about this operation")
             }
-            // The client has too many unresolved operations, and must wait for the older ones.
             RejectionReason::SequenceTooHigh => Error::new(
                 ErrorKind::RateLimited,
                 format!("more than {SESSION_REPLIES_MAX} operations of the client are unresolved"),

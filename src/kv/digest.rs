@@ -68,7 +68,7 @@ pub(super) fn entry_hash(
 ) -> Digest {
     let (epoch, revision) = match version {
         Version::Numbered { epoch, revision } => (epoch, revision),
-        // Only other kinds of stores have these versions, never the state machine.
+        // This store only creates numbered versions, so any placeholder will do.
         Version::Unversioned | Version::Stamped { .. } => (0, 0),
     };
     // Add 1, so that the deadline 0 differs from no deadline.

@@ -49,7 +49,7 @@ impl StateMachine {
             self.check_deadline(record.deadline)?;
         }
         for (id, session) in self.sessions.iter() {
-            self.check_session(*id, session)?;
+            self.check_snapshot_session(*id, session)?;
         }
         self.check_history()
     }
@@ -73,10 +73,10 @@ impl StateMachine {
         require(is_possible, InvalidSnapshot::should_have("a deadline within the maximum TTL"))
     }
 
-    fn check_session(&self, id: SessionId, session: &ClientSession) -> Validation {
-        // Restoring a backup starts a new epoch and discards all sessions.
+    fn check_snapshot_session(&self, id: SessionId, session: &ClientSession) -> Validation {
+        // Restoring a backup starts a new epoch and discards all older sessions.
         require(
-            self.was_opened_since_last_restore(id),
+            id.epoch == self.epoch,
             InvalidSnapshot::should_have("a session of the current epoch"),
         )?;
         check_last_use(id, session)?;
@@ -97,94 +97,83 @@ impl StateMachine {
                 InvalidSnapshot::should_have("a command executed during its session"),
             )?;
 
-            self.check_command_result(result, id, session)?;
+            self.check_cached_result(result, id, session)?;
         }
         Ok(())
     }
 
-    fn check_command_result(
+    fn check_cached_result(
         &self,
         result: &CommandResult,
-        id: SessionId,
+        session_id: SessionId,
         session: &ClientSession,
     ) -> Validation {
-        // A snapshot holds the results of each session's recent commands. We check that `result`
-        // is one that a command could really have returned.
+        // A result that a snapshot has cached for retries must be one that a command can return.
         match result {
             CommandResult::Written(write) => self.check_write_results(std::slice::from_ref(write)),
             CommandResult::Transacted(writes) => self.check_write_results(writes),
-            // The command advanced the clock and removed expired entries. A single command never
-            // removes more than `REMOVALS_MAX` entries.
-            CommandResult::Advanced(removed_count) => require(
-                *removed_count <= REMOVALS_MAX,
+            CommandResult::Advanced(expired_entries_removed) => require(
+                *expired_entries_removed <= REMOVALS_MAX,
                 InvalidSnapshot::should_have("a removal count within the limit"),
             ),
-            CommandResult::SessionOpened(new_id) => self.check_opened_session(*new_id, id, session),
-            CommandResult::Refused(rejection) => self.check_rejection_could_be_cached(*rejection),
+            CommandResult::SessionOpened(child_id) => {
+                self.check_child_session(*child_id, session_id, session)
+            }
+            CommandResult::Refused(rejection) => self.check_snapshot_rejection(*rejection),
         }
     }
 
     /// Validates a cached "session opened" result in a snapshot.
-    ///
-    /// The command that opened the session `new_id` was itself sent in an older session, `parent`.
-    fn check_opened_session(
+    fn check_child_session(
         &self,
-        new_id: SessionId,
+        child_id: SessionId,
         parent_id: SessionId,
         parent: &ClientSession,
     ) -> Validation {
-        // The state machine accepts any command within a client session, even the command that
-        // opens a new session. We call the existing session the parent. It must have been in use at
-        // that time.
-        let is_during_parent = is_index_during_session(new_id.opened_at_index(), parent_id, parent);
-
-        // Restoring a backup discards all sessions. A session from before the last restore
-        // therefore can't have been opened during the parent either.
+        // A command sent in the parent session has opened the child session. So the child must
+        // date from the parent's lifetime, which began after the last restore from a backup.
+        let opened_at = child_id.opened_at_index();
+        let is_during_parent = is_index_during_session(opened_at, parent_id, parent);
+        let is_after_last_restore = child_id.epoch == self.epoch;
         require(
-            is_during_parent && self.was_opened_since_last_restore(new_id),
+            is_during_parent && is_after_last_restore,
             InvalidSnapshot::should_have("a session opened during its parent session"),
         )
     }
 
-    const fn was_opened_since_last_restore(&self, id: SessionId) -> bool {
-        id.epoch == self.epoch
-    }
-
     /// Validates the versions and expiry times in a command's cached write results.
-    fn check_write_results(&self, results: &[WriteResult]) -> Validation {
-        // `results` has one element for each write of a single command. All puts of a command get
-        // the same version. That version must be from the current epoch (the time since the last
-        // restore from a backup), because a restore discards all cached results.
+    ///
+    /// Restoring a backup discards all cached results, so none can be from an earlier epoch.
+    fn check_write_results(&self, results_of_one_command: &[WriteResult]) -> Validation {
+        // In a valid snapshot, all puts of one command have the same version. That version is from
+        // the current epoch (the time since the last restore from a backup).
         let error = InvalidSnapshot::should_have("one version of the current epoch per command");
         let mut previous_version = None;
-        for result in results {
-            // Only the result of a put has a version and a deadline that we can check.
+        for result in results_of_one_command {
             let WriteResult::Put { version, deadline } = *result else { continue };
             self.check_version(version)?;
             self.check_deadline(deadline)?;
 
             require(previous_version.is_none_or(|previous| previous == version), error)?;
-            previous_version = Some(version);
             require(self.has_current_epoch(version), error)?;
+            previous_version = Some(version);
         }
         Ok(())
     }
 
-    fn check_rejection_could_be_cached(&self, rejection: Rejection) -> Validation {
-        // A rejected transaction reports the position of its failed write. Positions start at 1.
-        let failed_write_position = rejection.index;
-        if failed_write_position == Some(0) {
+    fn check_snapshot_rejection(&self, rejection: Rejection) -> Validation {
+        // If a transaction was rejected, `index` says which of its writes failed, counting from 1.
+        if rejection.index == Some(0) {
             return Err(InvalidSnapshot::should_have("a write position counted from 1"));
         }
 
-        // A session only caches the results of commands that were executed.
         match rejection.reason {
-            // The command was executed, and the condition of a write failed.
+            // A snapshot may contain the rejection of a write whose condition failed.
             RejectionReason::Absent => Ok(()),
             RejectionReason::Exists(version) | RejectionReason::OtherVersion(version) => {
                 self.check_version(version)
             }
-            // The command was rejected before execution, so a valid snapshot can't have cached it.
+            // These rejections are never stored, because the command was not executed.
             RejectionReason::SessionExpired
             | RejectionReason::SequenceTooLow
             | RejectionReason::SequenceTooHigh => {
@@ -266,18 +255,18 @@ impl StateMachine {
 
     /// Checks that a delete or expire event can follow the previous event of the same key.
     fn check_removal(&self, kind: EventKind, previous_event: Option<&KeyEvent>) -> Validation {
-        // A key can only be removed if it exists. The key's previous event shows whether it did.
+        // The event history in a snapshot may only remove a key that exists at that point.
+        let has_dropped_old_events = self.history.compacted_revision() > 0;
         let is_possible = match previous_event {
             // The key was put. It can be deleted at any time, but only expires after its deadline.
-            Some(KeyEvent { record: Some(put_record), .. }) => {
-                let is_delete = kind != EventKind::Expire;
-                let has_deadline_passed = !put_record.is_live(self.log_time);
-                is_delete || has_deadline_passed
-            }
+            Some(KeyEvent { record: Some(put_record), .. }) => match kind {
+                EventKind::Expire => !put_record.is_live(self.log_time),
+                _ => true,
+            },
             // The key was already removed.
             Some(KeyEvent { record: None, .. }) => false,
-            // The history has no put of the key, so compaction must have dropped that put.
-            None => self.history.compacted_revision() > 0,
+            // The key can only exist if its put was among the dropped events.
+            None => has_dropped_old_events,
         };
         require(is_possible, InvalidSnapshot::should_have("a removal of an existing entry"))
     }

@@ -115,18 +115,16 @@ impl Equivalent<QualifiedKey> for KeyRef<'_> {
 
 impl Comparable<QualifiedKey> for KeyRef<'_> {
     fn compare(&self, other: &QualifiedKey) -> Ordering {
-        // `other` is a single string of the form "keyspace\0key". We compare it with our keyspace,
-        // the separator and our key in turn, to avoid allocating such a string for `self`.
+        // `other` has the form "keyspace\0key". Compare it part by part, to avoid allocating.
         let keyspace = self.keyspace.as_bytes();
         let Some(after_keyspace) = other.as_bytes().strip_prefix(keyspace) else {
-            // The first difference lies within our keyspace, so our key can't affect the order.
+            // The keyspaces differ, so they decide the order.
             return keyspace.cmp(other.as_bytes());
         };
 
         let separator = b"\0".as_slice();
         let Some(other_key) = after_keyspace.strip_prefix(separator) else {
-            // The other keyspace extends ours, as "apple" extends "app". We then compare our "\0"
-            // with the remaining "le", so our shorter keyspace sorts first.
+            // The other keyspace is longer ("apple" versus our "app"), so our "\0" sorts first.
             return separator.cmp(after_keyspace);
         };
 

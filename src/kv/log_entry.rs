@@ -50,7 +50,7 @@ const CONDITION_VERSION: u8 = 2;
 const CONDITION_UNVERSIONED: u8 = 3;
 
 /// Lower bound for the size of an encoded write, in bytes.
-const WRITE_BYTES_MIN: usize = 3;
+const MIN_BYTES_PER_WRITE: usize = 3;
 
 type Decoded<T> = Result<T, DecodeError>;
 
@@ -169,7 +169,6 @@ fn encode_action(writer: &mut Writer, action: &Action) {
 }
 
 fn decode_action(reader: &mut Reader) -> Decoded<Action> {
-    // With `make_room`, a write first removes expired entries to free space in a full store.
     Ok(match reader.byte("an action")? {
         ACTION_WRITE => {
             Action::Write { make_room: decode_flag(reader)?, write: decode_write(reader)? }
@@ -184,7 +183,7 @@ fn decode_action(reader: &mut Reader) -> Decoded<Action> {
 }
 
 fn decode_writes(reader: &mut Reader) -> Decoded<Vec<Write>> {
-    let count = reader.count(WRITE_BYTES_MIN, "the number of writes")?;
+    let count = reader.count(MIN_BYTES_PER_WRITE, "the number of writes")?;
     if count > TRANSACTION_OPERATIONS_MAX {
         return Err(reader.expected("the number of writes"));
     }
@@ -224,7 +223,7 @@ fn decode_write(reader: &mut Reader) -> Decoded<Write> {
             Write::Put { key, value, ttl, condition: decode_condition(reader)? }
         }
         WRITE_DELETE => {
-            // The required version of a delete has the same format as a condition.
+            // A delete may require the key to have a certain version, but not to be absent.
             let if_version = match decode_condition(reader)? {
                 Condition::None => None,
                 Condition::Version(version) => Some(version),
@@ -310,14 +309,13 @@ mod tests {
     }
 
     fn sample_commands() -> Vec<Command> {
-        // Cover everything that the encoding must preserve: each of the four actions, commands with
-        // and without a client session, and both values of the `make_room` flag.
+        // `make_room` asks the store to remove expired entries first. We cover both of its values.
         let single_write = Action::Write { write: put(Condition::None), make_room: false };
         let transaction = Action::Transact { writes: each_kind_of_write(), make_room: true };
         vec![
             Command::new(single_write),
             command_in_client_session(transaction),
-            Command::new(Action::Advance),
+            Command::new(Action::Advance), // Advances the store's clock.
             Command::new(Action::OpenSession),
         ]
     }

@@ -118,7 +118,7 @@ impl StateMachine {
             return ApplyResult::rejected(rejection);
         }
 
-        // Collect an event for each changed key, to notify watchers.
+        // Some actions first remove expired entries. Each changed key yields an event for watchers.
         let mut events = if action.removes_expired() { self.remove_expired() } else { Vec::new() };
         let expired_count = events.len();
 
@@ -130,7 +130,7 @@ impl StateMachine {
                 let results = writes.iter().map(|write| self.execute_write(write, &mut events));
                 CommandResult::Transacted(results.collect())
             }
-            // This action only advances log time, which lets entries expire.
+            // This action only advances the clock, so that entries expire.
             Action::Advance => CommandResult::Advanced(expired_count),
             Action::OpenSession => {
                 let id = SessionId { epoch: self.epoch, index };
@@ -193,24 +193,26 @@ impl StateMachine {
     /// Executes a write without checking its condition, and adds its changes to `events` for watchers.
     fn execute_write(&mut self, write: &Write, events: &mut Vec<KeyEvent>) -> WriteResult {
         match write {
-            // The caller has already verified the conditions of all writes. A check consists of
-            // nothing but its condition, so there is nothing left to do.
+            // A check only has a condition, which the caller has already verified.
             Write::Check { .. } => WriteResult::Checked,
             Write::Delete { key, .. } => WriteResult::Deleted(self.delete(key, events)),
             Write::Put { key, value, ttl, .. } => {
-                // The TTL starts at `log_time`, the latest timestamp of any applied command.
-                // Unlike a wall clock, it gives every replica the same deadline.
+                // Use the time from the log, so that every replica computes the same deadline.
                 let deadline = ttl.map(|ttl| self.log_time.after(ttl.as_ms()));
-
-                // All writes of one command share the next revision.
-                let version = Version::Numbered { epoch: self.epoch, revision: self.revision + 1 };
+                let version = self.next_version();
 
                 // Copy the value, because a slice would keep the whole network message in memory.
-                let record = Record::new(key, value.detached(), version, deadline);
+                let copied_value = value.detached();
+                let record = Record::new(key, copied_value, version, deadline);
                 self.put(key, Arc::new(record), events);
                 WriteResult::Put { version, deadline }
             }
         }
+    }
+
+    /// Returns the version that all puts of the currently executing command share.
+    const fn next_version(&self) -> Version {
+        Version::Numbered { epoch: self.epoch, revision: self.revision + 1 }
     }
 
     /// Stores a record under a key, and adds a put event for watchers.

@@ -10,13 +10,6 @@ use super::key::{KeyRef, QualifiedKey};
 use crate::entry::ListQuery;
 use crate::limits::PAGE_BYTES_MAX;
 
-/// Entry that a key listing may include: `("keyspace\0key", entry)`, with None for an expired
-/// entry.
-type Candidate<'key, Entry> = (&'key str, Option<Entry>);
-
-/// One result of a key listing: `(key, data returned for the key, size of the value in bytes)`.
-pub(super) type SizedItem<Item> = (QualifiedKey, Item, usize);
-
 /// One page of a sorted key listing, with data of type `T` for each key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyPage<T> {
@@ -60,13 +53,12 @@ impl<'a> PageQuery<'a> {
     /// Expired and invisible entries are skipped, and do not count towards the page's size limits.
     pub fn fill<'key, Entry: Copy, Item>(
         self,
-        candidates: impl Iterator<Item = Candidate<'key, Entry>>,
+        candidates: impl Iterator<Item = (&'key str, Option<Entry>)>,
         is_visible: impl Fn(&str) -> bool,
-        to_item: impl Fn(Entry) -> SizedItem<Item>,
+        to_item: impl Fn(Entry) -> (QualifiedKey, Item, usize),
     ) -> KeyPage<Item> {
-        // Fill one page of a key listing. Keys are stored in the qualified form "keyspace\0key", so
-        // we qualify the requested prefix in the same way.
-        let Self { keyspace, query } = self;
+        // Stored keys have the form "keyspace\0key", so the requested prefix needs that form too.
+        let PageQuery { keyspace, query } = self;
         let qualified_prefix = [keyspace.as_bytes(), b"\0", &query.prefix].concat();
         let mut page = KeyPage::default();
         let mut page_bytes = 0;
@@ -77,10 +69,7 @@ impl<'a> PageQuery<'a> {
                 break;
             }
 
-            // Skip expired entries, for which the caller passes None.
             let Some(entry) = entry_unless_expired else { continue };
-
-            // Skip keys that the client may not see.
             let (_keyspace, key) = QualifiedKey::split(qualified_key);
             if !is_visible(key) {
                 continue;

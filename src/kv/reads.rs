@@ -10,7 +10,7 @@ use super::command::Write;
 use super::history::RevisionChange;
 use super::key::{KeyRef, QualifiedKey};
 use super::machine::StateMachine;
-use super::page::{KeyPage, PageQuery, SizedItem};
+use super::page::{KeyPage, PageQuery};
 use super::record::Record;
 use crate::clock::UnixMillis;
 use crate::entry::ListQuery;
@@ -57,18 +57,19 @@ impl StateMachine {
         now: UnixMillis,
         may_read_key: impl Fn(&str) -> bool,
     ) -> MachinePage {
-        let now = self.time_for_expiry(now);
+        // If the reader's clock is behind ours, use ours, so that expired entries don't reappear.
+        let now = now.max(self.log_time);
 
-        // Scan the entries in key order, starting where the requested page begins. We keep the keys
-        // of expired entries, so that the scan can stop at the first key beyond the query's prefix.
+        // Scan in key order from the start of the page. `fill` skips the expired entries.
         let page_query = PageQuery { keyspace, query };
         let candidates = self.entries.range(page_query.start()).map(|(key, record)| {
-            let entry_unless_expired = record.is_live(now).then_some(EntryRef { key, record });
+            let entry_unless_expired = record.is_live(now).then_some((key, record));
             (key.as_str(), entry_unless_expired)
         });
-
-        // Take candidates until the page is full, or a key no longer matches the query.
-        page_query.fill(candidates, may_read_key, EntryRef::to_page_item)
+        page_query.fill(candidates, may_read_key, |(key, record)| {
+            let value_bytes = record.value.len();
+            (key.clone(), Arc::clone(record), value_bytes)
+        })
     }
 
     /// Returns the changes after a revision, oldest first.
@@ -90,7 +91,8 @@ impl StateMachine {
         entries_max: usize,
         now: UnixMillis,
     ) -> FreeSpace {
-        let now = self.time_for_expiry(now);
+        // If the caller's clock is behind ours, use ours to decide which entries have expired.
+        let now = now.max(self.log_time);
 
         // The writes fit if they add no key, or if the store stays within its limit.
         let KeyCounts { added, deleted } = self.count_added_and_deleted_keys(writes, now);
@@ -108,23 +110,13 @@ impl StateMachine {
         }
     }
 
-    /// Returns the time to use for expiry checks: the later of the reader's clock and the state
-    /// machine's.
-    fn time_for_expiry(&self, reader_now: UnixMillis) -> UnixMillis {
-        // Commands expire entries by `log_time`, the latest timestamp in the log. A reader with a
-        // slow clock must not see those entries again, so we never use an earlier time.
-        reader_now.max(self.log_time)
-    }
-
     fn count_added_and_deleted_keys(&self, writes: &[Write], now: UnixMillis) -> KeyCounts {
         let mut counts = KeyCounts { added: 0, deleted: 0 };
         for write in writes {
-            // An expired record stays in the store until a cleanup removes it, so we find it here.
-            let stored_record = self.entries.get(write.key());
-            match (write, stored_record) {
-                // A put only adds a key if it has no stored record to overwrite.
+            match (write, self.entries.get(write.key())) {
+                // Overwriting a record takes no extra space, even if the record has expired.
                 (Write::Put { .. }, None) => counts.added += 1,
-                // A delete only removes a live record. It treats an expired one as already absent.
+                // Deleting an expired record does nothing, so it frees no space.
                 (Write::Delete { .. }, Some(record)) if record.is_live(now) => counts.deleted += 1,
                 _ => {}
             }
@@ -139,15 +131,14 @@ impl StateMachine {
         writes: &[Write],
         now: UnixMillis,
     ) -> bool {
-        // A put of an expired key already reuses the space of the expired entry. We must not count
-        // that space a second time.
-        let is_overwritten = |key: &QualifiedKey| {
+        // Removing an expired key frees no space if one of the writes puts that key back.
+        let is_put_back = |key: &QualifiedKey| {
             writes.iter().any(|write| matches!(write, Write::Put { .. }) && write.key() == key)
         };
 
         // One command can only remove the first `REMOVALS_MAX` expired keys.
         let removable_keys = self.entries.expired(now).take(REMOVALS_MAX);
-        let freed_keys = removable_keys.filter(|key| !is_overwritten(key));
+        let freed_keys = removable_keys.filter(|key| !is_put_back(key));
 
         // To save time, we stop counting as soon as we have enough.
         let freed_entries = freed_keys.take(needed_entries).count();
@@ -159,19 +150,4 @@ impl StateMachine {
 struct KeyCounts {
     added: usize,
     deleted: usize,
-}
-
-/// Borrowed key and record of an entry.
-#[derive(Clone, Copy)]
-struct EntryRef<'a> {
-    key: &'a QualifiedKey,
-    record: &'a Arc<Record>,
-}
-
-impl EntryRef<'_> {
-    fn to_page_item(self) -> SizedItem<Arc<Record>> {
-        // The size of the value counts towards the size limit of the page.
-        let value_bytes = self.record.value.len();
-        (self.key.clone(), Arc::clone(self.record), value_bytes)
-    }
 }

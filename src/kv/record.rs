@@ -34,7 +34,7 @@ impl Record {
     ///
     /// A decoded value points into the message or snapshot that contained it, and would keep that
     /// whole buffer in memory.
-    pub(super) fn detached(self) -> Self {
+    pub(super) fn with_copied_value(self) -> Self {
         Self { value: self.value.detached(), ..self }
     }
 

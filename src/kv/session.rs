@@ -75,24 +75,21 @@ impl Sessions {
     /// Also updates the client's session: records this use, and drops the cached results of
     /// commands that the client will no longer retry.
     pub fn admit(&mut self, log_index: u64, stamp: SessionStamp) -> Admission {
-        // A command's stamp holds its client session and sequence number, by which we detect
-        // retries. If the session is gone, so are its cached results. We must then reject the
-        // command, because it could be a retry that would execute a second time.
+        // Without the client's session we can't recognize a retry, so we must reject the command.
         let session_id = stamp.session;
         let Some(session) = self.sessions.get(&session_id) else {
             return Admission::Reject(RejectionReason::SessionExpired);
         };
+
+        // Update a copy of the session, which replaces the stored one below.
         let mut session = ClientSession::clone(session);
         session.last_used_index = log_index;
 
-        // The stamp also holds the lowest sequence number that the client may still retry, so we no
-        // longer need the cached results below that number.
+        // Drop the cached results of commands that the client will no longer retry. A delayed
+        // command may carry an outdated `min_retry_seq`, so keep the highest one.
         self.drop_results_below(stamp.min_retry_seq(), session_id, &mut session);
-
-        // Remember that number. A delayed command may carry an older one, so never go backwards.
         session.min_retry_seq = session.min_retry_seq.max(stamp.min_retry_seq());
 
-        // Decide whether to execute the command, and store the updated session.
         let admission = session.admission_for(stamp.seq);
         self.upsert(session_id, session);
         admission

@@ -26,6 +26,7 @@ use imbl::OrdMap;
 use super::command::SessionId;
 use super::entries::Entries;
 use super::history::{History, KeyEvent, RevisionChange};
+use super::invariants::InvalidSnapshot;
 use super::key::{KeyRef, QualifiedKey};
 use super::machine::StateMachine;
 use super::record::Record;
@@ -45,14 +46,14 @@ const MAGIC: &[u8] = b"PLIMKV";
 const FORMAT_VERSION: u8 = 1;
 const DIGEST_BYTES: usize = 16;
 /// Target size of the chunks in which a snapshot is encoded, in bytes.
-const PART_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 // Lower limits for the size of encoded items, in bytes. If the rest of a snapshot is too short for
 // a number of items, the decoder rejects that number.
-const ENTRY_BYTES_MIN: usize = 2;
-const SESSION_BYTES_MIN: usize = 12;
-const REPLY_BYTES_MIN: usize = 4;
-const CHANGE_BYTES_MIN: usize = 1;
+const MIN_BYTES_PER_ENTRY: usize = 2;
+const MIN_BYTES_PER_SESSION: usize = 12;
+const MIN_BYTES_PER_RESULT: usize = 4;
+const MIN_BYTES_PER_CHANGE: usize = 1;
 
 type Decoded<T> = Result<T, DecodeError>;
 
@@ -79,7 +80,7 @@ impl StateMachine {
     /// Returns an iterator that encodes a snapshot chunk by chunk, so the whole snapshot is never in memory.
     #[must_use]
     pub fn snapshot_parts(&self) -> SnapshotParts {
-        SnapshotParts { machine: self.clone(), progress: Progress::NotStarted }
+        SnapshotParts { state_machine: self.clone(), progress: Progress::NotStarted }
     }
 
     /// Encodes the part of the snapshot before the entries.
@@ -104,6 +105,7 @@ impl StateMachine {
     /// # Errors
     /// If the bytes are not a snapshot, are damaged, or have another format version.
     pub fn from_snapshot(bytes: Bytes) -> Decoded<Self> {
+        // Each string names what we expect to read, for the error message.
         let mut reader = Reader::new(bytes);
         if reader.raw(MAGIC.len(), "a snapshot of the machine")? != MAGIC
             || reader.byte("a format version")? != FORMAT_VERSION
@@ -126,7 +128,9 @@ impl StateMachine {
         if reader.raw(DIGEST_BYTES, "the digest")? != machine.digest().0.to_be_bytes()[..] {
             return Err(reader.expected("a snapshot that matches its digest"));
         }
-        machine.check_invariants().map_err(|error| reader.expected(error.expected))?;
+        machine
+            .check_invariants()
+            .map_err(|InvalidSnapshot { expected }| reader.expected(expected))?;
         reader.finish("the end of the snapshot")?;
         Ok(machine)
     }
@@ -153,7 +157,7 @@ impl StateMachine {
 /// It has its own copy of the state, so later changes of the state machine don't affect the snapshot.
 #[derive(Clone, Debug)]
 pub struct SnapshotParts {
-    machine: StateMachine,
+    state_machine: StateMachine,
     progress: Progress,
 }
 
@@ -170,11 +174,11 @@ impl Iterator for SnapshotParts {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        // Reserve extra capacity, because the last entry of a part usually overshoots `PART_BYTES`.
-        let mut writer = Writer::with_capacity(PART_BYTES + PART_BYTES / 4);
+        // Encode the next chunk of the snapshot. Its last entry may overshoot `CHUNK_BYTES`.
+        let mut writer = Writer::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 4);
         let start = match &self.progress {
             Progress::NotStarted => {
-                self.machine.encode_header(&mut writer);
+                self.state_machine.encode_header(&mut writer);
                 Bound::Unbounded
             }
             Progress::EncodedThrough(key) => {
@@ -183,12 +187,12 @@ impl Iterator for SnapshotParts {
             Progress::Finished => return None,
         };
 
-        // Encode entries until the part is full.
-        let resume_after = encode_entries(&mut writer, &self.machine.entries, start);
+        // Encode entries until the chunk is full.
+        let resume_after = encode_entries(&mut writer, &self.state_machine.entries, start);
         self.progress = match resume_after {
             Some(key) => Progress::EncodedThrough(key),
             None => {
-                self.machine.encode_trailer(&mut writer);
+                self.state_machine.encode_trailer(&mut writer);
                 Progress::Finished
             }
         };
@@ -208,8 +212,8 @@ fn encode_entries(
     for (key, record) in entries.range(start) {
         encode_key(writer, key);
         encode_record(writer, record);
-        if writer.len() >= PART_BYTES {
-            // This part of the snapshot is full. The next part resumes after this key.
+        if writer.len() >= CHUNK_BYTES {
+            // This chunk of the snapshot is full. The next chunk resumes after this key.
             return Some(key.clone());
         }
     }
@@ -217,9 +221,8 @@ fn encode_entries(
 }
 
 fn decode_entries(reader: &mut Reader) -> Decoded<Entries> {
-    // Given the minimum size of an entry, the reader rejects a count that is too large for the
-    // remaining bytes.
-    let count = reader.count(ENTRY_BYTES_MIN, "the number of entries")?;
+    // Reject a count of entries that could not fit into the remaining bytes.
+    let count = reader.count(MIN_BYTES_PER_ENTRY, "the number of entries")?;
 
     let mut entries = Entries::default();
     let mut previous_key: Option<QualifiedKey> = None;
@@ -230,8 +233,8 @@ fn decode_entries(reader: &mut Reader) -> Decoded<Entries> {
             return Err(reader.expected("keys in order"));
         }
 
-        // Copy the value, because a slice would keep the whole snapshot in memory.
-        let record = decode_record(reader, &key)?.detached();
+        // The decoded value is a slice of the input. Copy it, so that the input can be freed.
+        let record = decode_record(reader, &key)?.with_copied_value();
         entries.insert(&key, Arc::new(record));
         previous_key = Some(key);
     }
@@ -253,7 +256,8 @@ fn encode_sessions(writer: &mut Writer, sessions: &Sessions) {
 }
 
 fn decode_sessions(reader: &mut Reader) -> Decoded<Sessions> {
-    let count = reader.count(SESSION_BYTES_MIN, "the number of sessions")?;
+    // Reject a count of sessions that could not fit into the remaining bytes.
+    let count = reader.count(MIN_BYTES_PER_SESSION, "the number of sessions")?;
     if count > CLIENT_SESSIONS_MAX {
         return Err(reader.expected("a session count within the limit"));
     }
@@ -269,7 +273,7 @@ fn decode_sessions(reader: &mut Reader) -> Decoded<Sessions> {
         let session = ClientSession {
             min_retry_seq: reader.unsigned("a session's lowest sequence number")?,
             last_used_index: reader.unsigned("a session's last use")?,
-            results: decode_cached_replies(reader)?,
+            results: decode_cached_results(reader)?,
         };
         sessions.insert(id, session);
         previous_id = Some(id);
@@ -277,20 +281,20 @@ fn decode_sessions(reader: &mut Reader) -> Decoded<Sessions> {
     Ok(sessions)
 }
 
-fn decode_cached_replies(reader: &mut Reader) -> Decoded<OrdMap<u64, CachedResult>> {
-    // A session caches the replies to its recent commands, by sequence number.
-    let reply_count = reader.count(REPLY_BYTES_MIN, "the number of replies")?;
+fn decode_cached_results(reader: &mut Reader) -> Decoded<OrdMap<u64, CachedResult>> {
+    // A session caches the results of its recent commands, by sequence number.
+    let result_count = reader.count(MIN_BYTES_PER_RESULT, "the number of replies")?;
 
-    let mut replies = OrdMap::new();
-    for _ in 0..reply_count {
+    let mut results = OrdMap::new();
+    for _ in 0..result_count {
         // The encoder writes each sequence number once, in ascending order.
         let seq = reader.unsigned("a sequence number")?;
-        if replies.get_max().is_some_and(|(previous_seq, _)| *previous_seq >= seq) {
+        if results.get_max().is_some_and(|(previous_seq, _)| *previous_seq >= seq) {
             return Err(reader.expected("sequence numbers in order"));
         }
-        replies.insert(seq, CachedResult::decode(reader)?);
+        results.insert(seq, CachedResult::decode(reader)?);
     }
-    Ok(replies)
+    Ok(results)
 }
 
 fn encode_history(writer: &mut Writer, history: &History) {
@@ -310,7 +314,7 @@ fn decode_history(
     // The history has one change for each revision after the compacted one. For example, if we've
     // compacted up to revision 7 and are now at 10, it has 3 changes: revisions 8, 9 and 10.
     let compacted_revision = reader.unsigned("the compacted revision")?;
-    let count = reader.count(CHANGE_BYTES_MIN, "the number of changes")?;
+    let count = reader.count(MIN_BYTES_PER_CHANGE, "the number of changes")?;
     if compacted_revision.checked_add(count as u64) != Some(current_revision) {
         return Err(reader.expected("a history that ends at the current revision"));
     }
@@ -343,7 +347,7 @@ fn detach_event(event: &KeyEvent, entries: &Entries) -> KeyEvent {
     let record = match entries.get(&event.key) {
         // The event and the entry share a record if the value has not changed since.
         Some(current) if current == record => Arc::clone(current),
-        _ => Arc::new(Record::clone(record).detached()),
+        _ => Arc::new(Record::clone(record).with_copied_value()),
     };
     KeyEvent { record: Some(record), ..event.clone() }
 }

@@ -40,9 +40,9 @@ const RESULT_SESSION_OPENED: u8 = 3;
 const RESULT_REFUSED: u8 = 4;
 
 const WRITE_RESULT_PUT: u8 = 0;
-const WRITE_RESULT_KEY_WAS_ABSENT: u8 = 1;
+const WRITE_RESULT_NOT_DELETED: u8 = 1;
 const WRITE_RESULT_DELETED: u8 = 2;
-const WRITE_RESULT_CONDITION_HELD: u8 = 3;
+const WRITE_RESULT_CHECKED: u8 = 3;
 
 const REASON_EXISTS: u8 = 0;
 const REASON_ABSENT: u8 = 1;
@@ -56,8 +56,8 @@ const EVENT_DELETE: u8 = EventKind::Delete as u8;
 const EVENT_EXPIRE: u8 = EventKind::Expire as u8;
 
 // Lower bounds for the size of encoded items, in bytes.
-const EVENT_BYTES_MIN: usize = 2;
-const WRITE_RESULT_BYTES_MIN: usize = 1;
+const MIN_BYTES_PER_EVENT: usize = 2;
+const MIN_BYTES_PER_WRITE_RESULT: usize = 1;
 
 type Decoded<T> = Result<T, DecodeError>;
 
@@ -166,7 +166,7 @@ pub fn encode_events(writer: &mut Writer, events: &[KeyEvent]) {
 /// # Errors
 /// If the bytes are not valid events.
 pub fn decode_events(reader: &mut Reader) -> Decoded<Arc<[KeyEvent]>> {
-    let count = reader.count(EVENT_BYTES_MIN, "the number of events")?;
+    let count = reader.count(MIN_BYTES_PER_EVENT, "the number of events")?;
     (0..count).map(|_| decode_event(reader)).collect()
 }
 
@@ -234,7 +234,7 @@ pub fn decode_result(reader: &mut Reader) -> Decoded<CommandResult> {
 }
 
 fn decode_write_results(reader: &mut Reader) -> Decoded<Vec<WriteResult>> {
-    let count = reader.count(WRITE_RESULT_BYTES_MIN, "the number of writes")?;
+    let count = reader.count(MIN_BYTES_PER_WRITE_RESULT, "the number of writes")?;
     (0..count).map(|_| decode_write_result(reader)).collect()
 }
 
@@ -262,21 +262,22 @@ fn encode_write_result(writer: &mut Writer, result: WriteResult) {
             encode_version(writer, version);
             writer.optional(deadline.map(|deadline| deadline.0));
         }
-        WriteResult::Deleted(false) => writer.byte(WRITE_RESULT_KEY_WAS_ABSENT),
+        WriteResult::Deleted(false) => writer.byte(WRITE_RESULT_NOT_DELETED),
         WriteResult::Deleted(true) => writer.byte(WRITE_RESULT_DELETED),
-        WriteResult::Checked => writer.byte(WRITE_RESULT_CONDITION_HELD),
+        WriteResult::Checked => writer.byte(WRITE_RESULT_CHECKED),
     }
 }
 
 fn decode_write_result(reader: &mut Reader) -> Decoded<WriteResult> {
+    // Each string names what we expect to read, for the error message.
     Ok(match reader.byte("a write")? {
         WRITE_RESULT_PUT => WriteResult::Put {
             version: decode_version(reader)?,
             deadline: reader.optional("a deadline")?.map(UnixMillis),
         },
-        WRITE_RESULT_KEY_WAS_ABSENT => WriteResult::Deleted(false),
+        WRITE_RESULT_NOT_DELETED => WriteResult::Deleted(false),
         WRITE_RESULT_DELETED => WriteResult::Deleted(true),
-        WRITE_RESULT_CONDITION_HELD => WriteResult::Checked,
+        WRITE_RESULT_CHECKED => WriteResult::Checked,
         _ => return Err(reader.expected("a write")),
     })
 }

@@ -85,7 +85,7 @@ pub(super) struct StoredBatch {
 }
 
 /// Encodes a batch of log entries for a log file. `previous_entry` is the last entry before the batch.
-pub(super) fn encode(
+pub(super) fn encode_batch(
     previous_entry: Position,
     hard_state: HardState,
     installed_snapshot: Option<Position>,
@@ -96,6 +96,7 @@ pub(super) fn encode(
     let mut writer = Writer::with_capacity(BATCH_OVERHEAD_BYTES + entry_bytes.sum::<usize>());
 
     encode_header(&mut writer, KIND_BATCH, previous_entry, hard_state);
+    // A flag says whether the batch installs a snapshot. If so, its log position follows.
     writer.optional_with(installed_snapshot, encode_position);
     encode_entries(&mut writer, entries);
     writer
@@ -162,14 +163,14 @@ pub(super) fn decode(bytes: Bytes) -> Result<StoredBatch, DecodeError> {
 }
 
 fn decode_entries(reader: &mut Reader) -> Result<Vec<StoredEntry>, DecodeError> {
-    let count = reader.count(ENTRY_BYTES_MIN, "entries")?;
+    // Reject a count of entries that could not fit into the remaining bytes.
+    let count = reader.count(MIN_BYTES_PER_ENTRY, "entries")?;
     let mut entries = Vec::with_capacity(count);
     if count == 0 {
         return Ok(entries);
     }
 
-    // Only the first index is stored, because the indexes are consecutive. The highest one must
-    // not overflow.
+    // Indexes are consecutive, so only the first is stored. They start at 1 and must not overflow.
     let first = reader.unsigned("first index")?;
     if first == 0 || first.checked_add(count as u64).is_none() {
         return Err(reader.expected("first index"));
@@ -203,7 +204,7 @@ const KIND_END_MARKER: u8 = 1;
 
 /// Minimum encoded size of a log entry: one byte each for its term, kind, context length and data
 /// length.
-const ENTRY_BYTES_MIN: usize = 4;
+const MIN_BYTES_PER_ENTRY: usize = 4;
 
 // Estimated size of the fields besides the entries' context and data. Used to size buffers.
 const BATCH_OVERHEAD_BYTES: usize = 80;

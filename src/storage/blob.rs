@@ -128,6 +128,8 @@ fn decode(magic: &[u8], file: Bytes) -> Result<(SnapshotMeta, Bytes), DecodeErro
     if !magic_and_version.starts_with(magic) {
         return Err(reader.expected("header"));
     }
+
+    // `fixed` reads an 8-byte integer. The strings name the fields in error messages.
     let meta = SnapshotMeta { index: reader.fixed("index")?, term: reader.fixed("term")? };
     let length = usize::try_from(reader.fixed("length")?).map_err(|_| reader.expected("length"))?;
     let content = reader.raw(length, "bytes")?;

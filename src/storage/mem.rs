@@ -313,10 +313,9 @@ impl Disk for MemDisk {
     }
 
     fn write(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        let operation = self.begin_operation("writing", name)?;
-        let must_fail = self.faults.take_write_failure(operation);
-
-        // A test can redirect the write to a wrong offset.
+        // A test can make this write fail, or redirect it to a wrong offset.
+        let operation_number = self.begin_operation("writing", name)?;
+        let is_failure_injected = self.faults.take_write_failure(operation_number);
         let offset = self.faults.misdirected_offset.take().unwrap_or(offset);
         let offset = usize::try_from(offset).expect("a file in memory is addressable");
         let file = self.find_or_create(name);
@@ -324,9 +323,9 @@ impl Disk for MemDisk {
             return Err(DiskError::new(DiskErrorKind::Full, format!("writing {name}")));
         }
 
-        // As on a real disk, a failed write still changes some sectors.
-        if must_fail {
-            self.file_mut(file).write(offset, first_half_in_whole_sectors(offset, bytes));
+        // As on a real disk, a failed write may still change some sectors.
+        if is_failure_injected {
+            self.file_mut(file).write(offset, part_written_before_failure(offset, bytes));
             return Err(injected_failure("writing", name));
         }
         self.file_mut(file).write(offset, bytes);
@@ -419,6 +418,8 @@ impl FolderChange {
     }
 
     fn apply_to_folder(&self, folder: &mut Folder) {
+        // A simulated crash may have lost earlier changes, so a name may refer to a different file
+        // than when this change was made. We must not remove that other file.
         match self {
             Self::Created { name, file } => {
                 folder.insert(name.clone(), *file);
@@ -433,9 +434,6 @@ impl FolderChange {
 }
 
 fn remove_name_if_same_file(folder: &mut Folder, name: &str, file_id: FileId) {
-    // A simulated crash can lose one change to the folder but keep a later one. For example, say
-    // that a new file replaced "a" and was then removed. If the crash loses the replacement, "a" is
-    // still the old file, and the removal of the new file must leave it alone.
     if folder.get(name) == Some(&file_id) {
         folder.remove(name);
     }
@@ -444,7 +442,7 @@ fn remove_name_if_same_file(folder: &mut Folder, name: &str, file_id: FileId) {
 /// Returns the part of `bytes` that reaches the disk when a write fails midway.
 ///
 /// This is the first half, rounded down to a sector boundary.
-fn first_half_in_whole_sectors(offset: usize, bytes: &[u8]) -> &[u8] {
+fn part_written_before_failure(offset: usize, bytes: &[u8]) -> &[u8] {
     let middle = offset + bytes.len() / 2;
     let sector_boundary = middle - middle % SECTOR_BYTES;
     &bytes[..sector_boundary.saturating_sub(offset)]

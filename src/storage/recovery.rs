@@ -182,8 +182,7 @@ impl RecoveredLog {
     /// Reads one segment (a log file) during recovery, and applies its entries to this in-memory
     /// log.
     fn replay_segment(&mut self, file: &SegmentFile) -> Result<(), StorageError> {
-        // A segment is one file of the log, and holds numbered batches of entries. Its header
-        // records the state of the log just before the segment.
+        // A segment is one file of the log. Its header records the state of the log before it.
         let header = file.header()?;
         if self.segments.is_empty() {
             // This is the oldest segment on disk, so its header is our starting point.
@@ -193,17 +192,16 @@ impl RecoveredLog {
             return Err(file.damaged(HEADER_SECTOR, "the header contradicts the previous segment"));
         }
 
-        // Apply the segment's batches of log entries, in the order in which they were written.
         let summary =
             segment::read_batches(file, self.max_batch_number, |batch| self.content.apply(batch))?;
 
         // This is now the last segment of the log. Record where it ends, to resume writing there.
         self.segments.push(Segment { number: file.number, previous_entry: header.previous_entry });
-        self.last_segment_sectors = header.sectors;
+        self.last_segment_sectors = header.sector_count;
         self.last_segment_end = summary.end;
         self.max_batch_number = summary.max_batch_number;
 
-        // Keep the last batch. It may not be durable yet, so the caller will write it again.
+        // Keep the last batch to rewrite it later: it may have reached only the OS cache.
         if let Some(sectors) = summary.last_batch_sectors {
             let first_sector = sectors.start;
             let bytes = file.slice(sectors);
@@ -254,6 +252,10 @@ impl LogContent {
         Position { index: last.index, term: last.term }
     }
 
+    const fn commit_index(&self) -> u64 {
+        self.hard_state.commit
+    }
+
     /// Returns true if the next log file's header agrees with what recovery has read so far: the
     /// same last entry, term, vote and commit index.
     fn matches_header(&self, header: &Header) -> bool {
@@ -265,17 +267,18 @@ impl LogContent {
     /// Fails if the batch was not written directly after the current last entry, or would leave a
     /// gap.
     fn apply(&mut self, batch: StoredBatch) -> Result<(), &'static str> {
+        // Each batch records where the log ended before it, which reveals a lost batch.
         if batch.previous_entry != self.last_entry() {
             return Err("a batch does not continue the one before it");
         }
-        self.hard_state = batch.hard_state;
+        self.hard_state = batch.hard_state; // Raft's term, vote and commit index.
 
         // A snapshot from the leader replaces the whole log.
         if let Some(snapshot) = batch.installed_snapshot {
             *self = Self::starting_after(snapshot, self.hard_state);
         }
 
-        // New entries replace any existing entries from their first index on.
+        // The entries may overwrite the end of the log, as after a leader change, but leave no gap.
         let Some(first) = batch.entries.first() else { return Ok(()) };
         if first.index > self.last_entry().index + 1 {
             return Err("entries are missing before a batch");
@@ -314,9 +317,9 @@ impl LogContent {
             return Ok(LogAfterSnapshot::Entries(later.cloned().collect()));
         }
 
-        // The log doesn't match the snapshot, so we must discard the log. If entries after the
-        // snapshot were committed, we would lose them, so we report damage instead.
-        if self.hard_state.commit > snapshot.index {
+        // Otherwise we must discard the log, which is only safe if the snapshot covers every
+        // committed entry.
+        if self.commit_index() > snapshot.index {
             let what = "the snapshot contradicts committed log entries";
             return Err(snapshot_damage(snapshot.index, what));
         }
@@ -324,14 +327,15 @@ impl LogContent {
     }
 
     fn check_no_entries_missing(&self, snapshot_index: u64) -> Result<(), Damage> {
-        // A log that starts at index 11, for example, needs a snapshot up to index 10 or later.
-        if self.entry_before_log.index > snapshot_index {
+        // There must be no gap between the end of the snapshot and the start of the log.
+        let has_gap = self.entry_before_log.index > snapshot_index;
+        if has_gap {
             let what = "entries are missing between the snapshot and the log";
             return Err(snapshot_damage(snapshot_index, what));
         }
 
         // Every committed entry must be in the log or in the snapshot.
-        if self.hard_state.commit > self.last_entry().index.max(snapshot_index) {
+        if self.commit_index() > self.last_entry().index.max(snapshot_index) {
             return Err(snapshot_damage(snapshot_index, "the log ends before its commit index"));
         }
         Ok(())

@@ -58,7 +58,7 @@ fn create_log<D: Disk>(
     }
     let wal = Wal::create(disk, segment_bytes)?;
 
-    // An interrupted repair leaves a marker file behind. The new log needs no repair.
+    // This marker file asks us to zero half-written log data, but a new log has none.
     if files.has_zeroing_marker() {
         disk.remove(ZEROING_MARKER)?;
     }
@@ -77,11 +77,9 @@ fn repair_log<D: Disk>(
         remove_segment_durably(disk, number)?;
     }
 
-    // A crash while writing a batch leaves it torn (half-written), and we must overwrite it with
-    // zeros. An earlier run may have written the zeros without making them durable. The log then
-    // looks clean, and only a marker file shows that we must write them again.
-    let is_zeroing_unfinished = files.has_zeroing_marker();
-    if log.has_torn_batch() || is_zeroing_unfinished {
+    // A torn (half-written) batch must be overwritten with zeros. A marker file shows that the
+    // previous run began to do that, but may not have finished.
+    if log.has_torn_batch() || files.has_zeroing_marker() {
         zero_torn_batch_and_sync_log(disk, files, log)
     } else {
         // The log is intact, but the previous run may have stopped before syncing its last batch.
@@ -94,11 +92,8 @@ fn zero_torn_batch_and_sync_log<D: Disk>(
     files: &Files,
     log: &RecoveredLog,
 ) -> Result<(), StorageError> {
-    // A torn batch is one that a crash left half-written. We overwrite it with zeros, because new
-    // batches may only be written over zeros.
-    //
-    // First we create a marker file. If we fail before the zeros are durable, the next start finds
-    // the marker and writes the zeros again.
+    // We overwrite a half-written batch with zeros. If the zeros reach only the OS cache, the next
+    // start sees a clean log. So we first create a marker file, which makes it repeat the zeroing.
     if !files.has_zeroing_marker() {
         create_zeroing_marker(disk)?;
     }
@@ -107,8 +102,6 @@ fn zero_torn_batch_and_sync_log<D: Disk>(
     let rest_of_segment = log.next_sector()..log.last_segment_sectors;
     write_zeros(disk, &log.last_segment_name(), rest_of_segment)?;
     sync_recovered_log(disk, log)?;
-
-    // The zeros are durable now, so we no longer need the marker.
     disk.remove(ZEROING_MARKER)?;
     Ok(())
 }
@@ -125,10 +118,11 @@ fn create_zeroing_marker<D: Disk>(disk: &mut D) -> Result<(), StorageError> {
 }
 
 /// Makes the end of a recovered log durable, by writing its last batch again and syncing it.
+///
+/// Earlier batches are already durable, because each batch is synced before the next is written.
 fn sync_recovered_log<D: Disk>(disk: &mut D, log: &RecoveredLog) -> Result<(), StorageError> {
-    // The previous run may have ended with a failed sync. Linux then treats the unwritten pages as
-    // clean, and later syncs skip them, so we must write them again. Each batch is synced before
-    // the next one is written, so only the last batch can be affected.
+    // The previous run may have failed to sync its last batch. Linux doesn't retry the data of a
+    // failed sync, so we must write the batch again before we sync.
     if let Some(LastBatch { segment, first_sector, bytes }) = &log.last_batch {
         disk.write(&segment_name(*segment), sector_offset(*first_sector), bytes)?;
     }

@@ -79,22 +79,22 @@ pub(super) fn encode(output: &mut Vec<u8>, address: BatchAddress, batch_bytes: &
         let sector = &mut output[index_in_batch * SECTOR_BYTES..][..SECTOR_BYTES];
 
         // Record where the sector belongs, so that a reader notices if the disk misplaces it.
-        let index_in_segment = first_sector + index_in_batch as u32;
-        sector[SEGMENT_RANGE].copy_from_slice(&segment_number.to_be_bytes());
-        sector[INDEX_RANGE].copy_from_slice(&index_in_segment.to_be_bytes());
+        let sector_number = first_sector + index_in_batch as u32;
+        sector[SEGMENT_NUMBER_FIELD].copy_from_slice(&segment_number.to_be_bytes());
+        sector[SECTOR_NUMBER_FIELD].copy_from_slice(&sector_number.to_be_bytes());
 
-        // Record the batch and its range of sectors, so that a reader notices if some are missing.
-        sector[BATCH_RANGE].copy_from_slice(&batch_number.to_be_bytes());
-        sector[FIRST_INDEX_RANGE].copy_from_slice(&first_sector.to_be_bytes());
-        sector[LAST_INDEX_RANGE].copy_from_slice(&last_sector.to_be_bytes());
+        // Record where the batch starts and ends, so that a reader notices missing sectors.
+        sector[BATCH_NUMBER_FIELD].copy_from_slice(&batch_number.to_be_bytes());
+        sector[FIRST_SECTOR_FIELD].copy_from_slice(&first_sector.to_be_bytes());
+        sector[LAST_SECTOR_FIELD].copy_from_slice(&last_sector.to_be_bytes());
 
         sector[VERSION_OFFSET] = FORMAT_VERSION;
-        sector[PAYLOAD_LENGTH_RANGE].copy_from_slice(&(payload.len() as u16).to_be_bytes());
+        sector[PAYLOAD_LENGTH_FIELD].copy_from_slice(&(payload.len() as u16).to_be_bytes());
         sector[HEADER_BYTES..HEADER_BYTES + payload.len()].copy_from_slice(payload);
 
         // The checksum covers the rest of the sector, so compute it last.
-        let checksum = xxh3_64(&sector[CHECKSUM_RANGE.end..]);
-        sector[CHECKSUM_RANGE].copy_from_slice(&checksum.to_be_bytes());
+        let checksum = xxh3_64(&sector[CHECKSUM_FIELD.end..]);
+        sector[CHECKSUM_FIELD].copy_from_slice(&checksum.to_be_bytes());
     }
 }
 
@@ -105,7 +105,7 @@ pub(super) fn classify(sector: &[u8], segment_number: u64, index: u32) -> Sector
     if sector == ZEROS {
         return Sector::Empty;
     }
-    if read_field(sector, CHECKSUM_RANGE) != xxh3_64(&sector[CHECKSUM_RANGE.end..]) {
+    if read_field(sector, CHECKSUM_FIELD) != xxh3_64(&sector[CHECKSUM_FIELD.end..]) {
         return Sector::Damaged("its checksum is wrong");
     }
     if sector[VERSION_OFFSET] != FORMAT_VERSION {
@@ -113,16 +113,16 @@ pub(super) fn classify(sector: &[u8], segment_number: u64, index: u32) -> Sector
     }
 
     // A disk can write a valid sector to a wrong place.
-    let is_misplaced = read_field(sector, SEGMENT_RANGE) != segment_number
-        || read_field(sector, INDEX_RANGE) != u64::from(index);
+    let is_misplaced = read_field(sector, SEGMENT_NUMBER_FIELD) != segment_number
+        || read_field(sector, SECTOR_NUMBER_FIELD) != u64::from(index);
     if is_misplaced {
         return Sector::Damaged("it belongs elsewhere");
     }
 
     let batch = BatchSectors {
-        number: read_field(sector, BATCH_RANGE),
-        first_sector: read_field(sector, FIRST_INDEX_RANGE) as u32,
-        last_sector: read_field(sector, LAST_INDEX_RANGE) as u32,
+        number: read_field(sector, BATCH_NUMBER_FIELD),
+        first_sector: read_field(sector, FIRST_SECTOR_FIELD) as u32,
+        last_sector: read_field(sector, LAST_SECTOR_FIELD) as u32,
     };
     let is_within_batch = (batch.first_sector..=batch.last_sector).contains(&index);
     // All sectors of a batch are full, except that the last one may hold as little as one byte.
@@ -144,7 +144,7 @@ pub(super) fn payload(sector: &[u8]) -> &[u8] {
 }
 
 fn payload_len(sector: &[u8]) -> usize {
-    read_field(sector, PAYLOAD_LENGTH_RANGE) as usize
+    read_field(sector, PAYLOAD_LENGTH_FIELD) as usize
 }
 
 /// Reads the big-endian number in a field of the sector.
@@ -153,13 +153,13 @@ fn read_field(sector: &[u8], field: Range<usize>) -> u64 {
 }
 
 // Positions of the fields in a sector, as the table at the start of this file describes them.
-const CHECKSUM_RANGE: Range<usize> = 0..8;
-const SEGMENT_RANGE: Range<usize> = 8..16;
-const BATCH_RANGE: Range<usize> = 16..24;
-const INDEX_RANGE: Range<usize> = 24..28;
-const FIRST_INDEX_RANGE: Range<usize> = 28..32;
-const LAST_INDEX_RANGE: Range<usize> = 32..36;
-const PAYLOAD_LENGTH_RANGE: Range<usize> = 36..38;
+const CHECKSUM_FIELD: Range<usize> = 0..8;
+const SEGMENT_NUMBER_FIELD: Range<usize> = 8..16;
+const BATCH_NUMBER_FIELD: Range<usize> = 16..24;
+const SECTOR_NUMBER_FIELD: Range<usize> = 24..28;
+const FIRST_SECTOR_FIELD: Range<usize> = 28..32;
+const LAST_SECTOR_FIELD: Range<usize> = 32..36;
+const PAYLOAD_LENGTH_FIELD: Range<usize> = 36..38;
 const VERSION_OFFSET: usize = 38;
 const UNUSED_OFFSET: usize = 39;
 /// Size of a sector's header in bytes. The payload follows the header.

@@ -15,7 +15,8 @@
 //! A crash can leave a *torn* batch, of which only some sectors were written. [`read_batches`]
 //! distinguishes a torn batch from damage. Invariant: it accepts as torn only what a crash can
 //! leave of a single batch that was never synced, that is, some of its sectors, and zeros in all
-//! others up to the end of the segment.
+//! others up to the end of the segment. The number of a torn batch counts as used, or recovery
+//! could mistake its sectors for those of a later batch.
 
 use std::ops::Range;
 
@@ -38,7 +39,7 @@ pub(super) const FIRST_BATCH_SECTOR: u32 = HEADER_SECTOR + 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     /// Size of the log file in disk sectors, including the header.
-    pub sectors: u32,
+    pub sector_count: u32,
     /// Lowest sequence number that a batch of entries in this log file may have. Earlier log files
     /// use the numbers below it.
     pub next_batch_number: u64,
@@ -117,16 +118,14 @@ pub(super) fn parse_segment_name(name: &str) -> Option<u64> {
 
 impl Header {
     /// Encodes the header of a segment. The result replaces the content of `buffer`.
-    pub fn encode(&self, buffer: &mut Vec<u8>, segment_number: u64) {
+    pub fn encode_header_sector(&self, buffer: &mut Vec<u8>, segment_number: u64) {
         let mut writer = Writer::with_capacity(64);
         writer.raw(MAGIC);
-        writer.fixed(u64::from(self.sectors)); // A fixed-width integer of 8 bytes.
+        writer.fixed(u64::from(self.sector_count));
         batch::encode_position(&mut writer, self.previous_entry);
         batch::encode_hard_state(&mut writer, self.hard_state);
 
-        // A log file consists of checksummed sectors, each labeled with the number of the batch of
-        // entries that it holds. The header holds no batch, so we use its label to store
-        // `next_batch_number`.
+        // Every sector has a field for a batch number. The header stores `next_batch_number` there.
         let address = BatchAddress {
             segment_number,
             first_sector: HEADER_SECTOR,
@@ -140,18 +139,20 @@ impl Header {
         self.next_batch_number.saturating_sub(1)
     }
 
-    fn decode(bytes: &[u8], next_batch_number: u64) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(Bytes::copy_from_slice(bytes));
+    fn decode(payload: &[u8], next_batch_number: u64) -> Result<Self, DecodeError> {
+        // The payload holds every field of a log file's header except `next_batch_number`.
+        // The strings name the fields in error messages.
+        let mut reader = Reader::new(Bytes::copy_from_slice(payload));
         if reader.raw(MAGIC.len(), "header")?.as_ref() != MAGIC {
             return Err(reader.expected("header"));
         }
 
-        let sectors = reader.fixed("sectors")?;
-        let sectors = u32::try_from(sectors).map_err(|_| reader.expected("sectors"))?;
+        let sector_count: u64 = reader.fixed("sectors")?;
+        let sector_count = u32::try_from(sector_count).map_err(|_| reader.expected("sectors"))?;
         let previous_entry = batch::decode_position(&mut reader)?;
         let hard_state = batch::decode_hard_state(&mut reader)?;
         reader.finish("end of the header")?;
-        Ok(Self { sectors, next_batch_number, previous_entry, hard_state })
+        Ok(Self { sector_count, next_batch_number, previous_entry, hard_state })
     }
 }
 
@@ -164,18 +165,16 @@ impl SegmentFile {
     pub fn header(&self) -> Result<Header, StorageError> {
         let damaged = |what: &str| self.damaged(HEADER_SECTOR, what);
 
-        // The header is stored in the same format as a batch of log entries: a sector with a batch
-        // number and a payload. The batch number holds the header's field `next_batch_number`, and
-        // the payload holds all other fields.
-        let Sector::PartOfBatch(batch) = self.classify_sector(HEADER_SECTOR)? else {
+        // The header is stored like a batch of one sector, with the number of the next batch.
+        let Sector::PartOfBatch(header_batch) = self.classify_sector(HEADER_SECTOR)? else {
             return Err(damaged("the header is missing"));
         };
         let payload = sector::payload(self.sector(HEADER_SECTOR));
-        let header =
-            Header::decode(payload, batch.number).map_err(|error| damaged(&error.to_string()))?;
+        let header = Header::decode(payload, header_batch.number)
+            .map_err(|error| damaged(&error.to_string()))?;
 
         // A segment file is created at its full size, so any other length means damage.
-        let expected_len = u64::from(header.sectors) * SECTOR_BYTES as u64;
+        let expected_len = u64::from(header.sector_count) * SECTOR_BYTES as u64;
         if self.bytes.len() as u64 != expected_len {
             return Err(damaged("the file's length does not match its header"));
         }
@@ -274,12 +273,12 @@ impl SegmentFile {
 /// Reads a segment file, and calls `apply` with each completely written batch.
 pub(super) fn read_batches(
     file: &SegmentFile,
-    last_used_batch_number: u64,
+    max_batch_number: u64,
     mut apply: impl FnMut(StoredBatch) -> Result<(), DamageReason>,
 ) -> Result<SegmentSummary, StorageError> {
     let mut progress = ReadProgress {
         next_sector: FIRST_BATCH_SECTOR,
-        max_batch_number: last_used_batch_number,
+        max_batch_number,
         last_batch_sectors: None,
         has_end_marker: false,
     };
@@ -308,18 +307,18 @@ pub(super) fn read_batches(
         }
     }
 
-    // The sectors after the last complete batch show whether the segment ends cleanly.
-    inspect_segment_end(file, progress)
+    summarize_segment(file, progress)
 }
 
 /// Determines whether a log file is sealed, open for more entries, or ends with half-written data.
-fn inspect_segment_end(
+fn summarize_segment(
     file: &SegmentFile,
     progress: ReadProgress,
 ) -> Result<SegmentSummary, StorageError> {
-    // After the last complete batch, a crash may have left a torn (half-written) one.
     let ReadProgress { next_sector, max_batch_number, last_batch_sectors, has_end_marker } =
         progress;
+
+    // After the last complete batch, a crash may have left a torn (half-written) one.
     let torn_batch = find_torn_batch(file, next_sector, max_batch_number)?;
 
     let end = if has_end_marker {
@@ -331,12 +330,10 @@ fn inspect_segment_end(
     } else if torn_batch.is_some() {
         SegmentEnd::Torn(next_sector)
     } else {
-        // The rest of the segment is empty, and ready for the next batch.
         SegmentEnd::Open(next_sector)
     };
 
-    // Count the torn batch's number as used. If a later batch reused that number, recovery could
-    // mistake the sectors of one batch for those of the other.
+    // A torn batch has the highest number so far, and no later batch may reuse that number.
     let max_batch_number = torn_batch.map_or(max_batch_number, |torn_batch| torn_batch.number);
     Ok(SegmentSummary { end, max_batch_number, last_batch_sectors })
 }
@@ -350,21 +347,19 @@ fn find_torn_batch(
     start_sector: u32,
     last_complete_batch_number: u64,
 ) -> Result<Option<BatchSectors>, StorageError> {
-    // We sync each batch before writing the next, so a crash can tear (half-write) only a single
-    // batch. A sector of any other batch means that the disk has lost synced data.
+    // We sync each batch before writing the next, so only the last one can be torn (half-written).
     let mut torn_batch: Option<BatchSectors> = None;
     for index in start_sector..file.sector_count() {
-        // A written sector names its whole batch: the number, first sector and last sector. We skip
-        // empty sectors, because a torn batch can have holes.
+        // Each sector records which batch it belongs to. Empty sectors are skipped.
         let Sector::PartOfBatch(batch) = file.classify_sector(index)? else { continue };
 
         let belongs_to_torn_batch = match torn_batch {
             // The torn batch must start right after the last complete one, with a higher number.
             None => batch.first_sector == start_sector && batch.number > last_complete_batch_number,
-            // Once we've found the torn batch, all further sectors must name the same batch.
             Some(torn_batch) => batch == torn_batch,
         };
         if !belongs_to_torn_batch {
+            // Another batch was written, so the disk must have lost a synced batch before it.
             return Err(file.damaged(index, "an earlier batch is missing"));
         }
         torn_batch = Some(batch);

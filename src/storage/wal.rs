@@ -75,8 +75,8 @@ impl Wal {
 
     /// Opens an existing log for writing. The log must have been repaired and synced.
     pub fn resume(segment_bytes: usize, log: &RecoveredLog) -> Self {
-        // Continue exactly where the recovered log ends, with a batch number that was never used.
-        // The last segment keeps its size, since `segment_bytes` only applies to new segments.
+        // The write-ahead log is a series of files (segments), divided into disk sectors. Continue
+        // writing where the recovered log ends.
         Self {
             sectors_per_new_segment: sectors_per_segment(segment_bytes),
             segments: log.segments.iter().copied().collect(),
@@ -106,14 +106,12 @@ impl Wal {
             "a batch is written only when the one before it was synced"
         );
 
-        // The new entries normally follow our last entry. But a batch can also install a snapshot,
-        // which replaces all existing entries, and then they follow the snapshot.
-        let snapshot_to_install = self.take_snapshot_to_install(batch);
-        let append_after = snapshot_to_install.unwrap_or(self.last_entry);
+        // The new entries follow our last entry, unless the batch replaces the log with a snapshot.
+        let snapshot_position = self.take_snapshot_to_install(batch);
+        let append_after = snapshot_position.unwrap_or(self.last_entry);
         let new_last_entry = last_entry_after_appending(append_after, &batch.entries);
 
-        // Every committed entry must be in the log, or in the newest snapshot that is saved on
-        // disk.
+        // The hard state is Raft's term, vote and commit index. Committed entries must be stored.
         let hard_state = batch.hard_state.unwrap_or(self.hard_state);
         let commit_index = hard_state.commit;
         let max_stored_index = new_last_entry.index.max(newest_snapshot_index);
@@ -122,12 +120,11 @@ impl Wal {
             "commit {commit_index} is beyond {max_stored_index}"
         );
 
-        // Encode the batch. It always records our last entry before this write, even if it installs
-        // a snapshot, so that recovery can verify that no earlier batch is missing.
-        let bytes = batch::encode(self.last_entry, hard_state, snapshot_to_install, &batch.entries);
+        // Record where the log ended before this batch, so that recovery can detect a lost batch.
+        let bytes =
+            batch::encode_batch(self.last_entry, hard_state, snapshot_position, &batch.entries);
         assert!(bytes.len() <= BATCH_BYTES_MAX, "the caller keeps batches within their limit");
 
-        // Write the batch to the current segment file, or to a new one if it doesn't fit.
         let batch_sectors = sector::sectors_needed(bytes.len()) as u32;
         if !self.has_room_for(batch_sectors) {
             self.start_next_segment(disk, batch_sectors)?;
@@ -233,15 +230,12 @@ impl Wal {
 
     /// Encodes the end marker of the current segment, without writing it.
     fn prepare_end_marker(&mut self) -> EndMarker {
-        // An end marker closes a segment file, and shows that the log continues in the next file.
-        // It is a batch without entries: it only repeats the last entry's position and Raft's hard
-        // state (term, vote and commit index), and it uses up a batch number.
+        // An end marker is a batch without entries. It shows that the log continues in a new file.
         let marker = batch::encode_end_marker(self.last_entry, self.hard_state);
         let address = self.next_batch_address();
         self.next_batch_number += 1;
 
-        // Wrap the marker in a sector. The caller keeps these bytes while it reuses `self.buffer`,
-        // so we move the buffer out instead of borrowing it.
+        // Format the marker as a disk sector. Taking our scratch buffer saves an allocation.
         let mut bytes = std::mem::take(&mut self.buffer);
         sector::encode(&mut bytes, address, marker.as_slice());
 
@@ -259,12 +253,12 @@ impl Wal {
         // The header records where the log stands now. Recovery starts from this header once
         // compaction has removed the earlier segments.
         let header = Header {
-            sectors,
+            sector_count: sectors,
             next_batch_number: self.next_batch_number,
             previous_entry: self.last_entry,
             hard_state: self.hard_state,
         };
-        header.encode(&mut self.buffer, number);
+        header.encode_header_sector(&mut self.buffer, number);
 
         // A new segment file consists of the header, followed by zeros up to its full size.
         let name = segment_name(number);

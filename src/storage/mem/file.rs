@@ -41,22 +41,22 @@ impl File {
         self.has_sync_failed = true;
     }
 
-    /// Simulates damage on the disk by changing one byte. Returns false if the file has no byte at
-    /// this offset.
-    pub fn corrupt(&mut self, offset: usize, xor: u8) -> bool {
+    /// Simulates damage on the disk by changing one byte.
+    pub fn corrupt(&mut self, offset: usize, bits_to_flip: u8) -> bool {
+        // Flip the bits of one byte, and return whether the file has a byte at this offset.
         let Some(byte) = Arc::make_mut(&mut self.bytes).get_mut(offset) else { return false };
-        *byte ^= xor;
+        *byte ^= bits_to_flip;
 
         // The damage must remain after a simulated power failure, which restores the durable
         // content and some of the unsynced writes.
         if let Some(byte) = Arc::make_mut(&mut self.durable_bytes).get_mut(offset) {
-            *byte ^= xor;
+            *byte ^= bits_to_flip;
         }
         for (start, bytes) in &mut self.unsynced_writes {
             if offset >= *start
                 && let Some(byte) = bytes.get_mut(offset - *start)
             {
-                *byte ^= xor;
+                *byte ^= bits_to_flip;
             }
         }
         true
@@ -64,14 +64,12 @@ impl File {
 
     /// Simulates a power failure. `survives` decides for each unsynced sector whether it remains.
     pub fn crash(&mut self, name: &str, survives: &mut impl FnMut(UnsyncedChange<'_>) -> bool) {
-        // A power failure keeps the durable content. Some unsynced data may have reached the disk
-        // too, and `survives` decides which.
+        // Keep the durable content, plus the unsynced data that `survives` picks.
         let mut bytes_after_crash = if self.has_sync_failed {
-            // The failed sync has discarded our list of unsynced writes. Instead, we consider every
-            // sector that differs from the durable content.
-            self.durable_bytes_with_surviving_sectors(name, survives)
+            // A failed sync clears `unsynced_writes`, so we must find the changes by comparison.
+            self.surviving_bytes_by_comparison(name, survives)
         } else {
-            self.durable_bytes_with_surviving_writes(name, survives)
+            self.surviving_bytes_by_replay(name, survives)
         };
 
         // If the file had grown, its new length can survive without the data, which reads as zeros.
@@ -87,7 +85,7 @@ impl File {
         self.has_sync_failed = false;
     }
 
-    fn durable_bytes_with_surviving_writes(
+    fn surviving_bytes_by_replay(
         &self,
         file_name: &str,
         survives_crash: &mut impl FnMut(UnsyncedChange<'_>) -> bool,
@@ -107,21 +105,19 @@ impl File {
         bytes_after_crash
     }
 
-    fn durable_bytes_with_surviving_sectors(
+    fn surviving_bytes_by_comparison(
         &self,
         file_name: &str,
         survives_crash: &mut impl FnMut(UnsyncedChange<'_>) -> bool,
     ) -> Arc<Vec<u8>> {
-        // We simulate a crash: we start from the durable content, and let `survives_crash` decide
-        // for each changed sector of the current content whether it has reached the disk.
+        // Start from the durable content, and add each changed sector that survives the crash.
         let mut bytes_after_crash = Arc::clone(&self.durable_bytes);
         for (sector, current_bytes) in self.bytes.chunks(SECTOR_BYTES).enumerate() {
             let offset = sector * SECTOR_BYTES;
             let durable_bytes = self.durable_bytes.get(offset..offset + current_bytes.len());
             let has_changed = durable_bytes != Some(current_bytes);
 
-            // `write` normally identifies which unsynced write has changed the sector. We no longer
-            // know that, so we always pass 0.
+            // A comparison can't show which write changed the sector, so we report write 0.
             let change = UnsyncedChange::Sector { name: file_name, write: 0, sector };
             if has_changed && survives_crash(change) {
                 write_at(&mut bytes_after_crash, offset, current_bytes);
@@ -136,6 +132,7 @@ impl File {
 fn write_at(shared_bytes: &mut Arc<Vec<u8>>, offset: usize, new: &[u8]) {
     let bytes = Arc::make_mut(shared_bytes);
     let end = offset + new.len();
+    // Fast path: an append does not need to fill the new space with zeros first.
     if offset == bytes.len() {
         bytes.extend_from_slice(new);
         return;
