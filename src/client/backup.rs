@@ -37,8 +37,7 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// Connects to a node and requests a backup.
-    pub(super) async fn start(options: &ClientOptions, timeout: Duration) -> Result<Self> {
+    pub(super) async fn start_download(options: &ClientOptions, timeout: Duration) -> Result<Self> {
         let deadline = deadline_after(timeout);
         let mut connection = connect_to_any(options, deadline).await?;
 

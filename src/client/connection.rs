@@ -115,12 +115,12 @@ impl ConnectionTask {
     }
 
     async fn run(mut self) -> Result<Infallible, ClientDropped> {
+        // This task runs until the client is dropped. It connects only when it has a request.
         let mut pause = BACKOFF_MIN;
         loop {
-            // The client connects only when it has a request to send.
             if self.pending.is_empty() {
-                let message = self.messages.recv().await.ok_or(ClientDropped)?;
-                self.handle_all_messages(message);
+                let first_message = self.messages.recv().await.ok_or(ClientDropped)?;
+                self.handle_message_batch(first_message);
                 continue;
             }
             let Some(connection) = self.connect_if_needed().await? else {
@@ -197,7 +197,7 @@ impl ConnectionTask {
                 biased;
                 output = &mut future => return Ok(output),
                 message = self.messages.recv() => {
-                    self.handle_all_messages(message.ok_or(ClientDropped)?);
+                    self.handle_message_batch(message.ok_or(ClientDropped)?);
                 }
                 () = sleep_until(next_timeout) => {
                     self.expire_requests();
@@ -242,7 +242,7 @@ impl ConnectionTask {
                     ConnectionVerdict::Keep
                 }
                 message = self.messages.recv() => {
-                    self.handle_all_messages(message.ok_or(ClientDropped)?);
+                    self.handle_message_batch(message.ok_or(ClientDropped)?);
                     ConnectionVerdict::Keep
                 }
                 () = sleep_until(next_timeout) => self.expire_requests(),
@@ -268,7 +268,7 @@ impl ConnectionTask {
     /// Handles the message `first`, and then every message that is already waiting in the channel.
     ///
     /// This lets the client send several requests to the node at once.
-    fn handle_all_messages(&mut self, first: Message) {
+    fn handle_message_batch(&mut self, first: Message) {
         self.handle_message(first);
         while let Ok(message) = self.messages.try_recv() {
             self.handle_message(message);
@@ -376,14 +376,12 @@ impl ConnectionTask {
 
     /// Returns true if a response reports a problem that may affect only the connected node.
     fn might_another_node_do_better(&self, response: &ClientResponse) -> bool {
-        // A node that times out or knows no leader may be cut off from the rest of the cluster, so
-        // a new connection is worth a try.
+        // The node may be cut off from the cluster. Reconnect, even if we know only one address.
         if let ClientResponse::Failed(failure) = response {
             return matches!(failure.reason, FailureReason::Timeout | FailureReason::NoLeader);
         }
 
-        // The response may also report that the node's CRDT replica is unavailable. Reconnecting to
-        // the same node would not fix that, so we need another address.
+        // If the node's CRDT replica is unavailable, only a different address can help.
         let has_other_address = self.options.addresses.len() > 1;
         has_other_address && is_replica_unavailable(response)
     }
@@ -481,13 +479,11 @@ impl ConnectionTask {
                 let message = "the connection ended before the node had responded";
                 self.fail(id, FailureReason::NoNode(message.to_owned()));
             } else if pending.is_running_watch() {
-                // Removing the request ends the watch's stream of responses. The watch notices,
-                // and sends a new request that resumes after the last change it has received.
+                // The watch notices the removal, and resumes with a new request.
                 self.pending.remove(id);
             } else {
-                // Keep the request for the next connection. A sent request has a grace period after
-                // its deadline, for a late response. The closed connection can't deliver one.
-                self.pending.remove_grace_period(id);
+                // The request stays pending, to be resent. No late response can arrive any more.
+                self.pending.time_out_at_deadline(id);
             }
         }
     }
@@ -514,13 +510,14 @@ mod tests {
     use crate::transport::Secret;
 
     #[test]
-    fn wrong_kind_of_response_does_not_remove_the_timeout() {
+    fn request_keeps_its_timeout_after_wrong_kind_of_response() {
         let secret = Secret::from_bytes([7; 32]);
         let (_sender, messages) = mpsc::unbounded_channel();
         let options = ClientOptions { addresses: Vec::new(), secret, name: "client".to_owned() };
         let mut task = ConnectionTask::new(options, messages);
         task.is_connected = true;
 
+        // A status request expects a single response.
         let id = 1;
         let deadline = Instant::now();
         let (sender, _receiver) = oneshot::channel();
@@ -531,7 +528,7 @@ mod tests {
             response_sender: ResponseSender::Single(sender),
         });
 
-        // Answer the status request with a chunk of a backup.
+        // A backup chunk does not answer the request, so the request must still time out.
         task.handle_response(id, ClientResponse::Chunk(Bytes::new()));
 
         assert_eq!(task.pending.next_timeout(), Some((deadline, id)));

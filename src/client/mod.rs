@@ -122,20 +122,21 @@ pub struct WriteResponse {
 
 impl WriteResponse {
     fn from_completed(completed: CompletedRequest) -> Self {
-        // A write travels from the client to a node, and from that node to the leader. Either of
-        // the two hops may have retried it.
-        let was_retried_by_client = completed.was_repeated;
-        let mut was_retried_by_node = false;
+        // Both the client and the node that forwards the write may have repeated it.
+        let mut was_repeated = completed.was_repeated;
         let answer = match completed.result {
-            Ok(ClientResponse::Applied { applied, was_repeated }) => {
-                was_retried_by_node = was_repeated;
+            Ok(ClientResponse::Applied { applied, was_repeated: was_repeated_by_node }) => {
+                was_repeated |= was_repeated_by_node;
                 Ok(applied)
             }
             // Any other response leaves open whether the write has happened.
-            Ok(other) => Err(unknown_outcome_failure(response_to_error(other).to_string())),
+            Ok(other) => {
+                let error = response_to_error(other);
+                Err(unknown_outcome_failure(error.to_string()))
+            }
             Err(failure) => Err(failure),
         };
-        Self { answer, was_repeated: was_retried_by_client || was_retried_by_node }
+        Self { answer, was_repeated }
     }
 }
 
@@ -316,22 +317,19 @@ impl Client {
     /// Fails with `TIMEOUT` or `UNAVAILABLE` if the cluster cannot serve a linearizable read in
     /// time.
     pub async fn backup(&self, timeout: Duration) -> Result<Backup> {
-        Backup::start(&self.shared.options, timeout).await
+        Backup::start_download(&self.shared.options, timeout).await
     }
 
-    /// Reads from a node's state machine.
-    ///
-    /// If the client has a [`ClientObserver`], notifies it, so that it can record a history of
-    /// operations.
+    /// Reads from a node's state machine, and notifies the [`ClientObserver`], if there is one.
     async fn read(&self, read: Read, timeout: Duration) -> Result<ClientResponse> {
+        // An optional observer records at which Raft log position each read was served.
         let Some(observer) = &self.shared.observer else {
             return self.read_only_request(ClientRequest::Read(read), timeout).await;
         };
 
-        // The observer needs the log position at which the node serves the read.
         match self.read_only_request(ClientRequest::ReadWithPosition(read), timeout).await? {
             ClientResponse::ReadWithPosition { position, response } => {
-                observer.read(position);
+                observer.read(position); // Notify the observer.
                 Ok(*response)
             }
             response => Err(response_to_error(response)),

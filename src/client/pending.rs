@@ -125,7 +125,7 @@ impl PendingRequests {
     /// Makes a request time out exactly at its deadline.
     ///
     /// This removes the short grace period that a sent request gets for a late response.
-    pub fn remove_grace_period(&mut self, id: u64) {
+    pub fn time_out_at_deadline(&mut self, id: u64) {
         if let Some(pending) = self.requests.get(&id) {
             self.set_timeout(id, Some(pending.deadline));
         }

@@ -57,20 +57,17 @@ impl PositionRecorder {
 }
 
 impl ClientObserver for PositionRecorder {
-    fn applied(&self, command: &Command, write: &AppliedWrite) {
-        // The client calls this when the cluster has applied one of its commands. We record the
-        // command's position in the Raft log, so that a checker can put all operations in order.
-        //
-        // Only writes matter. Each write carries a session stamp (its session id and sequence
-        // number). A command without a stamp merely opens a session.
+    fn applied(&self, command: &Command, result: &AppliedWrite) {
+        // We record the log position of writes only. The command that opens a session is no write,
+        // and has no session stamp (session id and sequence number).
         let Some(session_stamp) = command.session else { return };
 
         // If the session was invalid, for example expired, the write was never executed.
-        if write.reply.is_session_rejection() {
+        if result.reply.is_session_rejection() {
             return;
         }
 
-        self.record(OperationPosition::for_write(write, session_stamp));
+        self.record(OperationPosition::for_write(result, session_stamp));
     }
 
     fn read(&self, position: ReadPosition) {

@@ -117,9 +117,10 @@ impl Client {
     ) -> Result<ReplicaWriteResult> {
         match self.request(ClientRequest::Replica(kind, request), timeout).await.result {
             Ok(ClientResponse::ReplicaWritten(written)) => Ok(written),
-            // A node sends an error only if the write had no effect, which is `Outcome::None`.
+            // The node rejected the write, so its outcome is "no effect".
             Ok(ClientResponse::Error(error)) => Err(error.with_outcome(Outcome::None)),
-            Ok(response) => Err(response_to_error(response).with_outcome(Outcome::Unknown)),
+            // An unexpected response leaves open whether the write has happened.
+            Ok(other) => Err(response_to_error(other).with_outcome(Outcome::Unknown)),
             Err(failure) => Err(failure.to_error()),
         }
     }

@@ -90,28 +90,26 @@ impl ClientWatch {
     /// The reader was too slow, no node could be reached for a long time, or the cluster was
     /// restored from a backup. All later calls return the same error.
     pub async fn next(&mut self) -> Result<(Epoch, RevisionChange)> {
-        // Once the watch has ended with an error, every call returns that error.
         if let Some(error) = &self.error {
             return Err(error.clone());
         }
 
         loop {
             match self.next_response().await {
-                // The node reports a revision. Remember it, to resume there after an interruption.
+                // The epoch is an id of the cluster's history, in which revisions are counted.
                 ClientResponse::Revision { epoch, change } => {
-                    self.revision = change.revision;
+                    self.revision = change.revision; // A restarted watch resumes here.
                     let has_changed_watched_key = !change.events.is_empty();
                     if has_changed_watched_key {
                         return Ok((epoch, change));
                     }
                 }
-                // The node confirms that the watch has started. The changes follow.
                 ClientResponse::Watching { .. } => {}
-                // `Failed` reports a temporary problem, such as a timeout. Drop the stream, which
-                // makes `next_response` restart the watch, possibly on another node.
-                ClientResponse::Failed(_) => self.stream = None,
-                // Any other response is a permanent error, such as an invalid request.
-                response => return Err(self.end_with_error(response_to_error(response))),
+                // Drop the stream, so that `next_response` restarts the watch.
+                ClientResponse::Failed(_temporary_failure) => self.stream = None,
+                permanent_error => {
+                    return Err(self.end_with_error(response_to_error(permanent_error)));
+                }
             }
         }
     }

@@ -124,13 +124,12 @@ fn write_page_query(writer: &mut Writer, keyspace: &Keyspace, query: &ListQuery)
 fn read_page_query(reader: &mut Reader) -> Decoded<(Keyspace, ListQuery)> {
     let keyspace = read_keyspace(reader)?;
     let prefix = reader.bytes("a prefix")?;
-    let after = reader.bytes("a cursor")?;
-    let limit = read_count(reader)?;
+    let cursor = reader.bytes("a cursor")?;
+    let items_max = read_count(reader)?;
 
-    // The builder clamps the limit to the valid range. Reject a limit that was clamped.
-    let query = ListQuery::new().prefix(prefix).after(after).limit(limit);
-    let was_clamped = query.items_max() != limit;
-    if was_clamped {
+    // `limit` clamps its argument to the valid range, but we want to reject an invalid one.
+    let query = ListQuery::new().prefix(prefix).after(cursor).limit(items_max);
+    if query.items_max() != items_max {
         return Err(reader.expected("a limit"));
     }
     Ok((keyspace, query))

@@ -159,10 +159,9 @@ pub(super) fn read_page(reader: &mut Reader) -> Decoded<KeyPage<VisibleValue>> {
     Ok(KeyPage { items, has_more })
 }
 
-/// Estimates the encoded size of an entry in bytes. The key is included only if `key` is `Some`.
-pub(super) fn entry_bytes(key: Option<&QualifiedKey>, entry: &VisibleValue) -> usize {
-    let key_bytes = key.map_or(0, |key| key.as_bytes().len());
-    OVERHEAD_BYTES + key_bytes + entry.value.len()
+/// Estimates the encoded size of a replica's value in bytes, without its key.
+pub(super) fn value_bytes(stored: &VisibleValue) -> usize {
+    OVERHEAD_BYTES + stored.value.len()
 }
 
 fn read_ttl(reader: &mut Reader) -> Decoded<Option<Ttl>> {

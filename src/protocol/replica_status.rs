@@ -112,29 +112,25 @@ impl ReplicaStatus {
         replica: &Replica,
         replication_lags: impl Iterator<Item = (MemberId, Lag)>,
     ) -> Self {
-        // The replica's coverage is the set of writes that it has received. We count the gap-free
-        // runs in that set. For example, a member's writes 1-5 and 8-9 form two runs.
-        let coverage_runs = replica.received_writes().ranges().count();
+        // Count the gap-free ranges of received writes: writes 1-5 and 8-9 make two.
+        let range_count = replica.received_writes().ranges().count();
 
         // The root of the Merkle trie is a digest of all keys and values.
         let digest = replica.map().trie().root();
 
         let lags = replication_lags.collect();
-        Self { status: replica.status(), digest, coverage_runs, lags }
+        Self { status: replica.status(), digest, coverage_runs: range_count, lags }
     }
 
     fn encode_into(&self, kind: ReplicaKind, writer: &mut Writer) {
+        // This is a status report about one replica, so it holds only summaries of the data.
+        let Self { status, digest, coverage_runs: received_range_count, lags } = self;
         let is_durable = kind == ReplicaKind::Durable;
         writer.byte(u8::from(is_durable));
-        write_status(writer, &self.status);
-        writer.raw(&self.digest.to_be_bytes());
-
-        // The replica's coverage is the set of writes that it has received. Write the number of
-        // gap-free runs in that set. For example, the writes 1-5 and 8-9 form two runs.
-        writer.count(self.coverage_runs);
-
-        // Write the replication lag between the replica and each other member.
-        write_list(writer, &self.lags, |writer, (member, lag)| write_lag(writer, *member, lag));
+        write_status(writer, status);
+        writer.raw(&digest.to_be_bytes());
+        writer.count(*received_range_count);
+        write_list(writer, lags, |writer, (member, lag)| write_lag(writer, *member, lag));
     }
 
     fn decode_from(reader: &mut Reader) -> Decoded<(ReplicaKind, Self)> {
@@ -196,41 +192,35 @@ impl CrdtStatus {
     }
 
     pub(super) fn encode_into(&self, writer: &mut Writer) {
+        // Encode a node's status report about its CRDT replicas and its gossip peers.
         write_list(writer, self.replicas(), |writer, (kind, replica)| {
             replica.encode_into(*kind, writer);
         });
         write_list(writer, self.peers(), |writer, peer| peer.encode_into(writer));
-
-        // The namespaces that some nodes have configured as durable, and others as volatile.
         write_list(writer, self.durability_conflicts(), write_conflict);
 
-        // The upper limit for the timestamps of this node's writes.
+        // After a restart, the node's clock resumes at this limit, so no timestamp is reused.
         let UnixMillis(timestamp_limit_ms) = self.timestamp_limit();
         writer.unsigned(timestamp_limit_ms);
 
-        // The error counters: writes refused because of clock skew, and gossip messages that were
-        // malformed, or lost because a queue was full.
+        // Error counters: writes refused for clock skew, and malformed or lost gossip messages.
         writer.unsigned(self.clock_refusals);
         writer.unsigned(self.malformed);
         writer.unsigned(self.lost);
     }
 
     pub(super) fn decode_from(reader: &mut Reader) -> Decoded<Self> {
+        let replicas = read_replicas(reader)?;
+        let peers = read_peers(reader)?;
+        let conflicts = read_conflicts(reader)?;
         Ok(Self {
-            // The public field names are older than our terms: a "space" is a replica, a "sight" is
-            // the last known status of a peer, and a "dispute" is a conflict over durability.
-            spaces: read_replicas(reader)?,
-            sights: read_peers(reader)?,
-            disputes: read_conflicts(reader)?,
-
-            // The node has reserved all timestamps up to this limit for its writes.
-            reserved: UnixMillis(read_milliseconds(reader)?),
-
-            // The error counters: writes refused because of clock skew, and gossip messages that
-            // were malformed, or lost because a queue was full.
-            clock_refusals: read_u64(reader)?,
-            malformed: read_u64(reader)?,
-            lost: read_u64(reader)?,
+            spaces: replicas,
+            sights: peers,
+            disputes: conflicts,
+            reserved: UnixMillis(read_milliseconds(reader)?), // Upper limit for write timestamps.
+            clock_refusals: read_u64(reader)?,                // Writes refused for clock skew.
+            malformed: read_u64(reader)?,                     // Undecodable gossip messages.
+            lost: read_u64(reader)?,                          // Dropped gossip messages.
         })
     }
 }
@@ -248,15 +238,11 @@ fn read_conflicts(reader: &mut Reader) -> Decoded<Vec<DurabilityConflict>> {
 }
 
 fn write_status(writer: &mut Writer, status: &Status) {
-    // The replica identifies itself as the author of its writes.
-    write_author(writer, status.author);
-
-    // The epoch is the version number of the replica's member list.
-    writer.unsigned(status.epoch);
-
-    // The replica's data is whole once it has copied the missing entries from all other members.
-    write_flags(writer, status.has_joined, status.is_whole);
-
+    let Status { author, epoch: member_list_version, has_joined, is_whole: has_caught_up, .. } =
+        *status;
+    write_author(writer, author);
+    writer.unsigned(member_list_version);
+    write_flags(writer, has_joined, has_caught_up);
     write_garbage_collection_status(writer, status);
     write_error_counters(writer, status);
 }
@@ -284,32 +270,25 @@ fn write_error_counters(writer: &mut Writer, status: &Status) {
 }
 
 fn read_status(reader: &mut Reader) -> Decoded<Status> {
-    // The replica identifies itself as the author of its writes. The epoch is the version number of
-    // its member list.
-    let author = read_author(reader)?;
-    let epoch = reader.unsigned("an epoch")?;
-
-    // The replica's data is whole once it has copied the missing entries from all other members.
-    let (has_joined, is_whole) = read_flags(reader, "flags of a replica")?;
+    let replica_id = read_author(reader)?;
+    let member_list_version = reader.unsigned("an epoch")?;
+    let (has_joined, has_caught_up) = read_flags(reader, "flags of a replica")?;
+    let members_blocking_tombstone_removal = read_member_list(reader)?;
 
     Ok(Status {
-        author,
-        epoch,
+        author: replica_id,
+        epoch: member_list_version,
         has_joined,
-        is_whole,
-
-        // The members that are blocking the garbage collection of tombstones.
-        blocking: read_member_list(reader)?,
-
-        // The number of stored keys, of tombstones among them, and of dropped tombstones.
-        registers: read_count(reader)?,
+        is_whole: has_caught_up,
+        blocking: members_blocking_tombstone_removal,
+        registers: read_count(reader)?, // Stored keys, including tombstones.
         tombstones: read_count(reader)?,
-        dropped: read_u64(reader)?,
+        dropped: read_u64(reader)?, // Tombstones removed so far.
 
-        // How often each kind of error has occurred.
-        faults: read_u64(reader)?, // Two different values had the same timestamp.
-        from_future: read_u64(reader)?, // A timestamp was too far in the future.
-        divergences: read_u64(reader)?, // Two replicas differed despite receiving the same writes.
+        // Error counters.
+        faults: read_u64(reader)?,
+        from_future: read_u64(reader)?,
+        divergences: read_u64(reader)?,
     })
 }
 

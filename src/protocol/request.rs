@@ -125,12 +125,13 @@ impl ClientRequest {
     }
 
     fn encode_into(&self, writer: &mut Writer) {
+        // Write a type byte, then the fields. `bytes` adds a length prefix, and `raw` does not.
         match self {
             Self::Write(command) => {
                 writer.byte(WRITE);
                 writer.raw(&encode_command(command));
             }
-            Self::Read(read) => read.encode_into(writer),
+            Self::Read(read) => read.encode_into(writer), // A read writes its own type byte.
             Self::ReadWithPosition(read) => {
                 writer.byte(READ_WITH_POSITION);
                 read.encode_into(writer);
@@ -164,6 +165,7 @@ impl ClientRequest {
     fn decode_from(reader: &mut Reader) -> Decoded<Self> {
         Ok(match reader.byte("a request type")? {
             WRITE => {
+                // The command fills the rest of the frame.
                 let command = reader.raw(reader.remaining(), "a command")?;
                 Self::Write(decode_command(command)?)
             }
@@ -171,8 +173,9 @@ impl ClientRequest {
                 Self::Read(Read::decode(type_byte, reader)?)
             }
             READ_WITH_POSITION => {
-                let type_byte = reader.byte("a request type")?;
-                Self::ReadWithPosition(Read::decode(type_byte, reader)?)
+                // This wraps an ordinary read, which has its own type byte.
+                let read_type = reader.byte("a request type")?;
+                Self::ReadWithPosition(Read::decode(read_type, reader)?)
             }
             WATCH => Self::decode_watch(reader)?,
             STATUS => Self::Status,

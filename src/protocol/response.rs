@@ -186,7 +186,6 @@ impl ClientResponse {
 
     /// Returns the approximate encoded size of the response in bytes.
     pub fn approximate_bytes(&self) -> usize {
-        // Only these responses can be large.
         let content_bytes = match self {
             Self::Record(Some((key, record))) => entry_bytes(key, Some(record)),
             Self::Page(page) => {
@@ -199,12 +198,12 @@ impl ClientResponse {
             Self::Chunk(bytes) => bytes.len(),
             Self::Status(_) => STATUS_BYTES,
             Self::ReadWithPosition { response, .. } => response.approximate_bytes(),
-            Self::ReplicaEntry(Some(entry)) => replica::entry_bytes(None, entry),
+            Self::ReplicaEntry(Some(value)) => replica::value_bytes(value),
             Self::ReplicaPage(page) => {
                 let items = page.items.iter();
-                items.map(|(key, entry)| replica::entry_bytes(Some(key), entry)).sum()
+                items.map(|(key, value)| key.as_bytes().len() + replica::value_bytes(value)).sum()
             }
-            _ => 0,
+            _ => 0, // All other responses are small.
         };
         OVERHEAD_BYTES + content_bytes
     }

@@ -167,22 +167,8 @@ impl MemberRole {
 pub(super) fn encode_into(writer: &mut Writer, status: &NodeStatus) {
     writer.bytes(status.name.as_bytes());
     match &status.phase {
-        Phase::Founding(BootstrapStatus::Waiting { seen }) => {
-            writer.byte(PHASE_WAITING);
-            writer.count(*seen);
-        }
-        // The node has pledged to create a certain cluster, and `agreed` nodes have done the same.
-        Phase::Founding(BootstrapStatus::Pledged { agreed }) => {
-            writer.byte(PHASE_PLEDGED);
-            writer.count(*agreed);
-        }
-        // The nodes have pledged to create different clusters.
-        Phase::Founding(BootstrapStatus::Split) => writer.byte(PHASE_SPLIT),
-        Phase::Founding(BootstrapStatus::Join { cluster, via }) => {
-            writer.byte(PHASE_JOIN);
-            writer.fixed(cluster.0);
-            write_member(writer, via);
-        }
+        // The node is still creating or joining a cluster.
+        Phase::Founding(bootstrap) => write_bootstrap_status(writer, bootstrap),
         Phase::Member(member) => {
             writer.byte(PHASE_MEMBER);
             write_member_status(writer, member);
@@ -192,30 +178,48 @@ pub(super) fn encode_into(writer: &mut Writer, status: &NodeStatus) {
     writer.optional_with(status.crdt.as_deref(), |writer, crdt| crdt.encode_into(writer));
 }
 
+fn write_bootstrap_status(writer: &mut Writer, bootstrap: &BootstrapStatus) {
+    match bootstrap {
+        BootstrapStatus::Waiting { seen: nodes_found } => {
+            writer.byte(PHASE_WAITING);
+            writer.count(*nodes_found);
+        }
+        BootstrapStatus::Pledged { agreed: nodes_agreeing_on_new_cluster } => {
+            writer.byte(PHASE_PLEDGED);
+            writer.count(*nodes_agreeing_on_new_cluster);
+        }
+        BootstrapStatus::Split => writer.byte(PHASE_SPLIT),
+        BootstrapStatus::Join { cluster, via: contact_member } => {
+            writer.byte(PHASE_JOIN);
+            writer.fixed(cluster.0);
+            write_member(writer, contact_member);
+        }
+    }
+}
+
 pub(super) fn decode_from(reader: &mut Reader) -> Decoded<NodeStatus> {
-    // The reader's string arguments, such as "a name", only label the field in error messages.
     let name = reader.text("a name")?;
-
-    // The phase shows whether the node is still creating or joining a cluster, or is a member.
     let phase = match reader.byte("a phase")? {
-        // The node waits for the other initial members, and has seen `seen` nodes so far.
-        PHASE_WAITING => Phase::Founding(BootstrapStatus::Waiting { seen: read_count(reader)? }),
-        // The node has pledged to create a certain cluster, and `agreed` nodes have done the same.
-        PHASE_PLEDGED => Phase::Founding(BootstrapStatus::Pledged { agreed: read_count(reader)? }),
-        // Two nodes have pledged to create different clusters.
-        PHASE_SPLIT => Phase::Founding(BootstrapStatus::Split),
-        // The node has heard of an existing cluster from the member `via`, and must join it.
-        PHASE_JOIN => Phase::Founding(BootstrapStatus::Join {
-            cluster: ClusterId(reader.fixed("a cluster id")?),
-            via: read_member(reader)?,
-        }),
         PHASE_MEMBER => Phase::Member(Box::new(read_member_status(reader)?)),
-        _ => return Err(reader.expected("a phase")),
+        // In all other phases, the node is still creating or joining a cluster.
+        phase_byte => Phase::Founding(read_bootstrap_status(phase_byte, reader)?),
     };
-
-    // The status of the node's CRDT replicas follows, unless the node has stopped them.
     let crdt = read_optional(reader, CrdtStatus::decode_from)?.map(Box::new);
     Ok(NodeStatus { name, phase, crdt })
+}
+
+fn read_bootstrap_status(phase_byte: u8, reader: &mut Reader) -> Decoded<BootstrapStatus> {
+    // Both counts are numbers of nodes: those seen so far, and those that agree on a new cluster.
+    Ok(match phase_byte {
+        PHASE_WAITING => BootstrapStatus::Waiting { seen: read_count(reader)? },
+        PHASE_PLEDGED => BootstrapStatus::Pledged { agreed: read_count(reader)? },
+        PHASE_SPLIT => BootstrapStatus::Split,
+        PHASE_JOIN => BootstrapStatus::Join {
+            cluster: ClusterId(reader.fixed("a cluster id")?),
+            via: read_member(reader)?,
+        },
+        _ => return Err(reader.expected("a phase")),
+    })
 }
 
 fn write_member_status(writer: &mut Writer, status: &MemberStatus) {
@@ -224,24 +228,18 @@ fn write_member_status(writer: &mut Writer, status: &MemberStatus) {
     write_raft_status(writer, &status.raft);
     write_list(writer, status.members.values(), write_member);
 
-    // The state machine's hash, its current revision, and its number of entries.
+    // A summary of the state machine.
     writer.bytes(status.digest.as_bytes());
     writer.unsigned(status.revision);
     writer.count(status.entries);
 
-    // The node's own wall clock, and the latest timestamp that it has applied from the Raft log.
     writer.unsigned(status.wall_ms);
-    writer.unsigned(status.log_time_ms);
+    writer.unsigned(status.log_time_ms); // The latest timestamp in the applied log.
 
-    // A member's standing is its role in the cluster, and whether it is reachable.
-    write_standings(writer, &status.standings);
-
-    // A text that describes what a blocked membership change waits for, if there is such a change.
-    write_optional_text(writer, status.waits_for.as_deref());
-}
-
-fn write_standings(writer: &mut Writer, states: &BTreeMap<RaftId, MemberState>) {
-    write_list(writer, states, |writer, (id, state)| write_member_state(writer, *id, state));
+    let MemberStatus { standings: member_states, waits_for: membership_change_blocker, .. } =
+        status;
+    write_list(writer, member_states, |writer, (id, state)| write_member_state(writer, *id, state));
+    write_optional_text(writer, membership_change_blocker.as_deref());
 }
 
 fn write_member_state(writer: &mut Writer, id: RaftId, state: &MemberState) {
@@ -271,6 +269,7 @@ fn write_raft_status(writer: &mut Writer, raft: &Status) {
     for index in [raft.commit, raft.applied, raft.first_index, raft.last_index] {
         writer.unsigned(index);
     }
+    // `outgoing` holds the old voters during a membership change.
     for ids in [&raft.voters, &raft.outgoing, &raft.learners] {
         writer.count(ids.len());
         for id in ids {
@@ -278,12 +277,9 @@ fn write_raft_status(writer: &mut Writer, raft: &Status) {
         }
     }
 
-    // True if no majority of clocks agreed when this leader was elected.
-    writer.byte(u8::from(raft.clock_unresolved));
-    // Number of changes that wait for the disk.
-    writer.count(raft.unsynced);
-    // Number of client requests that wait for a response.
-    writer.count(raft.waiting);
+    writer.byte(u8::from(raft.clock_unresolved)); // A warning that the voters' clocks disagree.
+    writer.count(raft.unsynced); // Batches that wait for a disk sync.
+    writer.count(raft.waiting); // Client requests that wait for a response.
     writer.byte(u8::from(raft.is_removed));
 }
 
@@ -293,6 +289,7 @@ fn write_optional_text(writer: &mut Writer, text: Option<&str>) {
 }
 
 fn read_member_status(reader: &mut Reader) -> Decoded<MemberStatus> {
+    // The string arguments describe the expected field, for error messages.
     let cluster = ClusterId(reader.fixed("a cluster id")?);
     let raft = read_raft_status(reader)?;
     let members = read_map(reader, MEMBER_BYTES_MIN, "members sorted by id", |reader| {
@@ -305,24 +302,21 @@ fn read_member_status(reader: &mut Reader) -> Decoded<MemberStatus> {
         raft,
         members,
 
-        // The state machine's hash, its current revision, and its number of entries.
+        // A summary of the state machine.
         digest: reader.text("a digest")?,
         revision: reader.unsigned("a revision")?,
         entries: read_count(reader)?,
 
-        // The node's own wall clock, and the latest timestamp that it has applied from the log.
         wall_ms: reader.unsigned("a wall clock")?,
         log_time_ms: reader.unsigned("a log time")?,
 
-        // A member's standing is its role in the cluster, and whether it is reachable.
-        standings: read_standings(reader)?,
-
-        // A blocked membership change waits for a problem to be solved. This text names it.
+        standings: read_member_states(reader)?,
+        // The problem that blocks a membership change, if any.
         waits_for: read_optional_text(reader, "a problem")?,
     })
 }
 
-fn read_standings(reader: &mut Reader) -> Decoded<BTreeMap<RaftId, MemberState>> {
+fn read_member_states(reader: &mut Reader) -> Decoded<BTreeMap<RaftId, MemberState>> {
     read_map(reader, MEMBER_STATE_BYTES_MIN, "member states sorted by id", read_member_state)
 }
 
@@ -349,11 +343,9 @@ fn read_raft_status(reader: &mut Reader) -> Decoded<Status> {
         outgoing: read_set(reader, "sorted ids", RaftId::read)?,
         learners: read_set(reader, "sorted ids", RaftId::read)?,
 
-        // True if the node was elected leader while no majority agreed on the current time.
-        clock_unresolved: read_flag(reader)?,
-
-        unsynced: read_count(reader)?, // Batches that wait for a disk sync.
-        waiting: read_count(reader)?,  // Client requests that wait for a response.
+        clock_unresolved: read_flag(reader)?, // A warning that the voters' clocks disagree.
+        unsynced: read_count(reader)?,        // Batches that wait for a disk sync.
+        waiting: read_count(reader)?,         // Client requests that wait for a response.
         is_removed: read_flag(reader)?,
     })
 }

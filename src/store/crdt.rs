@@ -48,9 +48,8 @@ impl CrdtStore {
         self.replicas.wait_until_ready(timeout).await;
     }
 
-    /// Returns the guarantees and capabilities that all CRDT stores with this durability have in
-    /// common.
     pub(crate) const fn common_info(durable: bool) -> Info {
+        // All CRDT stores have these guarantees and features in common.
         Info {
             id: String::new(), // `StoreHandle` fills in the id.
             backend: Backend::KvCrdt,
@@ -62,7 +61,7 @@ impl CrdtStore {
             ttl: true,
             transact: false,
             watch: false,
-            synchronous: None, // Only SQLite has this setting.
+            synchronous: None, // A disk sync setting that only SQLite stores report.
         }
     }
 
@@ -89,7 +88,7 @@ impl Store for CrdtStore {
 
     async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
         let stored = self.replicas.get(self.qualified_key(key), TIMEOUT).await?;
-        Ok(stored.map(|stored| to_entry(key.clone(), &stored)))
+        Ok(stored.map(|stored| replica_value_to_entry(key.clone(), &stored)))
     }
 
     async fn has(&self, key: &Key) -> Result<bool> {
@@ -122,7 +121,7 @@ impl Store for CrdtStore {
 }
 
 /// Converts a value from a CRDT replica to an [`Entry`].
-pub(super) fn to_entry(key: Key, stored: &VisibleValue) -> Entry {
+pub(super) fn replica_value_to_entry(key: Key, stored: &VisibleValue) -> Entry {
     Entry {
         key,
         value: stored.value.decode(),
@@ -132,6 +131,10 @@ pub(super) fn to_entry(key: Key, stored: &VisibleValue) -> Entry {
 }
 
 pub(super) fn to_page(page: KeyPage<VisibleValue>) -> Page {
-    let items = page.items.iter().map(|(key, stored)| to_entry(key.to_key(), stored)).collect();
+    let items = page
+        .items
+        .iter()
+        .map(|(key, stored)| replica_value_to_entry(key.to_key(), stored))
+        .collect();
     page_from(items, page.has_more)
 }

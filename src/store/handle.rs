@@ -209,9 +209,8 @@ impl StoreHandle {
             store.put(key, value, options).await
         };
 
-        // If the write may have taken effect, the store has marked the error's outcome as unknown.
-        // We mark all other errors as "nothing was written".
-        attempt.await.map_err(ensure_error_has_outcome)
+        // A failed write had no effect, unless the store is in doubt, as after a timeout.
+        attempt.await.map_err(mark_not_written_unless_in_doubt)
     }
 
     /// Deletes a key and returns true if it was present.
@@ -227,9 +226,6 @@ impl StoreHandle {
         let attempt = async {
             let store = self.store()?;
             let key = Key::new(key)?;
-
-            // With `if_version`, the key must still have that version. We express this as a
-            // condition only for the two checks below.
             let condition = if_version.map_or(Condition::None, Condition::Version);
 
             // Check permissions first: later errors could reveal something about the store.
@@ -238,9 +234,8 @@ impl StoreHandle {
             store.delete(&key, if_version).await
         };
 
-        // If the write may have taken effect, the store has marked the error's outcome as unknown.
-        // We mark all other errors as "nothing was written".
-        attempt.await.map_err(ensure_error_has_outcome)
+        // A failed write had no effect, unless the store is in doubt, as after a timeout.
+        attempt.await.map_err(mark_not_written_unless_in_doubt)
     }
 
     /// Returns one page of entries, sorted by key. Skips entries that the caller may not read.
@@ -289,7 +284,8 @@ impl StoreHandle {
             // Check permissions first: later errors could reveal something about the store.
             check_each(operations, |operation| self.check_operation_permissions(operation))?;
 
-            self.require_feature(self.shared.info.transact, "transactions")?;
+            let supports_transactions = self.shared.info.transact;
+            self.require_feature(supports_transactions, "transactions")?;
             validate_transaction(operations)?;
             check_each(operations, |operation| {
                 self.check_condition_supported(operation.condition())
@@ -297,9 +293,8 @@ impl StoreHandle {
             store.transact(operations).await
         };
 
-        // If the write may have taken effect, the store has marked the error's outcome as unknown.
-        // We mark all other errors as "nothing was written".
-        attempt.await.map_err(ensure_error_has_outcome)
+        // A failed write had no effect, unless the store is in doubt, as after a timeout.
+        attempt.await.map_err(mark_not_written_unless_in_doubt)
     }
 
     /// Returns a stream of changes. Skips keys that the caller may not read.
@@ -325,34 +320,27 @@ impl StoreHandle {
     /// - `UNAVAILABLE` with `details.reason = "forgotten"` if the store no longer remembers the
     ///   write.
     pub async fn resolve(&self, error: &Error) -> Result<ResolvedWrite> {
-        // A write can fail with an unknown outcome, for example if it times out. Given the error of
-        // that write, we resolve the doubt by retrying it. The store executes the write at most
-        // once, so we either get the result of the first attempt, or the write happens now.
+        // `error` left open whether a write happened. Retry the write to find out; the store
+        // executes it at most once.
         let store = self.store()?;
-        self.check_resolvable(error)?;
+        self.check_safe_to_retry(error)?;
         let write = FailedWrite::from_error(error)?;
         let retry_result = store.resolve(write.id, &self.shared.rights).await;
+        let resolved = retry_result.map_err(mark_not_written_unless_in_doubt)?;
 
-        // If the retry's outcome is unknown too, the store has marked the error accordingly. We
-        // mark all other errors as "nothing was written".
-        let resolved = retry_result.map_err(ensure_error_has_outcome)?;
-
-        // Return what the original call would have returned. `set` returns no entry.
+        // The store ran `set` as a put, but the caller of `set` expects no entry back.
         if write.came_from_set_call { Ok(ResolvedWrite::Set) } else { Ok(resolved) }
     }
 
-    /// Fails unless `error` reports a write with an unknown outcome, and this store can retry it
-    /// safely.
-    fn check_resolvable(&self, error: &Error) -> Result<()> {
-        // If we already know the outcome of the write, there is nothing to resolve.
+    fn check_safe_to_retry(&self, error: &Error) -> Result<()> {
+        // `resolve` retries a failed write, which is needed only if its outcome is unknown.
         if error.outcome() != Some(Outcome::Unknown) {
             return Err(Error::invalid(
                 "resolve takes an error whose details.outcome is \"unknown\"",
             ));
         }
 
-        // Resolving a write means retrying it. Only Raft stores deduplicate writes, so any other
-        // store could execute it twice.
+        // Only Raft stores deduplicate writes. Any other store could execute the write twice.
         let backend = self.backend();
         if backend != Backend::KvRaft {
             return Err(Error::invalid(format!(
@@ -449,16 +437,14 @@ struct FailedWrite<'a> {
 
 impl<'a> FailedWrite<'a> {
     fn from_error(error: &'a Error) -> Result<Self> {
-        // We identify a failed write, so that it can be retried. Its error carries the write's id.
+        // The error of a write with an unknown outcome carries the write's id, for a retry.
         let Some(id) = write_id_in(error) else {
             return Err(Error::invalid(
                 "the error has no details.operation; pass the error of a write to this store",
             ));
         };
 
-        // A retried `put` returns the new entry, but a retried `set` returns nothing. `set`
-        // therefore marks the id with a suffix. We strip the suffix, because the store doesn't know
-        // it.
+        // `StoreHandle::set` adds a suffix to the id, so that we can recognize its errors.
         Ok(match id.strip_suffix(SET_SUFFIX) {
             Some(id) => Self { id, came_from_set_call: true },
             None => Self { id, came_from_set_call: false },
@@ -467,7 +453,7 @@ impl<'a> FailedWrite<'a> {
 }
 
 /// Marks the error of a write as "nothing was written", unless it already states an outcome.
-fn ensure_error_has_outcome(error: Error) -> Error {
+fn mark_not_written_unless_in_doubt(error: Error) -> Error {
     // If the write may have taken effect, the store has already set the outcome to unknown. An
     // error without an outcome therefore means that nothing was written.
     error.or_outcome(Outcome::None)

@@ -14,8 +14,8 @@ use async_trait::async_trait;
 use tokio::sync::watch;
 
 use super::state_machine::{
-    entry_from_put_reply, list_readable, rejection_error, to_entry, to_put_write, to_transaction,
-    transaction_results, unexpected_reply, was_deleted,
+    entry_from_put_reply, list_readable, record_to_entry, rejection_error, to_put_write,
+    to_transaction, transaction_results, unexpected_reply, was_deleted,
 };
 use super::watch::{ChangeSource, NextChange};
 use super::watch_cursor::{WatchCursor, closed_error};
@@ -183,14 +183,14 @@ impl MemoryStore {
         let mut machine = self.write_lock()?;
         let now = self.clock.now();
 
-        // Check that the new entries fit.
         match machine.free_space_for(action.writes(), self.entries_max, now) {
             FreeSpace::Enough => {}
-            // The entries fit if the action first evicts expired entries.
+            // Tell the action to make room by removing expired entries first.
             FreeSpace::AfterRemovals => action = action.making_room(),
             FreeSpace::None => {
-                // If a conditional write would fail anyway, report that instead of the full store.
-                return Err(match machine.rejection(&action, now) {
+                // The store is full. But if a precondition fails too, report that instead.
+                let failed_precondition = machine.rejection(&action, now);
+                return Err(match failed_precondition {
                     Some(rejection) => rejection_error(&rejection, &action),
                     None => self.full_error(),
                 });
@@ -260,7 +260,7 @@ impl Store for MemoryStore {
             let now = self.clock.now();
             machine.get(KeyRef::new(&self.keyspace, key), now).cloned()
         };
-        Ok(record.map(|record| to_entry(key.clone(), &record)))
+        Ok(record.map(|record| record_to_entry(key.clone(), &record)))
     }
 
     async fn has(&self, key: &Key) -> Result<bool> {
@@ -329,15 +329,14 @@ impl ChangeSource for MemoryChangeSource {
     fn next(&mut self) -> NextChange<'_> {
         Box::pin(async move {
             loop {
-                // The store notifies us whenever it is written to or closed. We mark the
-                // notification as seen before we look for a change. If a write comes just after
-                // we've looked, its notification is then unseen, and still wakes us below.
+                // `borrow_and_update` marks the notification as seen. Doing that first ensures that
+                // any later write wakes us below.
                 let notification = *self.notifications.borrow_and_update();
                 if let Some(change) = self.next_available()? {
                     return Ok(change);
                 }
 
-                // We've returned all changes. Unless the store is closed, wait for a notification.
+                // No change is available. Wait for the next write, unless the store is closed.
                 if notification.is_closed {
                     return Err(closed_error());
                 }
@@ -359,14 +358,15 @@ async fn remove_expired_regularly(store: Weak<MemoryStore>, interval: Duration) 
         // Remove the entries in batches, so that writes can run in between.
         loop {
             let Some(store) = store.upgrade() else { return };
-            if store.notifications.borrow().is_closed {
+            let is_store_closed = store.notifications.borrow().is_closed;
+            if is_store_closed {
                 return;
             }
             let Ok(removed) = store.remove_expired_batch() else { return };
             if removed == 0 {
                 break;
             }
-            drop(store);
+            drop(store); // Don't keep the store alive while we yield.
             tokio::task::yield_now().await;
         }
     }

@@ -15,8 +15,8 @@ use tokio::sync::watch;
 
 use super::paging::list_remotely;
 use super::state_machine::{
-    entry_from_put_reply, list_readable, rejection_error, to_entry, to_operation_result, to_page,
-    to_put_write, to_transaction, transaction_results, unexpected_reply, was_deleted,
+    entry_from_put_reply, list_readable, record_to_entry, rejection_error, to_operation_result,
+    to_page, to_put_write, to_transaction, transaction_results, unexpected_reply, was_deleted,
 };
 use super::watch::{ChangeSource, NextChange};
 use super::watch_cursor::{WatchCursor, WatchFilter, closed_error};
@@ -167,7 +167,7 @@ impl Store for RaftStore {
 
     async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
         let record = self.session.access().record(self.qualified_key(key), TIMEOUT).await?;
-        Ok(record.map(|record| to_entry(key.clone(), &record)))
+        Ok(record.map(|record| record_to_entry(key.clone(), &record)))
     }
 
     async fn has(&self, key: &Key) -> Result<bool> {
@@ -216,17 +216,13 @@ impl Store for RaftStore {
     }
 
     async fn resolve(&self, write_id: &str, rights: &Rights) -> Result<ResolvedWrite> {
-        // An earlier write has failed with an unknown outcome, and we resolve the doubt by retrying
-        // it. The client session remembers the action (one write, or a whole transaction) under
-        // `write_id`.
-        //
-        // Several stores and callers share the session, so we first check that this caller may
-        // execute the action. If the session doesn't know the id, the retry below fails.
+        // We retry a write whose outcome is unknown. Callers share the session, so first check that
+        // this caller may execute the write.
         if let Some(action) = self.session.unresolved_action(write_id) {
             self.check_access_to_writes(&action, rights)?;
         }
 
-        // Retry the action. The cluster executes it at most once.
+        // This fails if `write_id` is unknown. The cluster executes the write at most once.
         let (action, reply) = self.session.resolve(write_id, TIMEOUT).await?;
         to_resolved_write(&action, reply)
     }
@@ -250,20 +246,17 @@ fn check_permissions(write: &Write, rights: &Rights) -> Result<()> {
     Ok(())
 }
 
-/// Converts the state machine's reply into a `ResolvedWrite`: the final result of a write that was
-/// retried because its outcome was unknown.
+/// Returns the final result of a write that was retried because its outcome was unknown.
 fn to_resolved_write(retried_action: &Action, reply: CommandResult) -> Result<ResolvedWrite> {
-    // We return what the original call would have returned, had it received this reply.
+    // A write in doubt was retried. Convert the state machine's reply into the caller's result.
     if let CommandResult::Refused(rejection) = &reply {
         return Err(rejection_error(rejection, retried_action));
     }
 
     match (retried_action, reply) {
-        // A transaction returns one result for each of its writes.
         (Action::Transact { writes, .. }, reply) => {
             transaction_results(writes, reply).map(ResolvedWrite::Transacted)
         }
-        // A single put or delete returns its own result.
         (Action::Write { write, .. }, CommandResult::Written(result)) => {
             to_resolved_put_or_delete(write, result)
         }
@@ -313,10 +306,11 @@ impl LocalChangeSource {
             let published = self.state_updates.borrow_and_update();
             (published.machine.clone(), published.stopped.is_some())
         };
-        match self.cursor.next(&machine)? {
-            None if is_stopped => Err(closed_error()),
-            change => Ok(change),
+        let next_change = self.cursor.next(&machine)?;
+        if next_change.is_none() && is_stopped {
+            return Err(closed_error());
         }
+        Ok(next_change)
     }
 }
 

@@ -3,8 +3,8 @@
 //! The data is a copy from one moment, so another process can run the node meanwhile. Entries
 //! expire by the clock of the reader.
 
-use super::crdt;
-use super::state_machine::{list_on_blocking_thread, list_readable, to_entry};
+use super::crdt::{self, replica_value_to_entry};
+use super::state_machine::{list_on_blocking_thread, list_readable, record_to_entry};
 use crate::clock::UnixMillis;
 use crate::crdt::Replica;
 use crate::entry::{Entry, Key, ListQuery, Page};
@@ -28,13 +28,14 @@ impl SavedStore {
         match self {
             Self::Raft(machine, keyspace) => {
                 let record = machine.get(KeyRef::new(keyspace, key), now);
-                Ok(record.map(|record| to_entry(key.clone(), record)))
+                Ok(record.map(|record| record_to_entry(key.clone(), record)))
             }
             Self::Crdt(replica, keyspace) => {
                 let qualified_key = QualifiedKey::new(keyspace, key);
+                // A replica may reject reads, for example before it has joined the cluster.
                 let live_value =
                     replica.visible_value(&qualified_key, now).map_err(rejection_error)?;
-                Ok(live_value.map(|value| crdt::to_entry(key.clone(), &value)))
+                Ok(live_value.map(|value| replica_value_to_entry(key.clone(), &value)))
             }
         }
     }

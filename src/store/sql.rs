@@ -206,18 +206,14 @@ impl Store for SqlStore {
             None => self.database.is_durable(),
         };
 
-        // SQLite's `PRAGMA synchronous` controls how often it syncs to disk. We report the setting
-        // only if it is weaker than the default, since a power failure can then lose writes.
-        let weak_sqlite_sync_setting = self.database.weaker_synchronous();
-
         Info {
             id: String::new(), // `StoreHandle` fills in the id.
             backend: Backend::Sql,
             consistency: Consistency::Local,
             durable,
-            synchronous: weak_sqlite_sync_setting,
+            // SQLite's `PRAGMA synchronous` if it is weaker than the default, otherwise None.
+            synchronous: self.database.weaker_synchronous(),
 
-            // The optional features. An SQL store can list keys and expire them, but nothing more.
             list: true,
             ttl: true,
             versioned: false,
@@ -302,12 +298,11 @@ struct Turn<'a> {
 
 impl OpenAttempts {
     async fn wait_for_turn(&self) -> Turn<'_> {
-        // Concurrent callers take turns at opening the store's SQL table. Our turn begins when we
-        // get the lock. Each caller increments `completed` when it finishes an attempt.
+        // Only one caller at a time may try to open the SQL table.
         let completed_before = self.completed.load(Ordering::Acquire);
         let lock_guard = self.turn_lock.lock().await;
 
-        // If the count has changed, another caller has completed an attempt while we waited.
+        // If another caller tried while we waited and failed, we can reuse its error.
         let completed_after = self.completed.load(Ordering::Acquire);
         Turn {
             completed_attempts: &self.completed,

@@ -16,7 +16,7 @@ use crate::value::{Encoded, Value};
 
 /// Maximum number of entries that a listing scans on the calling thread, which takes about a
 /// millisecond. A longer scan would delay other tasks, so it gets a thread of its own.
-const INLINE_SCAN_MAX: usize = 1_000;
+const QUICK_SCAN_ENTRIES_MAX: usize = 1_000;
 
 /// Converts an operation of a transaction to a write that the state machine can execute.
 fn to_write(keyspace: &Keyspace, operation: &Operation) -> Result<Write> {
@@ -82,22 +82,20 @@ pub(super) fn transaction_results(
 /// Converts the state machine's [`WriteResult`] to the caller's [`OperationResult`].
 pub(super) fn to_operation_result(write: &Write, result: WriteResult) -> OperationResult {
     match (write, result) {
-        // A put returns the new entry. Its key and value come from the write.
         (Write::Put { key, value, .. }, WriteResult::Put { version, deadline }) => {
             let key = key.to_key();
             let value = value.decode();
             OperationResult::Put(Entry { key, value, version, expires_at: deadline })
         }
         (_, WriteResult::Deleted(was_present)) => OperationResult::Deleted(was_present),
-        // A check only tests a condition, so its result carries no data.
+        // A transaction's step may also just check a condition, without writing.
         (_, WriteResult::Checked) => OperationResult::Checked,
-        // This case is impossible: a write that isn't a put never has a put's result. Rather than
-        // panic, we return `Checked`, the only result that needs no data.
+        // Unreachable: only a put has a put's result. Any harmless value will do.
         (_, WriteResult::Put { .. }) => OperationResult::Checked,
     }
 }
 
-pub(super) fn to_entry(key: Key, record: &Record) -> Entry {
+pub(super) fn record_to_entry(key: Key, record: &Record) -> Entry {
     Entry {
         key,
         value: record.value.decode(),
@@ -107,7 +105,7 @@ pub(super) fn to_entry(key: Key, record: &Record) -> Entry {
 }
 
 pub(super) fn to_page(page: &MachinePage) -> Page {
-    let entries = page.items.iter().map(|(key, record)| to_entry(key.to_key(), record));
+    let entries = page.items.iter().map(|(key, record)| record_to_entry(key.to_key(), record));
     page_from(entries.collect(), page.has_more)
 }
 
@@ -119,27 +117,27 @@ pub(super) async fn list_readable(
     now: UnixMillis,
     rights: &Rights,
 ) -> Result<Page> {
-    // With restricted rights, the scan may have to skip most of the store to fill one page.
-    let may_be_slow = rights.are_restricted() && machine.len() > INLINE_SCAN_MAX;
+    // We skip keys that the caller may not read, so filling one page can take a long scan.
+    let may_be_slow = rights.are_restricted() && machine.len() > QUICK_SCAN_ENTRIES_MAX;
 
-    let keyspace = keyspace.clone();
-    let query = query.clone();
-    let rights = rights.clone();
+    // The scan may run on another thread, so it needs its own copies.
+    let (keyspace, query, rights) = (keyspace.clone(), query.clone(), rights.clone());
     let scan =
         move || machine.list_where(keyspace.as_str(), &query, now, |key| rights.may_read(key));
-    let page = if may_be_slow { list_on_blocking_thread(scan).await? } else { scan() };
-    Ok(to_page(&page))
+    let records = if may_be_slow { list_on_blocking_thread(scan).await? } else { scan() };
+    Ok(to_page(&records))
 }
 
 /// Runs a slow listing on a thread for blocking work, or directly if there is no tokio runtime.
 pub(super) async fn list_on_blocking_thread<T: Send + 'static>(
-    list: impl FnOnce() -> T + Send + 'static,
+    run_listing: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T> {
     let Ok(runtime) = tokio::runtime::Handle::try_current() else {
-        return Ok(list());
+        // Without a tokio runtime, there are no other tasks that we could stall.
+        return Ok(run_listing());
     };
 
-    runtime.spawn_blocking(list).await.map_err(|error| {
+    runtime.spawn_blocking(run_listing).await.map_err(|error| {
         if error.is_panic() {
             Error::internal(format!("the listing panicked: {error}"))
         } else {

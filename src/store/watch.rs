@@ -66,23 +66,23 @@ impl Watch {
     /// - `CANCELED` if the store has closed.
     pub async fn next(&mut self, timeout: Option<Duration>) -> Result<Option<Change>> {
         let Some(source) = &mut self.source else {
-            return Ok(None);
+            return Ok(None); // The watch is closed.
         };
 
-        let change = match timeout {
+        let result = match timeout {
             None => source.next().await,
             Some(limit) => match tokio::time::timeout(limit, source.next()).await {
-                Ok(change) => change,
+                Ok(result) => result,
                 // The watch stays open, because the next call can still return a change.
                 Err(_timed_out) => {
                     return Err(Error::timeout(format!("nothing changed within {limit:?}")));
                 }
             },
         };
-        if change.is_err() {
+        if result.is_err() {
             self.close();
         }
-        change.map(Some)
+        result.map(Some)
     }
 
     /// Ends the watch, so that [`next`](Self::next) returns None.

@@ -40,9 +40,7 @@ impl WatchCursor {
         query: &WatchQuery,
         rights: &Rights,
     ) -> Result<Self> {
-        // A version consists of an epoch (the state machine's random id) and a revision (its count
-        // of changes). A caller that resumes a watch passes the last version it has seen, and we
-        // start after that revision. Otherwise, we start after the current revision.
+        // A resumed watch starts after the last version it has seen. A new watch starts now.
         let start_after_revision = match query.after {
             Some(version) => revision_to_resume_after(machine, version)?,
             None => machine.revision(),
@@ -50,10 +48,8 @@ impl WatchCursor {
 
         Ok(Self {
             filter: WatchFilter::new(keyspace, query, rights),
-            // Restoring a backup changes the epoch, so we keep it to detect a restore later.
-            epoch: machine.epoch(),
+            epoch: machine.epoch(), // A different epoch later means that a backup was restored.
             last_scanned_revision: start_after_revision,
-            // We've delivered nothing yet, so the caller only has the version it passed, if any.
             last_delivered_version: query.after,
         })
     }
