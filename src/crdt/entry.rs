@@ -266,7 +266,8 @@ impl Entry {
             return ours.metadata < theirs.metadata;
         }
 
-        // Our entry may omit its value to save space. Another copy of the write can fill it in.
+        // Our copy may lack its value, if it had expired on the sender. Another copy of the write
+        // can fill it in.
         self.is_value_omitted() && self.is_duplicate_of(incoming)
     }
 

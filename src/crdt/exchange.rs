@@ -183,7 +183,7 @@ impl Exchange {
             return NextStep::Restart;
         }
 
-        // Stop if the server's entries may be stale, because it is still joining the cluster.
+        // Once we've joined the cluster, we ignore a server that hasn't: its entries may be stale.
         if own_state.must_ignore_entries_from(&server_state.report) {
             return NextStep::End;
         }

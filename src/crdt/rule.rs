@@ -328,7 +328,7 @@ impl ReplicaState {
 
     /// Garbage-collects the tombstones that all members have received.
     ///
-    /// Examines up to `batch_size` tombstones after `cursor`.
+    /// Examines up to `batch_size` tombstones after `cursor`, and returns the next cursor.
     pub fn drop_tombstones(&mut self, cursor: Option<&Entry>, batch_size: usize) -> Option<Entry> {
         if !self.may_drop_tombstones() || self.map.tombstones_len() == 0 {
             return None;

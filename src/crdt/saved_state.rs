@@ -231,7 +231,7 @@ impl SavedState {
         self.clock_time.encode(writer);
         writer.byte(u8::from(state.has_joined));
         writer.unsigned(state.dropped_tombstones.count);
-        // The members that we've copied from, all restart numbers, and the dropped tombstones.
+        // The members that we've copied from, all incarnations, and the dropped tombstones.
         encode_members(writer, &state.exchanged_with);
         encode_incarnations(writer, &state.incarnations);
         encode_counters_by_author(writer, &state.dropped_tombstones.highest_counters);
@@ -268,7 +268,8 @@ struct Metadata {
 
 impl Metadata {
     fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        // A replica is identified by its member id and its incarnation (a restart number).
+        // A replica is identified by its member id and its incarnation (which grows if it loses
+        // data).
         let Author { member: own_id, incarnation: own_incarnation } = Author::decode(reader)?;
         let write_counter = reader.unsigned("the number of a write")?;
         let clock_time = HybridTime::decode(reader)?;
@@ -345,7 +346,7 @@ pub(super) fn encode_incarnations(
 pub(super) fn decode_incarnations(
     reader: &mut Reader,
 ) -> Result<OrdMap<MemberId, Incarnation>, DecodeError> {
-    // An incarnation is a member's restart number. It is encoded with the member id as `Author`.
+    // An incarnation grows when a member loses data. It is encoded with the member id as `Author`.
     let count = reader.count(INCARNATION_BYTES_MIN, "the number of incarnations")?;
 
     let mut incarnations = OrdMap::new();

@@ -199,7 +199,7 @@ impl ReplicaReport {
         let sender = Author::decode(reader)?;
         let received_writes = WriteIdSet::decode(reader)?;
 
-        // The list of all members' incarnations (restart numbers) must include the sender's.
+        // The list of all members' incarnations must include the sender's.
         let incarnations = decode_incarnations(reader)?;
         if incarnations.get(&sender.member) != Some(&sender.incarnation) {
             return Err(reader.expected("the incarnation of the sender"));

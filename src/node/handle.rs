@@ -96,8 +96,8 @@ impl NodeHandle {
         command: Command,
         timeout: Duration,
     ) -> (Result<AppliedWrite, Failure>, bool) {
-        // The node retries the command until it sees the command in the log. A snapshot from the
-        // leader can hide that log entry, in which case the command may run twice.
+        // The node retries the command until it has applied it. A snapshot from the leader can hide
+        // that log entry, in which case the command may enter the log twice.
         let snapshots_before = self.installed_snapshots();
         let response = self.request(Request::Write(command), timeout).await;
         let may_have_been_repeated = self.installed_snapshots() != snapshots_before;

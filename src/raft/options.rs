@@ -44,7 +44,7 @@ impl Default for Options {
             election_ticks: 10,
             // Largest tolerated difference between the clocks of two members.
             clock_bound_ms: 10_000,
-            // Number of log entries between two snapshots.
+            // Minimum number of log entries between two regular snapshots.
             snapshot_threshold: 8_192,
             log_bytes_max: RAFT_LOG_BYTES_MAX,
             // Largest snapshot to cache in memory, and size of the chunks in which we send one.

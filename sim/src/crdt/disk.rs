@@ -3,7 +3,7 @@
 //! The disk performs one operation at a time. The node saves its metadata first, and then all
 //! queued records in one batch. New records wait while a batch is being written and synced. An
 //! operation may fail, find the disk full, or be interrupted by a power failure. Even a skipped
-//! operation draws a fault, so that existing seeds keep producing the same faults.
+//! write draws a fault, so that existing seeds keep producing the same faults.
 //!
 //! After a failed operation, the node either ends or continues without its durable replica. In both
 //! cases, it tries to record the failure on the disk. The next start then uses the remaining data

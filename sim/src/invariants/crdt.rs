@@ -188,7 +188,7 @@ impl ClockReadings {
     /// Returns true if the replica could treat `deadline` as passed, judging by its own clock.
     ///
     /// The clock can jump back, so we compare with `expired_until` instead of the current time.
-    fn has_expired_locally(self, deadline: UnixMillis) -> bool {
+    fn may_have_expired_locally(self, deadline: UnixMillis) -> bool {
         deadline <= self.expired_until
     }
 

@@ -95,7 +95,7 @@ impl StateMachineChecker {
         self.check_log_time_grows(applied)?;
         check_revision_grows_by_one(applied, self.last_revision_in(epoch))?;
 
-        // Sessions and versions must belong to the current epoch, which changes with each recovery.
+        // Each recovery starts a new epoch. Accepted sessions and new versions must belong to it.
         check_session_epoch(applied, epoch)?;
         check_versions(applied, epoch)?;
 

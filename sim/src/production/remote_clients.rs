@@ -277,7 +277,7 @@ impl RemoteClient {
         loop {
             sleep(self.draw_retry_backoff(&mut rng)).await;
 
-            // Ask the cluster what became of the write. A successful response holds its result.
+            // Send the write again to learn its outcome. A successful response holds its result.
             let request = self.session.resolve(write_id, timeout);
             let (result, log_position) = self.await_response(&description, timeout, request).await;
             match result {

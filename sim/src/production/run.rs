@@ -377,7 +377,8 @@ impl Run {
 fn new_hosts(plan: &Plan, membership_rules: Option<MembershipRules>, rng: &mut Rng) -> Vec<Host> {
     let (initial_count, extra_count) = (plan.nodes, plan.spares);
 
-    // If the leader picks voters by rules, extra hosts join at once. Otherwise, they stay unused.
+    // If the leader picks voters by rules, extra hosts join at once. Otherwise, they are spares
+    // until a fault adds them.
     let extra_role = if membership_rules.is_some() { HostRole::Joiner } else { HostRole::Spare };
 
     let host_count = u8::try_from(initial_count + extra_count).expect("a run has few hosts");

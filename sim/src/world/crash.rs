@@ -244,10 +244,10 @@ impl World {
         before_crash: DurableState,
         after_crash: DurableState,
     ) {
-        // Count what the crash did to log entries that were written but not yet synced.
+        // Count what the crash did to a batch that was written but not yet synced.
         let Some(batch) = &disk.unsynced_batch else { return };
         let situation = if !disk.is_power_lost {
-            // The power stayed on, so the entries are left in the page cache.
+            // The power stayed on, so the batch is left in the page cache.
             Situation::UnsyncedLeft
         } else if has_batch_survived(batch, before_crash, after_crash) {
             Situation::UnsyncedSurvived

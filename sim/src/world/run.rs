@@ -59,7 +59,7 @@ pub(crate) trait Simulated {
             self.finish()
         };
 
-        // A panic violates an invariant too. We blame the node that was last seen in the trace.
+        // A panic violates an invariant too. We blame the node of the last trace entry, if any.
         match catch_unwind(AssertUnwindSafe(run)) {
             Ok(result) => result,
             Err(panic) => {

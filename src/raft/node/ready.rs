@@ -140,7 +140,8 @@ impl Node {
         // Update the log in memory at once, because raft-rs never reads from the disk.
         self.update_log_in_memory(&update);
 
-        // Skip the disk write if there is nothing that must survive a crash.
+        // Skip the disk write if only the commit index has changed. After a crash, we learn that
+        // index from the leader again.
         let LogUpdate { snapshot, entries, hard_state } = update;
         let has_disk_write =
             changes_vote || commits_member_change || snapshot.is_some() || !entries.is_empty();

@@ -138,7 +138,7 @@ impl WriteLog {
         let (Some(_value), Some(deadline)) = (&write.value, write.deadline) else { return false };
 
         // The replica may expire the value by its own clock.
-        if clocks.has_expired_locally(deadline) {
+        if clocks.may_have_expired_locally(deadline) {
             return true;
         }
 
