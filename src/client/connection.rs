@@ -192,8 +192,8 @@ impl ConnectionTask {
         let mut future = pin!(future);
         loop {
             let next_timeout = self.next_timeout();
+            // Poll in this order, so that a flood of messages can't starve the future.
             tokio::select! {
-                // Poll in this order, so that a flood of messages can't starve the future.
                 biased;
                 output = &mut future => return Ok(output),
                 message = self.messages.recv() => {

@@ -47,7 +47,7 @@ fn every_check_exists() {
             } else if let Some(target) = check.strip_prefix("fuzz: ") {
                 root.join("fuzz/fuzz_targets").join(format!("{target}.rs")).exists()
             } else if let Some(scenario) = check.strip_prefix("scenario: ") {
-                scenarios.contains(&format!("row(\"{scenario}\","))
+                scenarios.contains(&format!("(\"{scenario}\","))
             } else if let Some(fault) = check.strip_prefix("madsim: ") {
                 processes.contains(&format!("report_name: \"{fault}\","))
             } else if let Some((path, function)) = check.split_once("::") {
