@@ -1,0 +1,93 @@
+// Converts between JavaScript values and fields, the byte strings that the module takes and returns.
+// `name` is the name of an argument, for error messages.
+
+import { invalid } from "./error.js";
+
+const encoder = new TextEncoder();
+// By default, the decoder would drop a byte order mark and replace invalid bytes.
+const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+
+export function encodeText(name, text) {
+  if (typeof text !== "string") throw invalid(`${name} must be a string, not ${typeOf(text)}`);
+  // The encoder would replace a lone surrogate, so that two different keys would become one.
+  if (!text.isWellFormed()) throw invalid(`${name} has a lone surrogate, which UTF-8 can't store`);
+  return encoder.encode(text);
+}
+
+export function encodeNumber(name, number) {
+  if (typeof number !== "number") throw invalid(`${name} must be a number, not ${typeOf(number)}`);
+  const bytes = new Uint8Array(8);
+  new DataView(bytes.buffer).setFloat64(0, number, true);
+  return bytes;
+}
+
+/** Stores text and binary data unchanged, and everything else as JSON. */
+export function encodeValue(value) {
+  if (value === undefined || value === null) throw invalid(`value: ${value} can't be stored; delete the key`);
+  if (typeof value === "string") return encodeText("value", value);
+  if (typeOf(value) === "ArrayBuffer") return new Uint8Array(value);
+  if (ArrayBuffer.isView(value)) return new Uint8Array(value.buffer, value.byteOffset, value.byteLength);
+  return encodeJson("value", value);
+}
+
+export function encodeMetadata(name, metadata) {
+  if (typeof metadata !== "object") throw invalid(`${name} must be an object, not ${typeOf(metadata)}`);
+  return encodeJson(name, metadata);
+}
+
+function encodeJson(name, value) {
+  try {
+    return encoder.encode(JSON.stringify(value, rejectNonJson));
+  } catch (error) {
+    throw invalid(`${name} can't be stored as JSON: ${error.message}`);
+  }
+}
+
+/** `JSON.stringify` would silently store NaN as `null`, and a `Map` or a `Promise` as `{}`. */
+function rejectNonJson(_, value) {
+  const type = typeOf(value);
+  if (type === "Number" && !Number.isFinite(value)) throw new Error(`it contains ${value}`);
+  if (!JSON_TYPES.has(type)) throw new Error(`it contains a value of the type ${type}`);
+  return value;
+}
+
+const JSON_TYPES = new Set(["Undefined", "Null", "Boolean", "Number", "String", "Array", "Object"]);
+
+export function decodeText(name, bytes) {
+  try {
+    return decoder.decode(bytes);
+  } catch {
+    throw invalid(`${name} is not UTF-8; read it with the type "arrayBuffer"`);
+  }
+}
+
+export function decodeJson(name, bytes) {
+  const text = decodeText(name, bytes);
+  try {
+    return JSON.parse(text);
+  } catch (error) {
+    throw invalid(`${name} is not JSON: ${error.message}`);
+  }
+}
+
+export function decodeNumber(bytes) {
+  return new DataView(bytes.buffer).getFloat64(0, true);
+}
+
+/** Returns one field for each option in `encoders`, in that order. Null counts as absent. */
+export function encodeOptions(options, encoders) {
+  options ??= {};
+  if (typeOf(options) !== "Object") throw invalid(`the options must be an object, not ${typeOf(options)}`);
+  const unknown = Object.keys(options).find((name) => !Object.hasOwn(encoders, name));
+  if (unknown !== undefined) throw invalid(`unknown option ${JSON.stringify(unknown)}`);
+
+  return Object.entries(encoders).map(([name, encode]) => {
+    const value = options[name];
+    return value === undefined || value === null ? undefined : encode(name, value);
+  });
+}
+
+/** Returns a name such as `Number`, `Array` or `Map`, also for a value from another frame. */
+function typeOf(value) {
+  return Object.prototype.toString.call(value).slice("[object ".length, -1);
+}
