@@ -43,15 +43,23 @@ function encodeJson(name, value) {
   }
 }
 
-/** `JSON.stringify` would silently store NaN as `null`, and a `Map` or a `Promise` as `{}`. */
-function rejectNonJson(_, value) {
+/**
+ * Throws for a value that `JSON.stringify` would silently replace by `null` or `{}`.
+ *
+ * `JSON.stringify` calls this for each part of a value, with the part's container as `this`.
+ */
+function rejectNonJson(key, value) {
+  const isOmittedProperty = value === undefined && key !== "" && !Array.isArray(this);
+  if (isOmittedProperty) return value;
+
   const type = typeOf(value);
-  if (type === "Number" && !Number.isFinite(value)) throw new Error(`it contains ${value}`);
   if (!JSON_TYPES.has(type)) throw new Error(`it contains a value of the type ${type}`);
+  if (type === "Number" && !Number.isFinite(value)) throw new Error(`it contains ${value}`);
+  if (value === null && typeOf(this[key]) === "Date") throw new Error("it contains an invalid Date");
   return value;
 }
 
-const JSON_TYPES = new Set(["Undefined", "Null", "Boolean", "Number", "String", "Array", "Object"]);
+const JSON_TYPES = new Set(["Null", "Boolean", "Number", "String", "Array", "Object"]);
 
 export function decodeText(name, bytes) {
   try {

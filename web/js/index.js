@@ -42,7 +42,7 @@ class Namespace {
 
   getWithMetadata(key, type = "text") {
     const decode = VALUE_DECODERS.get(type);
-    if (!decode) throw invalid(`type must be "text", "json" or "arrayBuffer", not ${JSON.stringify(type)}`);
+    if (!decode) throw invalid(`type must be "text", "json" or "arrayBuffer", not ${JSON.stringify(String(type))}`);
 
     const [value, metadata, expiration] = this.#call("kv_get", fields.encodeText("key", key));
     if (value === undefined) return { value: null };

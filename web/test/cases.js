@@ -135,6 +135,14 @@ export const cases = {
     assertEqual([stored.length, stored.at(-1)], [2 ** 26, 7]);
   },
 
+  async "value that JSON would lose is rejected"() {
+    const { kv } = await setUp();
+    const lossy = [{ score: NaN }, [new Map()], [undefined], { at: new Date(NaN) }, { toJSON() {} }];
+    for (const value of lossy) assertInvalid(() => kv.put("key", value), "value can't be stored as JSON");
+    kv.put("key", { at: new Date(0), omitted: undefined });
+    assertEqual(kv.get("key"), '{"at":"1970-01-01T00:00:00.000Z"}');
+  },
+
   async "wrong argument is rejected with its name, and has no effect"() {
     const { KV, kv } = await setUp();
     kv.put("key", "plain text");
@@ -144,10 +152,9 @@ export const cases = {
     assertInvalid(() => kv.get(7), "key must be a string, not Number");
     assertInvalid(() => kv.get("\uD800"), "key has a lone surrogate");
     assertInvalid(() => kv.get("key", "stream"), 'type must be "text", "json" or "arrayBuffer"');
+    assertInvalid(() => kv.get("key", 1n), 'type must be "text", "json" or "arrayBuffer"');
     assertInvalid(() => kv.get("key", "json"), 'the value of "key" is not JSON');
     assertInvalid(put(null), "value: null can't be stored");
-    assertInvalid(put({ score: NaN }), "value can't be stored as JSON: it contains NaN");
-    assertInvalid(put([new Map()]), "value can't be stored as JSON: it contains a value of the type Map");
     assertInvalid(put("v", 60), "the options must be an object, not Number");
     assertInvalid(put("v", { ttl: 60 }), 'unknown option "ttl"');
     assertInvalid(put("v", { metadata: "text" }), "metadata must be an object");

@@ -26,6 +26,13 @@ test("engine starts from the bytes of the module, or from the compiled module", 
   await assert.rejects(createEngine({ wasm: bytes.subarray(1) }), WebAssembly.CompileError);
 });
 
+test("engine keeps working after an argument that does not fit into its memory", async () => {
+  const kv = (await createEngine()).KV.namespace("test");
+  assert.throws(() => kv.put("large", new Uint8Array(2 ** 31)), { kind: "Unavailable" });
+  kv.put("key", "value");
+  assert.equal(kv.get("key"), "value");
+});
+
 test("package has at most 40 kB when compressed", (context) => {
   const files = readdirSync(new URL("js", root)).filter((name) => /\.(js|wasm)$/.test(name));
   const bytes = files.reduce((sum, name) => sum + gzipSync(read(`js/${name}`), { level: 9 }).length, 0);
