@@ -70,17 +70,17 @@ fn same(one: &LwwMap, other: &LwwMap) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-/// All indexes say what a map built anew from the registers says.
+/// Checks that all indexes equal those of a map that is rebuilt from the registers.
 fn consistent(map: &LwwMap) -> Result<(), TestCaseError> {
-    let mut anew = LwwMap::new(BOUND_MS);
-    anew.advance(map.expiry_clock());
+    let mut rebuilt = LwwMap::new(BOUND_MS);
+    rebuilt.advance(map.expiry_clock());
     for entry in map.iter() {
-        anew.merge(entry);
+        rebuilt.merge(entry);
     }
-    same(map, &anew)?;
-    prop_assert_eq!(map.tombstones_len(), anew.tombstones_len());
+    same(map, &rebuilt)?;
+    prop_assert_eq!(map.tombstones_len(), rebuilt.tombstones_len());
     for entry in map.iter() {
-        prop_assert_eq!(map.key_state(entry), anew.key_state(entry));
+        prop_assert_eq!(map.key_state(entry), rebuilt.key_state(entry));
     }
     Ok(())
 }

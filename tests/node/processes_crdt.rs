@@ -180,10 +180,10 @@ impl Cluster {
     fn is_equal(&self) {
         self.becomes("equal", |nodes| {
             SPACES.into_iter().all(|space| {
-                let digest = of_replica(&nodes[0], space, "digest");
+                let digest = replica_field(&nodes[0], space, "digest");
                 digest.is_some()
                     && nodes.iter().all(|node| {
-                        of_replica(node, space, "digest") == digest
+                        replica_field(node, space, "digest") == digest
                             && is(node, space, "tombstones", 0)
                     })
             })
@@ -227,13 +227,13 @@ impl Cluster {
     }
 }
 
-/// What a node tells of one of its replicas.
-fn of_replica<'a>(node: &'a Table, space: ReplicaKind, field: &str) -> Option<&'a Value> {
+/// Returns a field of a replica from the status of a node.
+fn replica_field<'a>(node: &'a Table, space: ReplicaKind, field: &str) -> Option<&'a Value> {
     node.get("replicas")?.as_table()?.get(space.as_str())?.as_table()?.get(field)
 }
 
 fn is(node: &Table, space: ReplicaKind, field: &str, value: impl Into<Value>) -> bool {
-    of_replica(node, space, field) == Some(&value.into())
+    replica_field(node, space, field) == Some(&value.into())
 }
 
 #[test]

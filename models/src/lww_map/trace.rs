@@ -98,7 +98,7 @@ fn describe_changes(before: &State, after: &State) -> String {
 }
 
 /// Formats the entries of a map for a printed counterexample. Appends ", freed" to an expired entry
-/// whose value is no longer in memory.
+/// that no longer holds its value in memory.
 fn describe_map(history: &History, map: &LwwMap) -> String {
     let mut entries = Vec::new();
     for entry in KEYS.iter().filter_map(|key| map.entry(key)) {
