@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
-use mlua::{AnyUserData, FromLuaMulti, Function, Lua, ObjectLike, Table};
+use mlua::{AnyUserData, FromLuaMulti, Function, Lua, ObjectLike, Table, WeakLua};
 
 use super::call::{
     CallResult, CallState, CallbackResults, OnError, PendingCall, pending_or_raise_marker,
@@ -119,7 +119,7 @@ fn load_glue(lua: &Lua) -> mlua::Result<Table> {
     let set_suspension_failed = suspension_failed.setter(lua, true)?;
     let clear_suspension_failed = suspension_failed.setter(lua, false)?;
     let await_function = lua.create_async_function(move |lua, userdata| {
-        await_call(lua, userdata, suspension_failed.clone())
+        await_call(lua.weak(), userdata, suspension_failed.clone())
     })?;
 
     // The order of the arguments must match the first statement of `glue.lua`.
@@ -136,8 +136,11 @@ fn load_glue(lua: &Lua) -> mlua::Result<Table> {
 }
 
 /// Suspends the script until its pending call is complete.
+///
+/// The Lua state owns this future. With a strong reference, the state of a script that is stopped
+/// while it waits would never be freed.
 async fn await_call(
-    lua: Lua,
+    lua: WeakLua,
     userdata: AnyUserData,
     suspension_failed: SuspensionFailed,
 ) -> mlua::Result<CallbackResults> {
@@ -146,12 +149,12 @@ async fn await_call(
         // If Lua could not suspend the script after the previous poll, no further poll will come.
         let is_last_poll = suspension_failed.take();
         if is_last_poll {
-            return Poll::Ready(call.finish_without_suspending(&lua));
+            return Poll::Ready(call.finish_without_suspending(&lua.upgrade()));
         }
-        call.poll(&lua, context)
+        call.poll(&lua.upgrade(), context)
     })
     .await;
-    call.on_error.report(&lua, result)
+    call.on_error.report(&lua.upgrade(), result)
 }
 
 fn finish_call_without_suspending(

@@ -582,3 +582,22 @@ async fn running_out_of_memory_at_any_point_ends_only_the_script() {
         assert!(error.message().contains("more memory than its limit"), "{step}: {error:?}");
     }
 }
+
+#[tokio::test]
+async fn sandbox_frees_a_script_that_is_stopped_while_it_waits() {
+    // The Lua state owns the print function, and so the function's token.
+    let token = std::sync::Arc::new(());
+    let held = std::sync::Arc::downgrade(&token);
+    let options = SandboxOptions::default().time(TIME).print(move |_| _ = &token);
+    let mut sandbox = Sandbox::open(&engine().await, options).unwrap();
+
+    let error = sandbox.run("sleeper", b"time.sleep(60)", []).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Timeout);
+    drop(sandbox);
+
+    let deadline = Instant::now() + Duration::from_secs(10);
+    while held.strong_count() > 0 {
+        assert!(Instant::now() < deadline, "the Lua state was not freed");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
