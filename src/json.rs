@@ -101,21 +101,20 @@ fn convert(value: &Value) -> Result<Json, EncodeError> {
     Ok(match value {
         Value::Boolean(boolean) => Json::Bool(*boolean),
         Value::Integer(integer) => Json::Number((*integer).into()),
-        Value::Float(float) => number(*float).map_err(EncodeError::new)?,
-        Value::String(bytes) => string(bytes).map_err(EncodeError::new)?,
+        Value::Float(float) => number(*float).map_err(EncodeError::new)?.into(),
+        Value::String(bytes) => string(bytes).map_err(EncodeError::new)?.into(),
         Value::Table(table) => convert_table(table)?,
     })
 }
 
 /// Converts a float to JSON, or returns the reason why JSON has no such number.
-pub(crate) fn number(float: f64) -> Result<Json, &'static str> {
-    Number::from_f64(float).map(Json::Number).ok_or("NaN and infinities can't be JSON")
+pub(crate) fn number(float: f64) -> Result<Number, &'static str> {
+    Number::from_f64(float).ok_or("NaN and infinities can't be JSON")
 }
 
-/// Converts a byte string to JSON, or returns the reason why JSON has no such string.
-pub(crate) fn string(bytes: &[u8]) -> Result<Json, &'static str> {
-    let text = str::from_utf8(bytes).map_err(|_| NOT_UTF_8)?;
-    Ok(text.into())
+/// Converts a byte string to text, or returns the reason why JSON has no such string.
+pub(crate) fn string(bytes: &[u8]) -> Result<&str, &'static str> {
+    str::from_utf8(bytes).map_err(|_| NOT_UTF_8)
 }
 
 fn convert_table(table: &Table) -> Result<Json, EncodeError> {

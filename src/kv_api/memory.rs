@@ -43,6 +43,16 @@ impl Memory {
         self.state().namespaces.values().map(BTreeMap::len).sum()
     }
 
+    /// Returns the sorted names of the namespaces that have an entry at the time `now`.
+    #[must_use]
+    pub fn namespace_names(&self, now: UnixMillis) -> Vec<Bytes> {
+        let state = self.state();
+        let in_use = state.namespaces.iter().filter(|(_, records)| {
+            records.values().any(|record| is_present(record.expiration, now))
+        });
+        in_use.map(|(name, _)| name.clone()).collect()
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         // After a panic of another thread, the lock is poisoned. The data is still consistent,
         // because no code that holds the lock can panic in the middle of a change.

@@ -145,17 +145,7 @@ pub(super) fn timeout(argument: &LuaValue) -> Result<Option<std::time::Duration>
     if argument.is_nil() {
         return Ok(None);
     }
-    let timeout = seconds("timeout", argument)?;
-    require_timer()?;
-    Ok(Some(timeout))
-}
-
-/// Returns an error outside a tokio runtime, where a timer would panic.
-pub(super) fn require_timer() -> Result<()> {
-    match tokio::runtime::Handle::try_current() {
-        Ok(_) => Ok(()),
-        Err(_) => Err(Error::invalid("waiting for a time needs a tokio runtime around the script")),
-    }
+    seconds("timeout", argument).map(Some)
 }
 
 /// Parses a duration in seconds.

@@ -9,10 +9,6 @@
 use std::future::Future;
 
 use mlua::Lua;
-use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::task::block_in_place;
-
-use super::interrupt::Interrupt;
 
 /// Allows the calls of a Lua state to block their thread when Lua can't suspend the script, for
 /// example inside `table.sort`.
@@ -26,7 +22,13 @@ pub fn allow_blocking(lua: &Lua) {
 
 /// Blocks the thread until an operation completes. Returns None if blocking is not allowed or not
 /// possible, or if the script is stopped first.
+#[cfg(not(target_family = "wasm"))]
 pub(super) fn wait_on_this_thread<T>(lua: &Lua, operation: impl Future<Output = T>) -> Option<T> {
+    use tokio::runtime::{Handle, RuntimeFlavor};
+    use tokio::task::block_in_place;
+
+    use super::interrupt::Interrupt;
+
     let is_blocking_allowed = lua.app_data_ref::<BlockingAllowed>().is_some();
     if !is_blocking_allowed {
         return None;
@@ -53,6 +55,12 @@ pub(super) fn wait_on_this_thread<T>(lua: &Lua, operation: impl Future<Output = 
         }
     };
     block_in_place(|| runtime.block_on(wait))
+}
+
+/// Returns None, because WebAssembly has only one thread.
+#[cfg(target_family = "wasm")]
+pub(super) fn wait_on_this_thread<T>(_: &Lua, _: impl Future<Output = T>) -> Option<T> {
+    None
 }
 
 /// Marker that [`allow_blocking`] stores in a Lua state.

@@ -59,6 +59,8 @@ enum State {
     Running,
     /// The script may run until the deadline, and then fails with the error.
     Deadline(Instant, Error),
+    /// The script may run until the function returns an error.
+    Checked(Box<dyn Fn() -> Option<Error> + Send>),
     /// The script must not continue, and fails with the error.
     Stopped { error: Error, suspension_attempts: u32 },
 }
@@ -94,6 +96,17 @@ impl Interrupt {
         if !matches!(*state, State::Stopped { .. }) {
             *state = State::Deadline(deadline, error);
             self.shared.changed.notify_waiters();
+        }
+    }
+
+    /// Stops the running script as soon as `check` returns an error. Replaces a deadline.
+    ///
+    /// A host without a system clock uses this function instead of [`Interrupt::stop_at`]. `check`
+    /// runs every few instructions, but not while the script waits. It must not call this `Interrupt`.
+    pub fn stop_when(&self, check: impl Fn() -> Option<Error> + Send + 'static) {
+        let mut state = self.state();
+        if !matches!(*state, State::Stopped { .. }) {
+            *state = State::Checked(Box::new(check));
         }
     }
 
@@ -142,6 +155,7 @@ impl Interrupt {
     }
 
     /// Waits until the host stops the script or the script's deadline passes.
+    #[cfg(not(target_family = "wasm"))]
     pub(super) async fn wait_until_stopped(&self) {
         // The host can stop the script, or set a deadline, while this function waits.
         loop {
@@ -150,7 +164,7 @@ impl Interrupt {
             let deadline = match &*self.state_after_deadline_check() {
                 State::Stopped { .. } => return,
                 State::Deadline(deadline, _) => Some(*deadline),
-                State::Running => None,
+                State::Running | State::Checked(_) => None,
             };
             match deadline {
                 Some(deadline) => {
@@ -196,13 +210,18 @@ impl Interrupt {
         Err(mlua::Error::external(error.clone()))
     }
 
-    /// Locks the state, and first changes it to `Stopped` if the deadline has passed.
+    /// Locks the state, and first changes it to `Stopped` if the deadline has passed or the host's check
+    /// returns an error.
     fn state_after_deadline_check(&self) -> MutexGuard<'_, State> {
         let mut state = self.state();
-        if let State::Deadline(deadline, error) = &*state
-            && Instant::now() >= *deadline
-        {
-            let error = error.clone();
+        let reason_to_stop = match &*state {
+            State::Deadline(deadline, error) => {
+                (Instant::now() >= *deadline).then(|| error.clone())
+            }
+            State::Checked(check) => check(),
+            State::Running | State::Stopped { .. } => None,
+        };
+        if let Some(error) = reason_to_stop {
             self.set_stopped(&mut state, error);
         }
         state
@@ -223,7 +242,7 @@ impl State {
     fn stopped_by(&self) -> Option<Error> {
         match self {
             Self::Stopped { error, .. } => Some(error.clone()),
-            Self::Running | Self::Deadline(..) => None,
+            Self::Running | Self::Deadline(..) | Self::Checked(_) => None,
         }
     }
 }

@@ -67,6 +67,7 @@ mod error_object;
 mod errors;
 mod glue;
 mod handle;
+mod host;
 mod interrupt;
 mod json;
 mod memory;
@@ -82,6 +83,8 @@ mod watch;
 
 pub use mlua;
 
+use std::sync::Arc;
+
 use mlua::{Lua, Value};
 
 use crate::engine::Plimsoll;
@@ -91,6 +94,7 @@ use crate::store::StoreHandle;
 pub use blocking::allow_blocking;
 pub use error_object::{describe, engine_error, error_value, is_error};
 use glue::FunctionFactory;
+pub use host::{Host, HostFuture};
 pub use interrupt::Interrupt;
 pub use sandbox::{Sandbox, SandboxOptions};
 pub use script::{call_stoppable, run_script};
@@ -107,10 +111,19 @@ pub use source::source_text;
 /// # Errors
 /// Returns an error if Lua is out of memory.
 pub fn install(lua: &Lua, engine: &Plimsoll) -> mlua::Result<()> {
+    install_with_host(lua, Arc::new(engine.clone()))
+}
+
+/// Adds the same modules as [`install`], with the stores and the time of a [`Host`].
+///
+/// # Errors
+/// Returns an error if Lua is out of memory.
+pub fn install_with_host(lua: &Lua, host: Arc<dyn Host>) -> mlua::Result<()> {
+    lua.set_app_data(Arc::clone(&host));
     let functions = prepare_state(lua)?;
     let errors = errors::create_module(lua, &functions)?;
     let json = json::create_module(lua, &functions)?;
-    let time = time::create_module(lua, &functions)?;
+    let time = time::create_module(lua, &functions, Arc::clone(&host))?;
 
     // Scripts use these modules as globals, or load them with `require`. For `store`, they need `require`.
     lua.globals().raw_set("errors", &errors)?;
@@ -119,7 +132,7 @@ pub fn install(lua: &Lua, engine: &Plimsoll) -> mlua::Result<()> {
     lua.register_module("errors", errors)?;
     lua.register_module("json", json)?;
     lua.register_module("time", time)?;
-    lua.register_module("store", store::create_module(lua, &functions, engine)?)
+    lua.register_module("store", store::create_module(lua, &functions, host)?)
 }
 
 /// Adds the global `KV` for the given namespaces, and the globals `errors` and `json` if the state

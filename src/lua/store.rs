@@ -1,22 +1,22 @@
 //! The module `store`: `get(id)` and the constants.
 
+use std::sync::Arc;
+
 use mlua::{Lua, Table, Value as LuaValue};
 
 use super::call::{CallResult, OnError, run_operation};
 use super::glue::FunctionFactory;
-use super::{args, handle_value};
-use crate::engine::Plimsoll;
+use super::{Host, args, handle_value};
 use crate::store::{Backend, Consistency};
 
 /// Creates the Lua module `store`.
 pub(super) fn create_module(
     lua: &Lua,
     functions: &FunctionFactory,
-    engine: &Plimsoll,
+    host: Arc<dyn Host>,
 ) -> mlua::Result<Table> {
     let module = lua.create_table()?;
-    let engine = engine.clone();
-    let get = move |lua: &Lua, id: LuaValue| get_store(lua, &engine, &id);
+    let get = move |lua: &Lua, id: LuaValue| get_store(lua, &*host, &id);
     module.raw_set("get", functions.create(lua, OnError::RETURN_NIL, get)?)?;
 
     let backends = lua.create_table_from([
@@ -38,8 +38,7 @@ pub(super) fn create_module(
     Ok(module)
 }
 
-fn get_store(lua: &Lua, engine: &Plimsoll, id: &LuaValue) -> CallResult {
+fn get_store(lua: &Lua, host: &dyn Host, id: &LuaValue) -> CallResult {
     let id = args::string("id", id)?;
-    let engine = engine.clone();
-    run_operation(lua, async move { engine.store(&id).await }, handle_value)
+    run_operation(lua, host.open_store(id.to_string()), handle_value)
 }

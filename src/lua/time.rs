@@ -2,18 +2,26 @@
 //!
 //! A sleeping script does not block the host's runtime.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::Arc;
+use std::time::Duration;
 
 use mlua::{Lua, Table, Value as LuaValue};
 
 use super::args;
 use super::call::{CallResult, OnError, done, run_operation};
 use super::glue::FunctionFactory;
+use super::host::{self, Host};
 use crate::config::parse_duration;
 use crate::error::Result;
 
 /// Creates the Lua module `time`.
-pub(super) fn create_module(lua: &Lua, functions: &FunctionFactory) -> mlua::Result<Table> {
+pub(super) fn create_module(
+    lua: &Lua,
+    functions: &FunctionFactory,
+    host: Arc<dyn Host>,
+) -> mlua::Result<Table> {
+    // `time.now` returns seconds, with a fraction.
+    let now = move |_: &Lua, ()| done(LuaValue::Number(host.now().as_secs_f64()));
     let module = lua.create_table()?;
     module.raw_set("sleep", functions.create(lua, OnError::RAISE, sleep)?)?;
     module.raw_set("now", functions.create(lua, OnError::RAISE, now)?)?;
@@ -21,19 +29,12 @@ pub(super) fn create_module(lua: &Lua, functions: &FunctionFactory) -> mlua::Res
 }
 
 fn sleep(lua: &Lua, length: LuaValue) -> CallResult {
-    let length = duration(&length)?;
-    args::require_timer()?;
+    let timer = host::start_timer(lua, duration(&length)?)?;
     let sleep = async move {
-        tokio::time::sleep(length).await;
+        timer.await;
         Ok(())
     };
     run_operation(lua, sleep, |_, ()| Ok(LuaValue::Nil))
-}
-
-/// Returns the seconds since the Unix epoch, with a fraction.
-fn now(_: &Lua, (): ()) -> CallResult {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    done(LuaValue::Number(now.as_secs_f64()))
 }
 
 fn duration(length: &LuaValue) -> Result<Duration> {

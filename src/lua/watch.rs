@@ -8,6 +8,7 @@
 //!
 //! Several coroutines may call `next`. Each change goes to one of them. `close` ends all waiting calls.
 
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use tokio::sync::{Mutex, watch};
 use super::args::{self, SelfArgument, StoreArgument};
 use super::call::{CallResult, OnError, done, run_operation};
 use super::glue::FunctionFactory;
+use super::host::{self, HostFuture};
 use super::memory;
 use super::value::entry_to_lua;
 use crate::entry::Change;
@@ -49,21 +51,23 @@ impl Stream {
         self.0.is_closed.send_replace(true);
     }
 
-    async fn next(&self, timeout: Option<Duration>) -> Result<Option<Change>> {
+    /// Waits for the next change, until the watch is closed or `timeout` yields its error.
+    async fn next(&self, timeout: HostFuture<Error>) -> Result<Option<Change>> {
         let mut is_closed = self.0.is_closed.subscribe();
         tokio::select! {
             biased;
             _ = is_closed.wait_for(|is_closed| *is_closed) => Ok(None),
-            next = self.next_change(timeout) => next,
+            next = self.next_change() => next,
+            error = timeout => Err(error),
         }
     }
 
-    async fn next_change(&self, timeout: Option<Duration>) -> Result<Option<Change>> {
+    async fn next_change(&self) -> Result<Option<Change>> {
         let mut changes = self.0.changes.lock().await;
         if let Some(error) = &changes.ended_by {
             return Err(error.clone());
         }
-        let next = changes.watch.next(timeout).await;
+        let next = changes.watch.next_without_timeout().await;
         // Any error except a timeout ends the watch.
         if let Err(error) = &next
             && error.kind() != ErrorKind::Timeout
@@ -126,11 +130,21 @@ fn open(lua: &Lua, (this, options): (StoreArgument, LuaValue)) -> CallResult {
 
 fn next(lua: &Lua, (this, timeout): (SelfArgument<Stream>, LuaValue)) -> CallResult {
     let stream = args::self_argument(&this, "watch")?;
-    let timeout = args::timeout(&timeout)?;
+    let timeout = start_timeout(lua, args::timeout(&timeout)?)?;
     run_operation(lua, async move { stream.next(timeout).await }, |lua, change| match change {
         Some(change) => Ok(LuaValue::Table(change_to_lua(lua, change)?)),
         None => Ok(LuaValue::Nil),
     })
+}
+
+/// Returns a future that yields an error after `limit`, or never if there is no limit.
+fn start_timeout(lua: &Lua, limit: Option<Duration>) -> Result<HostFuture<Error>> {
+    let Some(limit) = limit else { return Ok(Box::pin(pending())) };
+    let timer = host::start_timer(lua, limit)?;
+    Ok(Box::pin(async move {
+        timer.await;
+        Watch::timeout_error(limit)
+    }))
 }
 
 fn close(_: &Lua, this: SelfArgument<Stream>) -> CallResult {

@@ -65,24 +65,28 @@ impl Watch {
     ///   longer has the next change;
     /// - `CANCELED` if the store has closed.
     pub async fn next(&mut self, timeout: Option<Duration>) -> Result<Option<Change>> {
+        // A closed watch needs no timer.
+        let Some(limit) = timeout.filter(|_| self.source.is_some()) else {
+            return self.next_without_timeout().await;
+        };
+        let result = tokio::time::timeout(limit, self.next_without_timeout()).await;
+        result.map_err(|_timed_out| Self::timeout_error(limit))?
+    }
+
+    /// Waits for the next change. If the caller drops the future, the watch stays open.
+    pub(crate) async fn next_without_timeout(&mut self) -> Result<Option<Change>> {
         let Some(source) = &mut self.source else {
             return Ok(None); // The watch is closed.
         };
-
-        let result = match timeout {
-            None => source.next().await,
-            Some(limit) => match tokio::time::timeout(limit, source.next()).await {
-                Ok(result) => result,
-                // The watch stays open, because the next call can still return a change.
-                Err(_timed_out) => {
-                    return Err(Error::timeout(format!("nothing changed within {limit:?}")));
-                }
-            },
-        };
+        let result = source.next().await;
         if result.is_err() {
             self.close();
         }
         result.map(Some)
+    }
+
+    pub(crate) fn timeout_error(limit: Duration) -> Error {
+        Error::timeout(format!("nothing changed within {limit:?}"))
     }
 
     /// Ends the watch, so that [`next`](Self::next) returns None.

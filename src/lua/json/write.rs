@@ -48,9 +48,7 @@ impl JsonEncoder {
         }
         Ok(match self.lua_reader.read_scalar(value)? {
             Value::Float(float) => Member::Float(float),
-            Value::String(bytes) => {
-                Member::Text(json::string(&bytes).map_err(ValueError::invalid)?.to_string())
-            }
+            Value::String(bytes) => Member::Text(quote(&bytes)?),
             Value::Integer(integer) => Member::Text(integer.to_string()),
             Value::Boolean(boolean) => Member::Text(boolean.to_string()),
             Value::Table(_) => unreachable!("a scalar is never a table"),
@@ -163,9 +161,7 @@ impl JsonEncoder {
         self.text.push('{');
         for (key, member) in members {
             let TableKey::String(name) = &key else { return Err(ValueError::invalid(MIXED_KEYS)) };
-            let name =
-                json::string(name).map_err(|problem| ValueError::invalid(problem).at(&key))?;
-            self.text.push_str(&name.to_string());
+            self.text.push_str(&quote(name).map_err(|error| error.at(&key))?);
             self.text.push(':');
             self.write(member).map_err(|error| error.at(&key))?;
             self.text.push(',');
@@ -181,6 +177,12 @@ impl JsonEncoder {
         }
         self.text.push(bracket);
     }
+}
+
+/// Returns a Lua string as JSON text.
+fn quote(bytes: &[u8]) -> Result<String, ValueError> {
+    let text = json::string(bytes).map_err(ValueError::invalid)?;
+    Ok(serde_json::to_string(text).expect("all text has a JSON form"))
 }
 
 /// Members sorted by key. For a large table, this is faster than a `BTreeMap`.
