@@ -105,6 +105,9 @@ pub(crate) struct Args {
     /// same run.
     #[arg(long = "pairs")]
     print_untested_combinations: bool,
+    /// Print the hash of each run. Equal hashes show that two runs had the same effects.
+    #[arg(long = "hashes")]
+    print_hashes: bool,
     /// Print results as JSON lines.
     #[arg(long)]
     json: bool,
@@ -255,6 +258,9 @@ fn run_jobs(args: &Args, nth_job: impl Fn(u64) -> Option<Job> + Sync) -> ExitCod
             if let Err(violation) = &report.result {
                 output::print_failure(args, &job, &report, violation);
                 is_aborted.store(!args.keep_going, Ordering::Relaxed);
+            }
+            if args.print_hashes {
+                output::print_hash(args, &job, &report);
             }
             totals.add(&job, &report);
             output::print_progress(args, &totals, start.elapsed());

@@ -15,7 +15,11 @@
 //! 1. A world uses no tokio, no threads, no real time, and no randomness except from its seeds.
 //! 2. The product does not depend on this crate.
 
+// WebAssembly has no command line, which alone uses some functions.
+#![cfg_attr(target_family = "wasm", allow(dead_code))]
+
 pub mod choices;
+#[cfg(not(target_family = "wasm"))]
 pub mod cli;
 pub mod client;
 pub mod convergence;

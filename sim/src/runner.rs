@@ -3,6 +3,8 @@
 //! Each run has its own thread with fresh thread-local state, such as the random numbers of libraries and
 //! the active deliberate bug. A run therefore does not depend on earlier runs. If [`RunOptions::is_repeated`]
 //! is set, the runner runs each job twice and compares a hash of all effects, such as sent messages.
+//!
+//! WebAssembly has neither threads nor a clock. There, a run uses the current thread and reports no real time.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -26,6 +28,7 @@ use crate::world::{FaultSource, Simulated, Summary, WALL_START_MS, Workload, Wor
 const FAULT_RATES_SALT: u64 = 0x7261_7465;
 /// Stack size of the thread that runs a simulation, in bytes.
 const STACK_BYTES: usize = 8 << 20;
+const IS_WEBASSEMBLY: bool = cfg!(target_family = "wasm");
 
 /// Invariant: the simulator is deterministic. (`Promise` is the type of all invariants.)
 pub(crate) const REPEATABLE: Promise = Promise {
@@ -248,6 +251,11 @@ pub(crate) fn in_new_thread<T: Send>(
     deliberate_bug: Option<&str>,
     simulate: impl FnOnce() -> T + Send,
 ) -> T {
+    if IS_WEBASSEMBLY {
+        enable_deliberate_bug(deliberate_bug);
+        return simulate();
+    }
+
     // A new thread has fresh thread-local state, so earlier runs cannot influence this run.
     thread::scope(|scope| {
         let thread =
@@ -268,7 +276,7 @@ fn run_on_this_thread(
     new_workload: &impl Fn(&Plan) -> Box<dyn Workload>,
     prepare: &impl Fn(&mut World),
 ) -> Report {
-    let started_at = Instant::now();
+    let started_at = (!IS_WEBASSEMBLY).then(Instant::now);
     let plan = job.plan();
     let trace_filter = options.trace_filter();
 
@@ -286,9 +294,9 @@ fn run_on_this_thread(
 }
 
 /// Runs a simulated cluster to its end. `started_at` is the real time at which its setup began.
-fn run_to_end(mut world: impl Simulated, started_at: Instant) -> Report {
+fn run_to_end(mut world: impl Simulated, started_at: Option<Instant>) -> Report {
     let mut result = world.run();
-    let real_time = started_at.elapsed();
+    let real_time = started_at.map_or(Duration::ZERO, |started_at| started_at.elapsed());
 
     // If the run has violated an invariant, describe the failure. To make the text readable, we
     // replace Unix timestamps such as 1700000012345 by the time since the start, such as 12.345 s.

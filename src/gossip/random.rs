@@ -42,7 +42,7 @@ impl Random {
 
     /// Returns a new generator, seeded from this one.
     pub fn fork(&mut self) -> Self {
-        Self::new(self.below(usize::MAX) as u64)
+        Self::new(self.next())
     }
 
     fn next(&mut self) -> u64 {

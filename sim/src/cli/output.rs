@@ -34,6 +34,20 @@ fn clear_progress_line() {
     }
 }
 
+/// Prints the hash of a run's effects, with the number of its steps.
+pub(super) fn print_hash(args: &Args, job: &Job, report: &Report) {
+    clear_progress_line();
+    let name = run_name(job);
+    let hash = format!("{:016x}", report.hash);
+    if args.json {
+        let steps = report.steps.to_string();
+        let fields = [("run", json_string(&name)), ("hash", json_string(&hash)), ("steps", steps)];
+        println!("{}", json_object(&fields));
+    } else {
+        println!("{name}: hash {hash} after {} steps", report.steps);
+    }
+}
+
 /// Prints the report of a failed run, and saves a file from which the run can be replayed.
 pub(super) fn print_failure(args: &Args, job: &Job, report: &Report, violation: &Violation) {
     clear_progress_line();

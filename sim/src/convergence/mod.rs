@@ -7,7 +7,9 @@
 //!
 //! The seed alone determines a run, so the results are the same on every machine.
 
+#[cfg(not(target_family = "wasm"))]
 pub mod cli;
+#[cfg(not(target_family = "wasm"))]
 mod plot;
 pub mod repair;
 pub mod spread;

@@ -197,7 +197,7 @@ impl Node {
         ready: &mut Ready,
         new_write_blocks_messages: bool,
     ) -> OutgoingMessages {
-        let mut immediate = ready.take_messages();
+        let mut immediate = sorted_by_receiver(ready.take_messages());
         let mut after_sync = Vec::new();
 
         // While a disk write saves a new term, a vote or a membership change, all messages wait.
@@ -210,7 +210,7 @@ impl Node {
 
         // Some messages, such as append acknowledgements, always wait for the disk. raft-rs calls
         // them "persisted messages".
-        after_sync.extend(ready.take_persisted_messages());
+        after_sync.extend(sorted_by_receiver(ready.take_persisted_messages()));
         OutgoingMessages { immediate, after_sync }
     }
 
@@ -341,4 +341,13 @@ fn to_disk_write(
 
 fn is_membership_change(entry: &Entry) -> bool {
     entry.get_entry_type() != EntryType::EntryNormal
+}
+
+/// Sorts messages by receiver, and keeps the order of those for the same receiver.
+///
+/// raft-rs visits its peers in the order of a hash that depends on the width of a pointer. Sorting
+/// makes a seed of the simulator give the same run on every platform.
+fn sorted_by_receiver(mut messages: Vec<Message>) -> Vec<Message> {
+    messages.sort_by_key(|message| message.to);
+    messages
 }
