@@ -35,7 +35,7 @@ export function encodeMetadata(name, metadata) {
   return encodeJson(name, metadata);
 }
 
-function encodeJson(name, value) {
+export function encodeJson(name, value) {
   try {
     return encoder.encode(JSON.stringify(value, rejectNonJson));
   } catch (error) {
@@ -69,6 +69,11 @@ export function decodeText(name, bytes) {
   }
 }
 
+/** Decodes a key or a namespace. Lua can store names that are not UTF-8, and those must not break a listing. */
+export function decodeName(bytes) {
+  return new TextDecoder("utf-8", { ignoreBOM: true }).decode(bytes);
+}
+
 export function decodeJson(name, bytes) {
   const text = decodeText(name, bytes);
   try {
@@ -84,16 +89,25 @@ export function decodeNumber(bytes) {
 
 /** Returns one field for each option in `encoders`, in that order. Null counts as absent. */
 export function encodeOptions(options, encoders) {
-  options ??= {};
-  if (typeOf(options) !== "Object") throw invalid(`the options must be an object, not ${typeOf(options)}`);
-  const unknown = Object.keys(options).find((name) => !Object.hasOwn(encoders, name));
-  if (unknown !== undefined) throw invalid(`unknown option ${JSON.stringify(unknown)}`);
-
-  return Object.entries(encoders).map(([name, encode]) => {
-    const value = options[name];
-    return value === undefined || value === null ? undefined : encode(name, value);
-  });
+  const present = checkOptions(options, Object.keys(encoders));
+  return Object.entries(encoders).map(([name, encode]) => (name in present ? encode(name, present[name]) : undefined));
 }
+
+/** Rejects options that are not in `names`. Returns the options without those that are null or undefined. */
+export function checkOptions(options, names) {
+  const entries = Object.entries(checkType("the options", options ?? {}, "Object"));
+  const unknown = entries.find(([name]) => !names.includes(name));
+  if (unknown) throw invalid(`unknown option ${JSON.stringify(unknown[0])}`);
+  return Object.fromEntries(entries.filter(([, value]) => value !== undefined && value !== null));
+}
+
+/** Returns the value if it has the type. */
+export function checkType(name, value, type) {
+  if (typeOf(value) !== type) throw invalid(`${name} must be ${TYPE_NAMES[type]}, not ${typeOf(value)}`);
+  return value;
+}
+
+const TYPE_NAMES = { Array: "an array", Function: "a function", Object: "an object" };
 
 /** Returns a name such as `Number`, `Array` or `Map`, also for a value from another frame. */
 function typeOf(value) {

@@ -2,7 +2,7 @@
 export function createEngine(options?: EngineOptions): Promise<Engine>;
 
 export interface EngineOptions {
-  /** Content of `kv.wasm`. By default, the file is loaded from the folder of the package. */
+  /** Content of the WebAssembly file. By default, the file is loaded from the folder of the package. */
   wasm?: BufferSource | WebAssembly.Module;
   /** Returns the Unix time in milliseconds; default `Date.now`. A time that goes back is ignored. */
   now?: () => number;
@@ -12,6 +12,8 @@ export interface Engine {
   KV: {
     /** Returns a namespace, which needs no creation. */
     namespace(name: string): Namespace;
+    /** Returns the sorted names of the namespaces that have entries. Bytes that are not UTF-8 become U+FFFD. */
+    namespaces(): string[];
   };
 }
 
@@ -74,6 +76,12 @@ export interface Page {
 
 /** Error of a call. A failed write has no effect. */
 export class PlimsollError extends Error {
-  /** `Invalid` for a wrong argument; `Unavailable` if the module can't be fetched or memory runs out. */
-  kind: "Invalid" | "Unavailable";
+  /**
+   * `Invalid` for a wrong argument; `Unavailable` if the module can't be fetched or an argument does not fit into
+   * memory; `Internal` if the engine has crashed. The error of a script has the kind that it has in Lua, or
+   * the empty string if it has none.
+   */
+  kind: string;
+  /** Stack of the script, if a script has raised the error. */
+  luaStack?: string;
 }

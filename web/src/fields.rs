@@ -7,11 +7,33 @@ use std::cell::RefCell;
 use std::vec;
 
 use bytes::Bytes;
-use plimsoll::error::Error;
+use plimsoll::error::Result;
 
 thread_local! {
     static ARGUMENTS: RefCell<Vec<Option<Vec<u8>>>> = const { RefCell::new(Vec::new()) };
     static RESULTS: RefCell<Vec<Option<Bytes>>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Runs an operation with the arguments that JavaScript has added. Returns true on success.
+///
+/// After a failure, the results are the kind and the message of the error.
+pub fn run_operation(operation: impl FnOnce(&mut Arguments, &mut Results) -> Result<()>) -> bool {
+    let mut arguments = Arguments(ARGUMENTS.take().into_iter());
+    RESULTS.take();
+    let mut results = Results::default();
+    let outcome = operation(&mut arguments, &mut results);
+    if let Err(error) = &outcome {
+        results = Results::default();
+        results.push(Some(error.kind().as_str()));
+        results.push(Some(error.message().to_owned()));
+    }
+    RESULTS.set(results.0);
+    outcome.is_ok()
+}
+
+/// Makes the message of a panic readable for JavaScript, as the only result.
+pub fn report_panics() {
+    std::panic::set_hook(Box::new(|panic| RESULTS.set(vec![Some(panic.to_string().into())])));
 }
 
 /// Adds an argument of `length` bytes, and returns the address at which JavaScript writes them.
@@ -59,20 +81,17 @@ pub extern "C" fn result_length(index: usize) -> usize {
 pub struct Arguments(vec::IntoIter<Option<Vec<u8>>>);
 
 impl Arguments {
-    /// Takes the arguments that JavaScript has added since the last operation.
-    pub fn take() -> Self {
-        Self(ARGUMENTS.take().into_iter())
-    }
-
-    /// An absent argument counts as empty.
+    /// Returns bytes. An absent argument counts as empty.
     pub fn bytes(&mut self) -> Vec<u8> {
         self.next().unwrap_or_default()
     }
 
+    /// Returns text, or None if the argument is absent.
     pub fn optional_text(&mut self) -> Option<String> {
         String::from_utf8(self.next()?).ok()
     }
 
+    /// Returns a number, or None if the argument is absent.
     pub fn optional_number(&mut self) -> Option<f64> {
         self.next()?.try_into().ok().map(f64::from_le_bytes)
     }
@@ -87,24 +106,13 @@ impl Arguments {
 pub struct Results(Vec<Option<Bytes>>);
 
 impl Results {
-    /// Describes an error by its kind and its message.
-    pub fn from_error(error: &Error) -> Self {
-        let mut results = Self::default();
-        results.push(Some(error.kind().as_str()));
-        results.push(Some(error.message().to_owned()));
-        results
-    }
-
+    /// Adds bytes or text as the next result.
     pub fn push(&mut self, field: Option<impl Into<Bytes>>) {
         self.0.push(field.map(Into::into));
     }
 
+    /// Adds a number as the next result.
     pub fn push_number(&mut self, number: Option<i64>) {
         self.push(number.map(|number| (number as f64).to_le_bytes().to_vec()));
-    }
-
-    /// Makes the results readable for JavaScript, and frees those of the previous operation.
-    pub fn publish(self) {
-        RESULTS.set(self.0);
     }
 }

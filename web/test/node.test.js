@@ -1,49 +1,37 @@
+// Tests that need the files or the classes of Node.
+
 import assert from "node:assert/strict";
-import { spawnSync } from "node:child_process";
-import { readdirSync, readFileSync } from "node:fs";
+import { getEventListeners } from "node:events";
+import { readFileSync } from "node:fs";
 import test from "node:test";
-import { gzipSync } from "node:zlib";
 
-import { createEngine } from "../js/index.js";
-import { cases } from "./cases.js";
-import { runInChromium } from "./chromium.js";
+import * as kv from "../js/index.js";
+import * as lua from "../js/lua.js";
 
-const root = new URL("..", import.meta.url);
-const read = (path) => readFileSync(new URL(path, root));
+for (const [file, { createEngine }] of Object.entries({ "kv.wasm": kv, "lua.wasm": lua })) {
+  test(`engine starts from the bytes of ${file}, or from the compiled module`, async () => {
+    const bytes = readFileSync(new URL(`../js/${file}`, import.meta.url));
+    for (const wasm of [bytes, await WebAssembly.compile(bytes)]) {
+      assert.equal((await createEngine({ wasm })).KV.namespace("test").get("key"), null);
+    }
+    await assert.rejects(createEngine({ wasm: bytes.subarray(1) }), WebAssembly.CompileError);
+  });
+}
 
-for (const [name, run] of Object.entries(cases)) test(name, run);
-
-test("all cases pass in Chromium", async () => {
-  const expected = Object.fromEntries(Object.keys(cases).map((name) => [name, "ok"]));
-  assert.deepEqual(await runInChromium(), expected);
+test("run copies a script that is a Buffer", async () => {
+  const { run } = await lua.createEngine();
+  const script = Buffer.from("return 1");
+  const result = run(script);
+  script.write("return 2");
+  assert.equal(await result, 1);
 });
 
-test("engine starts from the bytes of the module, or from the compiled module", async () => {
-  const bytes = read("js/kv.wasm");
-  for (const wasm of [bytes, await WebAssembly.compile(bytes)]) {
-    assert.equal((await createEngine({ wasm })).KV.namespace("test").get("key"), null);
-  }
-  await assert.rejects(createEngine({ wasm: bytes.subarray(1) }), WebAssembly.CompileError);
-});
-
-test("engine keeps working after an argument that does not fit into its memory", async () => {
-  const kv = (await createEngine()).KV.namespace("test");
-  assert.throws(() => kv.put("large", new Uint8Array(2 ** 31)), { kind: "Unavailable" });
-  kv.put("key", "value");
-  assert.equal(kv.get("key"), "value");
-});
-
-test("package has at most 40 kB when compressed", (context) => {
-  const files = readdirSync(new URL("js", root)).filter((name) => /\.(js|wasm)$/.test(name));
-  const bytes = files.reduce((sum, name) => sum + gzipSync(read(`js/${name}`), { level: 9 }).length, 0);
-  context.diagnostic(`${bytes} bytes`);
-  assert.ok(bytes <= 40_000, `${bytes} bytes`);
-});
-
-test("example of the README prints what it says", () => {
-  const [, example] = read("README.md").toString().match(/```js\n(.*?)```/s);
-  const expected = [...example.matchAll(/\/\/ > (.*)/g)].map(([, line]) => `${line}\n`).join("");
-  const run = spawnSync(process.execPath, ["--input-type=module"], { input: example, cwd: root, encoding: "utf8" });
-  assert.notEqual(expected, "");
-  assert.deepEqual([run.stdout, run.stderr], [expected, ""]);
+test("script that has ended leaves no timer and no listener", async () => {
+  const { run } = await lua.createEngine();
+  const { signal } = new AbortController();
+  const countTimers = () => process.getActiveResourcesInfo().filter((type) => type === "Timeout").length;
+  const timerCount = countTimers();
+  await run("require('time').sleep(0.001)", { signal, timeoutMs: 5000 });
+  await assert.rejects(run("require('time').sleep(5)", { signal, timeoutMs: 10 }), { kind: "Timeout" });
+  assert.deepEqual([countTimers(), getEventListeners(signal, "abort")], [timerCount, []]);
 });

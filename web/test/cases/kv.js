@@ -1,36 +1,24 @@
-// The tests of the package. `node.test.js` runs them in Node and in Chromium.
+// The `KV` API for JavaScript, which both entry points offer.
 
-import { createEngine, PlimsollError } from "../js/index.js";
+import * as kvEntryPoint from "../../js/index.js";
+import * as luaEntryPoint from "../../js/lua.js";
+import { assertEqual, assertInvalid } from "./assert.js";
 
 const START_SECONDS = 1_700_000_000;
 
 /** Returns an engine, one of its namespaces, and the clock that the engine reads. */
-async function setUp() {
+async function setUp(createEngine) {
   const clock = { ms: START_SECONDS * 1000 };
   const { KV } = await createEngine({ now: () => clock.ms });
   return { KV, kv: KV.namespace("test"), clock };
 }
 
-function assertEqual(actual, expected) {
-  const show = (value) => JSON.stringify(value, (_, part) => (part === undefined ? "<undefined>" : part));
-  if (show(actual) !== show(expected)) throw new Error(`expected ${show(expected)}, got ${show(actual)}`);
-}
-
-function assertInvalid(call, messageStart) {
-  try {
-    call();
-  } catch (error) {
-    assertEqual([error instanceof PlimsollError, error.kind], [true, "Invalid"]);
-    return assertEqual(error.message.slice(0, messageStart.length), messageStart);
-  }
-  throw new Error(`expected the error "${messageStart}"`);
-}
-
 const names = (page) => page.keys.map((key) => key.name);
 
-export const cases = {
+/** Returns the cases for the `createEngine` of one entry point. */
+const casesOf = (createEngine) => ({
   async "value is present until it is deleted"() {
-    const { kv } = await setUp();
+    const { kv } = await setUp(createEngine);
     kv.put("user:123", "Alice");
     assertEqual(kv.get("user:123"), "Alice");
     kv.delete("user:123");
@@ -39,15 +27,24 @@ export const cases = {
   },
 
   async "namespaces and engines have separate entries"() {
-    const { KV } = await setUp();
+    const { KV } = await setUp(createEngine);
     KV.namespace("users").put("key", "value1");
     KV.namespace("posts").put("key", "value2");
     assertEqual([KV.namespace("users").get("key"), KV.namespace("posts").get("key")], ["value1", "value2"]);
-    assertEqual((await setUp()).KV.namespace("users").get("key"), null);
+    assertEqual((await setUp(createEngine)).KV.namespace("users").get("key"), null);
+  },
+
+  async "namespaces lists the sorted names that have entries"() {
+    const { KV, clock } = await setUp(createEngine);
+    for (const name of ["users", "größe", "deleted", "blog"]) KV.namespace(name).put("key", "value");
+    KV.namespace("deleted").delete("key");
+    KV.namespace("expired").put("key", "value", { expirationTtl: 1 });
+    clock.ms += 1000;
+    assertEqual(KV.namespaces(), ["blog", "größe", "users"]);
   },
 
   async "objects, numbers and booleans are stored as JSON"() {
-    const { kv } = await setUp();
+    const { kv } = await setUp(createEngine);
     for (const value of [{ setting: [1, 2.5, null] }, 0, false]) {
       kv.put("config", value);
       assertEqual([kv.get("config"), kv.get("config", "json")], [JSON.stringify(value), value]);
@@ -55,7 +52,7 @@ export const cases = {
   },
 
   async "text comes back exactly as written"() {
-    const { KV } = await setUp();
+    const { KV } = await setUp(createEngine);
     for (const text of ["", "\uFEFFmarked", "a\0b\r\n", "größe 🛶"]) {
       KV.namespace(text).put(text, text);
       assertEqual([KV.namespace(text).get(text), names(KV.namespace(text).list())], [text, [text]]);
@@ -63,7 +60,7 @@ export const cases = {
   },
 
   async "binary value is copied in both directions"() {
-    const { kv } = await setUp();
+    const { kv } = await setUp(createEngine);
     const bytes = new Uint8Array([1, 0, 255, 2]);
     kv.put("view", bytes.subarray(1, 3));
     kv.put("buffer", bytes.buffer);
@@ -75,7 +72,7 @@ export const cases = {
   },
 
   async "put replaces metadata and expiration"() {
-    const { kv } = await setUp();
+    const { kv } = await setUp(createEngine);
     const metadata = { author: "alice" };
     kv.put("post", "text", { metadata, expiration: START_SECONDS + 0.25 });
     assertEqual(kv.getWithMetadata("post"), { value: "text", metadata, expiration: START_SECONDS + 1 });
@@ -85,7 +82,7 @@ export const cases = {
   },
 
   async "entry is absent from its expiration on, even if the clock goes back"() {
-    const { kv, clock } = await setUp();
+    const { kv, clock } = await setUp(createEngine);
     kv.put("session", "data", { expirationTtl: 3600, expiration: START_SECONDS + 1 });
     clock.ms += 3_599_999;
     assertEqual(kv.get("session"), "data");
@@ -96,7 +93,7 @@ export const cases = {
   },
 
   async "put that has already expired deletes the key"() {
-    const { kv } = await setUp();
+    const { kv } = await setUp(createEngine);
     for (const options of [{ expirationTtl: 0 }, { expiration: 0 }]) {
       kv.put("key", "old");
       kv.put("key", "new", options);
@@ -111,7 +108,7 @@ export const cases = {
   },
 
   async "cursor continues after its key is deleted"() {
-    const { kv } = await setUp();
+    const { kv } = await setUp(createEngine);
     for (const key of ["post:3", "post:1", "user:1", "post:2"]) kv.put(key, "text");
     const first = kv.list({ prefix: "post:", limit: 2, cursor: undefined });
     assertEqual([names(first), first.list_complete], [["post:1", "post:2"], false]);
@@ -121,13 +118,13 @@ export const cases = {
   },
 
   async "page has 1,000 keys by default and 10,000 at most"() {
-    const { kv } = await setUp();
+    const { kv } = await setUp(createEngine);
     for (let number = 0; number <= 10_000; number++) kv.put(`key:${number}`, "value");
     assertEqual([kv.list().keys.length, kv.list({ limit: Infinity }).keys.length], [1_000, 10_000]);
   },
 
   async "value of 64 MiB is stored, and one more byte is rejected"() {
-    const { kv } = await setUp();
+    const { kv } = await setUp(createEngine);
     const bytes = new Uint8Array(2 ** 26 + 1).fill(7);
     kv.put("large", bytes.subarray(1));
     assertInvalid(() => kv.put("large", bytes), "the value has 67108865 bytes, the limit is 67108864");
@@ -136,7 +133,7 @@ export const cases = {
   },
 
   async "value that JSON would lose is rejected"() {
-    const { kv } = await setUp();
+    const { kv } = await setUp(createEngine);
     const lossy = [{ score: NaN }, [new Map()], [undefined], { at: new Date(NaN) }, { toJSON() {} }];
     for (const value of lossy) assertInvalid(() => kv.put("key", value), "value can't be stored as JSON");
     kv.put("key", { at: new Date(0), omitted: undefined });
@@ -144,7 +141,7 @@ export const cases = {
   },
 
   async "wrong argument is rejected with its name, and has no effect"() {
-    const { KV, kv } = await setUp();
+    const { KV, kv } = await setUp(createEngine);
     kv.put("key", "plain text");
     const put = (value, options) => () => kv.put("key", value, options);
     assertInvalid(() => KV.namespace("n".repeat(513)), "the namespace has 513 bytes");
@@ -164,4 +161,7 @@ export const cases = {
     assertInvalid(() => kv.list({ cursor: "nonsense" }), "cursor");
     assertEqual(kv.get("key"), "plain text");
   },
-};
+});
+
+export const withoutLua = casesOf(kvEntryPoint.createEngine);
+export const withLua = casesOf(luaEntryPoint.createEngine);

@@ -1,30 +1,38 @@
-// Loads the WebAssembly module and calls its operations. `src/lib.rs` is the other side.
+// Loads a WebAssembly module and calls its operations. `src/lib.rs` is the other side.
 
 import { PlimsollError } from "./error.js";
 
-/** Instance of the WebAssembly module, with its own entries. */
+/** Compiles a module. `source` is its URL or its bytes; a compiled module is returned unchanged. */
+export async function compile(source) {
+  if (source instanceof WebAssembly.Module) return source;
+  return WebAssembly.compile(source instanceof URL ? await readFile(source) : source);
+}
+
+/** Instance of a WebAssembly module, with its own entries. */
 export class Instance {
   #exports;
   #now;
+  /** Time at the start of the current operation. */
+  #nowMs;
+  /** Error that every call throws after the module has crashed. */
+  #crash;
 
-  static async load(wasm, now) {
-    wasm ??= await readFile(new URL("./kv.wasm", import.meta.url));
-    const module = wasm instanceof WebAssembly.Module ? wasm : await WebAssembly.compile(wasm);
-    const { exports } = await WebAssembly.instantiate(module);
-    return new Instance(exports, now);
-  }
-
-  constructor(exports, now) {
-    this.#exports = exports;
-    this.#now = now;
+  /** `imports` are the functions that the module calls. They must not throw. */
+  static async load(source, now, imports) {
+    const instance = new Instance();
+    const host = { now_ms: () => instance.#nowMs, ...imports };
+    instance.#exports = (await WebAssembly.instantiate(await compile(source), { host })).exports;
+    instance.#now = now;
+    return instance;
   }
 
   /** Calls an operation. Each argument and result is a `Uint8Array`, or undefined. */
   call(operation, ...fields) {
+    if (this.#crash) throw this.#crash;
     // Read the clock first. If it throws, no arguments are left over for the next call.
-    const nowMs = Number(this.#now());
+    this.#nowMs = Number(this.#now());
     for (const field of fields) this.#addArgument(field);
-    const hasSucceeded = this.#exports[operation](nowMs);
+    const hasSucceeded = this.#run(operation);
 
     const count = this.#exports.result_count();
     const results = Array.from({ length: count }, (_, index) => this.#copyResult(index));
@@ -33,22 +41,33 @@ export class Instance {
     throw new PlimsollError(kind, message);
   }
 
+  #run(operation) {
+    try {
+      return this.#exports[operation]();
+    } catch (trap) {
+      // The operation has stopped halfway, so the memory of the module may be inconsistent.
+      const panic = this.#exports.result_count() === 1 && new TextDecoder().decode(this.#copyResult(0));
+      this.#crash = new PlimsollError("Internal", `the engine has crashed; create a new one: ${panic || trap}`);
+      throw this.#crash;
+    }
+  }
+
   #addArgument(bytes) {
     if (bytes === undefined) return this.#exports.add_absent_argument();
     // WebAssembly would wrap a length of more than 32 bits around. The largest length fails instead.
     const address = this.#exports.add_argument(Math.min(bytes.length, 2 ** 32 - 1));
     if (address === 0) throw new PlimsollError("Unavailable", `out of memory for ${bytes.length} bytes`);
-    this.#view(address, bytes.length).set(bytes);
+    this.view(address, bytes.length).set(bytes);
   }
 
   #copyResult(index) {
     const address = this.#exports.result_address(index);
     if (address === 0) return undefined;
-    return this.#view(address, this.#exports.result_length(index)).slice();
+    return this.view(address, this.#exports.result_length(index)).slice();
   }
 
-  /** The view is valid only until the module's memory grows. */
-  #view(address, length) {
+  /** Returns a part of the module's memory. The view is valid only until the memory grows. */
+  view(address, length) {
     // An address above 2 GiB arrives as a negative number.
     return new Uint8Array(this.#exports.memory.buffer, address >>> 0, length);
   }
