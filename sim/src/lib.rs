@@ -24,7 +24,6 @@ pub mod cli;
 pub mod client;
 pub mod convergence;
 pub mod coverage;
-pub mod crdt;
 mod fault_parameters;
 pub mod faults;
 pub mod invariants;
@@ -39,6 +38,8 @@ pub mod runner;
 pub mod scenario;
 pub mod trace;
 pub mod world;
+
+pub use old_names::crdt;
 
 /// Includes `docs/simulation.md` as documentation, so that its examples run as doctests.
 #[cfg(doctest)]

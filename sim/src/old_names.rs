@@ -324,3 +324,37 @@ impl Swarm {
         self.start_parameters(id, number)
     }
 }
+
+/// Former simulator of CRDT replicas. [`World`](crate::world::World) simulates them too.
+pub mod crdt {
+    #![allow(deprecated)]
+
+    use crate::client::Clients;
+    use crate::invariants::Violation;
+    use crate::scenario::{Parts, Plan};
+    use crate::trace::Filter;
+    use crate::world::{FaultSource, World};
+
+    /// Simulated cluster whose nodes run only CRDT replicas.
+    #[deprecated(note = "use `world::World` with the plan of the scenario `crdt`")]
+    pub struct CrdtWorld(World);
+
+    impl CrdtWorld {
+        /// Creates a cluster whose nodes are about to start for the first time.
+        #[must_use]
+        pub fn new(mut plan: Plan, fault_source: FaultSource, filter: Option<Filter>) -> Self {
+            plan.set_parts(Parts::Replicas);
+            let unused_workload = Box::new(Clients::new(&plan));
+            let world = World::new(plan, fault_source, unused_workload, filter);
+            Self(world.expect("a new cluster violates no invariant"))
+        }
+
+        /// Processes the next event. Returns false after the last one.
+        ///
+        /// # Errors
+        /// Returns the invariant that the event violates.
+        pub fn step(&mut self) -> Result<bool, Violation> {
+            self.0.step()
+        }
+    }
+}

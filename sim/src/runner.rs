@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use crate::choices::Schedule;
 use crate::client::Clients;
 use crate::coverage::Coverage;
-use crate::crdt::CrdtWorld;
 use crate::invariants::{Promise, Violation};
 #[allow(deprecated)]
 pub use crate::old_names::Manner;
@@ -22,7 +21,7 @@ use crate::report::text::Replacements;
 use crate::rng::Rng;
 use crate::scenario::{Plan, Scenario};
 use crate::trace::{Filter, SimTime};
-use crate::world::{FaultSource, Simulated, Summary, WALL_START_MS, Workload, World};
+use crate::world::{FaultSource, Summary, WALL_START_MS, Workload, World};
 
 /// Constant mixed into a simulation's seed to derive a separate seed for its fault rates.
 const FAULT_RATES_SALT: u64 = 0x7261_7465;
@@ -147,25 +146,22 @@ impl Report {
 
     /// Creates the report of a finished simulation. `world` is the simulated cluster.
     fn from_world(
-        world: &impl Simulated,
+        world: &World,
         result: Result<Summary, Violation>,
         failure: Option<Failure>,
         wall_clock_time: Duration,
     ) -> Self {
-        let state = world.state();
-        let newest_events = state.trace.newest();
-        let skipped_fault_count = state.choices.skipped();
         Self {
             result,
             failure,
-            steps: state.steps,
-            coverage: state.coverage.clone(),
-            simulated: Duration::from_micros(state.now_us),
+            steps: world.steps(),
+            coverage: world.coverage().clone(),
+            simulated: Duration::from_micros(world.now_us()),
             wall: wall_clock_time,
-            hash: state.hash,
-            schedule: state.schedule(), // The settings and faults, for a replay.
-            skipped: skipped_fault_count,
-            newest: newest_events,
+            hash: world.hash(),
+            schedule: world.schedule(), // The settings and faults, for a replay.
+            skipped: world.skipped(),
+            newest: world.trace().newest(),
             overview: world.overview(),
         }
     }
@@ -195,8 +191,8 @@ pub fn run(job: &Job, options: &RunOptions) -> Report {
 
 /// Runs a simulation with custom clients.
 ///
-/// The closure `new_workload` creates the clients. The closure `prepare` can change the cluster
-/// before it starts. CRDT simulations ignore both closures, and always use the default clients.
+/// The closure `new_workload` creates the clients of Raft; replicas always have built-in clients.
+/// The closure `prepare` can change the cluster before it starts.
 #[must_use]
 pub fn run_with(
     job: &Job,
@@ -280,12 +276,6 @@ fn run_on_this_thread(
     let plan = job.plan();
     let trace_filter = options.trace_filter();
 
-    // A CRDT run always uses its built-in clients. `new_workload` and `prepare` are only for Raft.
-    if plan.is_crdt() {
-        let world = CrdtWorld::new(plan, job.fault_source(), trace_filter);
-        return run_to_end(world, started_at);
-    }
-
     let clients = new_workload(&plan);
     let mut world = World::new(plan, job.fault_source(), clients, trace_filter)
         .expect("a new cluster violates no invariant");
@@ -294,7 +284,7 @@ fn run_on_this_thread(
 }
 
 /// Runs a simulated cluster to its end. `started_at` is the real time at which its setup began.
-fn run_to_end(mut world: impl Simulated, started_at: Option<Instant>) -> Report {
+fn run_to_end(mut world: World, started_at: Option<Instant>) -> Report {
     let mut result = world.run();
     let real_time = started_at.map_or(Duration::ZERO, |started_at| started_at.elapsed());
 

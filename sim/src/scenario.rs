@@ -16,10 +16,11 @@ use plimsoll::limits::RAFT_SNAPSHOT_KEPT_BYTES;
 use crate::coverage::Situation;
 use crate::faults::{FaultKind, Rates};
 use crate::rng::Rng;
+pub(crate) use plan::Parts;
 pub use plan::{HOSTS_MAX, Plan};
 use rates::{
     CALM, CLOCKS, CRASHES, CRDT, DISKS, ELECTIONS, FOUNDING, LAGGARDS, LOST_MAJORITY, MEMBERSHIP,
-    NETWORK, NON_NETWORK, RACES, RESTARTS, TTL,
+    NETWORK, NON_NETWORK, RACES, REPLICAS_ONLY, RESTARTS, TTL,
 };
 
 /// Constant mixed into a simulation's seed to derive a separate seed for its settings.
@@ -47,6 +48,7 @@ impl Scenario {
     #[must_use]
     pub fn all() -> Vec<Self> {
         let raft_faults = [NETWORK, NON_NETWORK].concat();
+        let all_faults = [NETWORK, NON_NETWORK, REPLICAS_ONLY].concat();
 
         // Each row has a name, a description, fault rates, and overrides of the default settings.
         vec![
@@ -65,6 +67,12 @@ impl Scenario {
             build("founding", "nodes bootstrap a cluster", FOUNDING, overrides::bootstrap),
             build("everything", "all faults at once", &raft_faults, overrides::mix_all_features),
             build("crdt", "CRDT replicas instead of Raft", CRDT, overrides::switch_to_crdt),
+            build(
+                "whole-node",
+                "Raft and CRDT replicas on each node",
+                &all_faults,
+                overrides::add_replicas,
+            ),
         ]
     }
 
@@ -85,7 +93,7 @@ impl Scenario {
     pub fn is_crdt(&self) -> bool {
         // All seeds of a scenario simulate the same kind of node.
         let any_seed = 0;
-        self.plan_for_seed(any_seed).is_crdt()
+        !self.plan_for_seed(any_seed).has_raft()
     }
 
     pub(crate) fn can_inject(&self, fault: FaultKind) -> bool {
@@ -95,8 +103,10 @@ impl Scenario {
     /// Returns true if a situation, such as a change of leader, can occur in this kind of
     /// simulation.
     pub(crate) fn can_reach(&self, situation: Situation) -> bool {
-        // A scenario runs either CRDT nodes or Raft nodes, and each situation needs one of the two.
-        self.is_crdt() == situation.is_crdt()
+        // All seeds of a scenario run the same parts, and each situation needs one of the two.
+        let any_seed = 0;
+        let plan = self.plan_for_seed(any_seed);
+        if situation.is_crdt() { plan.has_replicas() } else { plan.has_raft() }
     }
 
     /// Picks random settings for one simulation, including the number of nodes.

@@ -23,7 +23,7 @@ use super::proxy::{Endpoint, Proxy};
 use super::remote_clients::{VALID_RESPONSE, is_temporary};
 use super::replica_checker::{ReadSource, ReplicaSession};
 use super::state::{REFUSAL_DELAY, SharedState, spawn_in};
-use crate::crdt::requests::ReplicaRequest;
+use crate::world::replicas::requests::ReplicaRequest;
 
 const NO_KEY_FILTER: Option<fn(&str) -> bool> = None;
 

@@ -27,11 +27,11 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::event_log::EventKind;
 use super::hosts::Host;
 use super::state::RunState;
-use crate::crdt::requests::{SeenStamps, record_seen_stamp};
-use crate::crdt::{REPLICA_KINDS, replica_kind_index};
 use crate::invariants::{
     MembersAndClocks, NO_INTERNAL_ERRORS, Promise, Violation, WriteLog, check_deadline,
 };
+use crate::world::replicas::requests::{SeenStamps, record_seen_stamp};
+use crate::world::replicas::{REPLICA_KINDS, replica_kind_index};
 
 const REJECTED_HAS_NO_EFFECT: Promise = Promise {
     name: "rejected write has no effect",

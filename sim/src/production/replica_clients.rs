@@ -24,10 +24,10 @@ use super::proxy::{
 use super::remote_clients::{CLIENT_START_MS, TIMEOUT_MIN_MS, client_options, draw_burst_pause};
 use super::replica_calls::{CallStatus, ReplicaCall, Route};
 use super::state::{SharedState, create_process, spawn_in};
-use crate::crdt::requests::{ReplicaRequest, keys_by_replica_kind, unique_value};
-use crate::crdt::{REPLICA_KINDS, replica_kind_index};
 use crate::rng::Rng;
 use crate::scenario::Plan;
+use crate::world::replicas::requests::{ReplicaRequest, keys_by_replica_kind, unique_value};
+use crate::world::replicas::{REPLICA_KINDS, replica_kind_index};
 
 /// Number of simulated CRDT clients that connect to the nodes over the network.
 const REMOTE_REPLICA_CLIENTS: u8 = 2;

@@ -12,7 +12,7 @@ use std::fmt::Display;
 
 use crate::invariants::Violation;
 use crate::trace::SimTime;
-use crate::world::Simulated;
+use crate::world::World;
 use text::Replacements;
 use timeline::{Event, NumbersInViolation};
 
@@ -32,12 +32,11 @@ pub struct Failure {
 impl Failure {
     /// Creates the failure report of a simulated cluster (`world`) that has violated an invariant.
     pub(crate) fn from_world(
-        world: &impl Simulated,
+        world: &World,
         violation: &Violation,
         readable_names_and_times: &Replacements,
     ) -> Self {
-        let run = world.state();
-        let events = run.trace.notes();
+        let events = world.trace().notes();
         let event_summaries: Vec<_> = events.iter().map(Event::from).collect();
         let format_event = |position: usize| {
             let line = events[position].format_line(|payload| world.describe(payload));
@@ -48,10 +47,10 @@ impl Failure {
         let mentioned_numbers = NumbersInViolation::in_text(&violation.details);
         let node_states = world.overview().lines().map(str::to_owned).collect();
         Self::with_relevant_events(
-            run.time(),
+            world.time(),
             &event_summaries,
             &mentioned_numbers,
-            run.is_over,
+            world.is_over(),
             format_event,
             node_states,
         )

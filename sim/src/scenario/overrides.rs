@@ -2,7 +2,7 @@
 //!
 //! The order of the random draws determines the settings of each seed.
 
-use super::plan::{BootstrapMode, Plan};
+use super::plan::{BootstrapMode, Parts, Plan};
 use super::{FAULT_TOLERANT_NODES_MIN, KIB};
 use crate::rng::Rng;
 
@@ -83,7 +83,7 @@ pub(super) fn bootstrap(plan: &mut Plan, rng: &mut Rng) {
 
 /// Makes a simulation use CRDT nodes instead of Raft nodes, and picks random settings for them.
 pub(super) fn switch_to_crdt(plan: &mut Plan, rng: &mut Rng) {
-    plan.use_crdt_nodes();
+    plan.set_parts(Parts::Replicas);
 
     // One or two nodes have little to replicate, so use four or seven instead.
     if plan.nodes < FAULT_TOLERANT_NODES_MIN {
@@ -103,6 +103,18 @@ pub(super) fn switch_to_crdt(plan: &mut Plan, rng: &mut Rng) {
     if rng.chance(RESURRECTION_RUNS_PER_MILLION) {
         try_to_resurrect_deleted_values(plan, rng);
     }
+}
+
+/// Makes each node run CRDT replicas beside its Raft member, as a real node does.
+pub(super) fn add_replicas(plan: &mut Plan, rng: &mut Rng) {
+    mix_all_features(plan, rng);
+    plan.set_parts(Parts::Both);
+    plan.delete_percent = 30;
+
+    // Raft shares the size of chunks, and would take too long with the replicas' smallest one.
+    let chunk_bytes = plan.chunk_bytes;
+    pick_replica_limits(plan, rng);
+    plan.chunk_bytes = chunk_bytes;
 }
 
 /// Picks random limits for the CRDT replicas, such as the maximum number of tombstones.

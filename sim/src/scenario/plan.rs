@@ -27,6 +27,16 @@ pub(super) enum BootstrapMode {
     DuringRunWithExtraNode = 2,
 }
 
+/// Parts of the engine that each simulated node runs.
+///
+/// Recorded simulations store the discriminant, so the values must not change.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Parts {
+    Raft = 0,
+    Replicas = 1,
+    Both = 2,
+}
+
 macro_rules! plan {
     ($($(#[doc = $doc:literal])+ $name:ident,)+) => {
         /// Settings of one simulated run, such as the number of nodes.
@@ -129,7 +139,7 @@ plan! {
     disk_us_min,
     /// Longest latency of a disk without faults, in microseconds.
     disk_us_max,
-    /// 1 if the nodes are CRDT nodes, 0 if they are Raft nodes.
+    /// Code for the parts that each node runs: `0` is Raft, `1` is CRDT replicas, and `2` is both.
     crdt,
     /// Maximum number of tombstones in a CRDT replica.
     tombstones_max,
@@ -184,14 +194,18 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Returns true if the run simulates CRDT nodes instead of Raft nodes.
-    pub(crate) const fn is_crdt(&self) -> bool {
-        self.crdt > 0
+    /// Returns true if each node runs a Raft member.
+    pub(crate) const fn has_raft(&self) -> bool {
+        self.crdt != Parts::Replicas as u64
     }
 
-    /// Makes the run simulate CRDT nodes instead of Raft nodes.
-    pub(super) const fn use_crdt_nodes(&mut self) {
-        self.crdt = 1;
+    /// Returns true if each node runs CRDT replicas.
+    pub(crate) const fn has_replicas(&self) -> bool {
+        self.crdt != Parts::Raft as u64
+    }
+
+    pub(crate) const fn set_parts(&mut self, parts: Parts) {
+        self.crdt = parts as u64;
     }
 
     /// Sets whether the cluster is bootstrapped before or during the run.

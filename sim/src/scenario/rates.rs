@@ -190,3 +190,7 @@ pub(super) const NON_NETWORK: &[(FaultKind, RatePerMillion)] = &[
     (F::Transfer, 6_000),
     (F::LostMajority, 600),
 ];
+
+/// Faults that concern only CRDT replicas: restored backups, and gossip from before a restart.
+pub(super) const REPLICAS_ONLY: &[(FaultKind, RatePerMillion)] =
+    &[(F::SetBack, 5_000), (F::Straggle, 10_000)];

@@ -5,7 +5,7 @@ use std::fmt;
 use plimsoll::raft::{Body, Envelope, Hello, RaftId};
 
 use crate::names::NodeName;
-use crate::world::{Packet, hello_fingerprint, host_of};
+use crate::world::{RaftPacket, hello_fingerprint, host_of};
 
 /// A message between Raft nodes, reduced to the few fields that the simulator's trace records.
 #[derive(Clone, Copy, Debug)]
@@ -72,10 +72,10 @@ impl Contents {
 impl RaftMessage {
     /// Extracts the fields that the trace records from a network packet, such as sender and term.
     #[must_use]
-    pub(crate) fn from_packet(packet: &Packet) -> Self {
+    pub(crate) fn from_packet(packet: &RaftPacket) -> Self {
         match packet {
-            Packet::Member(envelope) => Self::from_envelope(envelope),
-            Packet::Hello { to, hello } => Self::from_hello(*to, hello),
+            RaftPacket::Member(envelope) => Self::from_envelope(envelope),
+            RaftPacket::Hello { to, hello } => Self::from_hello(*to, hello),
         }
     }
 

@@ -3,7 +3,8 @@
 use super::{Host, World};
 use crate::choices::Schedule;
 use crate::coverage::Coverage;
-use crate::trace::{SimTime, Trace};
+use crate::names::MemberName;
+use crate::trace::{Payload, SimTime, Trace};
 
 impl World {
     /// Returns the current simulated time and the number of the current step.
@@ -60,5 +61,41 @@ impl World {
     #[must_use]
     pub const fn trace(&self) -> &Trace {
         &self.run.trace
+    }
+
+    /// Returns true once the simulation has processed its last event.
+    pub(crate) const fn is_over(&self) -> bool {
+        self.run.is_over()
+    }
+
+    /// Describes a client request or a logged command for the trace. Returns None if it isn't found.
+    pub(crate) fn describe(&self, payload: Payload) -> Option<String> {
+        let replica_request = self.replicas.clients.describe_payload(payload);
+        replica_request.or_else(|| self.raft.describe(&self.hosts, payload))
+    }
+
+    /// Describes the state of each node, for failure reports.
+    #[must_use]
+    pub fn overview(&self) -> String {
+        let member_list =
+            self.run.plan.has_replicas().then(|| self.replicas.describe_member_list());
+        let hosts = self.hosts.iter().map(|host| host.describe(self.run.now_us));
+        member_list.into_iter().chain(hosts).collect::<Vec<_>>().join("\n")
+    }
+}
+
+impl Host {
+    /// Describes the node in one line, followed by one line for each replica.
+    pub(super) fn describe(&self, now_us: u64) -> String {
+        let without_raft = || if self.is_running() { "up" } else { "down" }.to_owned();
+        let mut text = self.describe_raft(now_us).unwrap_or_else(without_raft);
+        if self.is_paused() {
+            text += ", paused";
+        }
+        let clock_error_ms = self.clock.error_ms(now_us);
+        if clock_error_ms != 0 {
+            text += &format!(", wall clock wrong by {clock_error_ms} ms");
+        }
+        format!("{}: {text}{}", MemberName(self.id.0), self.describe_replicas())
     }
 }

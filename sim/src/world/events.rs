@@ -7,10 +7,10 @@
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 
-use plimsoll::raft::{RaftId, Request, RequestId};
-
 use super::network::Packet;
-use crate::faults::Fault;
+use super::raft::{RaftEvent, RaftProcessEvent};
+use super::replicas::{ReplicaEvent, ReplicaProcessEvent};
+use crate::faults::{Fault, FaultKind};
 
 /// Index of a computer in the simulated cluster, from 0.
 pub(super) type HostIndex = u8;
@@ -26,31 +26,21 @@ pub(super) struct ProcessId {
     pub generation: u32,
 }
 
-/// Scheduled event of a simulated Raft cluster.
+/// Scheduled event of a simulated cluster.
 #[derive(Debug)]
 pub(super) enum Event {
     /// An event for one process. It is dropped if the process has ended meanwhile.
     Process(ProcessId, ProcessEvent),
     /// A message arrives at its receiver.
     Deliver(Packet),
-    /// A request arrives at a node.
-    ReceiveRequest { node: HostIndex, request: Box<SentRequest> },
-    /// A timer of the simulated clients fires. `token` identifies the timer.
-    WorkloadTimer { token: u32 },
     /// The simulator decides whether to inject a fault now. This event recurs at a fixed interval.
     MaybeInjectFault,
     /// A fault with a limited duration ends.
     EndFault(Fault),
-    /// The operator, a simulated administrator, replaces damaged disks and adds or removes members.
-    RunOperator,
     /// All faults end, and no new ones begin.
     Heal,
-    /// The simulator checks that the cluster has elected a leader since all faults ended.
-    ExpectLeader,
-    /// The simulator checks that all client operations have finished.
-    ExpectOperationsFinished,
-    /// The simulator checks that all members have the same state, and ends the simulation.
-    EndRun,
+    Raft(RaftEvent),
+    Replicas(ReplicaEvent),
 }
 
 /// Scheduled event for the process of one node.
@@ -58,40 +48,27 @@ pub(super) enum Event {
 pub(super) enum ProcessEvent {
     /// The node starts.
     Start,
-    /// The node receives its periodic timer tick.
-    Tick,
-    /// The node learns that `peer` has refused its connection.
-    Unreachable { peer: RaftId },
-    /// The node writes its next batch of log entries to disk.
-    WriteBatch,
-    /// The node syncs the batch that it has written.
-    SyncBatch,
-    /// The node saves a snapshot of its state machine.
-    SaveSnapshot,
-    /// The node saves its progress in the bootstrap of a cluster.
-    SaveBootstrapState,
     /// The node's suspended process continues.
     Resume,
-    /// The process ends, or its computer loses power.
+    /// The process ends, or its computer loses power. It restarts after the fault's duration.
     Crash(Fault),
+    Raft(RaftProcessEvent),
+    Replicas(ReplicaProcessEvent),
 }
 
 impl ProcessEvent {
-    pub const fn is_disk_operation(&self) -> bool {
-        matches!(
-            self,
-            Self::WriteBatch | Self::SyncBatch | Self::SaveSnapshot | Self::SaveBootstrapState
-        )
+    /// Returns a crash after which the node stays down for `down_ms` milliseconds.
+    pub const fn crash(crash_seed: u64, down_ms: u64) -> Self {
+        Self::Crash(Fault::new(FaultKind::Crash).with_crash_seed(crash_seed).lasting(down_ms))
     }
-}
 
-/// Request that is on its way to a node.
-#[derive(Debug)]
-pub(super) struct SentRequest {
-    pub id: RequestId,
-    pub request: Request,
-    /// Time within which the node must respond, in milliseconds.
-    pub timeout_ms: u64,
+    pub const fn is_disk_operation(&self) -> bool {
+        match self {
+            Self::Start | Self::Resume | Self::Crash(_) => false,
+            Self::Raft(event) => event.is_disk_operation(),
+            Self::Replicas(event) => event.is_disk_operation(),
+        }
+    }
 }
 
 /// Scheduled events, ordered by time.

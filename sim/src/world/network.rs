@@ -10,8 +10,9 @@
 
 use std::collections::VecDeque;
 
-use plimsoll::raft::{Envelope, Hello, RaftId};
-
+use super::host_of;
+use super::raft::RaftPacket;
+use super::replicas::GossipPacket;
 use crate::faults::{Fault, FaultKind};
 
 /// Maximum number of nodes. A set of links has one bit per link, and 8 × 8 links fill a u64.
@@ -28,27 +29,17 @@ type ArrivalUs = u64;
 
 /// Message on the network.
 #[derive(Clone, Debug)]
-pub(crate) enum Packet {
-    /// Message between members of the cluster.
-    Member(Box<Envelope>),
-    /// Message with which nodes find each other to start a cluster. `hello` names the sender.
-    Hello { to: RaftId, hello: Box<Hello> },
+pub(super) enum Packet {
+    Raft(RaftPacket),
+    Gossip(Box<GossipPacket>),
 }
 
 impl Packet {
-    /// Returns the sender.
-    pub const fn from(&self) -> RaftId {
+    /// Returns the index of the host that the message is sent to.
+    pub const fn receiver(&self) -> u8 {
         match self {
-            Self::Member(envelope) => envelope.from,
-            Self::Hello { hello, .. } => hello.member.id,
-        }
-    }
-
-    /// Returns the Raft id of the node to which the packet is sent.
-    pub const fn to(&self) -> RaftId {
-        match self {
-            Self::Member(envelope) => envelope.to,
-            Self::Hello { to, .. } => *to,
+            Self::Raft(packet) => host_of(packet.to()),
+            Self::Gossip(packet) => packet.receiver(),
         }
     }
 }

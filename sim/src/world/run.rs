@@ -1,19 +1,14 @@
-//! Settings, time, random choices and trace of a simulated run, for Raft and CRDT clusters.
+//! Settings, time, random choices and trace of a simulated run.
 //!
 //! A run records its events twice. The *trace* lists them for failure reports. The *hash* sums them
 //! up, to show that another run with the same seed does exactly the same.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-
 use super::disk_faults::draw_sync_error_or_power_failure;
 use super::events::Queue;
 use super::network::NO_LINKS;
-use super::workload::Summary;
 use crate::choices::{Choices, Schedule, Subject};
 use crate::coverage::Coverage;
 use crate::faults::{Fault, FaultKind, Rates};
-use crate::invariants::Violation;
-use crate::panics;
 use crate::rng::{Rng, mix};
 use crate::scenario::{HOSTS_MAX, Plan};
 use crate::trace::{EventKind, Filter, Note, Payload, SimTime, Trace};
@@ -28,46 +23,6 @@ pub enum FaultSource {
     Drawn(u64, Rates),
     /// The simulator repeats the faults of an earlier run.
     Recorded(Box<Schedule>),
-}
-
-/// Simulated cluster, of Raft nodes or of CRDT nodes.
-pub(crate) trait Simulated {
-    /// Returns the state of the run: its settings, its current time and its trace.
-    fn state(&self) -> &Run;
-
-    /// Processes the next event. Returns false after the last one.
-    fn step(&mut self) -> Result<bool, Violation>;
-
-    /// Checks the clients' results at the end of the simulation, and returns their operation
-    /// counts.
-    fn finish(&mut self) -> Result<Summary, Violation>;
-
-    /// Returns a description of all nodes.
-    fn overview(&self) -> String;
-
-    /// Describes a client request or a replicated command for the trace.
-    ///
-    /// Returns None if the request or command cannot be found.
-    fn describe(&self, payload: Payload) -> Option<String>;
-
-    /// Runs the simulation to its end. Returns the clients' operation counts, or the first violated
-    /// invariant.
-    fn run(&mut self) -> Result<Summary, Violation> {
-        let run = || {
-            // Process events until `step` reports that none are left.
-            while self.step()? {}
-            self.finish()
-        };
-
-        // A panic violates an invariant too. We blame the node of the last trace entry, if any.
-        match catch_unwind(AssertUnwindSafe(run)) {
-            Ok(result) => result,
-            Err(panic) => {
-                let last_note = self.state().trace.notes().back();
-                Err(panics::violation(&*panic, last_note.and_then(|note| note.node)))
-            }
-        }
-    }
 }
 
 /// State of a simulated run: its settings, current time, random choices and event trace.
@@ -91,8 +46,8 @@ pub(crate) struct Run {
     pub hash: u64,
     /// True once the simulator has ended all faults, so that the cluster can recover.
     pub is_healed: bool,
-    /// True once the simulation has processed its last event.
-    pub is_over: bool,
+    /// Number of parts, of Raft and the replicas, that have not reached their last check.
+    unfinished_parts: u8,
 }
 
 impl Run {
@@ -109,6 +64,7 @@ impl Run {
             FaultSource::Recorded(schedule) => (Choices::replay(&schedule), Rates::none()),
         };
         Self {
+            unfinished_parts: u8::from(plan.has_raft()) + u8::from(plan.has_replicas()),
             plan,
             rates: fault_rates,
             choices,
@@ -120,13 +76,27 @@ impl Run {
             trace: Trace::new(print_filter),
             hash: 0,
             is_healed: false,
-            is_over: false,
         }
     }
 
     /// Returns true in the last phase of the run, in which the cluster recovers without faults.
     pub(super) const fn have_faults_ended(&self) -> bool {
         self.is_healed
+    }
+
+    /// Returns the time at which all faults end, in microseconds.
+    pub(super) const fn faults_end_us(&self) -> u64 {
+        self.plan.duration_ms * 1_000
+    }
+
+    /// Records that Raft or the replicas have reached their last check.
+    pub(super) const fn finish_part(&mut self) {
+        self.unfinished_parts -= 1;
+    }
+
+    /// Returns true once the simulation has processed its last event.
+    pub const fn is_over(&self) -> bool {
+        self.unfinished_parts == 0
     }
 
     /// Begins the next time slot, and returns its id.
@@ -140,7 +110,7 @@ impl Run {
     /// Takes the next event from the queue, and moves simulated time to it. Returns None after the
     /// end of the run.
     pub fn next_event<E>(&mut self, queue: &mut Queue<E>) -> Option<E> {
-        if self.is_over {
+        if self.is_over() {
             return None;
         }
         let (at_us, event) = queue.pop()?;

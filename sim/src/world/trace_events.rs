@@ -1,43 +1,19 @@
-//! Records the events of a simulated Raft cluster in the trace and in the hash of the run.
+//! Records the events of a simulated cluster in the trace and in the hash of the run.
 //!
 //! The trace lists the events for failure reports. The hash shows whether two runs with the same
 //! seed are identical, and each event contributes one number to it: its *fingerprint*.
 
-use plimsoll::raft::{AppliedCommand, DiskWrite, Identity, RequestId, Response};
-
-use super::network::Packet;
-use super::{HashedEvent, HostIndex, World, describe_payload};
+use super::{HostIndex, World};
 use crate::faults::Fault;
-use crate::rng::mix;
-use crate::trace::{EventKind, RaftMessage};
+use crate::trace::EventKind;
 
 /// Passed instead of a host index for an event that concerns the whole cluster.
-const WHOLE_CLUSTER: Option<HostIndex> = None;
+pub(super) const WHOLE_CLUSTER: Option<HostIndex> = None;
 
-// Processes.
 impl World {
-    pub(super) fn trace_member_start(
-        &mut self,
-        host: HostIndex,
-        identity: &Identity,
-        last_log_index: u64,
-        node_seed: u64,
-    ) {
-        // At the first start on a replacement disk, explain why the node's data is gone.
-        let start_count = identity.start;
-        if start_count == 1 && self.hosts[host].has_replacement_disk() {
-            self.trace_remark(host, "has a new, empty disk");
-        }
-
-        // Record the start. The hash of what the node starts with must be equal in a repeated run.
-        let event = EventKind::node_start(start_count, last_log_index);
-        let event_hash = node_seed ^ last_log_index;
-        self.run.record_and_hash(Some(host), event, event_hash);
-    }
-
-    pub(super) fn trace_refused_damaged_disk(&mut self, host: HostIndex) {
-        let text = "refuses to start, because its disk is damaged";
-        self.run.record_text(Some(host), text, HashedEvent::DamagedDisk.fingerprint());
+    pub(super) fn trace_failed_start(&mut self, host: HostIndex) {
+        let event = EventKind::Detail("cannot start, because its disk fails or is full");
+        self.run.record_and_hash(Some(host), event, HashedEvent::FailedStart.fingerprint());
     }
 
     pub(super) fn trace_tick(&mut self, host: HostIndex) {
@@ -49,68 +25,6 @@ impl World {
         self.run.record_text(Some(host), text, HashedEvent::Resume.fingerprint());
     }
 
-    /// Adds a line of text to the trace. The check that two runs are identical ignores it.
-    pub(super) fn trace_remark(&mut self, host: HostIndex, text: &'static str) {
-        self.run.record_unhashed_text(host, text);
-    }
-}
-
-// Bootstrap.
-impl World {
-    pub(super) fn trace_bootstrap_node_start(&mut self, host: HostIndex, has_pledge: bool) {
-        // The node has no log yet, and doesn't count its starts, so we use our own counter.
-        let start_number = u64::from(self.hosts[host].current_process().generation);
-        let last_log_index = 0;
-        let event = EventKind::node_start(start_number, last_log_index);
-        self.run.record_and_hash(Some(host), event, u64::from(has_pledge));
-    }
-
-    pub(super) fn trace_saved_pledge(&mut self, host: HostIndex, identity: &Identity) {
-        let pledged_cluster_id = identity.pledge.as_ref().map_or(0, |pledge| pledge.cluster.0);
-        self.run.record_text(Some(host), "has saved its pledge", pledged_cluster_id);
-    }
-
-    pub(super) fn trace_saved_cluster(
-        &mut self,
-        host: HostIndex,
-        text: &'static str,
-        identity: &Identity,
-    ) {
-        let cluster_id = identity.cluster.map_or(0, |cluster| cluster.0);
-        self.run.record_text(Some(host), text, cluster_id);
-    }
-
-    pub(super) fn trace_bootstrap_node_crash(
-        &mut self,
-        host: HostIndex,
-        identity_on_disk: &Identity,
-        is_power_lost: bool,
-        crash_seed: u64,
-    ) {
-        // A pledge is the node's promise to start a cluster. A power failure may lose it.
-        let text = if !is_power_lost {
-            "is killed before it joins a cluster"
-        } else if identity_on_disk.pledge.is_some() {
-            "loses power before it joins a cluster; its disk kept a pledge"
-        } else {
-            "loses power before it joins a cluster; its disk has no pledge"
-        };
-        self.run.record_text(Some(host), text, crash_seed);
-    }
-}
-
-// Disks.
-impl World {
-    pub(super) fn trace_disk_write(&mut self, host: HostIndex, write: &DiskWrite) {
-        let last_log_index = write.batch.entries.last().map_or(0, |entry| entry.index);
-        let event = EventKind::disk_write(write.number, last_log_index);
-        self.run.record_and_hash(
-            Some(host),
-            event,
-            write_fingerprint(write.number, last_log_index),
-        );
-    }
-
     pub(super) fn trace_disk_sync(&mut self, host: HostIndex, write_number: u64) {
         let event = EventKind::Sync { number: write_number };
         self.run.record_and_hash(Some(host), event, write_number);
@@ -119,69 +33,7 @@ impl World {
     pub(super) fn trace_saved_snapshot(&mut self, host: HostIndex, log_index: u64) {
         self.run.record_and_hash(Some(host), EventKind::Snapshot { index: log_index }, log_index);
     }
-}
 
-// Packets and requests.
-impl World {
-    pub(super) fn trace_sent_packet(&mut self, sender: HostIndex, packet: &Packet, is_lost: bool) {
-        let message = RaftMessage::from_packet(packet);
-        let event = if is_lost { EventKind::SendLost(message) } else { EventKind::Send(message) };
-        // Hash the message once more, so that sending it differs from receiving it.
-        self.run.record_and_hash(Some(sender), event, mix(message.fingerprint()));
-    }
-
-    pub(super) fn trace_packet_fault(&mut self, sender: HostIndex, packet: &Packet, fault: Fault) {
-        let event = EventKind::Troubled(RaftMessage::from_packet(packet), fault);
-        self.run.record_and_hash(Some(sender), event, fault.kind as u64);
-    }
-
-    pub(super) fn trace_received_packet(&mut self, receiver: HostIndex, packet: &Packet) {
-        let message = RaftMessage::from_packet(packet);
-        let event = EventKind::Receive(message);
-        self.run.record_and_hash(Some(receiver), event, message.fingerprint());
-    }
-
-    pub(super) fn trace_received_request(&mut self, host: HostIndex, RequestId(id): RequestId) {
-        self.record_with_contents(host, EventKind::Ask { request: id }, id);
-    }
-
-    pub(super) fn trace_response(&mut self, host: HostIndex, response: &Response) {
-        let request_id = response.request;
-        let outcome = match &response.result {
-            Ok(_) => "done",
-            Err(failure) => failure.outcome.as_str(),
-        };
-        let event = EventKind::Answer { request: request_id.0, how: outcome };
-        self.run.record_and_hash(Some(host), event, response_fingerprint(request_id, outcome));
-    }
-}
-
-// Raft and state machines.
-impl World {
-    pub(super) fn trace_new_leader(&mut self, leader: HostIndex, term: u64) {
-        self.run.record_and_hash(Some(leader), EventKind::Lead { term }, term);
-    }
-
-    pub(super) fn trace_installed_snapshot(&mut self, host: HostIndex, log_index: u64) {
-        self.run.record_and_hash(Some(host), EventKind::Install { index: log_index }, log_index);
-    }
-
-    pub(super) fn trace_applied_command(&mut self, host: HostIndex, command: &AppliedCommand) {
-        let event = EventKind::Apply { index: command.index, term: command.term };
-        self.record_with_contents(host, event, command.index);
-    }
-
-    /// Records an event about a request or a command, and shows its contents in the trace.
-    ///
-    /// `fingerprint` represents the event in the hash that shows whether two runs are identical.
-    fn record_with_contents(&mut self, host: HostIndex, event: EventKind, fingerprint: u64) {
-        let describe = |payload| describe_payload(self.workload.as_ref(), &self.hosts, payload);
-        self.run.record_with_contents(host, event, fingerprint, describe);
-    }
-}
-
-// The whole cluster.
-impl World {
     pub(super) fn trace_injected_fault(&mut self, fault: Fault) {
         self.run.record_and_hash(WHOLE_CLUSTER, EventKind::Fault(fault), fault.fingerprint());
     }
@@ -190,24 +42,25 @@ impl World {
         let text = "all faults are repaired";
         self.run.record_text(WHOLE_CLUSTER, text, HashedEvent::Repair.fingerprint());
     }
+}
 
-    pub(super) fn trace_end_of_run(&mut self, last_applied_index: u64) {
-        self.run.record_text(WHOLE_CLUSTER, "end of the run", last_applied_index);
+/// Simulator events that carry no data, each with a fixed number.
+///
+/// The simulator hashes all events to check that a run is repeatable. For these events, it hashes
+/// the fixed number.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum HashedEvent {
+    DamagedDisk = 1,
+    FailedStart = 2,
+    Tick = 3,
+    Resume = 4,
+    Repair = 5,
+    ReplicaStop = 7,
+}
+
+impl HashedEvent {
+    /// Returns the event's fixed number. The simulator hashes it to check that a run is repeatable.
+    pub const fn fingerprint(self) -> u64 {
+        self as u64
     }
-}
-
-/// Combines a disk write's sequence number and last log index into a hash.
-///
-/// The simulator uses the hash to check that two runs with the same seed are identical.
-const fn write_fingerprint(write_number: u64, last_log_index: u64) -> u64 {
-    // Shift the index, so that two equal numbers do not cancel each other out.
-    const INDEX_SHIFT_BITS: u32 = 20;
-    write_number ^ (last_log_index << INDEX_SHIFT_BITS)
-}
-
-/// Combines a response's request id and the length of its outcome text into a cheap hash.
-///
-/// The simulator uses the hash to check that two runs with the same seed are identical.
-const fn response_fingerprint(request: RequestId, outcome: &str) -> u64 {
-    request.0 ^ outcome.len() as u64
 }

@@ -137,7 +137,7 @@ impl Nodes for Vec<Host> {
     }
 
     fn wanted(&self) -> Vec<u8> {
-        self.iter().filter(|host| host.should_be_member).map(Host::index).collect()
+        self.iter().filter(|host| host.raft.should_be_member).map(Host::index).collect()
     }
 
     fn machine(&self, node: u8) -> Option<&StateMachine> {

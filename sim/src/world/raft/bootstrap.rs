@@ -1,0 +1,445 @@
+//! Bootstraps a simulated cluster from nodes with empty disks, while faults occur.
+//!
+//! This module does the work of the production driver until a node is a member. Nodes without a
+//! cluster find each other with [`Hello`] messages. Each node then saves a *pledge*, the final
+//! promise to start a cluster with a fixed list of members. The cluster starts once all nodes on
+//! the list have made the same pledge. A member answers a hello with the id of its cluster, and
+//! the sender joins that cluster instead.
+//!
+//! The simulator knows what each disk contains, and compares this with everything that a node sends
+//! or does.
+//!
+//! Each node expects a fixed number of members. In some runs, one extra node starts. The nodes may
+//! then pledge to different lists and wait forever. As the manual asks, a simulated operator
+//! removes the extra node and empties the disks of nodes whose pledges conflict.
+
+use plimsoll::raft::{Bootstrap, ClusterId, Hello, Identity, Now, RaftId};
+use plimsoll::storage::{MemDisk, Storage};
+
+use super::bootstrap_node::{BootstrapNode, BootstrapState};
+use super::{RaftPacket, RaftProcessEvent};
+use crate::coverage::Situation;
+use crate::invariants::{FOUNDED_AFTER_HEALING, Violation, disk_does_not_open};
+use crate::names::NodeName;
+use crate::rng::mix;
+use crate::world::disk_faults::{crash_and_maybe_lose_power, is_power_failure};
+use crate::world::{Host, HostIndex, Packet, SHORTEST_DELAY_US, World};
+
+/// Time after which a bootstrapping node considers a silent peer gone, in milliseconds.
+const PEER_TIMEOUT_MS: u64 = 1_000;
+/// Time until the simulated operator notices a node that was started by mistake, in microseconds.
+const EXTRA_NODE_NOTICED_AFTER_US: u64 = 10_000_000;
+/// Maximum delay before a node of a new cluster starts for the first time, in microseconds.
+const START_DELAY_MAX_US: u64 = 2_000_000;
+/// Factor that makes disk faults more likely while nodes start a new cluster.
+///
+/// A node writes only twice in this phase, so the usual fault rate would rarely hit a write.
+const BOOTSTRAP_FAULT_RATE_FACTOR: u32 = 40;
+
+impl World {
+    /// Returns how many simulated nodes start with empty disks and try to form a new cluster.
+    pub(super) fn bootstrap_node_count(&self) -> usize {
+        // If `founding` is 0, the cluster exists from the beginning. If it is 1, exactly the
+        // planned members start. If it is 2, one extra node starts, as if by mistake.
+        let extra_nodes = match self.run.plan.founding {
+            0 => return 0,
+            setting => usize::try_from(setting - 1).expect("a world has few hosts"),
+        };
+        (self.initial_member_count() + extra_nodes).min(self.hosts.len())
+    }
+
+    /// Schedules the starts of the nodes that will bootstrap the cluster, at random times.
+    pub(super) fn schedule_bootstrap_nodes(&mut self) {
+        for index in self.hosts.indexes().take(self.bootstrap_node_count()) {
+            let host = &mut self.hosts[index];
+            host.raft.should_be_member = true;
+            host.raft.should_bootstrap = true;
+            let mut rng = self.rng_for_node_start(index);
+            self.schedule_start(index, rng.below(START_DELAY_MAX_US));
+        }
+    }
+
+    /// Returns true while any node still waits for the cluster to start.
+    pub(super) fn is_bootstrapping(&self) -> bool {
+        self.hosts.iter().any(|host| host.raft.should_be_member && host.is_waiting_for_cluster())
+    }
+
+    /// Starts a node that belongs to no cluster yet.
+    pub(super) fn start_bootstrap_node(
+        &mut self,
+        index: HostIndex,
+        storage: Storage<MemDisk>,
+        identity: Identity,
+    ) -> Result<(), Violation> {
+        // A pledge is the node's promise to start a cluster. If the node saved one before this
+        // start, the pledge must be unchanged.
+        self.raft.checker.bootstraps.check_and_record_pledge(&identity)?;
+        let has_pledge = identity.pledge.is_some();
+        if has_pledge {
+            self.run.coverage.count_situation(Situation::PledgedStart);
+        }
+
+        // The node has no cluster yet, so it runs the bootstrap protocol instead of Raft.
+        let host = &mut self.hosts[index];
+        host.begin_new_process();
+        host.raft.storage = Some(storage);
+        self.schedule_next_tick(index);
+        let protocol = self.new_bootstrap_protocol(index, identity);
+        self.hosts[index].raft.bootstrap_node = Some(BootstrapNode::new(protocol));
+
+        self.trace_bootstrap_node_start(index, has_pledge);
+        self.process_bootstrap_outputs(index)
+    }
+
+    /// Creates the state of the bootstrap protocol for a node that has just started.
+    fn new_bootstrap_protocol(&self, index: HostIndex, identity: Identity) -> Bootstrap {
+        // Each node proposes random identifiers for the new cluster.
+        let proposal = self.draw_cluster_identifiers(index);
+        let cluster_size = self.initial_member_count();
+        let own_member = self.hosts[index].member();
+        let mut protocol =
+            Bootstrap::new(own_member, identity, cluster_size, proposal, PEER_TIMEOUT_MS);
+
+        // Introduce all nodes that try to start the cluster. There may be more than it needs.
+        for peer in self.hosts.iter().take(self.bootstrap_node_count()) {
+            protocol.handle_peer(peer.member());
+        }
+        protocol
+    }
+
+    /// Returns a random cluster id and a random epoch, which a node proposes for a new cluster.
+    fn draw_cluster_identifiers(&self, index: HostIndex) -> (ClusterId, u64) {
+        let mut rng = self.rng_for_node_start(index);
+        let cluster_id = ClusterId(rng.next());
+        let epoch = rng.next();
+        (cluster_id, epoch)
+    }
+
+    pub(super) fn call_bootstrap_node(
+        &mut self,
+        index: HostIndex,
+        handle_input: impl FnOnce(&mut Bootstrap, Now),
+    ) -> Result<(), Violation> {
+        // A bootstrap node is a node that is still looking for a cluster. If the host is down or
+        // already has a cluster, it runs no bootstrap node, and we drop the input.
+        let host = &mut self.hosts[index];
+        let now = host.now(self.run.now_us);
+        let Some(node) = host.raft.bootstrap_node.as_mut() else { return Ok(()) };
+
+        // Pass the input to the node, and carry out the sends and disk writes that result.
+        handle_input(&mut node.protocol, now);
+        self.process_bootstrap_outputs(index)
+    }
+
+    /// Sends the messages of a node that has no cluster yet, and schedules its next disk write.
+    fn process_bootstrap_outputs(&mut self, index: HostIndex) -> Result<(), Violation> {
+        // The node does no IO itself, so we collect what it wants to save and send.
+        let host = &mut self.hosts[index];
+        let now = host.now(self.run.now_us);
+        let Some(node) = host.raft.bootstrap_node.as_mut() else { return Ok(()) };
+        let state_to_save = node.poll_state_to_save(host.id, now);
+        let hellos: Vec<_> = std::iter::from_fn(|| node.protocol.poll_transmit()).collect();
+
+        // Saving takes simulated time, so it completes in a later event.
+        if let Some(state) = state_to_save {
+            node.pending_save = Some(state);
+            self.schedule_bootstrap_save(index);
+        }
+
+        // Send the hello messages. The run fails if a hello announces unsaved state.
+        for (receiver, hello) in hellos {
+            self.raft.checker.bootstraps.check_hello(&hello)?;
+            self.send(
+                index,
+                Packet::Raft(RaftPacket::Hello { to: receiver.id, hello: Box::new(hello) }),
+            );
+        }
+        Ok(())
+    }
+
+    fn schedule_bootstrap_save(&mut self, index: HostIndex) {
+        let operation = self.run.next_disk_operation(index);
+        let slow_disk_delay_us = self.hosts[index].disk_faults.delay_us;
+        let duration_us = self.run.disk_duration_us(operation) + slow_disk_delay_us;
+        self.schedule_for_process(index, duration_us, RaftProcessEvent::SaveBootstrapState);
+    }
+
+    /// Saves a node's progress in starting or joining a cluster to the node's disk.
+    ///
+    /// A random disk fault may crash the node instead.
+    pub(super) fn save_bootstrap_state(&mut self, index: HostIndex) -> Result<(), Violation> {
+        // Decide at random whether the disk fails during this save. Saves are rare during a
+        // bootstrap, so we raise the fault rate to get enough failures.
+        let fault = self.run.draw_next_disk_fault(index, BOOTSTRAP_FAULT_RATE_FACTOR);
+
+        let host = &mut self.hosts[index];
+        let Some(node) = host.raft.bootstrap_node.as_mut() else { return Ok(()) };
+        let Some(state) = node.pending_save.take() else { return Ok(()) };
+        host.inject_disk_fault(fault);
+        if state.save(host.storage_mut()).is_ok() {
+            return self.handle_saved_bootstrap_state(index, state);
+        }
+
+        // The save has failed, either with a storage error or because the power failed. The node
+        // goes down in both cases. The coverage report counts the storage errors.
+        if !is_power_failure(fault) {
+            self.run.coverage.count_situation(Situation::StorageStopped);
+        }
+        self.crash_after_disk_failure(index, fault)
+    }
+
+    fn handle_saved_bootstrap_state(
+        &mut self,
+        index: HostIndex,
+        state: BootstrapState,
+    ) -> Result<(), Violation> {
+        match state {
+            // The node has saved its pledge, which is its promise to start one particular cluster.
+            // We notify the protocol of the save, so that it can send the pledge to the peers.
+            BootstrapState::AgreedToStart(identity) => {
+                self.raft.checker.bootstraps.check_and_record_pledge(&identity)?;
+                self.trace_saved_pledge(index, &identity);
+                self.call_bootstrap_node(index, |protocol, now| protocol.handle_saved(now))
+            }
+            // All nodes of the new cluster have made the same pledge, so the cluster can start.
+            BootstrapState::InNewCluster(identity, ..) => {
+                self.trace_saved_cluster(index, "starts the new cluster", &identity);
+                self.restart_as_member(index)
+            }
+            // The node has found a running cluster, and joins it instead of starting a new one.
+            BootstrapState::InExistingCluster(identity) => {
+                self.trace_saved_cluster(index, "joins the existing cluster", &identity);
+                self.run.coverage.count_join_of_existing_cluster();
+                self.restart_as_member(index)
+            }
+        }
+    }
+
+    /// Restarts a node as a cluster member, once the node has saved the id of its cluster.
+    fn restart_as_member(&mut self, index: HostIndex) -> Result<(), Violation> {
+        let host = &mut self.hosts[index];
+        host.raft.bootstrap_node = None;
+        host.raft.disk = Some(host.close_storage());
+        self.start_raft(index)
+    }
+
+    /// Ends a crashed node that has not joined a cluster.
+    pub(super) fn crash_bootstrap_node(
+        &mut self,
+        index: HostIndex,
+        crash_seed: u64,
+    ) -> Result<(), Violation> {
+        let host = &mut self.hosts[index];
+        host.raft.bootstrap_node = None;
+
+        // The seed decides whether the power fails too.
+        let mut disk = host.close_storage();
+        let is_power_lost = crash_and_maybe_lose_power(&mut disk, crash_seed);
+        let disk_copy = disk.clone(); // Reading a disk may repair it, so we read a copy.
+        host.raft.disk = Some(disk);
+
+        // The node may have saved a pledge (its promise to start a cluster). Only a power failure
+        // can lose data, so only then do we check the pledge.
+        let identity_on_disk = self.read_identity_from_disk(index, disk_copy)?;
+        if is_power_lost {
+            self.check_pledge_survived(&identity_on_disk)?;
+        }
+
+        self.run.coverage.count_crash_during_bootstrap();
+        self.mark_cluster_unstable();
+        self.trace_bootstrap_node_crash(index, &identity_on_disk, is_power_lost, crash_seed);
+        Ok(())
+    }
+
+    fn read_identity_from_disk(
+        &self,
+        index: HostIndex,
+        disk: MemDisk,
+    ) -> Result<Identity, Violation> {
+        let opened = Storage::open(disk, self.run.plan.storage_options());
+        let (_storage, recovered) = opened.map_err(|error| disk_does_not_open(index, &error))?;
+        self.recover_identity(index, &recovered)
+    }
+
+    /// Checks that a power failure has not destroyed a node's promise to start a cluster.
+    fn check_pledge_survived(&mut self, identity: &Identity) -> Result<(), Violation> {
+        // This promise is called a pledge. A node without a cluster must never lose its pledge, or
+        // it could start a second cluster.
+        if identity.cluster.is_none() {
+            self.raft.checker.bootstraps.check_and_record_pledge(identity)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn handle_hello(&mut self, index: HostIndex, hello: Hello) -> Result<(), Violation> {
+        // Nodes without a cluster exchange hello messages to find each other and start one. If the
+        // receiver is such a node, its bootstrap protocol handles the hello.
+        let receiver = &self.hosts[index];
+        if receiver.is_bootstrapping() {
+            return self
+                .call_bootstrap_node(index, |protocol, now| protocol.handle_hello(hello, now));
+        }
+
+        // Otherwise, the receiver already has a cluster, which the sender should join instead of
+        // starting a second one.
+        let sender_needs_cluster = hello.cluster.is_none();
+        if sender_needs_cluster && receiver.is_up() {
+            self.announce_existing_cluster(index, hello.member.id);
+        }
+        Ok(())
+    }
+
+    /// Makes a member send the id of its cluster to a node that is still bootstrapping.
+    fn announce_existing_cluster(&mut self, member: HostIndex, bootstrapping_node: RaftId) {
+        let hello = hello_from_member(&self.hosts[member], self.raft.id, self.run.now_us);
+        self.run.coverage.count_situation(Situation::MemberTellsFounder);
+        self.send(
+            member,
+            Packet::Raft(RaftPacket::Hello { to: bootstrapping_node, hello: Box::new(hello) }),
+        );
+    }
+
+    /// Records that a bootstrapping node now belongs to a cluster, either new or existing.
+    pub(super) fn finish_bootstrap(
+        &mut self,
+        index: HostIndex,
+        cluster: ClusterId,
+    ) -> Result<(), Violation> {
+        // If the cluster has started without this node, the node stops bootstrapping and waits for
+        // the simulated operator to add it.
+        let host = &mut self.hosts[index];
+        let is_latecomer = self.raft.checker.bootstraps.joins_existing_cluster(host.id, cluster);
+        if is_latecomer {
+            host.raft.should_bootstrap = false;
+            self.raft.operator.start_managing_members();
+            return Ok(());
+        }
+
+        // Otherwise, the node is one of the members that have started the cluster.
+        host.raft.has_bootstrapped = true;
+        self.raft.id = cluster;
+        self.raft.checker.bootstraps.record_cluster_start(host.id, cluster)
+    }
+
+    pub(super) fn repair_stuck_bootstrap(&mut self) -> Result<(), Violation> {
+        if !self.is_bootstrapping() {
+            return Ok(());
+        }
+
+        // Some runs start one node more than the new cluster needs, so the nodes may disagree about
+        // its members. We repair both the effect (stuck nodes) and the cause (the extra node).
+        self.wipe_stuck_nodes()?;
+        self.maybe_remove_extra_node()
+    }
+
+    fn wipe_stuck_nodes(&mut self) -> Result<(), Violation> {
+        // A new cluster starts only once all of its members have promised to start it, and a
+        // promise is final. For example, node A promises to start a cluster with node B. If B has
+        // promised to start a cluster with C instead, or if B no longer exists, A is stuck forever.
+        for index in self.hosts.indexes() {
+            let host = &self.hosts[index];
+            let node_exists = |id| self.hosts.with_id(id).is_some();
+            let is_stuck = host.raft.should_bootstrap
+                && self.raft.checker.bootstraps.is_bootstrap_stuck(host.id, node_exists);
+            if is_stuck {
+                self.wipe_and_restart_stuck_node(index)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn maybe_remove_extra_node(&mut self) -> Result<(), Violation> {
+        // Some runs start one node more than the new cluster needs, to simulate an operator's
+        // mistake. The extra node is the last one. In all other runs, there is nothing to remove.
+        let started_node_count = self.bootstrap_node_count();
+        let planned_cluster_size = self.initial_member_count();
+        if started_node_count <= planned_cluster_size {
+            return Ok(());
+        }
+        let extra_host = &self.hosts.as_slice()[started_node_count - 1];
+
+        // The operator needs a while to notice the mistake, but does so before the final checks.
+        let has_operator_noticed =
+            self.run.now_us > EXTRA_NODE_NOTICED_AFTER_US || self.run.have_faults_ended();
+        if !has_operator_noticed {
+            return Ok(());
+        }
+
+        // There is nothing to do if the node no longer tries to bootstrap a cluster.
+        if !extra_host.raft.should_bootstrap {
+            return Ok(());
+        }
+
+        // The node must stay if any node has agreed to start a cluster that includes it.
+        let is_needed_for_cluster = self.raft.checker.bootstraps.is_in_any_agreement(extra_host.id);
+        if is_needed_for_cluster {
+            return Ok(());
+        }
+        let index = extra_host.index;
+        self.stop_and_wipe(index)?;
+        self.hosts[index].raft.should_be_member = false;
+        Ok(())
+    }
+
+    fn wipe_and_restart_stuck_node(&mut self, index: HostIndex) -> Result<(), Violation> {
+        self.run.coverage.count_stuck_bootstrap();
+
+        // The node is stuck waiting for peers that will never start a cluster with it. An empty
+        // disk lets it begin afresh.
+        self.stop_and_wipe(index)?;
+        self.hosts[index].raft.should_be_member = true;
+
+        // If a cluster exists by now, the simulated operator adds the node. Otherwise, the node
+        // tries again to start one.
+        if self.raft.checker.bootstraps.has_cluster() {
+            self.raft.operator.start_managing_members();
+        } else {
+            self.hosts[index].raft.should_bootstrap = true;
+        }
+        self.schedule_start(index, SHORTEST_DELAY_US);
+        Ok(())
+    }
+
+    /// Stops a node and replaces its disk with an empty one. The node does not restart.
+    fn stop_and_wipe(&mut self, index: HostIndex) -> Result<(), Violation> {
+        self.stop_node(index)?;
+        self.replace_disk(index);
+        self.hosts[index].cancel_scheduled_events();
+        Ok(())
+    }
+
+    /// Checks that no node is left without a cluster after all faults were repaired.
+    pub(super) fn check_bootstrapped(&self) -> Result<(), Violation> {
+        if !self.is_bootstrapping() {
+            return Ok(());
+        }
+        let waiting = self.hosts.iter().filter(|host| host.is_waiting_for_cluster());
+        let names: Vec<_> = waiting.map(|host| NodeName(host.index).to_string()).collect();
+        let names = names.join(", ");
+        Err(FOUNDED_AFTER_HEALING.broken(format!("no cluster has started on {names}")))
+    }
+}
+
+/// Returns a member's reply to a node that is looking for a cluster. The reply has the cluster id.
+fn hello_from_member(host: &Host, cluster: ClusterId, now_us: u64) -> Hello {
+    // A member does not want to found a new cluster, and has made no pledge (promise) to found one.
+    Hello {
+        member: host.member(),
+        cluster: Some(cluster),
+        wall: host.now(now_us).wall,
+        founds: false,
+        pledge: None,
+    }
+}
+
+/// Returns a short hash of a `Hello`, the message with which nodes find each other.
+///
+/// The simulator uses the hash to check that the same seed always produces the same messages.
+pub(crate) fn hello_fingerprint(hello: &Hello) -> u64 {
+    let cluster_id = hello.cluster.map_or(0, |cluster| cluster.0);
+    let pledge_hash = match &hello.pledge {
+        Some(pledge) => pledge.cluster.0 ^ pledge.at.0,
+        None => 0,
+    };
+    mix(cluster_id).wrapping_add(pledge_hash)
+}

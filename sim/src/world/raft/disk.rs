@@ -1,0 +1,275 @@
+//! Disk operations of a simulated node: write, sync and save a snapshot.
+//!
+//! Each operation is an event of its own, so that a crash can happen between any two. While a batch
+//! waits for its sync, new writes queue up and form the next batch, like the group commit in
+//! production. An operation may fail, find the disk full, or be interrupted by a power failure.
+
+use std::collections::VecDeque;
+
+use plimsoll::raft::{DiskWrite, SavedSnapshot, SnapshotJob};
+use plimsoll::storage::{Batch, StorageError};
+
+use super::RaftProcessEvent;
+use super::member::UnsyncedBatch;
+use crate::coverage::Situation;
+use crate::faults::Fault;
+use crate::invariants::Violation;
+use crate::world::disk_faults::{DOWN_MIN_MS, RARE_OPERATION_FAULT_FACTOR, is_power_failure};
+use crate::world::{Host, HostIndex, World};
+
+/// Reason that a node reports when it stops after a storage failure.
+pub(super) const STORAGE_FAILED: &str = "storage failed";
+/// Factor that makes disk faults more likely in a node's first write after it starts.
+///
+/// A starting node must sync the data that it reads from disk. If the node forgets this, an early
+/// power failure can lose the data and reveal the bug.
+const FIRST_WRITE_FAULT_FACTOR: u32 = 100;
+/// Factor that makes disk faults more likely while a node installs a snapshot from the leader.
+///
+/// The node saves the snapshot and then resets its log, and a crash may occur between the two.
+const LEADER_SNAPSHOT_FAULT_FACTOR: u32 = 100;
+/// Delay before a write starts on a healthy disk, in microseconds.
+const WRITE_DELAY_US: u64 = 30;
+/// Saving a snapshot takes this many times as long as a sync.
+pub(crate) const SNAPSHOT_DURATION_FACTOR: u64 = 4;
+
+impl World {
+    /// Adds a write that a node has requested to the queue of the node's disk.
+    pub(super) fn enqueue_disk_write(&mut self, host_index: HostIndex, write: DiskWrite) {
+        let host = &mut self.hosts[host_index];
+        if host.would_overwrite_entries(&write.batch) {
+            // A new leader has truncated the node's log.
+            self.run.coverage.count_situation(Situation::LogCut);
+        }
+
+        // Record when the entries were proposed, because a key's time to live starts then.
+        let earliest_proposal_us = host.raft.disk_queue.earliest_proposal_us(self.run.now_us);
+        let node = host.raft.node.as_ref().expect("only a running node writes");
+        let entry_hashes =
+            self.raft.checker.raft.record_entries(node, &write.batch, earliest_proposal_us);
+
+        // Keep the entries' hashes with the write, to check them after the sync.
+        host.raft.disk_queue.push(write, entry_hashes, self.run.now_us);
+    }
+
+    /// Schedules a node's next disk write if data is waiting and the disk is idle.
+    pub(super) fn schedule_disk_write(&mut self, host_index: HostIndex) {
+        let host = &mut self.hosts[host_index];
+        if host.raft.disk_queue.is_busy || host.raft.disk_queue.waiting.is_empty() {
+            return;
+        }
+        host.raft.disk_queue.is_busy = true;
+        let delay_us = write_delay_us(host.disk_faults.delay_us);
+        self.schedule_for_process(host_index, delay_us, RaftProcessEvent::WriteBatch);
+    }
+
+    /// Writes the queued log entries of a node as one batch, and schedules the sync of the batch.
+    pub(super) fn write_batch(&mut self, host_index: HostIndex) -> Result<(), Violation> {
+        // Make the random choices for this attempt, even if there is nothing to write.
+        let (sync_duration_us, fault) = self.draw_sync_duration_and_fault(host_index);
+        self.hosts[host_index].raft.disk_queue.has_attempted_write = true;
+
+        // Merge the waiting writes into one batch. If the queue is empty, the disk becomes idle.
+        let host = &mut self.hosts[host_index];
+        let Some(write) = take_merged_writes(&mut host.raft.disk_queue.waiting) else {
+            host.raft.disk_queue.is_busy = false;
+            return Ok(());
+        };
+
+        host.inject_disk_fault(fault);
+        if let Err(error) = host.write_to_storage(&write) {
+            return self.handle_storage_error(host_index, &error, fault);
+        }
+        self.trace_disk_write(host_index, &write);
+
+        // The sync is a separate event, so that a crash can come between the write and the sync.
+        let unsynced_batch =
+            UnsyncedBatch { write_number: write.number, batch: write.batch, fault };
+        self.hosts[host_index].raft.disk_queue.unsynced_batch = Some(unsynced_batch);
+        self.schedule_for_process(host_index, sync_duration_us, RaftProcessEvent::SyncBatch);
+        Ok(())
+    }
+
+    /// Decides at random how long a node's next log sync takes, and whether its disk fails.
+    ///
+    /// Returns the duration in microseconds, and the fault or None.
+    fn draw_sync_duration_and_fault(&mut self, host_index: HostIndex) -> (u64, Option<Fault>) {
+        // The operation's id seeds both random choices, so that they're repeatable.
+        let operation_id = self.run.next_disk_operation(host_index);
+
+        let host = &self.hosts[host_index];
+        let fault_rate_factor = host.next_write_fault_factor();
+        let fault = self.run.draw_disk_fault(host_index, operation_id, fault_rate_factor);
+
+        let slow_disk_delay_us = host.disk_faults.delay_us;
+        let sync_duration_us = self.run.disk_duration_us(operation_id) + slow_disk_delay_us;
+        (sync_duration_us, fault)
+    }
+
+    /// Syncs the log entries that a node has just written, and notifies the node.
+    pub(super) fn sync_batch(&mut self, host_index: HostIndex) -> Result<(), Violation> {
+        // The sync may fail, for example because we injected a fault when we wrote the batch.
+        let host = &mut self.hosts[host_index];
+        if let Err(error) = host.sync_and_preallocate_log_file() {
+            let fault = host.raft.disk_queue.unsynced_batch.as_ref().and_then(|batch| batch.fault);
+            return self.handle_storage_error(host_index, &error, fault);
+        }
+
+        // From now on, the batch must survive every crash.
+        host.raft.disk_queue.is_busy = false;
+        let Some(synced) = host.raft.disk_queue.unsynced_batch.take() else { return Ok(()) };
+        host.raft.durable.record_batch(&synced.batch);
+
+        // A batch consists of numbered writes. Check that each write's log entries match those on
+        // other nodes.
+        let last_synced_write = synced.write_number;
+        while let Some(entries) = host.raft.disk_queue.pop_synced_entries(last_synced_write) {
+            self.raft.checker.raft.check_entries(&entries)?;
+        }
+
+        self.trace_disk_sync(host_index, last_synced_write);
+        self.call_node(host_index, |node, now| node.handle_persisted(last_synced_write, now))
+    }
+
+    /// Schedules the disk write that saves a node's snapshot.
+    pub(super) fn schedule_snapshot(&mut self, host_index: HostIndex, job: SnapshotJob) {
+        let host = &mut self.hosts[host_index];
+        host.raft.disk_queue.snapshot_job = Some(job);
+        let operation = self.run.next_disk_operation(host_index);
+        let normal_duration_us = SNAPSHOT_DURATION_FACTOR * self.run.disk_duration_us(operation);
+        let duration_us = normal_duration_us + host.disk_faults.delay_us;
+        self.schedule_for_process(host_index, duration_us, RaftProcessEvent::SaveSnapshot);
+    }
+
+    /// Saves a snapshot of a node's state machine, and removes the log entries that it replaces.
+    pub(super) fn save_snapshot(&mut self, host_index: HostIndex) -> Result<(), Violation> {
+        // A random fault may hit any of the disk operations below.
+        let fault = self.run.draw_next_disk_fault(host_index, RARE_OPERATION_FAULT_FACTOR);
+        let host = &mut self.hosts[host_index];
+        let Some(job) = host.raft.disk_queue.snapshot_job.take() else { return Ok(()) };
+        host.inject_disk_fault(fault);
+
+        // Save the snapshot. From then on, it must survive every crash.
+        let meta = job.meta();
+        let bytes = job.encode();
+        if let Err(error) = host.storage_mut().save_snapshot(meta, &bytes) {
+            return self.handle_storage_error(host_index, &error, fault);
+        }
+        host.raft.durable.record_snapshot(meta);
+        self.run.coverage.count_situation(Situation::SnapshotTaken);
+        self.trace_saved_snapshot(host_index, meta.index);
+
+        // Notify the node. We include the bytes only if it needs them, for example for a follower.
+        let length = bytes.len() as u64;
+        let saved = SavedSnapshot { meta, length, bytes: job.needs_bytes(length).then_some(bytes) };
+        let host = &mut self.hosts[host_index];
+        let now = host.now(self.run.now_us);
+        let node = host.raft.node.as_mut().expect("only a running node saves a snapshot");
+        let last_obsolete_log_index = node.handle_snapshot_saved(saved, now);
+
+        // Remove the log entries that the snapshot replaces.
+        if let Some(log_index) = last_obsolete_log_index
+            && let Err(error) = host.storage_mut().compact(log_index)
+        {
+            return self.handle_storage_error(host_index, &error, fault);
+        }
+        self.process_outputs(host_index)
+    }
+
+    /// Crashes a node after a disk error or a power failure, and schedules its restart.
+    fn handle_storage_error(
+        &mut self,
+        host_index: HostIndex,
+        error: &StorageError,
+        injected_fault: Option<Fault>,
+    ) -> Result<(), Violation> {
+        // Tell the node about the error, unless a power failure has already killed it.
+        let node_sees_error = !is_power_failure(injected_fault);
+        if node_sees_error {
+            let node =
+                self.hosts[host_index].raft.node.as_mut().expect("only a running node writes");
+            node.handle_storage_error(STORAGE_FAILED);
+            self.run.coverage.count_situation(Situation::StorageStopped);
+            self.process_outputs(host_index)?;
+        }
+
+        // Remember if the disk is full, so that the restarted node finds it full too.
+        if matches!(error, StorageError::Full(_)) {
+            self.hosts[host_index].disk_faults.is_full = true;
+        }
+
+        self.crash_after_disk_failure(host_index, injected_fault)
+    }
+
+    /// Crashes and restarts a node whose disk has failed or is full.
+    pub(super) fn crash_after_disk_failure(
+        &mut self,
+        host_index: HostIndex,
+        fault: Option<Fault>,
+    ) -> Result<(), Violation> {
+        let crash_seed = fault.map_or(0, Fault::crash_seed);
+        let down_ms = fault.map_or(DOWN_MIN_MS, |fault| fault.for_ms.max(DOWN_MIN_MS));
+        self.crash_and_restart(host_index, crash_seed, down_ms * 1_000)
+    }
+}
+
+impl Host {
+    /// Returns true if a batch replaces log entries that are on disk or waiting to be written.
+    fn would_overwrite_entries(&self, batch: &Batch) -> bool {
+        let newest_write = self.raft.disk_queue.waiting.back();
+        let last_queued = newest_write.and_then(|write| write.batch.entries.last());
+        let last_index = last_queued.map_or(self.raft.durable.last_index, |entry| entry.index);
+        batch.entries.first().is_some_and(|first| first.index <= last_index)
+    }
+
+    /// Returns the factor by which the simulator multiplies the fault rate for the next disk write.
+    fn next_write_fault_factor(&self) -> u32 {
+        // Rare and critical writes get more faults, so that the runs test them too.
+        let queue = &self.raft.disk_queue;
+        let has_snapshot_from_leader =
+            queue.waiting.front().is_some_and(|write| write.snapshot.is_some());
+        if !queue.has_attempted_write {
+            FIRST_WRITE_FAULT_FACTOR
+        } else if has_snapshot_from_leader {
+            LEADER_SNAPSHOT_FAULT_FACTOR
+        } else {
+            1
+        }
+    }
+
+    fn write_to_storage(&mut self, write: &DiskWrite) -> Result<(), StorageError> {
+        // A snapshot from the leader must be on disk before the log entries that follow it.
+        if let Some((meta, bytes)) = &write.snapshot {
+            self.storage_mut().save_snapshot(*meta, bytes)?;
+            self.raft.durable.record_snapshot(*meta);
+        }
+        self.storage_mut().write(&write.batch)
+    }
+
+    fn sync_and_preallocate_log_file(&mut self) -> Result<(), StorageError> {
+        self.storage_mut().sync()?;
+        // Create a spare log file if the log will need one soon.
+        self.storage_mut().make_spare()
+    }
+}
+
+/// Returns the delay before a simulated disk write begins, in microseconds.
+pub(crate) const fn write_delay_us(slow_disk_delay_us: u64) -> u64 {
+    // A slow disk mainly affects syncs, so a write gets only a quarter of the extra delay.
+    WRITE_DELAY_US + slow_disk_delay_us / 4
+}
+
+/// Removes writes from the front of the queue and merges them, so that they share one sync.
+fn take_merged_writes(waiting: &mut VecDeque<DiskWrite>) -> Option<DiskWrite> {
+    // Merge as many writes as possible, so that one sync makes all of them durable.
+    let mut merged = waiting.pop_front()?;
+    while let Some(next) = waiting.pop_front() {
+        let rejected_write = merged.join(next);
+        if let Some(write) = rejected_write {
+            // Writes with a snapshot can't be merged, so this one waits for the next sync.
+            waiting.push_front(write);
+            break;
+        }
+    }
+    Some(merged)
+}

@@ -1,0 +1,179 @@
+//! Makes clocks wrong, and calculates how early or late keys may expire as a result.
+//!
+//! Keys expire by *log time*: the timestamps that the leader writes to the log. A new leader does
+//! not trust its own clock, but takes the time on which the clocks of a majority agree. This time
+//! is correct while fewer than half of the clocks are wrong. If no majority agrees, log time
+//! continues from the last timestamp in the log. It then lags behind, and keys expire late.
+
+use std::collections::BTreeMap;
+
+use plimsoll::raft::{AppliedCommand, Node};
+
+use crate::coverage::Situation;
+use crate::invariants::{ExpiryConditions, Violation};
+use crate::world::{Host, HostIndex, World};
+
+/// Upper limit for a round trip, including delayed messages, in milliseconds.
+const ROUND_TRIP_MAX_MS: u64 = 1_000;
+/// Stands for an unlimited lag in microseconds. Small enough that sums do not overflow.
+const UNLIMITED_LAG_US: u64 = u64::MAX / 4;
+
+/// Record of the clock errors in a simulated cluster. They may make keys expire early or late.
+#[derive(Debug, Default)]
+pub(super) struct ClockErrors {
+    /// True if, at some point, the voters with correct clocks were not a majority.
+    had_too_many_wrong_clocks: bool,
+    /// Number of elections whose winner could not learn the current time, because no majority of
+    /// the voters' clocks agreed.
+    clock_disagreement_count: u64,
+    /// Maximum lag of each leader's timestamps behind the simulator's clock, in microseconds. The
+    /// key is the leader's Raft term.
+    timestamp_lag_us_by_term: BTreeMap<u64, u64>,
+}
+
+impl ClockErrors {
+    /// Returns how far the previous leader's timestamps may lag behind the simulator's clock, in
+    /// microseconds. The previous leader is the last one before Raft term `term`.
+    fn lag_us_before_term(&self, term: u64) -> u64 {
+        let previous_leader = self.timestamp_lag_us_by_term.range(..term).next_back();
+        previous_leader.map_or(0, |(_term, lag_us)| *lag_us)
+    }
+
+    /// Returns how far a leader's timestamps may lag behind the simulator's clock, in microseconds.
+    fn lag_us_in_term(&self, term: u64) -> u64 {
+        // If we have no record of the term, we allow any lag.
+        self.timestamp_lag_us_by_term.get(&term).copied().unwrap_or(UNLIMITED_LAG_US)
+    }
+
+    /// Returns true if clock errors may have made keys expire late.
+    pub const fn may_have_delayed_expiry(&self) -> bool {
+        self.had_too_many_wrong_clocks || self.clock_disagreement_count > 0
+    }
+}
+
+impl World {
+    /// Makes the wall clock of a simulated host jump by `jump_ms` milliseconds.
+    ///
+    /// The jump is shortened if it would leave the cluster without a majority of correct clocks.
+    pub(super) fn jump_clock(&mut self, index: HostIndex, jump_ms: i64) {
+        // A clock counts as wrong if its error exceeds a tolerance. The cluster only has to cope
+        // with wrong clocks on a minority of the voters. If one more wrong clock still leaves a
+        // correct majority, we make the full jump.
+        if self.tolerates_wrong_clock_on(index) {
+            self.hosts[index].clock.step(jump_ms);
+            return;
+        }
+
+        // Otherwise, shorten the jump so that the error stays within the tolerance. We use only
+        // half of the tolerance, because the clock may also drift.
+        let error_max_ms = self.clock_tolerance_ms().cast_signed() / 2;
+        let clock = &mut self.hosts[index].clock;
+        let old_error_ms = clock.error_ms(self.run.now_us);
+        let new_error_ms = (old_error_ms + jump_ms).clamp(-error_max_ms, error_max_ms);
+        clock.step(new_error_ms - old_error_ms);
+    }
+
+    /// Returns true if the cluster can tolerate a wrong clock on this node.
+    ///
+    /// A majority of the voters must keep correct clocks.
+    fn tolerates_wrong_clock_on(&self, index: HostIndex) -> bool {
+        let other_hosts = self.hosts.iter().filter(|host| host.index != index);
+        let wrong_clocks = 1 + other_hosts.filter(|host| self.has_wrong_clock(host)).count();
+        let voter_count = match self.raft.checker.membership.voters().count() {
+            // The cluster is not bootstrapped yet.
+            0 => self.initial_member_count(),
+            count => count,
+        };
+        2 * wrong_clocks < voter_count
+    }
+
+    fn has_wrong_clock(&self, host: &Host) -> bool {
+        host.clock.error_ms(self.run.now_us).unsigned_abs() > self.clock_tolerance_ms()
+    }
+
+    /// Returns how far a wall clock may be off and still count as correct, in milliseconds.
+    fn clock_tolerance_ms(&self) -> u64 {
+        self.run.plan.clock_bound_ms / 4
+    }
+
+    /// Records how far a new leader's timestamps may lag behind the true time.
+    pub(super) fn record_leader_timestamp_lag(&mut self, leader: HostIndex, term: u64) {
+        // If a majority of the clocks agree, the new leader adopts their time and has no lag.
+        let node = self.hosts[leader].node().expect("the leader is running");
+        if has_found_agreeing_clocks(node) {
+            self.raft.clock_errors.timestamp_lag_us_by_term.insert(term, 0);
+            return;
+        }
+
+        // Otherwise, the leader continues from the last timestamp in the log. It inherits the
+        // previous leader's lag, and the checker adds the time that has passed since.
+        let previous_lag_us = self.raft.clock_errors.lag_us_before_term(term);
+        let lag_us = self.raft.checker.expiry.tolerated_lag_us(previous_lag_us, self.run.now_us);
+        self.raft.clock_errors.timestamp_lag_us_by_term.insert(term, lag_us);
+
+        self.raft.clock_errors.clock_disagreement_count += 1;
+        self.run.coverage.count_situation(Situation::ClockUnresolved);
+    }
+
+    /// Checks that a command expires keys neither too early nor too late.
+    ///
+    /// Returns true if the command expires a key that an earlier leader wrote.
+    pub(super) fn check_key_expiry(&mut self, applied: &AppliedCommand) -> Result<bool, Violation> {
+        // Too many wrong clocks can put wrong timestamps in the log. Remember that, so that the
+        // check below tolerates them for the rest of the run.
+        if !self.has_majority_of_correct_clocks() {
+            self.raft.clock_errors.had_too_many_wrong_clocks = true;
+        }
+
+        let conditions = self.expiry_conditions(applied);
+        let has_expired_key_of_earlier_leader =
+            self.raft.checker.expiry.check_applied(applied, conditions)?;
+
+        // The coverage report counts this rare case.
+        Ok(has_expired_key_of_earlier_leader)
+    }
+
+    /// Collects the facts that the simulator needs to check whether a command expires keys on time.
+    fn expiry_conditions(&self, applied: &AppliedCommand) -> ExpiryConditions {
+        // A key's time to live starts when its command is proposed, which is now at the latest.
+        let now_us = self.run.now_us;
+        let recorded_proposal_us = self.raft.checker.raft.proposed_us(applied.index, applied.term);
+        ExpiryConditions {
+            now_us,
+            proposed_us: recorded_proposal_us.unwrap_or(now_us),
+            term: applied.term,
+
+            // These clock errors determine how early or late a key is allowed to expire.
+            leader_clock_error_max_us: self.leader_clock_error_max_us(),
+            elections_without_agreed_time: self.raft.clock_errors.clock_disagreement_count,
+            timestamp_lag_us: self.raft.clock_errors.lag_us_in_term(applied.term),
+        }
+    }
+
+    fn has_majority_of_correct_clocks(&self) -> bool {
+        let membership = &self.raft.checker.membership;
+        let voter_hosts = membership.voters().filter_map(|id| self.hosts.with_id(id));
+        let wrong_clocks = voter_hosts.filter(|host| self.has_wrong_clock(host)).count();
+        wrong_clocks == 0 || 2 * wrong_clocks < membership.voters().count()
+    }
+
+    /// Returns the maximum error of a new leader's time, in microseconds, or None if unlimited.
+    fn leader_clock_error_max_us(&self) -> Option<u64> {
+        // Without a majority of correct clocks, the leader's time may be arbitrarily wrong.
+        if self.raft.clock_errors.had_too_many_wrong_clocks {
+            return None;
+        }
+
+        // Otherwise, the leader takes its time from a clock that is close to a correct one. It
+        // reads that clock over the network, which adds up to one round trip.
+        let correct_clock_error_max_ms = self.clock_tolerance_ms();
+        let clock_difference_max_ms = self.run.plan.clock_bound_ms;
+        Some((correct_clock_error_max_ms + clock_difference_max_ms + ROUND_TRIP_MAX_MS) * 1_000)
+    }
+}
+
+/// Returns true if this leader found a majority of voters with agreeing clocks at its election.
+fn has_found_agreeing_clocks(leader: &Node) -> bool {
+    let did_clocks_disagree = leader.status().clock_unresolved;
+    !did_clocks_disagree
+}

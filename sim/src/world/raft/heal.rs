@@ -1,0 +1,216 @@
+//! Checks that Raft recovers after all faults have ended.
+//!
+//! The cluster must elect a leader, finish all operations, and reach the same state on all members.
+//! It must do so even though its clocks may still show a wrong time.
+
+use std::collections::BTreeSet;
+
+use plimsoll::raft::{Node, RaftId, Status};
+
+use super::RaftEvent;
+use crate::invariants::{
+    CONVERGED_AFTER_HEALING, LEADER_AFTER_HEALING, REMOVED_NODE_IS_NO_VOTER,
+    RESOLVED_AFTER_HEALING, Violation, check_recomputed,
+};
+use crate::names::{MemberName, NodeName, member_names};
+use crate::scenario::Plan;
+use crate::trace::Seconds;
+use crate::world::{Host, HostIndex, World};
+
+/// Maximum number of unfinished operations that a failure report lists.
+const LISTED_OPERATIONS_MAX: usize = 5;
+/// Number of election timeouts within which the cluster must elect a leader.
+const ELECTION_TIMEOUTS_MAX: u64 = 10;
+/// Number of attempts that the simulator allows for one client write after all faults end.
+const WRITE_ATTEMPTS_MAX: u64 = 3;
+/// Upper limit for the sum of a client's pauses between the attempts of one write, in microseconds.
+const RETRY_WAITS_MAX_US: u64 = 5_000_000;
+/// Clock errors delay a key's expiry by at most this many times the allowed clock difference.
+///
+/// The factor allows 2 for the leader that writes the key, and 2 for the leader that removes it.
+const EXPIRY_DELAY_FACTOR: u64 = 4;
+/// Time that the members get to catch up with the leader before the final checks, in microseconds.
+const CATCH_UP_US: u64 = 5_000_000;
+
+impl World {
+    /// Ends the workload, and gives the cluster a deadline for electing a leader.
+    pub(crate) fn expect_raft_to_recover(&mut self) {
+        // Cancel a pending fault that would destroy the majority of the disks.
+        self.raft.pending_majority_loss = None;
+
+        // The simulated clients finish their operations, but start no new ones.
+        self.call_workload(|workload, context| workload.heal(context));
+
+        // The cluster must elect a leader within a few election timeouts.
+        let election_timeout_us = self.run.plan.election_us();
+        self.schedule_after(ELECTION_TIMEOUTS_MAX * election_timeout_us, RaftEvent::ExpectLeader);
+    }
+
+    /// Checks that the cluster has elected a leader after all faults were repaired.
+    pub(super) fn expect_leader(&mut self) -> Result<(), Violation> {
+        self.check_bootstrapped()?;
+        self.require_leader()?;
+
+        // Give the clients time to finish. Each attempt of a write may take the full timeout.
+        let Plan { patience_ms: timeout_ms, .. } = self.run.plan;
+        let operation_max_us = WRITE_ATTEMPTS_MAX * timeout_ms * 1_000 + RETRY_WAITS_MAX_US;
+        self.schedule_after(operation_max_us, RaftEvent::ExpectOperationsFinished);
+        Ok(())
+    }
+
+    /// Returns the leader, or a violation if the cluster has no leader.
+    fn require_leader(&self) -> Result<HostIndex, Violation> {
+        self.hosts.leader().ok_or_else(|| {
+            let repaired_at_us = self.run.faults_end_us();
+            let waited = Seconds(self.run.now_us - repaired_at_us);
+            LEADER_AFTER_HEALING.broken(format!("no node is the leader {waited} after the repair"))
+        })
+    }
+
+    /// Checks that all operations of the clients have ended, and schedules the end of the run.
+    pub(super) fn check_operations_and_schedule_end(&mut self) -> Result<(), Violation> {
+        let pending_count = self.raft.workload.pending();
+        if pending_count == 0 {
+            self.schedule_end_of_run();
+            return Ok(());
+        }
+
+        // Unfinished operations violate the invariant that all operations end once the faults do.
+        let mut details = format!("{pending_count} operations have no outcome");
+        for operation in self.raft.workload.describe_pending().iter().take(LISTED_OPERATIONS_MAX) {
+            details += &format!("\n  {operation}");
+        }
+        Err(RESOLVED_AFTER_HEALING.broken(details))
+    }
+
+    /// Schedules the last check, late enough for all keys with a time to live to expire.
+    fn schedule_end_of_run(&mut self) {
+        let plan = &self.run.plan;
+        let has_expiring_keys = plan.ttl_percent > 0;
+        let ttl_max_us = if has_expiring_keys { plan.ttl_ms_max * 1_000 } else { 0 };
+        // Keys expire late if clocks are wrong.
+        let expiry_delay_max_us = EXPIRY_DELAY_FACTOR * plan.clock_bound_ms * 1_000;
+        self.schedule_after(
+            ttl_max_us + expiry_delay_max_us + CATCH_UP_US,
+            RaftEvent::ExpectSameState,
+        );
+    }
+
+    /// Checks that the cluster has fully recovered from all faults. This is the last check of Raft.
+    pub(super) fn check_members_recovered(&mut self) -> Result<(), Violation> {
+        self.run.finish_part();
+
+        // By now, the cluster has had enough time to recover from all faults, and for every time to
+        // live (TTL) to run out.
+        let leader = self.require_leader()?;
+        let leader_node = self.hosts[leader].node().expect("the leader is running");
+        self.check_keys_with_ttl_have_expired(leader, leader_node)?;
+        self.check_members_converged(leader, leader_node)?;
+        self.check_removed_nodes_are_not_voters()?;
+        self.check_all_members_are_up()?;
+
+        let last_applied_index = leader_node.applied();
+        self.trace_end_of_run(last_applied_index);
+        Ok(())
+    }
+
+    /// Checks that all keys with a time to live have expired on the leader.
+    ///
+    /// Unexpired keys are tolerated if clock errors may have delayed their expiry.
+    fn check_keys_with_ttl_have_expired(
+        &self,
+        leader: HostIndex,
+        node: &Node,
+    ) -> Result<(), Violation> {
+        let unexpired = node.machine().expiring_len();
+        if unexpired == 0 || self.raft.clock_errors.may_have_delayed_expiry() {
+            return Ok(());
+        }
+        let details = format!("{unexpired} entries have not expired on {}", NodeName(leader));
+        Err(CONVERGED_AFTER_HEALING.broken(details))
+    }
+
+    /// Checks that each running member has the same applied index and state as the leader.
+    fn check_members_converged(
+        &self,
+        leader: HostIndex,
+        leader_node: &Node,
+    ) -> Result<(), Violation> {
+        let leader_applied = leader_node.applied();
+        let leader_digest = leader_node.machine().digest();
+        for id in leader_node.members().keys() {
+            let Some(node) = self.hosts.with_id(*id).and_then(Host::node) else { continue };
+            let applied = node.applied();
+            let digest = node.machine().digest();
+            if applied != leader_applied || digest != leader_digest {
+                return Err(CONVERGED_AFTER_HEALING.broken(format!(
+                    "the leader {} has applied index {leader_applied} and has the digest \
+                     {leader_digest}, but {} has applied index {applied} and has the digest \
+                     {digest}",
+                    NodeName(leader),
+                    MemberName(id.0),
+                )));
+            }
+            // Nodes update the digest incrementally, so also compare it with the actual state.
+            check_recomputed(node)?;
+        }
+        Ok(())
+    }
+
+    fn check_removed_nodes_are_not_voters(&self) -> Result<(), Violation> {
+        // A removed node may still list itself as a voter, if it missed the log entry that removes
+        // it. That is harmless only if the node knows of its removal.
+        let removed_hosts = self.hosts.iter().filter(|host| host.raft.removal_decided_us.is_some());
+        for host in removed_hosts {
+            let Some(status) = host.node().map(Node::status) else { continue };
+            let knows_of_its_removal = status.is_removed;
+            let counts_itself_as_voter = status.voters.contains(&status.id);
+            if counts_itself_as_voter && !knows_of_its_removal {
+                let name = NodeName(host.index);
+                let details = format!("{name} was removed, but counts itself as a voter");
+                return Err(REMOVED_NODE_IS_NO_VOTER.broken(details));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_all_members_are_up(&self) -> Result<(), Violation> {
+        let down = self.hosts.iter().find(|host| host.raft.should_be_member && !host.is_up());
+        let Some(host) = down else { return Ok(()) };
+        let details = format!("{} should be a member, but is down", NodeName(host.index));
+        Err(CONVERGED_AFTER_HEALING.broken(details))
+    }
+}
+
+impl Host {
+    /// Describes the Raft member for failure reports.
+    pub(crate) fn describe_raft(&self, now_us: u64) -> Option<String> {
+        match &self.raft.bootstrap_node {
+            Some(bootstrap_node) => Some(bootstrap_node.status_text(self.now(now_us))),
+            None => self.node().map(|node| status_text(&node.status())),
+        }
+    }
+}
+
+/// Describes the Raft state of a node for failure reports.
+pub(crate) fn status_text(status: &Status) -> String {
+    let names = |ids: &BTreeSet<RaftId>| member_names(ids.iter().map(|id| id.0));
+    let leader = status.leader.map_or("none".to_owned(), |id| MemberName(id.0).to_string());
+    let mut text = format!(
+        "{:?} in term {}, leader {leader}, log up to {}, committed {}, applied {}, voters {}",
+        status.role,
+        status.term,
+        status.last_index,
+        status.commit,
+        status.applied,
+        names(&status.voters)
+    );
+    // During a membership change, the old voters still have a vote.
+    if !status.outgoing.is_empty() {
+        text += &format!(", old voters {}", names(&status.outgoing));
+    }
+    if !status.learners.is_empty() {
+        text += &format!(", learners {}", names(&status.learners));
+    }
+    text
+}

@@ -1,0 +1,207 @@
+//! Passes timer ticks, messages and requests to the Raft members.
+//!
+//! A node does no IO itself. This module and `outputs` do the work of the production driver, and
+//! each wait becomes an event in simulated time.
+
+use plimsoll::raft::{Body, Bootstrap, Envelope, Node, Now, RequestId};
+
+use super::member::OpenRequest;
+use super::{RaftEvent, RaftPacket, RaftProcessEvent, SentRequest};
+use crate::coverage::Situation;
+use crate::invariants::{OPERATION_ENDS, Violation};
+use crate::names::NodeName;
+use crate::trace::Seconds;
+use crate::world::{Event, HostIndex, World, host_of};
+
+impl World {
+    /// Passes an input to a running node, and processes the node's outputs.
+    pub(super) fn call_node(
+        &mut self,
+        index: HostIndex,
+        handle_input: impl FnOnce(&mut Node, Now),
+    ) -> Result<(), Violation> {
+        let host = &mut self.hosts[index];
+        let now = host.now(self.run.now_us);
+        let Some(node) = host.raft.node.as_mut() else { return Ok(()) };
+        handle_input(node, now);
+        self.process_outputs(index)
+    }
+
+    /// Schedules the next timer tick of a node. The interval follows the node's own clock, which
+    /// may drift.
+    pub(super) fn schedule_next_tick(&mut self, index: HostIndex) {
+        let host = &self.hosts[index];
+        let tick_us = host.clock.timer_expiry_us(self.run.now_us, self.run.plan.tick_ms * 1_000);
+        self.queue
+            .push(tick_us, Event::Process(host.current_process(), RaftProcessEvent::Tick.into()));
+    }
+
+    /// Advances the timer of a node by one tick, and schedules the next tick.
+    pub(crate) fn tick(&mut self, index: HostIndex) -> Result<(), Violation> {
+        // A paused node has no ticks. `resume` restarts the timer when the pause ends.
+        if self.hosts[index].is_paused() {
+            return Ok(());
+        }
+        self.schedule_next_tick(index);
+        self.trace_tick(index);
+
+        // A node that has no cluster yet runs the bootstrap protocol instead of Raft.
+        let host = &mut self.hosts[index];
+        if host.is_bootstrapping() {
+            return self.call_bootstrap_node(index, Bootstrap::handle_tick);
+        }
+
+        // Count the tick, so that we can detect an election that starts too early.
+        host.raft.campaign_monitor.tick();
+        self.call_node(index, Node::handle_tick)?;
+
+        // On each tick, the node must time out the requests that are past their deadline.
+        self.check_no_request_is_overdue(index)
+    }
+
+    /// Counts the return of a paused leader that was replaced meanwhile, for the coverage report.
+    pub(crate) fn count_if_leader_was_replaced(&mut self, former_leader: HostIndex) {
+        let own_term = self.hosts[former_leader].last_term_as_leader();
+        if self.hosts.iter().any(|other| other.last_term_as_leader() > own_term) {
+            self.run.coverage.count_situation(Situation::PausedLeaderReturns);
+        }
+    }
+
+    /// Checks that a node has responded to all requests whose deadline has passed.
+    fn check_no_request_is_overdue(&self, index: HostIndex) -> Result<(), Violation> {
+        let host = &self.hosts[index];
+        let now_ms = host.now(self.run.now_us).monotonic_ms;
+        let overdue =
+            host.raft.open_requests.values().find(|request| request.deadline_ms <= now_ms);
+        let Some(overdue) = overdue else { return Ok(()) };
+        Err(OPERATION_ENDS.broken(format!(
+            "{} received request {} at {} and has not responded, although the deadline has passed \
+             {} ms ago",
+            NodeName(index),
+            overdue.id.0,
+            Seconds(overdue.received_us),
+            now_ms - overdue.deadline_ms
+        )))
+    }
+
+    /// Reports to the sender of a message, after a network delay, that the receiver is down.
+    pub(crate) fn refuse_connection(&mut self, packet: &RaftPacket) {
+        let refusal = RaftProcessEvent::Unreachable { peer: packet.to() };
+        self.schedule_for_process(host_of(packet.from()), self.run.min_link_delay_us(), refusal);
+    }
+
+    /// Passes a message to a node that is listening and not paused.
+    pub(crate) fn receive_raft_packet(&mut self, packet: RaftPacket) -> Result<(), Violation> {
+        let receiver = host_of(packet.to());
+        self.trace_received_packet(receiver, &packet);
+        match packet {
+            // Nodes send hellos to find each other when they start a cluster.
+            RaftPacket::Hello { hello, .. } => self.handle_hello(receiver, *hello),
+            RaftPacket::Member(envelope) => self.handle_member_message(receiver, *envelope),
+        }
+    }
+
+    pub(crate) fn is_listening_for_raft(&self, packet: &RaftPacket) -> bool {
+        let host = &self.hosts[host_of(packet.to())];
+        match packet {
+            RaftPacket::Member(_) => host.is_up(),
+            // A node with a new disk has a new id, and refuses bootstrap messages to its old id.
+            RaftPacket::Hello { to, .. } => host.is_up_or_bootstrapping() && host.id == *to,
+        }
+    }
+
+    fn handle_member_message(
+        &mut self,
+        receiver: HostIndex,
+        envelope: Envelope,
+    ) -> Result<(), Violation> {
+        // The simulator observes the message before the node handles it.
+        self.count_message_for_coverage(&envelope);
+
+        // Remember which log entries the node receives, to check its acknowledgements later.
+        // `record_append` ignores all messages except appends.
+        let host = &mut self.hosts[receiver];
+        host.raft.received_entries.record_append(&envelope);
+
+        // A node must not campaign (start an election) while it hears from a leader. The monitor
+        // checks this rule, so it must see the message too.
+        let node = host.raft.node.as_ref().expect("only a running node receives messages");
+        host.raft.campaign_monitor.record_message(&envelope, node);
+
+        self.call_node(receiver, |node, now| node.handle_message(envelope, now))
+    }
+
+    fn count_message_for_coverage(&mut self, envelope: &Envelope) {
+        // Count the rare messages, to show whether the simulations reach them.
+        let coverage = &mut self.run.coverage;
+        match &envelope.body {
+            // A follower forwards a client's request to the leader.
+            Body::Forward { .. } => coverage.count_situation(Situation::Forwarded),
+            // The receiver of a forwarded request declines it.
+            Body::Decline { .. } => coverage.count_situation(Situation::Declined),
+            // A node learns that it was removed from the cluster.
+            Body::NotMember { .. } => coverage.count_removal_notice(),
+            Body::Raft(_)
+            | Body::ForwardChange { .. }
+            | Body::Chunk { .. }
+            | Body::ChunkReceived { .. } => {}
+        }
+    }
+
+    /// Passes a request to a node. A node that is down refuses the request immediately.
+    pub(super) fn receive_request(
+        &mut self,
+        index: HostIndex,
+        sent: Box<SentRequest>,
+    ) -> Result<(), Violation> {
+        // A node that is down refuses the request, and a paused node gets it when it resumes.
+        let host = &mut self.hosts[index];
+        if !host.is_up() {
+            self.refuse_request(index, sent.id);
+            return Ok(());
+        }
+        if host.is_paused() {
+            host.postpone(RaftEvent::ReceiveRequest { node: index, request: sent }.into());
+            return Ok(());
+        }
+        self.trace_received_request(index, sent.id);
+
+        // Track the request until the node responds, so that we can check the response.
+        let open_request = self.new_request_record(index, &sent);
+        let deadline_ms = open_request.deadline_ms;
+
+        // The node doesn't see the sender's request id. We give it a local id instead, and store
+        // the open request under that id until the response arrives.
+        let host = &mut self.hosts[index];
+        host.raft.last_local_request_id += 1;
+        let local_id = RequestId(host.raft.last_local_request_id);
+        host.raft.open_requests.insert(local_id, open_request);
+        self.call_node(index, |node, now| {
+            node.handle_request(local_id, sent.request, deadline_ms, now);
+        })
+    }
+
+    /// Creates the record with which the simulator tracks a request until the node responds.
+    fn new_request_record(&self, index: HostIndex, sent: &SentRequest) -> OpenRequest {
+        // The node measures the timeout on its own clock, which may drift.
+        let node_now_ms = self.hosts[index].now(self.run.now_us).monotonic_ms;
+        OpenRequest {
+            id: sent.id,
+            deadline_ms: node_now_ms + sent.timeout_ms,
+
+            // If the request fails, these fields tell us whether a fault excuses the failure.
+            is_read_that_must_succeed: self.is_read_that_must_succeed(index, sent),
+            received_us: self.run.now_us,
+            message_faults_at_arrival: self.raft.stability.message_faults,
+        }
+    }
+
+    /// Reports to the sender of a request that the node is down.
+    fn refuse_request(&mut self, index: HostIndex, id: RequestId) {
+        if self.raft.operator.has_sent(id) {
+            self.raft.operator.forget_request(id);
+        } else {
+            self.call_workload(|workload, context| workload.refuse(index, id, context));
+        }
+    }
+}

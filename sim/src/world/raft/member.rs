@@ -1,0 +1,292 @@
+//! State of the Raft member on one host: its node, its folder, its open requests and its disk queue.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use plimsoll::limits::RAFT_UNSYNCED_WRITES_MAX;
+use plimsoll::raft::{DiskWrite, Envelope, Identity, Member, Node, RequestId, Role, SnapshotJob};
+use plimsoll::storage::{Batch, MemDisk, Recovered, SnapshotMeta, Storage, StorageOptions};
+
+use super::bootstrap_node::BootstrapNode;
+use crate::faults::Fault;
+use crate::invariants::{
+    CampaignMonitor, DurableState, EntryFingerprint, LastCheck, ReceivedEntries, Violation,
+};
+use crate::world::{Host, arm_disk_fault};
+
+/// Raft member on a simulated computer.
+#[derive(Debug, Default)]
+pub(crate) struct RaftMember {
+    /// Raft node, or None if the process is down or has no cluster yet.
+    pub(super) node: Option<Node>,
+    /// Running node that belongs to no cluster yet, or None.
+    pub(super) bootstrap_node: Option<BootstrapNode>,
+    /// Number of times that the process has started.
+    pub(super) start_count: u32,
+    /// Requests that the node has not answered yet.
+    ///
+    /// The key is the local id under which the node received the request, not the client's id.
+    pub(super) open_requests: BTreeMap<RequestId, OpenRequest>,
+    /// Last request id that the simulator has assigned on this host. A crash resets it to 0.
+    pub(super) last_local_request_id: u64,
+
+    /// The running process's storage, which owns the folder. None while the process is down.
+    pub storage: Option<Storage<MemDisk>>,
+    /// Raft folder of the disk while the process is down. None while the process runs, because `storage`
+    /// then owns the folder.
+    pub(super) disk: Option<MemDisk>,
+    pub(super) damage: Damage,
+    pub(super) disk_queue: DiskQueue,
+
+    /// Raft state that the node has synced and must not lose.
+    pub(super) durable: DurableState,
+    /// Log entries received from leaders since the last start.
+    pub(super) received_entries: ReceivedEntries,
+    /// State of the node when its invariants were last checked.
+    pub last_check: LastCheck,
+    /// Monitor that detects needless elections, such as while the node still hears from a leader.
+    pub(super) campaign_monitor: CampaignMonitor,
+    /// Time at which the node last became the leader, in microseconds.
+    pub(super) leader_since_us: u64,
+
+    /// True if the simulated operator wants the node to be a member of the cluster.
+    pub should_be_member: bool,
+    /// True if the node started with an empty disk to bootstrap a cluster with other nodes.
+    pub(super) should_bootstrap: bool,
+    /// True if the node is a founding member: it has started a new cluster together with its peers.
+    pub(super) has_bootstrapped: bool,
+    /// Time at which the operator decided to remove the node from the cluster, in microseconds.
+    pub(super) removal_decided_us: Option<u64>,
+}
+
+impl RaftMember {
+    /// Creates a member with an empty folder, which has never run.
+    pub fn new() -> Self {
+        Self { disk: Some(MemDisk::new()), ..Self::default() }
+    }
+}
+
+/// Injected damage to the Raft folder of a disk.
+#[derive(Debug, Default)]
+pub(crate) struct Damage {
+    /// True if synced data is corrupt. The node must then refuse to start.
+    pub is_damaged: bool,
+    /// True if the simulator has told the disk to put one write at a wrong file offset.
+    ///
+    /// The flag stays set until the process crashes, whether or not the write has happened yet.
+    pub has_misdirected_write: bool,
+}
+
+impl Damage {
+    pub const fn may_have_corrupted_data(&self) -> bool {
+        self.is_damaged || self.has_misdirected_write
+    }
+}
+
+/// Request that a node has received and not answered yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OpenRequest {
+    /// Id by which the client knows the request.
+    pub id: RequestId,
+    /// Deadline on the node's monotonic clock, in milliseconds.
+    pub deadline_ms: u64,
+    /// True if the request is a read that must succeed, because the cluster was healthy on arrival.
+    pub is_read_that_must_succeed: bool,
+    /// Simulated time at which the request arrived, in microseconds.
+    pub received_us: u64,
+    /// Value of the cluster's counter of message faults when the request arrived.
+    ///
+    /// The counter grows with each lost, duplicated or delayed message.
+    pub message_faults_at_arrival: u64,
+}
+
+/// Disk operations of a node that are not complete.
+#[derive(Debug, Default)]
+pub(super) struct DiskQueue {
+    /// Writes that the node has requested, and that wait for the disk to become idle.
+    pub waiting: VecDeque<DiskWrite>,
+    /// True if the simulated disk is busy writing or syncing log entries.
+    pub is_busy: bool,
+    /// True if the node has tried to write to its Raft log since it started.
+    pub has_attempted_write: bool,
+    /// Batch that is written but not synced.
+    pub unsynced_batch: Option<UnsyncedBatch>,
+    /// Snapshot that the node is about to save.
+    pub snapshot_job: Option<SnapshotJob>,
+    /// Sequence number and log entries of each unsynced write, oldest first.
+    ///
+    /// The simulator checks the entries after the sync.
+    pub entries_to_check: VecDeque<(u64, Vec<EntryFingerprint>)>,
+    /// Time since which the node has been blocked by a full write queue, in microseconds.
+    ///
+    /// Each new write updates this field, and sets it to None if the queue still has room.
+    pub full_since_us: Option<u64>,
+}
+
+impl DiskQueue {
+    /// Adds a write to the queue, with fingerprints (hashes) of its log entries for later checks.
+    pub fn push(&mut self, write: DiskWrite, fingerprints: Vec<EntryFingerprint>, now_us: u64) {
+        self.entries_to_check.push_back((write.number, fingerprints));
+        self.waiting.push_back(write);
+
+        // At this limit, the node hands out no further write until a sync has made room.
+        let unsynced_write_count = self.entries_to_check.len();
+        let is_full = unsynced_write_count >= RAFT_UNSYNCED_WRITES_MAX;
+        self.full_since_us = is_full.then_some(now_us);
+    }
+
+    /// Returns a lower bound for the time at which the entries of a new disk write were proposed.
+    pub fn earliest_proposal_us(&self, now_us: u64) -> u64 {
+        // A node normally writes an entry as soon as the entry is proposed. But while this queue is
+        // full, the node holds its entries back. For example, if the queue filled up 3 ms ago, the
+        // entries may have waited for 3 ms.
+        self.full_since_us.unwrap_or(now_us)
+    }
+
+    /// Takes the oldest disk write off the list of writes to check, and returns its log entries.
+    ///
+    /// Writes are numbered in order. Returns None if the oldest one comes after
+    /// `last_synced_write`.
+    pub fn pop_synced_entries(&mut self, last_synced_write: u64) -> Option<Vec<EntryFingerprint>> {
+        let oldest = self.entries_to_check.pop_front_if(|(number, _)| *number <= last_synced_write);
+        oldest.map(|(_number, entries)| entries)
+    }
+}
+
+/// Batch of log entries that is written but not synced.
+#[derive(Debug)]
+pub(super) struct UnsyncedBatch {
+    /// Sequence number of the last write request in this batch. A batch can merge several requests.
+    pub write_number: u64,
+    pub batch: Batch,
+    /// Injected disk fault that affects this batch.
+    pub fault: Option<Fault>,
+}
+
+impl Host {
+    /// Returns the Raft node, or None if the process is down or has no cluster yet.
+    #[must_use]
+    pub const fn node(&self) -> Option<&Node> {
+        self.raft.node.as_ref()
+    }
+
+    /// Returns true if the Raft node is running or paused.
+    #[must_use]
+    pub const fn is_up(&self) -> bool {
+        self.raft.node.is_some()
+    }
+
+    /// Returns true if the process is running, but still looking for a cluster to start or join.
+    pub(super) const fn is_bootstrapping(&self) -> bool {
+        self.raft.bootstrap_node.is_some()
+    }
+
+    pub(crate) const fn is_up_or_bootstrapping(&self) -> bool {
+        self.is_up() || self.is_bootstrapping()
+    }
+
+    /// Returns true if the node should bootstrap a cluster and belongs to no cluster yet.
+    pub(super) const fn is_waiting_for_cluster(&self) -> bool {
+        self.raft.should_bootstrap && !self.raft.has_bootstrapped
+    }
+
+    /// Returns true if this simulated computer is unused, so that a new member can run on it.
+    pub(super) const fn is_spare(&self) -> bool {
+        let is_being_removed = self.raft.removal_decided_us.is_some();
+        !self.raft.should_be_member && !self.is_up() && !is_being_removed
+    }
+
+    /// Returns true if the node considers itself the leader.
+    pub(crate) fn is_leader(&self) -> bool {
+        self.node().is_some_and(|node| node.role() == Role::Leader)
+    }
+
+    /// Returns the last term in which this node was the leader, or 0. A restart resets it to 0.
+    pub(super) const fn last_term_as_leader(&self) -> u64 {
+        self.raft.last_check.led_term
+    }
+
+    /// Returns the name and id under which the cluster knows the node.
+    pub(super) fn member(&self) -> Member {
+        Member { id: self.id, name: format!("n{}", self.index), address: String::new() }
+    }
+
+    /// Records that a new process starts on this host, and cancels the host's scheduled events.
+    pub(super) const fn begin_new_process(&mut self) {
+        self.raft.start_count += 1;
+        self.cancel_scheduled_events();
+    }
+
+    /// Makes a newly created Raft node the running node of this host.
+    pub(super) fn install_node(&mut self, node: Node, storage: Storage<MemDisk>) {
+        self.raft.node = Some(node);
+        self.raft.storage = Some(storage);
+
+        // Forget the state of the previous process.
+        self.raft.disk_queue = DiskQueue::default();
+        self.raft.last_check = LastCheck::default();
+        self.raft.campaign_monitor = CampaignMonitor::default();
+    }
+
+    pub(super) const fn storage_mut(&mut self) -> &mut Storage<MemDisk> {
+        self.raft.storage.as_mut().expect("a running process has a storage")
+    }
+
+    /// Closes the storage without a sync, and returns the disk.
+    pub(super) fn close_storage(&mut self) -> MemDisk {
+        self.raft.storage.take().expect("a running process has a storage").into_disk()
+    }
+
+    /// Makes one of the next disk operations of the running process fail, if a fault is given.
+    pub(super) fn inject_disk_fault(&mut self, fault: Option<Fault>) {
+        if let Some(fault) = fault {
+            arm_disk_fault(self.storage_mut().disk_mut(), fault);
+        }
+    }
+
+    /// Checks that the state recovered from disk has all data that the node had synced.
+    ///
+    /// Later checks compare against this recovered state.
+    pub(super) fn check_and_record_recovered_state(
+        &mut self,
+        recovered: &Recovered,
+    ) -> Result<(), Violation> {
+        // Require the whole log, with no exception for entries that a write was replacing.
+        let overwritten_after = None;
+        self.raft.durable.check_recovered(self.index, recovered, overwritten_after)?;
+        self.raft.durable = DurableState::from_recovered(recovered);
+        Ok(())
+    }
+
+    /// Checks that the node has synced to disk everything that an outgoing message promises.
+    ///
+    /// For example, the node must sync a log entry before it acknowledges the entry.
+    pub(super) fn check_synced_before_sending(&self, envelope: &Envelope) -> Result<(), Violation> {
+        self.raft.durable.check_message(envelope, &self.raft.received_entries)
+    }
+
+    /// Prepares a new host's disk as if the host were already a member of a cluster.
+    ///
+    /// Writes the member's identity and a snapshot of the cluster's initial state.
+    pub(super) fn write_first_state(
+        &mut self,
+        options: StorageOptions,
+        identity: &Identity,
+        (snapshot_meta, snapshot_bytes): &(SnapshotMeta, Bytes),
+    ) {
+        let disk = self.raft.disk.take().expect("the host has a disk before its first start");
+        let (mut storage, _) = Storage::open(disk, options).expect("an empty disk can be opened");
+        storage.save_snapshot(*snapshot_meta, snapshot_bytes).expect("a new disk has no faults");
+        storage.save_identity(&identity.encode()).expect("a new disk has no faults");
+        self.raft.disk = Some(storage.into_disk());
+    }
+
+    /// Deletes all files of the Raft member.
+    pub(super) fn erase_raft_folder(&mut self) {
+        self.raft.disk = Some(MemDisk::new());
+        self.raft.storage = None;
+        self.raft.damage = Damage::default();
+        self.raft.should_bootstrap = false;
+        self.raft.durable = DurableState::default();
+    }
+}

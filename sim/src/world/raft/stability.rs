@@ -1,0 +1,120 @@
+//! Checks that a stable cluster serves reads.
+//!
+//! Faults, elections, starts and membership changes make a cluster *unstable*, and reads may then
+//! fail. Some time after the last of these events, each read must succeed. The loss or delay of one
+//! or two messages is no excuse.
+
+use plimsoll::raft::{Failure, FailureReason, Node, Request};
+
+use super::SentRequest;
+use super::member::OpenRequest;
+use crate::invariants::{READS_SERVED, Violation};
+use crate::names::NodeName;
+use crate::world::{Host, HostIndex, World};
+
+/// Time without faults and elections after which the cluster counts as stable, in microseconds.
+const STABLE_AFTER_US: u64 = 2_000_000;
+/// Number of lost, duplicated or delayed messages that a single read must survive.
+const TOLERATED_MESSAGE_FAULTS: u64 = 2;
+/// Number of committed log entries by which a node may lag and still count as up to date.
+const MISSING_ENTRIES_MAX: u64 = 32;
+/// Minimum timeout of a read, in milliseconds, for the simulator to require that the read succeeds.
+const READ_TIMEOUT_MIN_MS: u64 = 2_000;
+
+/// Tracks whether the simulated cluster is stable, which means free of faults and elections.
+///
+/// The simulator requires reads to succeed only while the cluster is stable.
+#[derive(Debug, Default)]
+pub(crate) struct Stability {
+    /// Time until which a fault, election, node start or membership change makes the cluster
+    /// unstable, in microseconds.
+    unstable_until_us: u64,
+    /// Number of messages that a fault has dropped, duplicated or delayed.
+    pub message_faults: u64,
+}
+
+impl Stability {
+    /// Records that reads may fail until the given time, for example because of an election.
+    pub fn mark_unstable_until(&mut self, until_us: u64) {
+        self.unstable_until_us = self.unstable_until_us.max(until_us);
+    }
+
+    /// Returns true if a fault, election or other disturbance has lasted until `since_us` or later.
+    const fn has_been_unstable_since(&self, since_us: u64) -> bool {
+        self.unstable_until_us >= since_us
+    }
+}
+
+impl World {
+    /// Records a disturbance such as a crash. The simulator then tolerates failed reads, until the
+    /// cluster has been stable for `STABLE_AFTER_US`.
+    pub(crate) fn mark_cluster_unstable(&mut self) {
+        self.raft.stability.mark_unstable_until(self.run.now_us);
+    }
+
+    pub(super) fn is_read_that_must_succeed(&self, index: HostIndex, sent: &SentRequest) -> bool {
+        // Requests may fail while faults occur, but a stable cluster has to serve reads. We only
+        // demand this if the read gives the node enough time, for example to retry a lost message.
+        let is_read = sent.request == Request::Read;
+        let has_enough_time = sent.timeout_ms >= READ_TIMEOUT_MIN_MS;
+        if !is_read || !has_enough_time {
+            return false;
+        }
+
+        // We also exempt nodes that are still catching up, and nodes without a vote, which may be
+        // joining or leaving the cluster.
+        self.is_cluster_stable() && self.is_up_to_date(index) && self.is_voter(index)
+    }
+
+    /// Returns true if the cluster has a leader, and has had no fault or election for a while.
+    fn is_cluster_stable(&self) -> bool {
+        let Some(leader) = self.hosts.leader() else { return false };
+        let calm_since_us =
+            self.raft.stability.unstable_until_us.max(self.hosts[leader].raft.leader_since_us);
+        self.run.now_us > calm_since_us + STABLE_AFTER_US
+    }
+
+    /// Returns true if a node's commit index is at most `MISSING_ENTRIES_MAX` behind any other.
+    fn is_up_to_date(&self, index: HostIndex) -> bool {
+        let commit_index = |host: &Host| host.node().map_or(0, Node::commit);
+        let highest_commit_index = self.hosts.iter().map(commit_index).max().unwrap_or(0);
+        highest_commit_index <= commit_index(&self.hosts[index]) + MISSING_ENTRIES_MAX
+    }
+
+    /// Checks that a failed request was allowed to fail.
+    ///
+    /// A read must not time out unless a fault, an election or a similar disturbance explains it.
+    pub(super) fn check_failure_is_justified(
+        &self,
+        index: HostIndex,
+        failure: &Failure,
+        request: &OpenRequest,
+    ) -> Result<(), Violation> {
+        // In general, a request is allowed to fail. But a read that arrived while the cluster was
+        // stable must not time out or find no leader.
+        let was_unavailable =
+            matches!(failure.reason, FailureReason::Timeout | FailureReason::NoLeader);
+        if !request.is_read_that_must_succeed || !was_unavailable {
+            return Ok(());
+        }
+
+        // Even such a read may fail if a crash, an election or the like occurred while it waited.
+        if self.raft.stability.has_been_unstable_since(request.received_us) {
+            return Ok(());
+        }
+
+        // It may also fail if too many messages were dropped, duplicated or delayed meanwhile.
+        let message_faults = self.raft.stability.message_faults - request.message_faults_at_arrival;
+        if message_faults > TOLERATED_MESSAGE_FAULTS {
+            return Ok(());
+        }
+
+        // Nothing excuses the failure, so it breaks the invariant that reads are served.
+        let waited_ms = (self.run.now_us - request.received_us) / 1_000;
+        Err(READS_SERVED.broken(format!(
+            "{} failed to answer the read request {} within {waited_ms} ms",
+            NodeName(index),
+            request.id.0
+        )))
+    }
+}

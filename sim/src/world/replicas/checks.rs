@@ -1,0 +1,130 @@
+//! Checks the replicas of a simulated node after each of its events.
+//!
+//! This module collects the facts. The rules themselves are in [`crate::invariants`].
+
+use plimsoll::crdt::{Replica, Status};
+use plimsoll::gossip::{Node, ReplicaKind};
+
+use super::REPLICA_KINDS;
+use crate::invariants::{MembersAndClocks, NO_INTERNAL_ERRORS, ReplicaChanges, Violation};
+use crate::names::NodeName;
+use crate::rng::mix;
+use crate::world::World;
+
+impl World {
+    /// Checks the invariants of a node that has just handled an event.
+    pub(super) fn check_replicas(&mut self, host_index: u8) -> Result<(), Violation> {
+        let mut newly_joined = Vec::new();
+        for replica_kind in REPLICA_KINDS {
+            let changes = self.check_replica(host_index, replica_kind)?;
+            if changes.has_joined {
+                newly_joined.push(replica_kind);
+            }
+        }
+
+        // Any host may assume that all members have certain writes. Check that this still holds now
+        // that another replica has joined.
+        for replica_kind in newly_joined {
+            for any_host in self.hosts.indexes() {
+                self.check_fully_replicated_writes(any_host, replica_kind)?;
+            }
+        }
+
+        self.count_peer_recovery(host_index);
+        self.check_no_early_expiry(host_index)
+    }
+
+    /// Checks the invariants of one replica. Returns the changes since the previous check.
+    fn check_replica(
+        &mut self,
+        host_index: u8,
+        replica_kind: ReplicaKind,
+    ) -> Result<ReplicaChanges, Violation> {
+        // There is nothing to check if the node is down or has stopped the replica.
+        let Some(replica) = self.hosts[host_index].replica(replica_kind) else {
+            return Ok(ReplicaChanges::default());
+        };
+        let status = replica.status();
+
+        // The replica's data must match the writes of the clients, and its node must report no
+        // errors.
+        let changes = self.check_against_client_writes(host_index, replica_kind)?;
+        self.reset_highest_clock_reading_if_idle(host_index, replica_kind);
+        let node = self.hosts[host_index].running_node();
+        check_error_counters(host_index, node, replica_kind, &status)?;
+
+        // The coverage report counts rare situations, such as a dropped tombstone.
+        self.count_replica_situations(host_index, replica_kind, changes, &status);
+        Ok(changes)
+    }
+
+    /// Checks a running replica's data against all client writes. Returns how the data has changed.
+    fn check_against_client_writes(
+        &mut self,
+        host_index: u8,
+        replica_kind: ReplicaKind,
+    ) -> Result<ReplicaChanges, Violation> {
+        let host = &self.hosts[host_index];
+        let members_and_clocks = MembersAndClocks {
+            listed_nodes: &self.replicas.member_hosts,
+            epoch: self.replicas.member_list.epoch,
+            wall: host.now(self.run.now_us).wall,
+            // A fault can set a clock back, so we also pass the highest past readings.
+            highest_since_write_arrival: host.replicas.highest_clock_reading_during_writes
+                [replica_kind],
+            highest_on_node: host.replicas.highest_clock_reading,
+            highest_on_any_node: self.replicas.highest_clock_reading,
+        };
+        let replica = host.running_replica(replica_kind);
+        let write_checker = &mut self.replicas.write_checkers[replica_kind];
+        let changes = write_checker.check_replica(host_index, replica, &members_and_clocks)?;
+
+        // Hash the new data, so that we can compare two runs with the same seed.
+        if changes.has_changed {
+            self.run.hash = mix(self.run.hash ^ contents_hash(replica));
+        }
+        Ok(changes)
+    }
+
+    /// Checks that all members really have each write that a replica considers fully replicated.
+    pub(super) fn check_fully_replicated_writes(
+        &self,
+        host_index: u8,
+        replica_kind: ReplicaKind,
+    ) -> Result<(), Violation> {
+        let Some(replica) = self.hosts[host_index].replica(replica_kind) else { return Ok(()) };
+
+        // The replica assumes that some writes are fully replicated. Check that all members have
+        // really received these writes.
+        let write_checker = &self.replicas.write_checkers[replica_kind];
+        write_checker.check_assumed_replication(host_index, replica, &self.replicas.member_hosts)
+    }
+}
+
+/// Checks that a node reports no inconsistent data and no malformed messages.
+fn check_error_counters(
+    host_index: u8,
+    node: &Node,
+    replica_kind: ReplicaKind,
+    status: &Status,
+) -> Result<(), Violation> {
+    // `faults` counts different values with the same timestamp. `divergences` counts how often a
+    // peer had received the same writes, but stored different values.
+    let Status { faults, divergences, .. } = *status;
+    let malformed_count = node.malformed();
+    if faults == 0 && divergences == 0 && malformed_count == 0 {
+        return Ok(());
+    }
+    Err(NO_INTERNAL_ERRORS.broken(format!(
+        "the {} replica of {} reports {faults} faults and {divergences} divergences, and the node \
+         {malformed_count} malformed messages",
+        replica_kind.as_str(),
+        NodeName(host_index),
+    )))
+}
+
+/// Returns a 64-bit hash of the entries of a replica.
+pub(super) fn contents_hash(replica: &Replica) -> u64 {
+    let full_hash: u128 = replica.map().trie().root();
+    (full_hash >> u64::BITS) as u64
+}

@@ -1,0 +1,381 @@
+//! Simulated clients of CRDT nodes. They write, delete, read and list a few keys in the volatile
+//! and the durable replicas.
+//!
+//! A client sends a *burst* of several operations at once, and then waits for a random time. It
+//! uses one node and sometimes changes to another. It remembers the newest stamp of each key that
+//! it has seen at its current replica, and so detects reads that return older values.
+//!
+//! The random numbers of an operation depend only on its client and on a *stream number*:
+//! operations count from 1, and bursts and changes of the node have numbers far above these.
+
+use std::collections::BTreeMap;
+
+use plimsoll::crdt::{Author, ReplicaRejection, Stamp};
+use plimsoll::gossip::ReplicaKind;
+use plimsoll::kv::QualifiedKey;
+
+use super::ReplicaEvent;
+use super::requests::{self, Change, Operation, ReplicaRequest, SeenStamps};
+use super::{PerReplica, REPLICA_KINDS, replica_kind_index};
+use crate::choices::Subject;
+use crate::coverage::Situation;
+use crate::invariants::{OPERATION_ENDS, REJECTION_IS_JUSTIFIED, Violation};
+use crate::names::NodeName;
+use crate::rng::Rng;
+use crate::scenario::Plan;
+use crate::trace::{Payload, Seconds};
+use crate::world::{Summary, World};
+
+/// Maximum number of unanswered operations that the report of a failed simulation lists.
+const LISTED_OPERATIONS_MAX: usize = 5;
+/// Base id of the random number generators that decide when a client sends a batch of operations.
+///
+/// The base is large to avoid the ids 1, 2, 3 and so on, which seed the individual operations.
+const FIRST_BURST_RNG_STREAM: u32 = 1 << 30;
+/// Id of the random number generator that a simulated client uses to reconnect to a random node.
+const RECONNECT_RNG_STREAM: u32 = FIRST_BURST_RNG_STREAM - 1;
+/// Chance per million that a client switches to a random node before it sends its next operations.
+const RECONNECT_CHANCE_PER_MILLION: u32 = 50_000;
+/// Network delay from a simulated client to its node, in microseconds.
+const REQUEST_DELAY_US: u64 = 50;
+/// Extra time that a client waits for a response after the node's own timeout, in milliseconds.
+const TIMEOUT_GRACE_MS: u64 = 600;
+
+/// Simulated clients of a CRDT cluster, with their unanswered operations.
+#[derive(Debug)]
+pub(crate) struct Clients {
+    clients: Vec<Client>,
+    /// Operations without a response, by their number.
+    pending: BTreeMap<u64, PendingOperation>,
+    /// Keys that the clients use: one list for the in-memory replicas, and one for the on-disk
+    /// ones.
+    keys: [Vec<QualifiedKey>; 2],
+    /// Text of each operation by its number, for example `put volatile/k3 (client 2)`.
+    operation_descriptions: BTreeMap<u64, String>,
+    operation_count: u64,
+    known_outcome_count: u64,
+}
+
+/// Operation that a node has not answered yet.
+#[derive(Clone, Copy, Debug)]
+struct PendingOperation {
+    host_index: u8,
+    /// Time at which the client sent the operation, in microseconds.
+    sent_us: u64,
+}
+
+#[derive(Debug, Default)]
+struct Client {
+    /// Index of the node to which the client sends its operations.
+    host_index: u8,
+    sent_count: u32,
+    /// For each key, the newest timestamp that this client has seen at its current replica.
+    ///
+    /// A later read must not return an older timestamp. `(u8, Author)` is the replica's host index
+    /// and id.
+    seen_stamps: PerReplica<SeenStamps<(u8, Author)>>,
+}
+
+impl Clients {
+    pub fn new(plan: &Plan) -> Self {
+        let node_count = u8::try_from(plan.nodes).expect("at most 255 nodes");
+        let client_count = u8::try_from(plan.clients).expect("at most 255 clients");
+
+        // Assign the clients to the nodes round-robin.
+        let new_client = |index| Client { host_index: index % node_count, ..Client::default() };
+        Self {
+            clients: (0..client_count).map(new_client).collect(),
+            pending: BTreeMap::new(),
+            keys: requests::keys_by_replica_kind(plan),
+            operation_descriptions: BTreeMap::new(),
+            operation_count: 0,
+            known_outcome_count: 0,
+        }
+    }
+
+    fn client(&self, client_index: u8) -> &Client {
+        &self.clients[usize::from(client_index)]
+    }
+
+    fn client_mut(&mut self, client_index: u8) -> &mut Client {
+        &mut self.clients[usize::from(client_index)]
+    }
+
+    /// Returns all keys that the clients use in one kind of replica.
+    pub fn keys(&self, replica_kind: ReplicaKind) -> &[QualifiedKey] {
+        &self.keys[replica_kind_index(replica_kind)]
+    }
+
+    /// Ends an operation with a known outcome. Does nothing if the client has already timed out.
+    pub fn finish(&mut self, operation_number: u64) {
+        let was_pending = self.pending.remove(&operation_number).is_some();
+        if was_pending {
+            self.known_outcome_count += 1;
+        }
+    }
+
+    pub fn finish_with_unknown_outcome(&mut self, operation_number: u64) {
+        self.pending.remove(&operation_number);
+    }
+
+    /// Returns the number of operations without a response.
+    pub fn pending_count(&self) -> usize {
+        self.pending.len()
+    }
+
+    /// Returns a client's record of what it has seen at a replica: the newest timestamp for each
+    /// key.
+    pub fn seen_stamps_mut(
+        &mut self,
+        operation: Operation,
+        host_index: u8,
+        replica_id: Author,
+    ) -> &mut BTreeMap<QualifiedKey, Stamp> {
+        let client = self.client_mut(operation.client_index);
+        client.seen_stamps[operation.replica_kind].for_source((host_index, replica_id))
+    }
+
+    /// Returns how many operations the clients have sent, and how many have a known outcome.
+    pub fn summary(&self) -> Summary {
+        Summary { operations: self.operation_count, definite: self.known_outcome_count }
+    }
+
+    /// Describes a client request for the trace, in the form `put <keyspace>/<key> (client 2)`.
+    pub fn describe_payload(&self, payload: Payload) -> Option<String> {
+        match payload {
+            Payload::Request(number) => self.operation_descriptions.get(&number).cloned(),
+            // Only Raft nodes execute commands.
+            Payload::Command(_) => None,
+        }
+    }
+
+    /// Describes the oldest few operations without a response, one per line.
+    pub fn describe_pending(&self) -> String {
+        let mut text = String::new();
+        for (number, pending) in self.pending.iter().take(LISTED_OPERATIONS_MAX) {
+            let description = self.description(*number);
+            let node = NodeName(pending.host_index);
+            let sent_at = Seconds(pending.sent_us);
+            text += &format!("\n  request {number}: {description}, sent to {node} at {sent_at}");
+        }
+        text
+    }
+
+    fn description(&self, operation_number: u64) -> &str {
+        self.operation_descriptions.get(&operation_number).map_or("", String::as_str)
+    }
+}
+
+impl World {
+    /// Sends a burst of random operations for a client, and schedules the client's next burst.
+    pub(super) fn send_burst(&mut self, client_index: u8) {
+        // Clients stop when the faults end, so that the replicas can converge.
+        if self.run.have_faults_ended() {
+            return;
+        }
+
+        // Schedule the client's next burst after a random pause, which averages the burst period.
+        let mut rng = self.rng_for_next_burst(client_index);
+        let pause_ms = rng.between(1, 2 * self.run.plan.burst_period_ms);
+        self.schedule_after(pause_ms * 1_000, ReplicaEvent::ClientBurst { client_index });
+
+        // Once in a while, the client moves to another node first.
+        let should_reconnect = rng.chance(RECONNECT_CHANCE_PER_MILLION);
+        if should_reconnect {
+            self.connect_to_random_member(client_index, &mut rng);
+        }
+
+        let burst_size = rng.between(1, self.run.plan.burst_max);
+        for _ in 0..burst_size {
+            self.send_random_operation(client_index);
+        }
+    }
+
+    /// Returns a client's random number generator. Each `stream_number` gives an independent
+    /// sequence.
+    fn client_rng(&self, client_index: u8, stream_number: u32) -> Rng {
+        self.run.rng_for(Subject::Operation { client: client_index, n: stream_number })
+    }
+
+    fn rng_for_next_burst(&self, client_index: u8) -> Rng {
+        // Each burst has its own stream of random numbers, so that a replay repeats the burst. The
+        // client's operation count grows with each burst, and so gives each a different stream.
+        let operation_count = self.replicas.clients.client(client_index).sent_count;
+        self.client_rng(client_index, FIRST_BURST_RNG_STREAM + operation_count)
+    }
+
+    fn rng_for_current_operation(&self, client_index: u8) -> Rng {
+        // A client's n-th operation uses its n-th stream of random numbers, so that a replay
+        // repeats the operation.
+        let operation_count = self.replicas.clients.client(client_index).sent_count;
+        self.client_rng(client_index, operation_count)
+    }
+
+    fn connect_to_random_member(&mut self, client_index: u8, rng: &mut Rng) {
+        let member_hosts: Vec<u8> = self.replicas.member_hosts.iter().copied().collect();
+        self.replicas.clients.client_mut(client_index).host_index = rng.pick(&member_hosts);
+    }
+
+    /// Records that an operation is sent to a node, and returns the number of the operation.
+    pub(super) fn begin_operation(&mut self, host_index: u8) -> u64 {
+        let number = self.next_request_number();
+        self.replicas.clients.operation_count += 1;
+        self.replicas
+            .clients
+            .pending
+            .insert(number, PendingOperation { host_index, sent_us: self.run.now_us });
+        number
+    }
+
+    fn send_random_operation(&mut self, client_index: u8) {
+        let client = self.replicas.clients.client_mut(client_index);
+        client.sent_count += 1;
+        let host_index = client.host_index;
+        let mut rng = self.rng_for_current_operation(client_index);
+        let number = self.begin_operation(host_index);
+
+        // Make up a request, and describe it for failure reports.
+        let replica_kind = rng.pick(&REPLICA_KINDS);
+        let key = self.pick_key(replica_kind, &mut rng);
+        let request = Box::new(ReplicaRequest::random(&self.run.plan, key, number, &mut rng));
+        let description = format!("{} (client {client_index})", request.text(replica_kind));
+        self.replicas.clients.operation_descriptions.insert(number, description);
+
+        // Send the request. The client gives up a little later than the node's own timeout.
+        let operation = Operation { number, client_index, replica_kind };
+        self.schedule_after(
+            REQUEST_DELAY_US,
+            ReplicaEvent::ReceiveRequest { host_index, operation, request },
+        );
+        let timeout_ms = self.operation_timeout_ms() + TIMEOUT_GRACE_MS;
+        self.schedule_after(
+            timeout_ms * 1_000,
+            ReplicaEvent::ClientTimeout { operation_number: number },
+        );
+    }
+
+    /// Returns the time within which a node must finish an operation, in milliseconds.
+    pub(super) const fn operation_timeout_ms(&self) -> u64 {
+        self.run.plan.patience_ms
+    }
+
+    /// Picks one of the few keys that all clients currently use.
+    fn pick_key(&self, replica_kind: ReplicaKind, rng: &mut Rng) -> QualifiedKey {
+        // The clients move on to the next group of keys after each `key_life_ms`, unless that is 0.
+        let Plan { keys: keys_per_group, key_life_ms, .. } = self.run.plan;
+        let now_ms = self.run.now_us / 1_000;
+        let current_group = now_ms.checked_div(key_life_ms).unwrap_or(0);
+
+        let position = current_group * keys_per_group + rng.below(keys_per_group);
+        let position = usize::try_from(position).expect("fits in usize");
+        self.replicas.clients.keys(replica_kind)[position].clone()
+    }
+
+    /// Ends an operation whose client has stopped waiting.
+    pub(super) fn time_out(&mut self, operation_number: u64) -> Result<(), Violation> {
+        // If the operation is no longer pending, it has ended in time.
+        let Some(pending) = self.replicas.clients.pending.remove(&operation_number) else {
+            return Ok(());
+        };
+
+        // A node that has crashed or paused since the request was sent may fail to respond. The
+        // client simply gives up, which we count for the coverage report.
+        let host = &self.hosts[pending.host_index];
+        let was_interrupted = host.last_crash_or_pause_us >= pending.sent_us;
+        if was_interrupted || !host.runs_replicas() || host.is_paused() {
+            self.run.coverage.count_situation(Situation::ClientGaveUp);
+            return Ok(());
+        }
+
+        // Otherwise, the node has broken the invariant that every operation ends with a response.
+        Err(OPERATION_ENDS.broken(format!(
+            "{} has not responded to request {operation_number} ({}), sent at {}",
+            NodeName(pending.host_index),
+            self.replicas.clients.description(operation_number),
+            Seconds(pending.sent_us)
+        )))
+    }
+
+    /// Executes a client request that has arrived at a simulated node.
+    pub(super) fn receive_replica_request(
+        &mut self,
+        host_index: u8,
+        operation: Operation,
+        request: Box<ReplicaRequest>,
+    ) -> Result<(), Violation> {
+        // The request fails if the node is down, and waits if the node is paused.
+        let host = &mut self.hosts[host_index];
+        if !host.runs_replicas() {
+            self.handle_failed_connection(operation);
+            return Ok(());
+        }
+        if host.is_paused() {
+            host.postpone(ReplicaEvent::ReceiveRequest { host_index, operation, request }.into());
+            return Ok(());
+        }
+        self.trace_replica_request(host_index, operation);
+
+        // If a disk failure has stopped the requested replica, there is nothing to execute.
+        if self.hosts[host_index].replica(operation.replica_kind).is_none() {
+            self.replicas.clients.finish(operation.number);
+            return Ok(());
+        }
+
+        match *request {
+            ReplicaRequest::Put { key, value, ttl } => {
+                self.write(host_index, operation, &key, Change::Put { value, ttl })?;
+            }
+            ReplicaRequest::Delete { key } => {
+                self.write(host_index, operation, &key, Change::Delete)?;
+            }
+            ReplicaRequest::Get { key } => self.get_and_check(host_index, operation, &key)?,
+            ReplicaRequest::List => self.list_and_check(host_index, operation)?,
+        }
+        Ok(())
+    }
+
+    /// Handles a client request that cannot reach its node because the node is down.
+    ///
+    /// The request fails, and the client reconnects to a random member.
+    fn handle_failed_connection(&mut self, operation: Operation) {
+        self.replicas.clients.finish(operation.number);
+        let client_seed = self.client_rng(operation.client_index, RECONNECT_RNG_STREAM).next();
+        let mut rng = Rng::for_purpose(client_seed, operation.number);
+        self.connect_to_random_member(operation.client_index, &mut rng);
+    }
+
+    /// Ends an operation that a replica has rejected, and checks that the rejection is justified.
+    pub(super) fn handle_rejection(
+        &mut self,
+        host_index: u8,
+        operation: Operation,
+        rejection: ReplicaRejection,
+    ) -> Result<(), Violation> {
+        self.trace_rejection(host_index, operation);
+        self.replicas.clients.finish(operation.number);
+
+        // Most rejections are legitimate, and we only count them for the coverage report.
+        let situation = match rejection {
+            ReplicaRejection::Removed => Situation::RefusedRemoved,
+            ReplicaRejection::NotJoined => Situation::RefusedNotJoined,
+            // The replica has reached its limit on the number of tombstones.
+            ReplicaRejection::Tombstones => Situation::RefusedByTombstones,
+            // The replica could not timestamp a write. We check that it had a good reason.
+            ReplicaRejection::Clock(reason) => {
+                self.check_clock_rejection(host_index, operation.replica_kind, reason)?;
+                Situation::RefusedByClock
+            }
+            // The replica believes that a second process is running with the same member id. The
+            // simulator never starts such a process, so this rejection is a bug.
+            ReplicaRejection::Superseded(newer_incarnation) => {
+                return Err(REJECTION_IS_JUSTIFIED.broken(format!(
+                    "{} rejects a write because its member seems to run elsewhere with incarnation {}",
+                    NodeName(host_index),
+                    newer_incarnation.0
+                )));
+            }
+        };
+        self.run.coverage.count_situation(situation);
+        Ok(())
+    }
+}

@@ -1,0 +1,263 @@
+//! Clocks of the simulated nodes, and the checks that depend on them.
+//!
+//! Each message between replicas is a *clock report*: it contains the time of its sender. A replica
+//! relies on a report for [`CLOCK_REPORT_MS_MAX`]. It compares its own clock with the reports, and
+//! rejects writes if the clocks differ by more than the *clock bound*. A delayed message reports an
+//! old time, so that a correct clock seems slow.
+//!
+//! This module tracks which reports a replica has received. It then checks that a replica rejects
+//! writes only with a reason, and does not expire values too early.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use plimsoll::clock::{Now, UnixMillis};
+use plimsoll::crdt::MemberId;
+use plimsoll::gossip::ReplicaKind;
+use plimsoll::hlc::ClockRejection;
+use plimsoll::limits::CLOCK_REPORT_MS_MAX;
+
+use super::GossipPacket;
+use super::REPLICA_KINDS;
+use crate::invariants::{NO_EARLY_CRDT_EXPIRY, REJECTION_IS_JUSTIFIED, Violation};
+use crate::names::NodeName;
+use crate::world::{WALL_START_MS, World};
+
+/// A message counts as delayed if it travels for longer than this many microseconds.
+const TIMELY_TRANSIT_US_MAX: u64 = 200_000;
+/// Maximum rate at which the simulator expects a clock to run fast or slow, in percent.
+const DRIFT_PERCENT_MAX: u64 = 4;
+/// Maximum drift of a clock, in milliseconds, while a peer's report of its time remains valid.
+const DRIFT_MS_MAX: u64 = CLOCK_REPORT_MS_MAX * DRIFT_PERCENT_MAX / 100;
+
+/// Tracks the clock reports that one replica has received from its peers.
+///
+/// Every [`Envelope`](plimsoll::crdt::Envelope) between replicas is a clock report, because it
+/// carries the sender's current time.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ClockReports {
+    /// For each peer, the time at which its last punctual message reached us, in microseconds.
+    ///
+    /// Messages that may be outdated don't count, because the receiving replica may ignore them.
+    timely_arrivals_us: BTreeMap<MemberId, u64>,
+    /// For each peer, the time at which its last delayed message reached us, in microseconds.
+    ///
+    /// Every delayed message counts, even an outdated one.
+    delayed_arrivals_us: BTreeMap<MemberId, u64>,
+    /// Largest amount by which a sender's clock was ahead of the true time, in milliseconds.
+    largest_clock_lead_ms: u64,
+}
+
+impl ClockReports {
+    /// Returns true if the clock of some peer may seem slow to this replica.
+    ///
+    /// That happens when a message from the peer is delayed, and so reports an old time.
+    fn may_make_clock_seem_slow(&self, now_us: u64) -> bool {
+        let is_recent = |arrival_us: &u64| now_us < arrival_us + CLOCK_REPORT_MS_MAX * 1_000;
+
+        // A delayed message contains an old time, which only a timely message corrects.
+        self.delayed_arrivals_us.iter().any(|(sender, delayed_arrival_us)| {
+            let is_corrected = self.timely_arrivals_us.get(sender).is_some_and(is_recent);
+            is_recent(delayed_arrival_us) && !is_corrected
+        })
+    }
+
+    /// Returns true if one of `members` has recently reported the time on its clock.
+    ///
+    /// Reports that were delayed in the network don't count.
+    fn has_recent_report_from_any(&self, members: &BTreeSet<MemberId>, now_us: u64) -> bool {
+        // A replica with a fast clock discards a report a little earlier.
+        let lifetime_us = (CLOCK_REPORT_MS_MAX - DRIFT_MS_MAX) * 1_000;
+        self.timely_arrivals_us.iter().any(|(sender, arrival_us)| {
+            members.contains(sender) && now_us < arrival_us + lifetime_us
+        })
+    }
+}
+
+impl World {
+    /// Returns the time that a correct wall clock shows.
+    pub(super) const fn true_wall_time(&self) -> UnixMillis {
+        UnixMillis(WALL_START_MS + self.run.now_us / 1_000)
+    }
+
+    /// Reads a simulated node's clock, and keeps track of the highest readings so far.
+    pub(super) fn read_clock(&mut self, host_index: u8) -> Now {
+        let host = &mut self.hosts[host_index];
+        let now = host.now(self.run.now_us);
+
+        // Faults can set a clock back, so later checks need the highest readings so far: in the
+        // cluster, on this host, and for each replica during its current writes.
+        self.replicas.highest_clock_reading = self.replicas.highest_clock_reading.max(now.wall);
+        host.replicas.highest_clock_reading = host.replicas.highest_clock_reading.max(now.wall);
+        for replica_kind in REPLICA_KINDS {
+            let highest = &mut host.replicas.highest_clock_reading_during_writes[replica_kind];
+            *highest = now.wall.max(*highest);
+        }
+        now
+    }
+
+    /// Forgets the highest clock reading of a replica once the replica has no write in progress.
+    ///
+    /// The reading serves only to check the timestamps of writes in progress.
+    pub(super) fn reset_highest_clock_reading_if_idle(
+        &mut self,
+        host_index: u8,
+        replica_kind: ReplicaKind,
+    ) {
+        let host = &mut self.hosts[host_index];
+        if host.is_replica_idle(replica_kind) {
+            host.replicas.highest_clock_reading_during_writes[replica_kind] = UnixMillis(0);
+        }
+    }
+
+    /// Records the arrival of a message that reports the time on its sender's clock.
+    pub(super) fn record_clock_report(&mut self, packet: &GossipPacket) {
+        // Only messages from replicas report the time on the sender's clock.
+        let Some(sender) = packet.sending_replica else { return };
+        let now_us = self.run.now_us;
+        let is_delayed = now_us > packet.sent_us + TIMELY_TRANSIT_US_MAX;
+        let receiver_may_ignore = self.may_receiver_ignore(packet);
+        let receiver = &mut self.hosts[packet.receiver()];
+        let reports = &mut receiver.replicas.observed.clock_reports[packet.replica_kind()];
+
+        reports.largest_clock_lead_ms =
+            reports.largest_clock_lead_ms.max(packet.sender_clock_ahead_by_ms);
+
+        // A delayed report makes the sender's clock seem slow. A timely report corrects that,
+        // unless the receiver ignores the report.
+        if is_delayed {
+            reports.delayed_arrivals_us.insert(sender.member, now_us);
+        } else if !receiver_may_ignore {
+            reports.timely_arrivals_us.insert(sender.member, now_us);
+        }
+    }
+
+    /// Returns true if the receiver may ignore a message as outdated.
+    ///
+    /// A message is outdated if the sending replica has stopped or lost its data after sending it,
+    /// or if the sender and the receiver use different member lists.
+    fn may_receiver_ignore(&self, packet: &GossipPacket) -> bool {
+        let running_sender = self.hosts[packet.sender()].replica(packet.replica_kind());
+        let is_sender_still_running =
+            running_sender.is_some_and(|replica| Some(replica.author()) == packet.sending_replica);
+
+        let sender_epoch = packet.header.member_list_epoch;
+        let receiver_epoch = self.hosts[packet.receiver()].replicas.disk.metadata.member_list.epoch;
+        !is_sender_still_running || sender_epoch != receiver_epoch
+    }
+
+    /// Returns true if a node has no reason to doubt its clock.
+    ///
+    /// This requires that the simulator has changed no clock, and that no delayed message makes a
+    /// peer's clock seem slow.
+    pub(super) fn trusts_own_clock(&self, host_index: u8) -> bool {
+        let may_seem_wrong =
+            |replica_kind| self.has_reason_to_doubt_clock(host_index, replica_kind);
+        !REPLICA_KINDS.into_iter().any(may_seem_wrong)
+    }
+
+    /// Returns true if a replica may believe that some clock is wrong.
+    ///
+    /// Either the simulator has really changed a clock, or a message has arrived so late that its
+    /// sender's clock seems slow.
+    fn has_reason_to_doubt_clock(&self, host_index: u8, replica_kind: ReplicaKind) -> bool {
+        let reports = &self.hosts[host_index].replicas.observed.clock_reports[replica_kind];
+        self.replicas.has_changed_clocks || reports.may_make_clock_seem_slow(self.run.now_us)
+    }
+
+    /// Checks that a replica was justified in rejecting a write with a clock error.
+    pub(super) fn check_clock_rejection(
+        &mut self,
+        host_index: u8,
+        replica_kind: ReplicaKind,
+        rejection: ClockRejection,
+    ) -> Result<(), Violation> {
+        let now = self.read_clock(host_index);
+        let is_justified = match rejection {
+            // The write's timestamp would be too far in the future. That takes a clock that is
+            // wrong or seems wrong.
+            ClockRejection::Ahead { .. } => {
+                self.has_reason_to_doubt_clock(host_index, replica_kind)
+            }
+            // The replica has run out of the timestamps that it reserves in advance.
+            ClockRejection::Unreserved => {
+                self.may_lack_reserved_timestamps(host_index, replica_kind, now)
+            }
+        };
+        if is_justified {
+            return Ok(());
+        }
+        Err(REJECTION_IS_JUSTIFIED.broken(format!(
+            "{} rejects a write because of its clock ({rejection:?}), but all clocks are right",
+            NodeName(host_index)
+        )))
+    }
+
+    /// Returns true if a replica may have used up the timestamps that it has reserved on disk.
+    fn may_lack_reserved_timestamps(
+        &self,
+        host_index: u8,
+        replica_kind: ReplicaKind,
+        now: Now,
+    ) -> bool {
+        // A node reserves timestamps in advance, by saving an upper limit on disk. It can run out
+        // while the next reservation is outstanding or blocked.
+        let host = &self.hosts[host_index];
+        let is_outstanding = host.running_node().wanted_reservation(now).is_some();
+        let is_blocked_by_disk =
+            host.replicas.disk.has_queued_metadata() || host.replicas.disk.has_failed();
+        let is_blocked_by_clock = self.is_unsure_of_time(host_index, replica_kind, now);
+        is_outstanding || is_blocked_by_disk || is_blocked_by_clock
+    }
+
+    /// Returns true if a replica's clock may be wrong, and it can't compare the clock with a
+    /// peer's.
+    fn is_unsure_of_time(&self, host_index: u8, replica_kind: ReplicaKind, now: Now) -> bool {
+        let Some(replica) = self.hosts[host_index].replica(replica_kind) else { return false };
+        !self.trusts_own_clock(host_index) && !replica.can_check_clock(now)
+    }
+
+    /// Checks that a node with a fast clock does not expire values too early.
+    ///
+    /// We check only the in-memory replica, which expires values at once. The on-disk replica waits
+    /// for a disk sync, and by then we no longer know which peer clocks it had relied on.
+    pub(super) fn check_no_early_expiry(&mut self, host_index: u8) -> Result<(), Violation> {
+        let host = &self.hosts[host_index];
+        let Some(replica) = host.replica(ReplicaKind::Volatile) else { return Ok(()) };
+
+        // The replica has expired all values with deadlines up to its expiry clock.
+        let expired_until = replica.map().expiry_clock();
+        let has_expired_more = expired_until > host.replicas.observed.last_checked_expiry;
+
+        // A replica with a fast clock must not expire values far ahead of its peers' clocks.
+        if has_expired_more
+            && let Some(latest_allowed) = self.latest_expiry_allowed_by_peers(host_index)
+            && expired_until > latest_allowed
+        {
+            return Err(NO_EARLY_CRDT_EXPIRY.broken(format!(
+                "{} has expired values with deadlines up to {expired_until:?}, but the other clocks \
+                 allow at most {latest_allowed:?}",
+                NodeName(host_index)
+            )));
+        }
+        self.hosts[host_index].replicas.observed.last_checked_expiry = expired_until;
+        Ok(())
+    }
+
+    /// Returns the latest deadline that an in-memory replica may treat as passed, or None if no
+    /// peer has recently reported its clock.
+    fn latest_expiry_allowed_by_peers(&self, host_index: u8) -> Option<UnixMillis> {
+        // The peers restrict expiry only if one of them has recently reported its clock.
+        let host = &self.hosts[host_index];
+        let reports = &host.replicas.observed.clock_reports[ReplicaKind::Volatile];
+        let members = &host.replicas.disk.metadata.member_list.members;
+        if !reports.has_recent_report_from_any(members, self.run.now_us) {
+            return None;
+        }
+
+        // A value may expire once the fastest peer clock reaches its deadline. We add a margin for
+        // clock skew and drift.
+        let fastest_peer_clock = self.true_wall_time().after(reports.largest_clock_lead_ms);
+        let tolerated_skew_ms = self.run.plan.clock_bound_ms;
+        Some(fastest_peer_clock.after(tolerated_skew_ms + DRIFT_MS_MAX))
+    }
+}

@@ -1,0 +1,444 @@
+//! Disk operations of a simulated CRDT node: write, sync and save a snapshot.
+//!
+//! The disk performs one operation at a time. The node saves its metadata first, and then all
+//! queued records in one batch. New records wait while a batch is being written and synced. An
+//! operation may fail, find the disk full, or be interrupted by a power failure. Even a skipped
+//! write draws a fault, so that existing seeds keep producing the same faults.
+//!
+//! After a failed operation, the node either ends or continues without its durable replica. In both
+//! cases, it tries to record the failure on the disk. The next start then uses the remaining data
+//! only to begin a new incarnation of the replica, which fetches missing data from other members.
+
+use bytes::Bytes;
+use plimsoll::crdt::Replica;
+use plimsoll::gossip::ReplicaKind;
+use plimsoll::storage::{
+    Batch, MemDisk, SnapshotMeta, Storage, StorageError, StorageOptions, StoredEntry,
+};
+
+use super::REPLICA_KINDS;
+use super::ReplicaProcessEvent;
+use super::host::{DiskQueue, ReplicaFolder, UnsyncedBatch};
+use super::metadata::ReplicaMetadata;
+use crate::choices::Subject;
+use crate::coverage::Situation;
+use crate::faults::{Fault, FaultKind};
+use crate::invariants::Violation;
+use crate::world::{
+    DOWN_MIN_MS, Host, ProcessEvent, RARE_OPERATION_FAULT_FACTOR, SNAPSHOT_DURATION_FACTOR, World,
+    write_delay_us,
+};
+
+/// Multiplier for the chance of an injected fault during an ordinary disk write.
+const NORMAL_FAULT_RATE: u32 = 1;
+/// Multiplier for the chance of an injected disk fault while a node saves a snapshot.
+///
+/// Snapshots are rare, and would otherwise seldom fail.
+const SNAPSHOT_FAULT_RATE_FACTOR: u32 = RARE_OPERATION_FAULT_FACTOR;
+/// Placeholder for the Raft term of a log entry.
+///
+/// A running CRDT replica supplies its own number for this field, so the placeholder is a fallback.
+const NO_TERM: u64 = 0;
+/// Filler for the `kind` field of a log entry. CRDT nodes reuse Raft's log, but not this field.
+const UNUSED_ENTRY_KIND: u8 = 0;
+/// Chance per million that the simulator keeps a snapshot as a backup.
+const BACKUP_CHANCE_PER_MILLION: u32 = 300_000;
+
+impl World {
+    /// Reserves more timestamps for a node's future writes, if the node is running out of them.
+    ///
+    /// The node uses only timestamps below a limit that it has saved on disk. It resumes at that
+    /// limit after a restart, and so never reuses a timestamp.
+    pub(super) fn queue_higher_timestamp_limit(&mut self, host_index: u8) {
+        let now = self.read_clock(host_index);
+        let host = &mut self.hosts[host_index];
+        let Some(node) = &host.replicas.node else { return };
+        let Some(wanted_until) = node.wanted_reservation(now) else { return };
+
+        let metadata = host.replicas.disk.queue_metadata();
+        metadata.timestamp_limit = metadata.timestamp_limit.max(wanted_until);
+        self.replicas.highest_timestamp_limit =
+            self.replicas.highest_timestamp_limit.max(wanted_until);
+    }
+
+    /// Schedules the next disk write if data is queued and the disk is idle.
+    pub(super) fn schedule_replica_write(&mut self, host_index: u8) {
+        let host = &mut self.hosts[host_index];
+        let queue = &host.replicas.disk.queue;
+        let has_data = queue.metadata.is_some() || !queue.records.is_empty();
+        if !has_data || queue.is_busy || queue.is_stopped_by_error || !host.runs_replicas() {
+            return;
+        }
+        host.replicas.disk.queue.is_busy = true;
+        let delay_us = write_delay_us(host.disk_faults.delay_us);
+        self.schedule_for_process(host_index, delay_us, ReplicaProcessEvent::DiskWrite);
+    }
+
+    /// Performs a node's next queued disk write. Metadata takes priority over log records.
+    pub(super) fn write_to_disk(&mut self, host_index: u8) -> Result<(), Violation> {
+        // Decide at random whether this write fails.
+        let operation_id = self.run.next_disk_operation(host_index);
+        let fault = self.run.draw_disk_fault(host_index, operation_id, NORMAL_FAULT_RATE);
+
+        // The disk may have failed since this write was scheduled.
+        let disk = &mut self.hosts[host_index].replicas.disk;
+        if disk.has_failed() {
+            return Ok(());
+        }
+        disk.inject_fault(fault);
+
+        // Queued metadata goes before queued log records.
+        match disk.queue.metadata.take() {
+            Some(metadata) => self.save_metadata(host_index, metadata, fault),
+            None => {
+                let sync_duration_us = self.run.disk_duration_us(operation_id);
+                self.write_records(host_index, sync_duration_us, fault)
+            }
+        }
+    }
+
+    /// Saves a node's timestamp limit and member list to disk, and then passes them to the node.
+    fn save_metadata(
+        &mut self,
+        host_index: u8,
+        metadata: ReplicaMetadata,
+        injected_fault: Option<Fault>,
+    ) -> Result<(), Violation> {
+        // No separate sync follows this write, so the disk is free for the next one.
+        let disk = &mut self.hosts[host_index].replicas.disk;
+        disk.mark_idle();
+        if let Err(error) = metadata.save(disk.storage_mut()) {
+            return self.handle_replica_storage_error(host_index, &error, injected_fault);
+        }
+        let has_member_list_changed = disk.metadata.member_list != metadata.member_list;
+        disk.metadata = metadata.clone();
+
+        if has_member_list_changed {
+            self.handle_new_member_list(host_index, metadata.member_list.epoch);
+        }
+        self.trace_saved_metadata(host_index, &metadata);
+
+        // The node may act on the metadata only now that a crash can no longer undo it.
+        self.apply_saved_metadata(host_index, &metadata)
+    }
+
+    /// Delivers old messages to a node whose member list has just changed.
+    ///
+    /// The simulator has held these messages back to test that they don't confuse the node.
+    fn handle_new_member_list(&mut self, host_index: u8, epoch: u64) {
+        // Note for the coverage report that a replica has received a newer member list.
+        self.run.coverage.count_situation(Situation::ListTaken);
+
+        // Outdated messages must not confuse the node. Each host draws its own delays for them.
+        let shared_seed = self.rng_for_member_list(epoch).next();
+        let host_seed = shared_seed ^ u64::from(host_index);
+        self.deliver_held_messages(host_index, host_seed);
+    }
+
+    fn apply_saved_metadata(
+        &mut self,
+        host_index: u8,
+        metadata: &ReplicaMetadata,
+    ) -> Result<(), Violation> {
+        self.call_replicas(host_index, |node, now| {
+            // The saved limit reserves all earlier timestamps for the writes of this node.
+            node.reserve(metadata.timestamp_limit);
+            node.set_list(&metadata.member_list, now);
+        })?;
+
+        // With fewer members, the node may now assume that all members have certain writes. Check
+        // that it is right.
+        for replica_kind in REPLICA_KINDS {
+            self.check_fully_replicated_writes(host_index, replica_kind)?;
+        }
+        Ok(())
+    }
+
+    /// Appends a node's queued changes to its log on disk, and schedules a disk sync.
+    fn write_records(
+        &mut self,
+        host_index: u8,
+        sync_duration_us: u64,
+        injected_fault: Option<Fault>,
+    ) -> Result<(), Violation> {
+        let host = &mut self.hosts[host_index];
+        let Some(&(last_record_number, _)) = host.replicas.disk.queue.records.back() else {
+            host.replicas.disk.mark_idle();
+            return Ok(());
+        };
+        if let Err(error) = host.append_queued_records_to_log() {
+            return self.handle_replica_storage_error(host_index, &error, injected_fault);
+        }
+
+        // Schedule the sync. An injected fault may strike only then, so we remember it.
+        host.replicas.disk.queue.unsynced =
+            Some(UnsyncedBatch { last_record_number, injected_fault });
+        let sync_delay_us = sync_duration_us + host.disk_faults.delay_us;
+        self.schedule_for_process(host_index, sync_delay_us, ReplicaProcessEvent::DiskSync);
+
+        self.trace_replica_write(host_index, last_record_number);
+        Ok(())
+    }
+
+    /// Syncs a node's simulated disk, and notifies the node that its written records are durable.
+    pub(super) fn sync_disk(&mut self, host_index: u8) -> Result<(), Violation> {
+        // A disk failure may have discarded the batch since it was written.
+        let disk = &mut self.hosts[host_index].replicas.disk;
+        let Some(batch) = disk.queue.unsynced.take() else { return Ok(()) };
+
+        // Sync the batch, and preallocate a spare log file if needed.
+        let storage = disk.storage_mut();
+        if let Err(error) = storage.sync().and_then(|()| storage.make_spare()) {
+            return self.handle_replica_storage_error(host_index, &error, batch.injected_fault);
+        }
+        disk.mark_idle();
+        let last_synced_record = batch.last_record_number;
+        self.trace_disk_sync(host_index, last_synced_record);
+
+        // The records are durable now. Notify the node, and the clients that are waiting for them.
+        self.call_replicas(host_index, |node, now| node.handle_durable(last_synced_record, now))?;
+        self.acknowledge_durable_writes(host_index, last_synced_record)?;
+        self.schedule_snapshot_if_due(host_index);
+        Ok(())
+    }
+
+    /// Schedules a snapshot of the durable replica if its log has grown too large.
+    fn schedule_snapshot_if_due(&mut self, host_index: u8) {
+        // A snapshot is due once the log has grown enough since the last one.
+        let threshold_bytes = self.snapshot_threshold_bytes();
+        let slow_disk_delay_us = self.hosts[host_index].disk_faults.delay_us;
+        let disk = &mut self.hosts[host_index].replicas.disk;
+        let is_due = disk.queue.bytes_since_snapshot > threshold_bytes;
+        if !is_due || disk.queue.has_scheduled_snapshot {
+            return;
+        }
+
+        // Saving a snapshot takes several times as long as the slowest ordinary disk operation.
+        disk.queue.has_scheduled_snapshot = true;
+        let duration_us = SNAPSHOT_DURATION_FACTOR * self.run.plan.disk_us_max + slow_disk_delay_us;
+        self.schedule_for_process(host_index, duration_us, ReplicaProcessEvent::SaveSnapshot);
+    }
+
+    /// Returns the total size of log records above which a node takes a snapshot.
+    const fn snapshot_threshold_bytes(&self) -> u64 {
+        self.run.plan.record_bytes_max
+    }
+
+    /// Saves a snapshot of a node's on-disk data, and compacts its log.
+    pub(super) fn save_replica_snapshot(&mut self, host_index: u8) -> Result<(), Violation> {
+        // Decide at random whether saving fails.
+        let operation_id = self.run.next_disk_operation(host_index);
+        let fault = self.run.draw_disk_fault(host_index, operation_id, SNAPSHOT_FAULT_RATE_FACTOR);
+
+        // The disk may have failed since this snapshot was scheduled.
+        let host = &mut self.hosts[host_index];
+        if host.replicas.disk.has_failed() {
+            return Ok(());
+        }
+        host.replicas.disk.inject_fault(fault);
+
+        let (meta, bytes) =
+            host.replicas.disk.encode_snapshot(host.running_replica(ReplicaKind::Durable));
+        if let Err(error) = host.replicas.disk.save_snapshot_and_compact_log(meta, &bytes) {
+            return self.handle_replica_storage_error(host_index, &error, fault);
+        }
+
+        // Keep some snapshots as backups, so that the simulator can later roll the node back.
+        self.maybe_keep_as_backup(host_index, operation_id, bytes);
+        self.run.coverage.count_situation(Situation::SnapshotTaken);
+        self.trace_saved_snapshot(host_index, meta.index);
+        Ok(())
+    }
+
+    fn maybe_keep_as_backup(&mut self, host_index: u8, operation_id: Subject, snapshot: Bytes) {
+        // Keep some snapshots, so that a later fault can restore the node to an outdated state.
+        let mut rng = self.run.rng_for(operation_id);
+        if rng.chance(BACKUP_CHANCE_PER_MILLION) {
+            self.hosts[host_index].replicas.disk.backup = Some(snapshot);
+        }
+    }
+
+    /// Handles a failed disk operation. The injected fault decides whether the node crashes at
+    /// once.
+    ///
+    /// If the node doesn't crash, it continues for a while with only its in-memory data.
+    fn handle_replica_storage_error(
+        &mut self,
+        host_index: u8,
+        error: &StorageError,
+        fault: Option<Fault>,
+    ) -> Result<(), Violation> {
+        if matches!(error, StorageError::Full(_)) {
+            self.hosts[host_index].disk_faults.is_full = true;
+        }
+
+        // After a power failure, the node has no chance to react.
+        let is_power_failure = fault.is_some_and(|fault| fault.kind == FaultKind::CrashInWrite);
+        if is_power_failure {
+            return self.restart_after_disk_error(host_index, fault);
+        }
+
+        // After any other error, the node stops using its disk.
+        self.run.coverage.count_situation(Situation::StorageStopped);
+        self.close_storage_and_mark_failure(host_index);
+
+        // The node then restarts, or runs without its disk for a while. Once the simulator stops
+        // injecting faults, the node always restarts, so that it can recover.
+        if causes_restart(fault) || self.run.have_faults_ended() {
+            return self.restart_after_disk_error(host_index, fault);
+        }
+        self.run_without_disk_then_crash(host_index, fault)
+    }
+
+    fn restart_after_disk_error(
+        &mut self,
+        host_index: u8,
+        fault: Option<Fault>,
+    ) -> Result<(), Violation> {
+        self.crash_and_restart(host_index, crash_seed_of(fault), outage_duration_us(fault))
+    }
+
+    fn run_without_disk_then_crash(
+        &mut self,
+        host_index: u8,
+        fault: Option<Fault>,
+    ) -> Result<(), Violation> {
+        self.stop_durable_replica(host_index);
+
+        // Only a restart brings the durable replica back, so we crash the node after a while.
+        let time_until_crash_us = outage_duration_us(fault);
+        let crash = ProcessEvent::crash(crash_seed_of(fault), DOWN_MIN_MS);
+        self.schedule_for_process(host_index, time_until_crash_us, crash);
+
+        // Until then, the node keeps sending messages.
+        self.process_replica_outputs(host_index)
+    }
+
+    /// Closes a node's storage after a disk error, and tries to record the failure on the disk.
+    fn close_storage_and_mark_failure(&mut self, host_index: u8) {
+        // The storage engine owns the disk's simulated files. Close it to get them back.
+        let disk = &mut self.hosts[host_index].replicas.disk;
+        let Some(failed_storage) = disk.storage.take() else { return };
+        let mut files = failed_storage.into_disk();
+
+        // Warn the next start that data may be missing.
+        try_to_mark_failure(&mut files, &disk.metadata, self.run.plan.storage_options());
+        disk.files = Some(files);
+
+        // Discard the queued disk operations, and accept no new ones.
+        disk.queue = DiskQueue { is_stopped_by_error: true, ..DiskQueue::default() };
+    }
+
+    /// Stops the durable replica of a node whose disk has failed. The volatile replica continues.
+    fn stop_durable_replica(&mut self, host_index: u8) {
+        // A node has two replicas. The durable one can't work without the disk, so we stop it,
+        // while the volatile one keeps running in memory.
+        let host = &mut self.hosts[host_index];
+        host.running_node_mut().stop(ReplicaKind::Durable);
+
+        // Clients whose writes were waiting for the disk never learn the outcome.
+        for operation_number in std::mem::take(&mut host.replicas.pending_writes).into_keys() {
+            self.replicas.clients.finish_with_unknown_outcome(operation_number);
+        }
+
+        self.run.coverage.count_situation(Situation::DurableReplicaStopped);
+        self.trace_durable_replica_stop(host_index);
+    }
+}
+
+impl Host {
+    fn append_queued_records_to_log(&mut self) -> Result<(), StorageError> {
+        // The log was built for Raft, so each entry needs a term. The durable replica provides a
+        // number that stands in for the term.
+        let term = self.replica(ReplicaKind::Durable).map_or(NO_TERM, log_term);
+        let entries = self.replicas.disk.take_records_as_log_entries(term);
+        self.replicas.disk.storage_mut().write(&Batch { entries, ..Batch::default() })
+    }
+}
+
+impl ReplicaFolder {
+    fn take_records_as_log_entries(&mut self, term: u64) -> Vec<StoredEntry> {
+        // Each record is a change to the replica. We store it in Raft's log format.
+        let records = std::mem::take(&mut self.queue.records);
+        let mut entries = Vec::with_capacity(records.len());
+        for (record_number, data) in records {
+            self.queue.bytes_since_snapshot += data.len() as u64;
+            entries.push(StoredEntry {
+                index: self.log_index(record_number),
+                term,
+                data,
+                kind: UNUSED_ENTRY_KIND,
+                context: Bytes::new(),
+            });
+        }
+        entries
+    }
+
+    /// Encodes a replica as a snapshot, and determines the snapshot's position in this disk's log.
+    fn encode_snapshot(&self, replica: &Replica) -> (SnapshotMeta, Bytes) {
+        encode_snapshot(replica, self.log_index_offset)
+    }
+
+    fn save_snapshot_and_compact_log(
+        &mut self,
+        meta: SnapshotMeta,
+        bytes: &Bytes,
+    ) -> Result<(), StorageError> {
+        let storage = self.storage_mut();
+        storage.save_snapshot(meta, bytes)?;
+        storage.compact(meta.index)?;
+
+        // Start counting towards the next snapshot.
+        self.queue.has_scheduled_snapshot = false;
+        self.queue.bytes_since_snapshot = 0;
+        Ok(())
+    }
+}
+
+/// Encodes a CRDT replica as a snapshot. Returns the snapshot's metadata and its bytes.
+///
+/// The snapshot's log index is the number of the replica's last change plus `log_index_offset`.
+pub(super) fn encode_snapshot(replica: &Replica, log_index_offset: u64) -> (SnapshotMeta, Bytes) {
+    let (last_record_number, bytes) = replica.snapshot();
+    let index = log_index_offset + last_record_number;
+    (SnapshotMeta { index, term: log_term(replica) }, bytes)
+}
+
+/// Returns a CRDT replica's substitute for the Raft term, which the log format requires.
+fn log_term(replica: &Replica) -> u64 {
+    // A replica's incarnation number grows whenever the replica loses data. Like a Raft term, it
+    // never decreases.
+    replica.author().incarnation.0
+}
+
+/// Tries to set the `had_disk_failure` flag in the metadata on disk. Ignores any errors.
+fn try_to_mark_failure(files: &mut MemDisk, metadata: &ReplicaMetadata, options: StorageOptions) {
+    // A storage rejects all writes after its first error, so we have to open a new one. The disk
+    // may well fail again, and there is nothing more that we can do then.
+    let Ok((mut storage, _)) = Storage::open(files, options) else { return };
+    let marked_metadata = ReplicaMetadata { had_disk_failure: true, ..metadata.clone() };
+    _ = marked_metadata.save(&mut storage);
+}
+
+/// Returns true if a disk fault restarts the node at once. Otherwise, the node keeps running.
+fn causes_restart(injected_fault: Option<Fault>) -> bool {
+    // An injected fault has a random seed, whose lowest bit serves as a coin toss. Any other error,
+    // such as a full disk, leaves the node running.
+    injected_fault.is_some_and(|fault| fault.crash_seed() % 2 == 1)
+}
+
+/// Returns how long a node cannot use its disk after a disk error, in microseconds.
+fn outage_duration_us(injected_fault: Option<Fault>) -> u64 {
+    let fault_duration_us = injected_fault.map_or(0, Fault::duration_us);
+    fault_duration_us.max(DOWN_MIN_MS * 1_000)
+}
+
+/// Returns the random seed that decides which unsynced data survives a disk fault.
+///
+/// Returns 0 if there is no fault.
+pub(super) const fn crash_seed_of(disk_fault: Option<Fault>) -> u64 {
+    match disk_fault {
+        Some(fault) => fault.crash_seed(),
+        None => 0,
+    }
+}

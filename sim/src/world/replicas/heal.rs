@@ -1,0 +1,226 @@
+//! Checks that the replicas recover after all faults have ended.
+//!
+//! All replicas must converge. They can do so only once no timestamp is ahead of any clock by more
+//! than the clock bound.
+//! Waiting for that could take hours of virtual time in which nothing else happens.
+//! The simulator therefore sets all clocks to a time after every timestamp and every deadline.
+
+use plimsoll::clock::UnixMillis;
+use plimsoll::crdt::{MemberId, Replica, ReplicaRejection};
+use plimsoll::gossip::{Node, ReplicaKind};
+
+use super::REPLICA_KINDS;
+use super::ReplicaEvent;
+use super::requests::{self, Change, Operation};
+use super::writes::WriteDecision;
+use crate::invariants::{
+    AVAILABLE_AFTER_HEALING, NO_INTERNAL_ERRORS, OPERATION_ENDS, SEEN_AFTER_HEALING, Violation,
+};
+use crate::names::{MemberName, NodeName};
+use crate::world::World;
+
+/// Time from the end of all faults until each node receives the newest member list, in
+/// microseconds.
+const MEMBER_LIST_DELAY_AFTER_HEALING_US: u64 = 500_000;
+/// Time from the end of all faults until each node must accept writes again, in microseconds.
+const RECOVERY_TIME_US: u64 = 40_000_000;
+/// Time within which the replicas must converge and drop all tombstones, in microseconds.
+const CONVERGENCE_TIME_US: u64 = 20_000_000;
+
+impl World {
+    /// Makes the replicas of a repaired host ready for the final checks.
+    pub(crate) fn heal_replicas_on(&mut self, host_index: u8) -> Result<(), Violation> {
+        // A node uses a failed disk again only after a restart.
+        if self.hosts[host_index].replicas.disk.has_failed() {
+            self.stop_node(host_index)?;
+        }
+
+        if self.replicas.member_hosts.contains(&host_index) {
+            // The member may have missed a change of the member list during the faults.
+            let event = ReplicaEvent::ReceiveMemberList { host_index };
+            self.schedule_after(MEMBER_LIST_DELAY_AFTER_HEALING_US, event);
+        } else if !self.run.plan.has_raft() {
+            // With Raft, a removed node keeps running, because the cluster may still need its vote.
+            self.stop_removed_member(host_index)?;
+        }
+        Ok(())
+    }
+
+    /// Gives the replicas a deadline for accepting writes again.
+    pub(crate) fn expect_replicas_to_recover(&mut self) {
+        self.schedule_after(RECOVERY_TIME_US, ReplicaEvent::ExpectWrites);
+    }
+
+    /// Sets all clocks to the same time. That time is at or after every timestamp and expiry
+    /// deadline.
+    pub(crate) fn synchronize_clocks(&mut self) {
+        // Fast clocks may have produced timestamps in the future. Instead of waiting for them, skip
+        // ahead past every reserved timestamp, write timestamp and expiry deadline.
+        let mut target_time = self.true_wall_time().max(self.replicas.highest_timestamp_limit);
+        for replica_kind in REPLICA_KINDS {
+            target_time =
+                target_time.max(self.replicas.write_checkers[replica_kind].latest_instant());
+        }
+        let UnixMillis(target_ms) = target_time;
+
+        // Make each clock run at the right speed again, and step it to the target time.
+        self.replicas.has_changed_clocks = true;
+        for host_index in self.hosts.indexes() {
+            let clock = &mut self.hosts[host_index].clock;
+            let drift_ppm = 0;
+            clock.set_drift(self.run.now_us, drift_ppm);
+            let UnixMillis(current_ms) = clock.now(self.run.now_us).wall;
+            clock.step(target_ms.cast_signed() - current_ms.cast_signed());
+        }
+        self.trace_clock_synchronization(target_time);
+    }
+
+    /// Checks that the cluster has recovered from all faults, and schedules the end of the
+    /// simulation.
+    pub(super) fn check_recovery_and_schedule_end(&mut self) -> Result<(), Violation> {
+        // The cluster has recovered if every member is ready and accepts writes.
+        for host_index in &self.replicas.member_hosts {
+            self.check_member_is_ready(*host_index)?;
+        }
+        for host_index in self.replicas.member_hosts.clone() {
+            for replica_kind in REPLICA_KINDS {
+                self.check_accepts_write(host_index, replica_kind)?;
+            }
+        }
+
+        // Let the replicas converge before the run ends. Two clocks may be off in opposite
+        // directions, so we add twice the bound on clock error.
+        let clock_bound_us = self.run.plan.clock_bound_ms * 1_000;
+        self.schedule_after(
+            CONVERGENCE_TIME_US + 2 * clock_bound_us,
+            ReplicaEvent::ExpectConvergence,
+        );
+        Ok(())
+    }
+
+    /// Checks that a member runs, sees all other members alive, and has fetched their data.
+    fn check_member_is_ready(&self, host_index: u8) -> Result<(), Violation> {
+        // All faults ended a while ago, so the member must be up and see all other members alive.
+        let host = &self.hosts[host_index];
+        let Some(node) = &host.replicas.node else {
+            return Err(recovery_violation(host.describe(self.run.now_us)));
+        };
+        self.check_sees_other_members(host_index, node)?;
+
+        // Both of its replicas must have joined the cluster, since only then do they serve clients.
+        for replica_kind in REPLICA_KINDS {
+            let has_joined = node.replica(replica_kind).is_some_and(Replica::has_joined);
+            if !has_joined {
+                return Err(recovery_violation(host.describe(self.run.now_us)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the failure detector of a node reports all other members as alive.
+    fn check_sees_other_members(&self, host_index: u8, node: &Node) -> Result<(), Violation> {
+        for other_host in self.replicas.member_hosts.iter().filter(|other| **other != host_index) {
+            let member = self.hosts[*other_host].member_id();
+            let is_alive = node.peers().any(|status| status.is_up && status.peer.id == member);
+            if !is_alive {
+                return Err(SEEN_AFTER_HEALING.broken(format!(
+                    "{} does not see {} as alive",
+                    NodeName(host_index),
+                    MemberName(member.0)
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_accepts_write(
+        &mut self,
+        host_index: u8,
+        replica_kind: ReplicaKind,
+    ) -> Result<(), Violation> {
+        // All faults ended a while ago, so the replica must be running and accept a test write.
+        let node_name = NodeName(host_index);
+        let kind_name = replica_kind.as_str();
+        if self.hosts[host_index].replica(replica_kind).is_none() {
+            let details = format!("{node_name} has no {kind_name} replica");
+            return Err(recovery_violation(details));
+        }
+
+        // Put a small value under the first key, on behalf of the first client.
+        let key = self.replicas.clients.keys(replica_kind)[0].clone();
+        let number = self.begin_operation(host_index);
+        let operation = Operation { number, client_index: 0, replica_kind };
+        let padding_bytes = 0;
+        let put = Change::Put { value: requests::unique_value(number, padding_bytes), ttl: None };
+
+        // A replica rejects new keys while it stores its maximum number of tombstones. Some runs
+        // set that maximum to 1, which even a healthy replica reaches, so we excuse the rejection.
+        let has_tiny_tombstone_limit = self.run.plan.tombstones_max == 1;
+        match self.write(host_index, operation, &key, put)? {
+            WriteDecision::Accepted => Ok(()),
+            WriteDecision::Rejected(ReplicaRejection::Tombstones) if has_tiny_tombstone_limit => {
+                Ok(())
+            }
+            WriteDecision::Rejected(reason) => Err(recovery_violation(format!(
+                "the {kind_name} replica of {node_name} rejects a write: {reason:?}"
+            ))),
+        }
+    }
+
+    /// Checks that no operation is pending and all members have the same data. This is the last
+    /// check of the replicas.
+    pub(super) fn check_replicas_converged(&mut self) -> Result<(), Violation> {
+        self.run.finish_part();
+
+        // The cluster has had time to settle. Every operation must have ended, and all members must
+        // have the same data.
+        self.check_no_pending_operations()?;
+        for replica_kind in REPLICA_KINDS {
+            self.check_convergence(replica_kind)?;
+        }
+        self.trace_converged_replicas();
+
+        // The simulator never corrupts a message, so no node may have received a malformed one.
+        self.check_no_malformed_messages()
+    }
+
+    fn check_no_pending_operations(&self) -> Result<(), Violation> {
+        let count = self.replicas.clients.pending_count();
+        if count == 0 {
+            return Ok(());
+        }
+        let descriptions = self.replicas.clients.describe_pending();
+        Err(OPERATION_ENDS.broken(format!("{count} operations have no outcome{descriptions}")))
+    }
+
+    /// Checks that the replicas of the given kind hold the same entries on all members.
+    fn check_convergence(&self, replica_kind: ReplicaKind) -> Result<(), Violation> {
+        let mut replicas = Vec::new();
+        for host_index in &self.replicas.member_hosts {
+            let Some(replica) = self.hosts[*host_index].replica(replica_kind) else {
+                return Err(recovery_violation("a replica is missing"));
+            };
+            replicas.push((*host_index, replica));
+        }
+        self.replicas.write_checkers[replica_kind].check_converged(&replicas)
+    }
+
+    fn check_no_malformed_messages(&self) -> Result<(), Violation> {
+        for node in self.hosts.iter().filter_map(|host| host.replicas.node.as_ref()) {
+            let malformed_count = node.malformed();
+            if malformed_count > 0 {
+                let MemberId(id) = node.me().id;
+                let details =
+                    format!("{} received {malformed_count} malformed messages", MemberName(id));
+                return Err(NO_INTERNAL_ERRORS.broken(details));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Builds the error for a member that still can't serve clients after all simulated faults ended.
+#[track_caller]
+fn recovery_violation(details: impl Into<String>) -> Violation {
+    AVAILABLE_AFTER_HEALING.broken(details)
+}

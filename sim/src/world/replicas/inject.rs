@@ -1,0 +1,156 @@
+//! Injects the faults that concern only the CRDT replicas, or that Raft would not tolerate.
+//!
+//! CRDT replicas need no majority. So a cluster without Raft has no limits: all disks may be lost
+//! at once, all clocks may be wrong, and partitions may last long. The invariants take into account
+//! which writes can survive.
+
+use plimsoll::gossip::ReplicaKind;
+
+use super::REPLICA_KINDS;
+use super::ReplicaEvent;
+use super::held_messages::HoldPeriod;
+use super::members::MemberListDelays;
+use super::node_set::NodeSet;
+use super::random_faults::{draw_crdt_cluster_fault, returns_as_new_member, takes_backup};
+use super::rounds::has_shifting_partitions;
+use crate::choices::Subject;
+use crate::faults::{Fault, FaultKind};
+use crate::invariants::Violation;
+use crate::world::{Injection, World};
+
+/// Keeps the initial error of each clock small: at most 1/16 of the tolerated clock skew.
+const INITIAL_CLOCK_ERROR_DIVISOR: u64 = 16;
+
+/// Identifies one 100 ms slot of simulated time. At most one fault begins in each slot.
+pub(super) type SlotId = Subject;
+
+impl World {
+    /// Decides at random whether a fault begins in a time slot of a cluster without Raft.
+    pub(crate) fn choose_replica_fault(&mut self, slot_id: SlotId) -> Option<Fault> {
+        if has_shifting_partitions(&self.run.plan) {
+            return self.choose_fault_with_shifting_partitions(slot_id);
+        }
+        let host_count = self.hosts.count();
+        self.run.draw_fault(slot_id, |rates, rng| draw_crdt_cluster_fault(rates, host_count, rng))
+    }
+
+    /// Injects a fault, or skips it if it is not possible in the current state of the cluster.
+    pub(crate) fn inject_replica_fault(&mut self, fault: Fault) -> Result<Injection, Violation> {
+        let host_index = fault.node;
+        let host = &self.hosts[host_index];
+        match fault.kind {
+            // The node's messages become stragglers, which arrive after their receivers restart.
+            FaultKind::Straggle if self.run.plan.has_replicas() => self.hold_back_messages(fault),
+            // The node is set back to an older state of its data.
+            FaultKind::SetBack if host.runs_replicas() && host.replicas.disk.backup.is_some() => {
+                self.restart_from_backup(fault)?;
+            }
+            FaultKind::LostDisk if host.runs_replicas() => self.lose_replica_disk(fault)?,
+            FaultKind::ClockStep => self.step_clock(fault),
+            FaultKind::Add if self.can_add_member(host_index) => {
+                self.add_replica_member(host_index)
+            }
+            FaultKind::Remove if self.can_remove_member(host_index) => {
+                // The fault also decides when each node learns of the removal.
+                self.remove_replica_member(host_index, notification_delays(fault));
+            }
+            _ => return Ok(Injection::Skipped),
+        }
+        Ok(Injection::Done)
+    }
+
+    /// Starts to hold back the messages that a node sends. They arrive after their receivers
+    /// restart.
+    fn hold_back_messages(&mut self, fault: Fault) {
+        let sender = fault.node;
+        let until_us = self.run.now_us + fault.duration_us();
+        let period = HoldPeriod { until_us, holds_copies: fault.holds_copies() };
+        self.replicas.held_messages.start_holding(sender, period);
+    }
+
+    fn restart_from_backup(&mut self, fault: Fault) -> Result<(), Violation> {
+        let host_index = fault.node;
+        self.hosts[host_index].replicas.disk.should_restore_backup = true;
+        self.crash_and_restart(host_index, fault.crash_seed(), fault.duration_us())
+    }
+
+    /// Restarts a node with an empty disk. The fault decides whether the node keeps its member id.
+    fn lose_replica_disk(&mut self, fault: Fault) -> Result<(), Violation> {
+        let host_index = fault.node;
+        let host = &mut self.hosts[host_index];
+        let old_id = host.member_id();
+
+        // Sometimes take a backup first, so that a later fault can restore outdated data.
+        if takes_backup(fault)
+            && let Some(replica) = host.replica(ReplicaKind::Durable)
+        {
+            let (_, snapshot) = replica.snapshot();
+            host.replicas.disk.backup = Some(snapshot);
+        }
+
+        // Crash the node and erase its disk.
+        let restart_delay_us = None;
+        self.crash(host_index, fault.crash_seed(), restart_delay_us)?;
+        self.hosts[host_index].replicas.disk.erase();
+        self.record_data_loss(host_index, ReplicaKind::Durable);
+
+        // Without its disk, the member may start again at a lower timestamp. Our checks must not
+        // count that as an error.
+        for replica_kind in REPLICA_KINDS {
+            self.replicas.write_checkers[replica_kind].forget_last_stamp(old_id);
+        }
+
+        // Restart the node later, sometimes with a new member id.
+        let host = &mut self.hosts[host_index];
+        let is_member = self.replicas.member_hosts.contains(&host_index);
+        if is_member && returns_as_new_member(fault) {
+            host.become_new_member();
+            let new_id = host.member_id();
+            self.replace_member(old_id, new_id);
+        }
+        self.schedule_start(host_index, fault.duration_us());
+        Ok(())
+    }
+
+    /// Makes a wall clock jump. If the fault has a duration, the clock is corrected afterwards.
+    fn step_clock(&mut self, fault: Fault) {
+        let host_index = fault.node;
+        let jump_ms = fault.clock_jump_ms();
+        self.hosts[host_index].clock.step(jump_ms);
+        if fault.duration_us() > 0 {
+            self.schedule_after(
+                fault.duration_us(),
+                ReplicaEvent::CorrectClock { host_index, by_ms: -jump_ms },
+            );
+        }
+    }
+
+    /// Moves a node's wall clock by `by_ms` milliseconds, to undo a jump that a fault caused
+    /// earlier.
+    pub(super) fn correct_clock(&mut self, host_index: u8, by_ms: i64) {
+        // Healing the cluster has already corrected all clocks.
+        if !self.run.have_faults_ended() {
+            self.hosts[host_index].clock.step(by_ms);
+        }
+    }
+
+    /// Gives a wall clock a small random error at the beginning of the run.
+    pub(super) fn set_initial_clock_error(&mut self, host_index: u8) {
+        let before_first_start = Subject::Start { node: host_index, n: 0 };
+        let mut rng = self.run.rng_for(before_first_start);
+
+        // Draw an error between -error_max_ms and +error_max_ms.
+        let error_max_ms = self.run.plan.clock_bound_ms / INITIAL_CLOCK_ERROR_DIVISOR;
+        let error_ms = rng.between(0, 2 * error_max_ms).cast_signed() - error_max_ms.cast_signed();
+        self.hosts[host_index].clock.step(error_ms);
+    }
+}
+
+/// Returns how long each node takes to learn that the simulator has removed a cluster member.
+const fn notification_delays(removal: Fault) -> MemberListDelays {
+    let late_ms = removal.for_ms;
+    if late_ms == 0 {
+        return MemberListDelays::Random;
+    }
+    MemberListDelays::Fixed { early_nodes: NodeSet { bits: removal.informed_nodes() }, late_ms }
+}

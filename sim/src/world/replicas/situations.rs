@@ -1,0 +1,173 @@
+//! Counts rare situations in the simulated CRDT nodes, such as an interrupted exchange of data.
+//!
+//! The simulator finds no bugs in situations that it never produces. [`crate::coverage`] therefore
+//! counts them in all runs, and reports those that never occurred.
+
+use plimsoll::crdt::Status;
+use plimsoll::gossip::ReplicaKind;
+
+use super::GossipPacket;
+use super::node_set::NodeSet;
+use super::packet::{ReplicaHeader, host_of_member};
+use crate::coverage::Situation;
+use crate::invariants::ReplicaChanges;
+use crate::world::World;
+
+/// Version number of the member list with which a cluster begins.
+const FIRST_MEMBER_LIST_EPOCH: u64 = 1;
+
+/// Copy of a replica's status and counters, from the last time that the simulator checked it.
+///
+/// The simulator compares the copy with the current values to detect changes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ReplicaCounters {
+    has_joined: bool,
+    dropped_tombstones: u64,
+    /// Number of writes rejected because their timestamps were in the future.
+    rejected_future_writes: u64,
+    /// Id of the replica's latest exchange, or 0 before the first one.
+    ///
+    /// In an exchange, a replica fetches missing writes from a peer.
+    exchange_number: u64,
+}
+
+impl ReplicaCounters {
+    /// Updates this copy from the replica's current status.
+    const fn update(&mut self, status: &Status) {
+        self.has_joined = status.has_joined;
+        self.dropped_tombstones = status.dropped;
+        self.rejected_future_writes = status.from_future;
+    }
+
+    const fn has_restarted_exchange_since(self, before: Self) -> bool {
+        // A replica numbers its exchanges (attempts to fetch missing writes) from 1.
+        let had_exchange = before.exchange_number > 0;
+        had_exchange && self.exchange_number > before.exchange_number
+    }
+}
+
+impl World {
+    /// Counts a message in the coverage report if its sender and receiver use different member
+    /// lists.
+    pub(super) fn count_member_list_mismatch(&mut self, packet: &GossipPacket) {
+        let ReplicaHeader { sender_incarnation, member_list_epoch: sender_epoch, .. } =
+            packet.header;
+        let is_from_replica = sender_incarnation > 0;
+        let receiver_epoch = self.hosts[packet.receiver()].replicas.disk.metadata.member_list.epoch;
+        if is_from_replica && sender_epoch != receiver_epoch {
+            self.run.coverage.count_situation(Situation::OtherList);
+        }
+    }
+
+    /// Records a replica's request for missing writes, so that we can measure the test coverage.
+    pub(super) fn record_exchange_request(&mut self, request: &GossipPacket) {
+        // In an exchange, a replica fetches missing writes from a peer. Remember the exchange's
+        // number, so that the simulator notices when the replica starts a new exchange.
+        let requesting_host = &mut self.hosts[request.sender()];
+        let counters = requesting_host.counters_mut(request.replica_kind());
+        counters.exchange_number = request.header.exchange_number;
+
+        // Count comparisons of key hashes for the test coverage report.
+        if request.coverage_flags.requests_key_hashes {
+            self.run.coverage.count_situation(Situation::KeyHashesCompared);
+        }
+    }
+
+    /// Counts the rare situations that arise when a replica receives writes that it has requested.
+    ///
+    /// `before` contains the replica's counters from before it handled the answer.
+    pub(super) fn count_exchange_situations(
+        &mut self,
+        answer: &GossipPacket,
+        before: ReplicaCounters,
+    ) {
+        // For the test coverage report, count what this answer has caused in its receiver.
+        let after = self.hosts[answer.receiver()].replicas.observed.counters[answer.replica_kind()];
+        let coverage = &mut self.run.coverage;
+
+        // A replica joins by copying data from one joined peer, or else from all other members.
+        let has_just_joined = after.has_joined && !before.has_joined;
+        if has_just_joined && answer.coverage_flags.is_response_from_joined_replica {
+            coverage.count_situation(Situation::JoinedThroughOne);
+        } else if has_just_joined {
+            coverage.count_situation(Situation::JoinedWithEveryone);
+        }
+
+        let has_dropped_tombstone = after.dropped_tombstones > before.dropped_tombstones;
+        if has_dropped_tombstone {
+            coverage.count_situation(Situation::DroppedInExchange);
+        }
+
+        // A joining replica fetches from several peers in turn, which does not count as a restart.
+        if before.has_joined && after.has_restarted_exchange_since(before) {
+            coverage.count_situation(Situation::ExchangeBegunAnew);
+        }
+
+        if answer.coverage_flags.has_large_entry {
+            coverage.count_situation(Situation::LargeValueFetched);
+        }
+    }
+
+    /// Counts two rare situations in a replica: a dropped tombstone, and a rejected future
+    /// timestamp.
+    pub(super) fn count_replica_situations(
+        &mut self,
+        host_index: u8,
+        replica_kind: ReplicaKind,
+        changes: ReplicaChanges,
+        status: &Status,
+    ) {
+        // For the test coverage report, count what has changed since the last check.
+        let host = &mut self.hosts[host_index];
+        let counters = host.counters_mut(replica_kind);
+        let before = *counters;
+        counters.update(status);
+
+        // The replica has refused a write whose timestamp is too far in the future.
+        if counters.rejected_future_writes > before.rejected_future_writes {
+            self.run.coverage.count_situation(Situation::FutureRefused);
+        }
+
+        if changes.has_dropped_tombstone {
+            let member_list_epoch = status.epoch;
+            self.count_dropped_tombstone(host_index, member_list_epoch);
+        }
+    }
+
+    fn count_dropped_tombstone(&mut self, host_index: u8, member_list_epoch: u64) {
+        // The replica has collected a tombstone as garbage, which we count for the coverage report.
+        let coverage = &mut self.run.coverage;
+        coverage.count_situation(Situation::Collected);
+
+        // We count it separately if the node has restarted before the collection.
+        let has_restarted = self.hosts[host_index].replicas.start_count > 1;
+        if has_restarted {
+            coverage.count_situation(Situation::CollectedAfterRestart);
+        }
+
+        // We also count it separately if the member list has changed, which raises its epoch.
+        let has_new_member_list = member_list_epoch > FIRST_MEMBER_LIST_EPOCH;
+        if has_new_member_list {
+            coverage.count_situation(Situation::CollectedInNewList);
+        }
+    }
+
+    /// Counts how often a node finds that a peer has recovered from a failure.
+    pub(super) fn count_peer_recovery(&mut self, host_index: u8) {
+        let host = &mut self.hosts[host_index];
+        let Some(node) = &host.replicas.node else { return };
+        let failed_now: NodeSet = node
+            .peers()
+            .filter(|status| !status.is_up)
+            .map(|status| host_of_member(status.peer.id))
+            .collect();
+
+        // A peer has recovered if the node considered it failed at our last check, but now sees it
+        // again. The coverage report counts how often that happens.
+        let failed_before = std::mem::replace(&mut host.replicas.observed.failed_peers, failed_now);
+        let recovered_peers = failed_before.without(failed_now);
+        if !recovered_peers.is_empty() {
+            self.run.coverage.count_situation(Situation::SeenAgain);
+        }
+    }
+}
