@@ -1,7 +1,7 @@
 # Finds the compilers for WebAssembly, and installs them where it can. build.sh and test.sh read this file.
 #
 # Rust needs either `rustup target add wasm32-unknown-unknown`, or Debian's rustc-web and rust-web-src.
-# Lua needs clang 20 or newer and wasi-libc. The variable WASI_SYSROOT names the folder of wasi-libc, unless it is /usr.
+# Lua needs clang 20 or newer and wasi-libc. The variables CLANG and WASI_SYSROOT can name the compiler and the folder of the library.
 
 target=wasm32-unknown-unknown
 cargo_options=(--release --locked --target $target --target-dir "$PWD/target")
@@ -14,11 +14,11 @@ fail() {
 install_packages() {
     command -v apt-get >/dev/null && [ "$(id -u)" -eq 0 ] || return 1
     export DEBIAN_FRONTEND=noninteractive
-    apt-get update -qq && apt-get install -y -qq --no-install-recommends "$@" >/dev/null
+    apt-get update -qq && apt-get install -y -qq --no-install-recommends --no-remove "$@" >/dev/null
 }
 
 has_rust_target() { [ -d "$(rustc --print target-libdir --target $target)" ]; }
-has_debian_rust() { [ -x /usr/bin/rustc ] && [ -d "$(/usr/bin/rustc --print sysroot)/lib/rustlib/src/rust/library" ]; }
+has_debian_rust() { [ "$(dpkg-query -W -f '${db:Status-Status} ' rustc-web rust-web-src 2>/dev/null)" = "installed installed " ]; }
 
 set_up_rust() {
     has_rust_target || has_debian_rust || rustup target add $target 2>/dev/null || install_packages rustc-web rust-web-src ||
@@ -39,8 +39,9 @@ set_up_rust() {
 
 find_clang() {
     local clang
-    for clang in clang clang-{29..20}; do
-        [ "$($clang -dumpversion 2>/dev/null | cut -d . -f 1)" -ge 20 ] 2>/dev/null && echo "$clang" && return
+    for clang in ${CLANG:+"$CLANG"} clang clang-{29..20}; do
+        [ "$("$clang" -dumpversion 2>/dev/null | cut -d . -f 1)" -ge 20 ] 2>/dev/null &&
+            [[ $("$clang" -print-targets) == *wasm32* ]] && echo "$clang" && return
     done
 }
 
@@ -53,7 +54,7 @@ find_libc() {
 
 # Lets Cargo compile Lua, and collects the C libraries that Lua needs in target/c.
 set_up_c() {
-    local clang libc
+    local clang libc ar
     { find_clang && find_libc; } >/dev/null || install_packages clang-22 wasi-libc || true
     clang=$(find_clang) || fail "Lua needs clang 20 or newer; install it, or build only \`kv\` and \`simulator\`"
     libc=$(find_libc) || fail "Lua needs wasi-libc; install it, or name its folder in WASI_SYSROOT"
@@ -61,12 +62,14 @@ set_up_c() {
     local flags=(--target=wasm32-wasip1 -nostdlibinc -isystem "$PWD/c" -isystem "${libc%/lib/*}/include/${libc##*/}")
     # longjmp becomes an exception. The older instructions for exceptions also run in Node 20.
     flags+=(-mllvm -wasm-enable-sjlj -mllvm -wasm-use-legacy-eh=true)
-    export CC_wasm32_unknown_unknown=$clang AR_wasm32_unknown_unknown=ar
-    export CC_SHELL_ESCAPED_FLAGS=1 CFLAGS_wasm32_unknown_unknown=$(printf '%q ' "${flags[@]}")
+    # Apple's ar can't read WebAssembly.
+    ar=$(command -v "$("$clang" -print-prog-name=llvm-ar)") || ar=ar
+    export CC_wasm32_unknown_unknown=$clang AR_wasm32_unknown_unknown=$ar
+    export CC_SHELL_ESCAPED_FLAGS=1 CFLAGS_wasm32_unknown_unknown=$(printf '"%s" ' "${flags[@]}")
 
     # The build of Lua expects setjmp in an archive of this name.
     mkdir -p target/c
-    $clang "${flags[@]}" -Os -c c/runtime.c -o target/c/runtime.o
-    ar rc target/c/libsetjmp.a target/c/runtime.o
+    "$clang" "${flags[@]}" -Os -c c/runtime.c -o target/c/runtime.o
+    "$ar" rc target/c/libsetjmp.a target/c/runtime.o
     cp "$libc/libc.a" "$libc/libwasi-emulated-signal.a" target/c
 }

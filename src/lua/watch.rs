@@ -23,7 +23,7 @@ use super::host::{self, HostFuture};
 use super::memory;
 use super::value::entry_to_lua;
 use crate::entry::Change;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::store::Watch;
 
 /// Stream of changes that a script holds. All clones share the same stream.
@@ -68,10 +68,7 @@ impl Stream {
             return Err(error.clone());
         }
         let next = changes.watch.next_without_timeout().await;
-        // Any error except a timeout ends the watch.
-        if let Err(error) = &next
-            && error.kind() != ErrorKind::Timeout
-        {
+        if let Err(error) = &next {
             changes.ended_by = Some(error.clone());
         }
         next

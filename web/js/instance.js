@@ -16,6 +16,8 @@ export class Instance {
   #nowMs;
   /** Error that every call throws after the module has crashed. */
   #crash;
+  /** Function that is called when the module crashes. */
+  onCrash;
 
   /** `imports` are the functions that the module calls. They must not throw. */
   static async load(source, now, imports) {
@@ -48,6 +50,7 @@ export class Instance {
       // The operation has stopped halfway, so the memory of the module may be inconsistent.
       const panic = this.#exports.result_count() === 1 && new TextDecoder().decode(this.#copyResult(0));
       this.#crash = new PlimsollError("Internal", `the engine has crashed; create a new one: ${panic || trap}`);
+      this.onCrash?.();
       throw this.#crash;
     }
   }

@@ -40,7 +40,10 @@ export interface RunOptions {
    * once if it has a signal or a time limit, and otherwise when it next waits.
    */
   print?: (line: string) => void;
-  /** Stops the script; `run` then rejects with the reason of the signal. */
+  /**
+   * Stops the script; `run` then rejects with the reason of the signal. While a script computes, only its callbacks run,
+   * so no timer or event can abort the signal. Use `timeoutMs` against endless loops.
+   */
   signal?: AbortSignal;
   /**
    * Time limit in milliseconds, including waits. `run` then rejects with the kind `Timeout`. Default: no limit.

@@ -54,17 +54,19 @@ async function runScript(scheduler, script, options) {
   ];
   const [result, kind, text] = await scheduler.runToEnd(new Run({ print, signal, timeoutMs }), scriptFields);
   if (result === undefined) throw toScriptError(fields.decodeName(kind), fields.decodeName(text));
-  return decodeResult(fields.decodeText("the result", result));
+
+  const json = fields.decodeText("the result", result);
+  const rounded = findRoundedInteger(json);
+  if (rounded) throw invalid(`the result of the script: JavaScript would round ${rounded}; return it as a string`);
+  return JSON.parse(json);
 }
 
-/** Parses the result of a script. Lua's integers have 64 bits, but JavaScript's numbers hold only 53. */
-function decodeResult(json) {
+/** Returns an integer in a JSON text that differs between Lua and JavaScript, whose numbers hold only 53 bits. */
+function findRoundedInteger(json) {
   // After its escapes are removed, a string ends at the next quote.
   const withoutStrings = json.replaceAll(/\\./g, "").replaceAll(/"[^"]*"/g, "");
   const longIntegers = withoutStrings.match(/(?<![\d.])\d{16,}(?![\d.eE])/g) ?? [];
-  const rounded = longIntegers.find((digits) => BigInt(Number(digits)) !== BigInt(digits));
-  if (rounded) throw invalid(`the result of the script: JavaScript would round ${rounded}; return it as a string`);
-  return JSON.parse(json);
+  return longIntegers.find((digits) => BigInt(Number(digits)) !== BigInt(digits));
 }
 
 /** Returns the settings that `prelude.lua` reads. */
@@ -77,7 +79,11 @@ function encodeSettings(args, modules) {
     return [name, source.replace(/^\uFEFF?(#.*)?/, "")];
   });
   const seed = Math.floor(Math.random() * 2 ** 53);
-  return fields.encodeJson("args", { args, arg_count: args.length, modules: Object.fromEntries(sources), seed });
+  const settings = { args, arg_count: args.length, modules: Object.fromEntries(sources), seed };
+  const bytes = fields.encodeJson("args", settings);
+  const rounded = findRoundedInteger(fields.decodeText("args", bytes));
+  if (rounded) throw invalid(`args: ${rounded} is too large to be exact; pass it as a string`);
+  return bytes;
 }
 
 /** Converts a Lua error. Its text has the form `context: kind: message`, and ends with the stack. */

@@ -29,6 +29,8 @@ export class Scheduler {
       has_to_stop: () => scheduler.#current.hasToStop(),
       write_output: (address, length) => scheduler.#current.write(scheduler.instance.view(address, length)),
     });
+    // After a crash, nothing else would wake the waiting scripts. Their next poll fails.
+    scheduler.instance.onCrash = () => scheduler.#runs.forEach((run) => run.wakeAfter(0));
     scheduler.instance.call("initialize");
     return scheduler;
   }

@@ -40,7 +40,9 @@ test("engine reports its crash after a script fills its memory with entries", as
   const { KV, run } = await lua.createEngine();
   const script = `local value = ("x"):rep(1024):rep(65536) for i = 1, 80 do KV.namespace("a"):put("k" .. i, value) end`;
   const crash = { kind: "Internal", message: /^the engine has crashed; create a new one/ };
+  const watcher = assert.rejects(run(`require("store").get("app:cache"):watch():next()`), crash);
   await assert.rejects(run(script), crash);
+  await watcher;
   assert.throws(() => KV.namespace("test"), crash);
 });
 

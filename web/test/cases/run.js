@@ -35,6 +35,7 @@ export const cases = {
     for (const script of ["return math.maxinteger", `return {"\\"", -(1 << 53) - 1}`]) {
       await assertRejects(run(script), "Invalid", /JavaScript would round \d+/);
     }
+    await assertRejects(run("", { args: [2 ** 60] }), "Invalid", /^args: \d+ is too large/);
     const exact = await run(`return {(1 << 53) - 1, tostring(1 << 60), 1e300, 0.12345678901234568}`);
     assertEqual(exact, [2 ** 53 - 1, "1152921504606846976", 1e300, 0.12345678901234568]);
   },

@@ -6,6 +6,12 @@ import { assertBetween, assertEqual, assertRejects } from "./assert.js";
 const PRELUDE = `local sleep, cache = require("time").sleep, require("store").get("app:cache") `;
 
 export const cases = {
+  async "sleep of 0 lets other tasks run"() {
+    const { KV, run } = await createEngine();
+    setTimeout(() => KV.namespace("test").put("done", "yes"), 5);
+    await run(`while not KV.namespace("test"):get("done") do time.sleep(0) end`, { timeoutMs: 5000 });
+  },
+
   async "sleep waits in real time, and tasks run meanwhile"() {
     const { KV, run } = await createEngine({ now: () => 0 });
     const print = () => setTimeout(() => KV.namespace("test").put("key", "from a task"));

@@ -65,11 +65,14 @@ impl Host for ScriptHost {
     fn start_timer(&self, length: Duration) -> Result<HostFuture<()>> {
         let script_id = self.script_id;
         let deadline_ms = js::monotonic_ms() + length.as_secs_f64() * 1000.0;
+        // Even a timer of 0 waits once, so that a script can let other tasks run.
+        let mut has_waited = false;
         Ok(Box::pin(poll_fn(move |_| {
             let remaining_ms = deadline_ms - js::monotonic_ms();
-            if remaining_ms <= 0.0 {
+            if has_waited && remaining_ms <= 0.0 {
                 return Poll::Ready(());
             }
+            has_waited = true;
             js::wake_after(script_id, remaining_ms);
             Poll::Pending
         })))
