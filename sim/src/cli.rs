@@ -20,8 +20,8 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 
 use crate::choices::Schedule;
-use crate::invariants::PROMISES;
 use crate::names::parse_node;
+use crate::promises::PROMISES;
 use crate::runner::{self, Job, RunOptions};
 use crate::scenario::Scenario;
 use crate::trace::Filter;

@@ -4,7 +4,7 @@
 //! every [`Situation`] and every combination of operation and outcome ([`Cell`]).
 //! A count of zero after many seeds is an error of the simulator.
 
-use crate::client::table::{CELLS, Cell};
+use crate::clients::table::{CELLS, Cell};
 use crate::faults::FaultKind;
 pub use crate::old_names::Mark;
 

@@ -1,10 +1,16 @@
 //! Deterministic simulation of whole Plimsoll clusters in one thread.
 //!
-//! A [`World`](world::World) runs the engine's shipped Raft nodes on a virtual network, virtual disks and
-//! virtual clocks, one event at a time. The seed of a run determines all [`choices`], such as message
-//! delays and faults; a recorded schedule can replay them. The [`invariants`] are checked after every step,
-//! and the results that each [`client`] received are checked at the end. The [`runner`] runs a world, and
-//! [`cli`] is the command `cargo sim`.
+//! | module | job |
+//! |---|---|
+//! | [`world`] | runs the engine's shipped nodes on simulated hosts, disks, clocks and a network, one event at a time |
+//! | [`faults`] | lists what can go wrong, and draws faults at random |
+//! | [`clients`] | send operations, and check the results at the end |
+//! | [`promises`] | are the invariants, which the world checks after every step |
+//! | [`runner`] | runs a seed or a recorded schedule; `cli` is the command `cargo sim` |
+//! | [`report`] | explains a failed run |
+//!
+//! A [`scenario`] sets the rates of the faults and the parts of a node that take part. The seed of a run
+//! determines all [`choices`], such as message delays and faults.
 //!
 //! `docs/simulation.md` explains the simulator. Its examples run as tests of this crate.
 //!
@@ -21,17 +27,16 @@
 pub mod choices;
 #[cfg(not(target_family = "wasm"))]
 pub mod cli;
-pub mod client;
+pub mod clients;
 pub mod convergence;
 pub mod coverage;
-mod fault_parameters;
 pub mod faults;
-pub mod invariants;
 mod names;
 mod old_names;
 mod panics;
 #[cfg(madsim)]
 pub mod production;
+pub mod promises;
 pub mod report;
 pub mod rng;
 pub mod runner;
@@ -39,7 +44,7 @@ pub mod scenario;
 pub mod trace;
 pub mod world;
 
-pub use old_names::crdt;
+pub use old_names::modules::*;
 
 /// Includes `docs/simulation.md` as documentation, so that its examples run as doctests.
 #[cfg(doctest)]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use plimsoll::crdt::StartOptions;
 
 use crate::choices::{Choices, Schedule, Subject};
-use crate::client::table::Cell;
+use crate::clients::table::Cell;
 use crate::convergence::repair::{Repair, ReplicaPair};
 use crate::convergence::swarm::Swarm;
 use crate::coverage::{Coverage, Situation};
@@ -325,36 +325,42 @@ impl Swarm {
     }
 }
 
-/// Former simulator of CRDT replicas. [`World`](crate::world::World) simulates them too.
-pub mod crdt {
-    #![allow(deprecated)]
+/// Former modules, which the root of the crate re-exports.
+pub mod modules {
+    pub use crate::clients as client;
+    pub use crate::promises as invariants;
 
-    use crate::client::Clients;
-    use crate::invariants::Violation;
-    use crate::scenario::{Parts, Plan};
-    use crate::trace::Filter;
-    use crate::world::{FaultSource, World};
+    /// Former simulator of CRDT replicas. [`World`](crate::world::World) simulates them too.
+    pub mod crdt {
+        #![allow(deprecated)]
 
-    /// Simulated cluster whose nodes run only CRDT replicas.
-    #[deprecated(note = "use `world::World` with the plan of the scenario `crdt`")]
-    pub struct CrdtWorld(World);
+        use crate::clients::Clients;
+        use crate::promises::Violation;
+        use crate::scenario::{Parts, Plan};
+        use crate::trace::Filter;
+        use crate::world::{FaultSource, World};
 
-    impl CrdtWorld {
-        /// Creates a cluster whose nodes are about to start for the first time.
-        #[must_use]
-        pub fn new(mut plan: Plan, fault_source: FaultSource, filter: Option<Filter>) -> Self {
-            plan.set_parts(Parts::Replicas);
-            let unused_workload = Box::new(Clients::new(&plan));
-            let world = World::new(plan, fault_source, unused_workload, filter);
-            Self(world.expect("a new cluster violates no invariant"))
-        }
+        /// Simulated cluster whose nodes run only CRDT replicas.
+        #[deprecated(note = "use `world::World` with the plan of the scenario `crdt`")]
+        pub struct CrdtWorld(World);
 
-        /// Processes the next event. Returns false after the last one.
-        ///
-        /// # Errors
-        /// Returns the invariant that the event violates.
-        pub fn step(&mut self) -> Result<bool, Violation> {
-            self.0.step()
+        impl CrdtWorld {
+            /// Creates a cluster whose nodes are about to start for the first time.
+            #[must_use]
+            pub fn new(mut plan: Plan, fault_source: FaultSource, filter: Option<Filter>) -> Self {
+                plan.set_parts(Parts::Replicas);
+                let unused_workload = Box::new(Clients::new(&plan));
+                let world = World::new(plan, fault_source, unused_workload, filter);
+                Self(world.expect("a new cluster violates no invariant"))
+            }
+
+            /// Processes the next event. Returns false after the last one.
+            ///
+            /// # Errors
+            /// Returns the invariant that the event violates.
+            pub fn step(&mut self) -> Result<bool, Violation> {
+                self.0.step()
+            }
         }
     }
 }

@@ -8,8 +8,8 @@ use std::backtrace::Backtrace;
 use std::cell::RefCell;
 use std::panic;
 
-use crate::invariants::{NO_PANIC, Violation};
 use crate::names::NodeName;
+use crate::promises::{NO_PANIC, Violation};
 
 /// Maximum number of stack frames in the report of a panic.
 const FRAMES_MAX: usize = 8;

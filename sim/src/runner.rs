@@ -10,12 +10,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::choices::Schedule;
-use crate::client::Clients;
+use crate::clients::Clients;
 use crate::coverage::Coverage;
-use crate::invariants::{Promise, Violation};
 #[allow(deprecated)]
 pub use crate::old_names::Manner;
 pub use crate::panics::quiet_panics;
+use crate::promises::{Promise, Violation};
 use crate::report::Failure;
 use crate::report::text::Replacements;
 use crate::rng::Rng;

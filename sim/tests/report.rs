@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::process::Command;
 
 use plimsoll::raft::Response;
-use plimsoll_sim::invariants::Violation;
+use plimsoll_sim::promises::Violation;
 use plimsoll_sim::runner::{Job, Report, RunOptions, run, run_with};
 use plimsoll_sim::scenario::Scenario;
 use plimsoll_sim::world::{Context, Summary, Workload};
@@ -61,7 +61,7 @@ fn command_prints_time_node_invariant_and_reproduction() {
     assert!(text.starts_with("FAILED: seed 1 of elections, at 1."), "{text}");
     assert!(text.contains(" s (step "), "{text}");
     assert!(text.contains("invariant \"durable before sent\": a node confirms a term"), "{text}");
-    assert!(text.contains("checked in sim/src/invariants/durability.rs:"), "{text}");
+    assert!(text.contains("checked in sim/src/promises/durability.rs:"), "{text}");
     assert!(text.contains(" n0 starts (start 1)\n"), "{text}");
     let reproduction =
         format!("\nreproduce: cargo sim --seed 1 --scenario elections --mutant {mutant:?}\n");

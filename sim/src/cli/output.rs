@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::totals::Totals;
 use super::{Args, run_name};
 use crate::coverage::{Coverage, Situation};
-use crate::invariants::Violation;
+use crate::promises::Violation;
 use crate::runner::{Job, Report};
 use crate::scenario::Scenario;
 

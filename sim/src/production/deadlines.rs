@@ -9,8 +9,8 @@ use std::time::Duration;
 use plimsoll::raft::RequestId;
 
 use super::state::{RunState, now, now_us};
-use crate::invariants::{Promise, Violation};
 use crate::names::NodeName;
+use crate::promises::{Promise, Violation};
 use crate::trace::Seconds;
 
 /// Extra time that an operation gets after its timeout has expired. If the operation is still

@@ -11,7 +11,7 @@ use std::fmt;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::state::{now, now_us};
-use crate::invariants::Violation;
+use crate::promises::Violation;
 use crate::report::Failure;
 use crate::report::text::Replacements;
 use crate::report::timeline::{Event, NumbersInViolation};

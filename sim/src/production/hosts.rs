@@ -31,8 +31,8 @@ use super::observer::HostObserver;
 use super::proxy::{client_listen_address, member_listen_address, member_proxy_address};
 use super::run::MembershipRules;
 use super::state::{RunState, SharedState, create_process, now_us, restart_process, spawn_in};
-use crate::invariants::{NO_UNEXPECTED_STOP, start_violation};
 use crate::names::NodeName;
+use crate::promises::{NO_UNEXPECTED_STOP, start_violation};
 use crate::rng::Rng;
 use crate::scenario::Plan;
 

@@ -1,6 +1,6 @@
 //! Simulated clients that use the library's [`Client`], each in a process of its own.
 //!
-//! [`crate::client`] generates the operations, and records their results in the *history* that the
+//! [`crate::clients`] generates the operations, and records their results in the *history* that the
 //! linearizability check examines. A [`RemoteClient`] sends each operation over the network. It
 //! works in *bursts*: several operations start at once, and then the client pauses.
 //!
@@ -25,8 +25,8 @@ use super::event_log::EventKind;
 use super::hosts::secret;
 use super::proxy::{Endpoint, client_proxy_address, raft_client_endpoint};
 use super::state::{RunState, SharedState, create_process, spawn_in};
-use crate::client::outside::RemoteOperation;
-use crate::invariants::{Promise, Violation};
+use crate::clients::outside::RemoteOperation;
+use crate::promises::{Promise, Violation};
 use crate::rng::Rng;
 use crate::scenario::Plan;
 use crate::world::Workload;

@@ -18,7 +18,7 @@ use super::event_log::EventKind;
 use super::remote_clients::{
     CLIENT_START_MS, RemoteClient, VALID_RESPONSE, has_reason, is_temporary,
 };
-use crate::client::outside::RemoteWatch;
+use crate::clients::outside::RemoteWatch;
 use crate::rng::Rng;
 
 /// Arbitrary constant that is mixed into a client's seed. The result seeds the random choice of

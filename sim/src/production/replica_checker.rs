@@ -27,7 +27,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::event_log::EventKind;
 use super::hosts::Host;
 use super::state::RunState;
-use crate::invariants::{
+use crate::promises::{
     MembersAndClocks, NO_INTERNAL_ERRORS, Promise, Violation, WriteLog, check_deadline,
 };
 use crate::world::replicas::requests::{SeenStamps, record_seen_stamp};

@@ -35,7 +35,7 @@ use super::proxy::{
     member_listen_address,
 };
 use super::state::{SharedState, create_process, now, now_us, spawn_in};
-use crate::invariants::Violation;
+use crate::promises::Violation;
 use crate::rng::Rng;
 use crate::scenario::Plan;
 use crate::trace::Filter;

@@ -10,7 +10,7 @@ pub(crate) mod timeline;
 
 use std::fmt::Display;
 
-use crate::invariants::Violation;
+use crate::promises::Violation;
 use crate::trace::SimTime;
 use crate::world::World;
 use text::Replacements;

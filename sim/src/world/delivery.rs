@@ -7,7 +7,7 @@
 use super::{Event, HostIndex, Packet, SHORTEST_DELAY_US, World};
 use crate::choices::Subject;
 use crate::faults::Fault;
-use crate::invariants::Violation;
+use crate::promises::Violation;
 
 impl World {
     /// Sends a message over the simulated network. Faults may drop, duplicate or delay it.

@@ -4,7 +4,7 @@
 //! clocks to the correct rate. Raft and the replicas then each check their own recovery.
 
 use super::{HostIndex, SHORTEST_DELAY_US, World};
-use crate::invariants::Violation;
+use crate::promises::Violation;
 
 impl World {
     /// Ends all injected faults, and schedules the checks of the recovery.

@@ -10,7 +10,7 @@
 use super::{Event, Injection, ProcessEvent, SLOT_US, World};
 use crate::choices::Subject;
 use crate::faults::{Fault, FaultKind};
-use crate::invariants::Violation;
+use crate::promises::Violation;
 use crate::rng::Rng;
 
 /// Maximum extra downtime of each node after all nodes have crashed at once, in microseconds.

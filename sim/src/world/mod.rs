@@ -16,7 +16,7 @@
 //! The submodules:
 //! - `run`, `events` and `trace_events` contain the time, the random choices and the trace.
 //! - `host`, `process` and `clock` simulate a computer; `network` and `delivery` connect them.
-//! - `random_faults` and `disk_faults` choose faults, `inject` injects them, and `heal` ends them.
+//! - `inject` and `disk_faults` inject the faults, and `heal` ends them.
 //! - `raft` and `replicas` drive the two parts of a node, with their clients and their checks.
 
 mod access;
@@ -30,7 +30,6 @@ mod inject;
 mod network;
 mod process;
 mod raft;
-mod random_faults;
 pub(crate) mod replicas;
 mod run;
 mod trace_events;
@@ -38,12 +37,12 @@ mod workload;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+pub use crate::faults::links::{link, links_between};
 pub use clock::{HostClock, WALL_START_MS};
 pub(crate) use disk_faults::crash_and_maybe_lose_power;
 #[cfg(madsim)]
 pub(crate) use disk_faults::cut_power;
 pub use host::{Host, host_of, raft_id};
-pub use network::{link, links_between};
 #[cfg(madsim)]
 pub(crate) use raft::status_text;
 pub(crate) use raft::{RaftPacket, hello_fingerprint};
@@ -53,8 +52,8 @@ pub use run::FaultSource as Deviations;
 pub(crate) use workload::ClientAction;
 pub use workload::{Context, Nodes, Summary, Workload};
 
-use crate::invariants::{Invariant, Violation};
 use crate::panics;
+use crate::promises::{Invariant, Violation};
 use crate::scenario::Plan;
 use crate::trace::Filter;
 use disk_faults::{
@@ -64,7 +63,6 @@ use events::{Event, HostIndex, ProcessEvent, Queue};
 use host::Hosts;
 use network::{Network, Packet};
 use raft::{RaftCluster, SNAPSHOT_DURATION_FACTOR, write_delay_us};
-use random_faults::{draw_message_fault, draw_slot_fault};
 use replicas::ReplicaCluster;
 use run::Run;
 use trace_events::{HashedEvent, WHOLE_CLUSTER};

@@ -3,24 +3,15 @@
 //! A link delivers its messages in order, like a connection, unless a fault reorders them. The
 //! sender does not learn that a message was lost. A *cut* link loses all messages, and a *clogged*
 //! link keeps them until the fault ends. Several faults can affect the same link at once.
-//!
-//! Nodes are numbered from 0. A set of links is a 64-bit number with one bit for each link between
-//! 8 nodes. The bit with the number `8 * sender + receiver` stands for the link from the sender to
-//! the receiver.
 
 use std::collections::VecDeque;
 
 use super::host_of;
 use super::raft::RaftPacket;
 use super::replicas::GossipPacket;
+use crate::faults::links::{NODES_MAX, has_bit, link_number};
 use crate::faults::{Fault, FaultKind};
 
-/// Maximum number of nodes. A set of links has one bit per link, and 8 × 8 links fill a u64.
-const NODES_MAX: usize = 8;
-/// Set of all nodes, with one bit for each node.
-const ALL_NODES: u64 = (1 << NODES_MAX) - 1;
-/// Bit set that contains no network links.
-pub(super) const NO_LINKS: u64 = 0;
 /// Maximum number of messages that a blocked link holds back. Further messages are lost.
 const CLOGGED_MESSAGES_MAX: usize = 4_096;
 
@@ -228,43 +219,6 @@ impl FaultKind {
     pub(super) const fn is_network_fault(self) -> bool {
         self.has_links()
     }
-}
-
-const fn has_bit(bits: u64, position: usize) -> bool {
-    (bits >> position) & 1 == 1
-}
-
-/// Returns the index of the link from one node to another. A bit set of links uses the same index.
-const fn link_number(from: u8, to: u8) -> usize {
-    from as usize * NODES_MAX + to as usize
-}
-
-/// Returns a bit set of network links that contains only the link from one node to another.
-#[must_use]
-pub const fn link(from: u8, to: u8) -> u64 {
-    1 << link_number(from, to)
-}
-
-/// Returns the bit set of all network links from any of the senders to any of the receivers.
-///
-/// Both arguments have one bit for each node. In the result, bit `8 * sender + receiver` stands for
-/// the link from the sender to the receiver.
-#[must_use]
-pub const fn links_between(sender_bits: u64, receiver_bits: u64) -> u64 {
-    // Each argument is a set of nodes with one bit per node: 0b110 stands for nodes 1 and 2. The
-    // result is a bit matrix, in which each sender has a row of `NODES_MAX` bits for its receivers.
-    let row = receiver_bits & ALL_NODES;
-
-    // All senders have the same receivers, so we copy the same row to each sender's position.
-    let mut links = NO_LINKS;
-    let mut sender = 0;
-    while sender < NODES_MAX {
-        if has_bit(sender_bits, sender) {
-            links |= row << (sender * NODES_MAX);
-        }
-        sender += 1;
-    }
-    links
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use plimsoll::gossip;
 use super::events::ProcessId;
 use super::host::Pause;
 use super::{Event, HostIndex, ProcessEvent, World};
-use crate::invariants::Violation;
+use crate::promises::Violation;
 
 impl World {
     /// Schedules an event for a node's current process. The event is dropped if the process crashes

@@ -5,9 +5,9 @@
 
 use super::disk_faults::draw_sync_error_or_power_failure;
 use super::events::Queue;
-use super::network::NO_LINKS;
 use crate::choices::{Choices, Schedule, Subject};
 use crate::coverage::Coverage;
+use crate::faults::links::NO_LINKS;
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::{Rng, mix};
 use crate::scenario::{HOSTS_MAX, Plan};

@@ -1,7 +1,7 @@
 //! Interface between a simulated cluster and the code that uses it.
 //!
 //! A [`Workload`] receives the events of the cluster and sends requests through a [`Context`]. The
-//! clients in [`crate::client`] are one workload; other programs can add their own. A workload
+//! clients in [`crate::clients`] are one workload; other programs can add their own. A workload
 //! should take its random numbers from the run's [`Choices`], so that the run is repeatable.
 
 use plimsoll::check::history::LogPosition;
@@ -11,7 +11,7 @@ use plimsoll::raft::{AppliedCommand, Node, Request, RequestId, Response, StateCh
 use super::host::Host;
 use crate::choices::{Choices, Subject};
 use crate::coverage::Coverage;
-use crate::invariants::Violation;
+use crate::promises::Violation;
 use crate::rng::Rng;
 use crate::scenario::Plan;
 use crate::trace::SimTime;

@@ -14,11 +14,11 @@ use plimsoll::node::CrdtHandle;
 use plimsoll::protocol::CrdtStatus;
 
 use super::Run;
-use crate::invariants::{self, Violation};
 use crate::names::{MemberName, NodeName};
 use crate::production::event_log::EventKind;
 use crate::production::replica_checker::{describe_inconsistencies, has_inconsistency};
 use crate::production::state::now;
+use crate::promises::{self, Violation};
 use crate::world::replicas::{REPLICA_KINDS, replica_kind_index};
 
 /// Time within which all nodes must accept writes again at the end of a simulation.

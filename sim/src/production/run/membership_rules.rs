@@ -10,11 +10,11 @@ use plimsoll::protocol::MemberStatus;
 use plimsoll::raft::{RaftId, Status};
 
 use super::{FaultKind, Run, ScheduledEvent};
-use crate::invariants::{Promise, Violation};
 use crate::names::member_names;
 use crate::production::event_log::EventKind;
 use crate::production::hosts::HostAndDisks;
 use crate::production::state::now_us;
+use crate::promises::{Promise, Violation};
 use crate::rng::Rng;
 use crate::scenario::Plan;
 

@@ -7,11 +7,11 @@ use plimsoll::protocol::MemberStatus;
 use plimsoll::raft::{RaftId, Role};
 
 use super::Run;
-use crate::invariants::{self, Promise, Violation};
 use crate::names::{MemberName, NodeName, member_names};
 use crate::production::event_log::EventKind;
 use crate::production::hosts::Host;
 use crate::production::state::now;
+use crate::promises::{self, Promise, Violation};
 use crate::world::Workload;
 
 /// Largest number of pending operations that a failure report lists.

@@ -10,12 +10,12 @@ use madsim::runtime::Runtime;
 
 use super::setup::draw_settings;
 use super::{FaultKind, Run};
-use crate::invariants::Violation;
 use crate::names::NodeName;
 use crate::panics::{self, last_panicked_process};
 use crate::production::hosts::{Host, HostAndDisks, ProcessState};
 use crate::production::replica_checker::ReplicaCounts;
 use crate::production::state::{RunState, SharedState, now};
+use crate::promises::Violation;
 use crate::report::Failure;
 use crate::report::text::Replacements;
 use crate::scenario::Plan;

@@ -14,12 +14,12 @@ use plimsoll::kv::{Action, Command, QualifiedKey};
 use tokio::sync::oneshot;
 
 use super::{Run, TIME_SLOT};
-use crate::invariants::{ELECTIONS_HAVE_A_CAUSE, Promise, Violation};
 use crate::names::NodeName;
 use crate::production::event_log::EventKind;
 use crate::production::proxy::{Link, OPERATOR};
 use crate::production::remote_clients::client_options;
 use crate::production::state::spawn_in;
+use crate::promises::{ELECTIONS_HAVE_A_CAUSE, Promise, Violation};
 
 /// Number of client calls that the simulator interrupts on purpose, to test that the client
 /// reconnects.

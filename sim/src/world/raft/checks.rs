@@ -5,10 +5,10 @@ use super::disk::STORAGE_FAILED;
 use super::is_membership_change;
 use crate::choices::Subject;
 use crate::coverage::Situation;
-use crate::invariants::{NO_UNEXPECTED_STOP, SAME_STATE_ON_ALL_NODES, Violation};
+use crate::faults::random::draw_crash_during_membership_change;
 use crate::names::NodeName;
+use crate::promises::{NO_UNEXPECTED_STOP, SAME_STATE_ON_ALL_NODES, Violation};
 use crate::report::command::{command_at, last_change};
-use crate::world::random_faults::draw_crash_during_membership_change;
 use crate::world::{Host, HostIndex, ProcessEvent, World};
 
 impl World {

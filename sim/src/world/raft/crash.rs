@@ -8,7 +8,7 @@
 use plimsoll::storage::{Batch, MemDisk, Recovered, Storage, StorageError, UnsyncedChange};
 
 use crate::coverage::Situation;
-use crate::invariants::{DurableState, ReceivedEntries, Violation, disk_does_not_open};
+use crate::promises::{DurableState, ReceivedEntries, Violation, disk_does_not_open};
 use crate::rng::Rng;
 use crate::trace::{Crash, EventKind};
 use crate::world::disk_faults::{crash_and_maybe_lose_power, cut_power, cut_power_and_report};

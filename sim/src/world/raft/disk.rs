@@ -13,7 +13,7 @@ use super::RaftProcessEvent;
 use super::member::UnsyncedBatch;
 use crate::coverage::Situation;
 use crate::faults::Fault;
-use crate::invariants::Violation;
+use crate::promises::Violation;
 use crate::world::disk_faults::{DOWN_MIN_MS, RARE_OPERATION_FAULT_FACTOR, is_power_failure};
 use crate::world::{Host, HostIndex, World};
 

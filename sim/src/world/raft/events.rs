@@ -2,7 +2,7 @@
 
 use plimsoll::raft::{RaftId, Request, RequestId};
 
-use crate::invariants::Violation;
+use crate::promises::Violation;
 use crate::world::{Event, HostIndex, ProcessEvent, World};
 
 /// Event that concerns Raft, and outlasts the crash of a node.

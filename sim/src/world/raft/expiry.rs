@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use plimsoll::raft::{AppliedCommand, Node};
 
 use crate::coverage::Situation;
-use crate::invariants::{ExpiryConditions, Violation};
+use crate::promises::{ExpiryConditions, Violation};
 use crate::world::{Host, HostIndex, World};
 
 /// Upper limit for a round trip, including delayed messages, in milliseconds.

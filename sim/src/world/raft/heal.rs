@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use plimsoll::raft::{Node, RaftId, Status};
 
 use super::RaftEvent;
-use crate::invariants::{
+use crate::names::{MemberName, NodeName, member_names};
+use crate::promises::{
     CONVERGED_AFTER_HEALING, LEADER_AFTER_HEALING, REMOVED_NODE_IS_NO_VOTER,
     RESOLVED_AFTER_HEALING, Violation, check_recomputed,
 };
-use crate::names::{MemberName, NodeName, member_names};
 use crate::scenario::Plan;
 use crate::trace::Seconds;
 use crate::world::{Host, HostIndex, World};

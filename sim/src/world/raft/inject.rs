@@ -6,10 +6,10 @@ use plimsoll::raft::RaftId;
 use plimsoll::storage::{SECTOR_BYTES, Storage};
 
 use crate::choices::Subject;
+use crate::faults::random::draw_slot_fault;
 use crate::faults::{Fault, FaultKind};
-use crate::invariants::{Violation, undetected_damage};
+use crate::promises::{Violation, undetected_damage};
 use crate::world::disk_faults::{corrupt_log_sector, written_log_sectors};
-use crate::world::random_faults::draw_slot_fault;
 use crate::world::{HostIndex, Injection, ProcessEvent, World};
 
 /// Factor that makes faults more likely while nodes start a new cluster.

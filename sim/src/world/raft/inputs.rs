@@ -8,8 +8,8 @@ use plimsoll::raft::{Body, Bootstrap, Envelope, Node, Now, RequestId};
 use super::member::OpenRequest;
 use super::{RaftEvent, RaftPacket, RaftProcessEvent, SentRequest};
 use crate::coverage::Situation;
-use crate::invariants::{OPERATION_ENDS, Violation};
 use crate::names::NodeName;
+use crate::promises::{OPERATION_ENDS, Violation};
 use crate::trace::Seconds;
 use crate::world::{Event, HostIndex, World, host_of};
 

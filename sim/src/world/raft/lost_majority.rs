@@ -22,7 +22,7 @@ use plimsoll::storage::{MemDisk, SnapshotMeta, Storage, StorageError};
 use super::is_membership_change;
 use crate::coverage::Situation;
 use crate::faults::Fault;
-use crate::invariants::{DurableState, LastCheck, Violation, start_violation, term_was_forgotten};
+use crate::promises::{DurableState, LastCheck, Violation, start_violation, term_was_forgotten};
 use crate::rng::Rng;
 use crate::world::{Host, HostIndex, Injection, World};
 

@@ -9,7 +9,7 @@ use plimsoll::storage::{Batch, MemDisk, Recovered, SnapshotMeta, Storage, Storag
 
 use super::bootstrap_node::BootstrapNode;
 use crate::faults::Fault;
-use crate::invariants::{
+use crate::promises::{
     CampaignMonitor, DurableState, EntryFingerprint, LastCheck, ReceivedEntries, Violation,
 };
 use crate::world::{Host, arm_disk_fault};

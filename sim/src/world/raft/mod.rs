@@ -48,7 +48,7 @@ pub(super) use member::RaftMember;
 
 use super::{ClientAction, Context, Host, START_INTERVAL_US, WALL_START_MS, Workload, World};
 use crate::faults::Fault;
-use crate::invariants::Checker;
+use crate::promises::Checker;
 use crate::report::command::command_at;
 use crate::rng::mix;
 use crate::scenario::Plan;

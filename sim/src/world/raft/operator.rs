@@ -13,7 +13,7 @@ use plimsoll::raft::{FailureReason, MemberChange, RaftId, Request, RequestId, Re
 use super::{RaftEvent, SentRequest};
 use crate::choices::Subject;
 use crate::coverage::{Coverage, Situation};
-use crate::invariants::Violation;
+use crate::promises::Violation;
 use crate::rng::Rng;
 use crate::world::{Host, HostIndex, Injection, SHORTEST_DELAY_US, World};
 

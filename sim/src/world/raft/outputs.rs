@@ -6,8 +6,8 @@ use super::RaftPacket;
 use crate::choices::Subject;
 use crate::coverage::Situation;
 use crate::faults::Fault;
-use crate::invariants::Violation;
-use crate::world::random_faults::draw_message_fault;
+use crate::faults::random::draw_message_fault;
+use crate::promises::Violation;
 use crate::world::{HostIndex, Packet, World};
 
 /// Factor that makes network faults more likely for hello messages.

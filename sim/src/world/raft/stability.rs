@@ -8,8 +8,8 @@ use plimsoll::raft::{Failure, FailureReason, Node, Request};
 
 use super::SentRequest;
 use super::member::OpenRequest;
-use crate::invariants::{READS_SERVED, Violation};
 use crate::names::NodeName;
+use crate::promises::{READS_SERVED, Violation};
 use crate::world::{Host, HostIndex, World};
 
 /// Time without faults and elections after which the cluster counts as stable, in microseconds.

@@ -9,8 +9,8 @@ use plimsoll::storage::{MemDisk, Recovered, Storage, StorageError};
 use crate::choices::Subject;
 use crate::coverage::Situation;
 use crate::faults::Fault;
-use crate::invariants::{Violation, disk_does_not_open, start_violation, undetected_damage};
 use crate::names::NodeName;
+use crate::promises::{Violation, disk_does_not_open, start_violation, undetected_damage};
 use crate::rng::Rng;
 use crate::world::disk_faults::{
     RARE_OPERATION_FAULT_FACTOR, arm_disk_fault, cancel_power_failure, disk_after_failed_open,

@@ -1,13 +1,13 @@
 //! Checks the replicas of a simulated node after each of its events.
 //!
-//! This module collects the facts. The rules themselves are in [`crate::invariants`].
+//! This module collects the facts. The rules themselves are in [`crate::promises`].
 
 use plimsoll::crdt::{Replica, Status};
 use plimsoll::gossip::{Node, ReplicaKind};
 
 use super::REPLICA_KINDS;
-use crate::invariants::{MembersAndClocks, NO_INTERNAL_ERRORS, ReplicaChanges, Violation};
 use crate::names::NodeName;
+use crate::promises::{MembersAndClocks, NO_INTERNAL_ERRORS, ReplicaChanges, Violation};
 use crate::rng::mix;
 use crate::world::World;
 

@@ -18,8 +18,8 @@ use plimsoll::limits::CLOCK_REPORT_MS_MAX;
 
 use super::GossipPacket;
 use super::REPLICA_KINDS;
-use crate::invariants::{NO_EARLY_CRDT_EXPIRY, REJECTION_IS_JUSTIFIED, Violation};
 use crate::names::NodeName;
+use crate::promises::{NO_EARLY_CRDT_EXPIRY, REJECTION_IS_JUSTIFIED, Violation};
 use crate::world::{WALL_START_MS, World};
 
 /// A message counts as delayed if it travels for longer than this many microseconds.

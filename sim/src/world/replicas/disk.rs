@@ -23,7 +23,7 @@ use super::metadata::ReplicaMetadata;
 use crate::choices::Subject;
 use crate::coverage::Situation;
 use crate::faults::{Fault, FaultKind};
-use crate::invariants::Violation;
+use crate::promises::Violation;
 use crate::world::{
     DOWN_MIN_MS, Host, ProcessEvent, RARE_OPERATION_FAULT_FACTOR, SNAPSHOT_DURATION_FACTOR, World,
     write_delay_us,

@@ -8,7 +8,7 @@ use plimsoll::clock::Now;
 use plimsoll::gossip::Node;
 
 use super::ReplicaProcessEvent;
-use crate::invariants::Violation;
+use crate::promises::Violation;
 use crate::world::{Event, World};
 
 impl World {

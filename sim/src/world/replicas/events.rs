@@ -1,7 +1,7 @@
 //! Events of the CRDT replicas and their clients, and the function that handles each.
 
 use super::requests::{Operation, ReplicaRequest};
-use crate::invariants::Violation;
+use crate::promises::Violation;
 use crate::world::{Event, ProcessEvent, World};
 
 /// Event that concerns the replicas, and outlasts the crash of a node.

@@ -13,10 +13,10 @@ use super::REPLICA_KINDS;
 use super::ReplicaEvent;
 use super::requests::{self, Change, Operation};
 use super::writes::WriteDecision;
-use crate::invariants::{
+use crate::names::{MemberName, NodeName};
+use crate::promises::{
     AVAILABLE_AFTER_HEALING, NO_INTERNAL_ERRORS, OPERATION_ENDS, SEEN_AFTER_HEALING, Violation,
 };
-use crate::names::{MemberName, NodeName};
 use crate::world::World;
 
 /// Time from the end of all faults until each node receives the newest member list, in

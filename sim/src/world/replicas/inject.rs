@@ -15,7 +15,7 @@ use super::random_faults::{draw_crdt_cluster_fault, returns_as_new_member, takes
 use super::rounds::has_shifting_partitions;
 use crate::choices::Subject;
 use crate::faults::{Fault, FaultKind};
-use crate::invariants::Violation;
+use crate::promises::Violation;
 use crate::world::{Injection, World};
 
 /// Keeps the initial error of each clock small: at most 1/16 of the tolerated clock skew.

@@ -19,7 +19,7 @@ use super::node_set::NodeSet;
 use super::packet::host_of_member;
 use crate::choices::Subject;
 use crate::coverage::Situation;
-use crate::invariants::Violation;
+use crate::promises::Violation;
 use crate::rng::Rng;
 use crate::world::{Host, World};
 

@@ -7,8 +7,8 @@ use super::GossipPacket;
 use super::random_faults::draw_crdt_message_fault;
 use crate::choices::Subject;
 use crate::faults::Fault;
-use crate::invariants::{NO_INTERNAL_ERRORS, UNJOINED_REPLICA_IGNORES_PUSHES, Violation};
 use crate::names::NodeName;
+use crate::promises::{NO_INTERNAL_ERRORS, UNJOINED_REPLICA_IGNORES_PUSHES, Violation};
 use crate::trace::CrdtMessage;
 use crate::world::{Packet, ProcessEvent, SHORTEST_DELAY_US, World};
 

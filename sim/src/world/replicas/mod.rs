@@ -61,8 +61,8 @@ pub(super) use host::Replicas;
 pub(super) use packet::GossipPacket;
 
 use super::{START_INTERVAL_US, World};
-use crate::invariants::WriteLog;
 use crate::names::NodeName;
+use crate::promises::WriteLog;
 use crate::scenario::Plan;
 use clients::Clients;
 use held_messages::HeldMessages;

@@ -1,11 +1,11 @@
 //! Draws random faults for a cluster of CRDT nodes.
 //!
-//! The faults are those of [`crate::world`], but some are more severe: CRDT replicas work without a
+//! The faults are those of [`crate::faults`], but some are more severe: CRDT replicas work without a
 //! majority of the nodes, so they must tolerate especially long partitions, pauses and delays.
 
+use crate::faults::random::{draw_message_fault, draw_slot_fault};
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::Rng;
-use crate::world;
 
 /// Faults that restart a node: a plain crash, a lost disk, or a rollback to a backup (`SetBack`).
 ///
@@ -90,7 +90,7 @@ pub(super) fn draw_raft_cluster_fault(
     rng: &mut Rng,
 ) -> Option<Fault> {
     let no_leader = None;
-    world::draw_slot_fault(rates, NORMAL_FAULT_RATE, u64::from(host_count), no_leader, rng)
+    draw_slot_fault(rates, NORMAL_FAULT_RATE, u64::from(host_count), no_leader, rng)
 }
 
 /// Varies a fault that makes a clock jump (step).
@@ -116,7 +116,7 @@ pub(super) fn draw_crdt_message_fault(
     rng: &mut Rng,
 ) -> Option<Fault> {
     // Decide whether to drop, duplicate or reorder the message.
-    let mut fault = world::draw_message_fault(rates, NORMAL_FAULT_RATE, rng)?;
+    let mut fault = draw_message_fault(rates, NORMAL_FAULT_RATE, rng)?;
 
     // Sometimes make a duplicated or reordered message very late.
     let has_delay = fault.kind != FaultKind::Drop;

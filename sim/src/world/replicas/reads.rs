@@ -12,8 +12,8 @@ use plimsoll::kv::QualifiedKey;
 
 use super::requests::{Operation, record_seen_stamp};
 use crate::coverage::Situation;
-use crate::invariants::{ClockReadings, READS_WHAT_WAS_WRITTEN, Violation};
 use crate::names::NodeName;
+use crate::promises::{ClockReadings, READS_WHAT_WAS_WRITTEN, Violation};
 use crate::world::World;
 
 impl World {

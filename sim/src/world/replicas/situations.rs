@@ -10,7 +10,7 @@ use super::GossipPacket;
 use super::node_set::NodeSet;
 use super::packet::{ReplicaHeader, host_of_member};
 use crate::coverage::Situation;
-use crate::invariants::ReplicaChanges;
+use crate::promises::ReplicaChanges;
 use crate::world::World;
 
 /// Version number of the member list with which a cluster begins.

@@ -21,8 +21,8 @@ use super::packet::address;
 use crate::choices::Subject;
 use crate::coverage::Situation;
 use crate::faults::Fault;
-use crate::invariants::{Violation, disk_does_not_open, start_violation};
 use crate::names::NodeName;
+use crate::promises::{Violation, disk_does_not_open, start_violation};
 use crate::world::{RARE_OPERATION_FAULT_FACTOR, World, arm_disk_fault, disk_after_failed_open};
 
 /// Multiplier for the chance of an injected disk fault while a node is starting.

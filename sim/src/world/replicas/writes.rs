@@ -9,7 +9,7 @@ use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::QualifiedKey;
 
 use super::requests::{Change, Operation, record_seen_stamp};
-use crate::invariants::{Violation, check_deadline};
+use crate::promises::{Violation, check_deadline};
 use crate::world::World;
 
 /// Whether a replica has accepted or rejected a client's write.

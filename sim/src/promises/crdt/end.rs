@@ -8,8 +8,8 @@ use super::promises::{
     AVAILABLE_AFTER_HEALING, REPLICAS_CONVERGE, TOMBSTONES_DROPPED_AFTER_HEALING,
 };
 use super::{Write, WriteLog, WriteState};
-use crate::invariants::Violation;
 use crate::names::{NodeName, member_names};
+use crate::promises::Violation;
 
 impl WriteLog {
     /// Returns the latest time among the timestamps and expiry deadlines of all writes.

@@ -4,8 +4,8 @@
 //! and a `rate_factor` multiplies them. The order of the calls to the generator determines the run
 //! of each seed.
 
-use super::network::{link, links_between};
-use crate::faults::{Fault, FaultKind, Rates};
+use super::links::{link, links_between};
+use super::{Fault, FaultKind, Rates};
 use crate::rng::Rng;
 
 /// Kinds of faults that can begin in a time slot. A slot is a short interval of simulated time.
@@ -71,7 +71,7 @@ pub(crate) fn draw_message_fault(rates: &Rates, rate_factor: u32, rng: &mut Rng)
 }
 
 /// Decides at random whether a node crashes in the middle of a membership change.
-pub(super) fn draw_crash_during_membership_change(rates: &Rates, rng: &mut Rng) -> Option<Fault> {
+pub(crate) fn draw_crash_during_membership_change(rates: &Rates, rng: &mut Rng) -> Option<Fault> {
     // We're called when a node has just begun a membership change. That phase is too short for
     // ordinary random crashes to hit it often, so we crash the node in half of the cases.
     let are_crashes_enabled = rates.per_million(FaultKind::Crash) > 0;
@@ -116,21 +116,16 @@ pub(crate) fn draw_slot_fault(
                 .with_links(choose_links_to_cut(kind, node_count, victim, rng))
                 .lasting(duration_ms)
         }
-        // These faults delay messages from the victim via a peer to `random_node`, which may be the
-        // victim itself.
-        FaultKind::Clog | FaultKind::SlowLink => {
-            draw_delay_parameters(fault, random_node, node_count, rng)
-        }
+        FaultKind::Clog | FaultKind::SlowLink => draw_delay_parameters(fault, node_count, rng),
         _ => draw_host_fault_parameters(fault, rng),
     })
 }
 
 /// Chooses at random which links a message delay affects, how large it is and how long it lasts.
-fn draw_delay_parameters(fault: Fault, destination: u8, node_count: u64, rng: &mut Rng) -> Fault {
-    // The fault affects two one-way links: from the faulty node to a random peer, and from that
-    // peer to `destination`. If `destination` is the faulty node, they form a round trip.
-    let peer = draw_node(node_count, rng);
-    let links = link(fault.node, peer) | link(peer, destination);
+fn draw_delay_parameters(fault: Fault, node_count: u64, rng: &mut Rng) -> Fault {
+    // The fault affects both directions between the faulty node and one of its peers.
+    let peer = draw_peer(fault.node, node_count, rng).unwrap_or(fault.node);
+    let links = link(fault.node, peer) | link(peer, fault.node);
     let delay_us = rng.between(5_000, 300_000);
     let duration_ms = rng.between(200, 3_000);
     fault.with_links(links).with_delay_us(delay_us).lasting(duration_ms)
@@ -216,6 +211,13 @@ fn draw_node(node_count: u64, rng: &mut Rng) -> u8 {
     u8::try_from(rng.below(node_count)).expect("a world has few nodes")
 }
 
+/// Returns a random node other than `node`, or None if the cluster has only one.
+fn draw_peer(node: u8, node_count: u64, rng: &mut Rng) -> Option<u8> {
+    let nodes = 0..u8::try_from(node_count).expect("a world has few nodes");
+    let candidates: Vec<u8> = nodes.filter(|peer| *peer != node).collect();
+    (!candidates.is_empty()).then(|| rng.pick(&candidates))
+}
+
 fn draw_clock_jump_ms(rng: &mut Rng) -> i64 {
     let jump_max_ms = rng.pick(&[100, 1_000, 10_000, 3_600_000]);
     let jump_ms = rng.between(1, jump_max_ms).cast_signed();
@@ -245,7 +247,47 @@ fn choose_links_to_cut(kind: FaultKind, node_count: u64, victim: u8, rng: &mut R
             if cuts_left_to_right { links_between(left, right) } else { links_between(right, left) }
         }
         // Cut the sides apart, but let the victim keep all its links.
-        FaultKind::Bridge => both_directions(left & !only_victim, right & !only_victim),
+        FaultKind::Bridge => {
+            let others = all_nodes & !only_victim;
+            let mut left = left & others;
+            // An empty side would cut nothing, so one random node forms the left side instead.
+            if left == 0 || left == others {
+                left = draw_peer(victim, node_count, rng).map_or(0, |peer| 1 << peer);
+            }
+            both_directions(left, others & !left)
+        }
         _ => both_directions(left, right),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns random faults of one kind, in clusters of 3 to 8 nodes with the leader 0.
+    fn faults_of(kind: FaultKind) -> impl Iterator<Item = Fault> {
+        let always = Rates::none().with(kind, 1_000_000);
+        (0..600).map(move |seed| {
+            let node_count = 3 + seed % 6;
+            draw_slot_fault(&always, 1, node_count, Some(0), &mut Rng::new(seed)).expect("a fault")
+        })
+    }
+
+    #[test]
+    fn bridge_cuts_links_but_none_of_its_victim() {
+        for fault in faults_of(FaultKind::Bridge) {
+            let victim = 1 << fault.node;
+            let links_of_victim = links_between(victim, u64::MAX) | links_between(u64::MAX, victim);
+            assert!(fault.links() != 0 && fault.links() & links_of_victim == 0, "{fault:?}");
+        }
+    }
+
+    #[test]
+    fn delay_affects_both_directions_between_its_victim_and_a_peer() {
+        for fault in faults_of(FaultKind::Clog).chain(faults_of(FaultKind::SlowLink)) {
+            let mut peers = (0..8).filter(|peer| *peer != fault.node);
+            let round_trip = |peer| link(fault.node, peer) | link(peer, fault.node);
+            assert!(peers.any(|peer| fault.links() == round_trip(peer)), "{fault:?}");
+        }
     }
 }

@@ -13,8 +13,8 @@ use super::promises::{
     OLD_VALUES_NEVER_RETURN, REPLICA_MATCHES_RECEIVED_WRITES, REPLICATION_IS_NOT_OVERESTIMATED,
     SAME_WRITES_SAME_VALUES,
 };
-use crate::invariants::Violation;
 use crate::names::NodeName;
+use crate::promises::Violation;
 
 impl WriteLog {
     /// Checks that no newly received write has a timestamp too far ahead of the replica's clock.

@@ -6,8 +6,8 @@ use plimsoll::kv::QualifiedKey;
 
 use super::promises::{READS_OWN_WRITES, READS_THE_NEWEST, READS_WHAT_WAS_WRITTEN};
 use super::{ClockReadings, Write, WriteLog};
-use crate::invariants::Violation;
 use crate::names::NodeName;
+use crate::promises::Violation;
 
 impl WriteLog {
     /// Checks that a read returns a value that was really written, and that the value is not stale.

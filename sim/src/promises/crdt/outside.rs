@@ -10,7 +10,7 @@ use plimsoll::kv::QualifiedKey;
 use plimsoll::value::Encoded;
 
 use super::{ACKNOWLEDGED_WRITE_IS_KEPT, WriteLog, WriteState};
-use crate::invariants::Violation;
+use crate::promises::Violation;
 
 impl WriteLog {
     /// Checks that a replica has acknowledged the write that the client requested, and still has

@@ -39,7 +39,7 @@ use plimsoll::kv::{Action, SessionStamp, StateMachine};
 use plimsoll::raft::{AppliedCommand, ClientSession, RequestId, Response, StateChange};
 
 use crate::coverage::Situation;
-use crate::invariants::{LINEARIZABLE, Violation};
+use crate::promises::{LINEARIZABLE, Violation};
 use crate::scenario::Plan;
 use crate::world::{Context, Summary, Workload};
 use attempts::{TIMEOUT_CHECK_INTERVAL_US, random_node};

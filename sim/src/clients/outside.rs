@@ -18,7 +18,7 @@ use super::Clients;
 use super::recording::{Purpose, UNKNOWN_NODE};
 use super::watch::Watch;
 use crate::choices::Choices;
-use crate::invariants::{Promise, Violation};
+use crate::promises::{Promise, Violation};
 use crate::scenario::Plan;
 use crate::trace::SimTime;
 

@@ -4,6 +4,10 @@
 //! shortened and replayed. [`crate::world`] injects the faults. It also decides at that moment whether a
 //! fault may occur: for example, single disk faults always leave a majority of intact disks.
 
+pub(crate) mod links;
+mod parameters;
+pub(crate) mod random;
+
 use std::fmt;
 use std::str::FromStr;
 
