@@ -9,7 +9,7 @@
 #   --realtime  run servers and clients under `chrt -r 5`, where other work shares the machine
 #
 # It prints a line of JSON for each measurement, then tables, ratios and which aims are reached.
-# docs/benchmarks.md tells what is measured. Data goes to $TMPDIR; nothing is left there.
+# docs/benchmarks.md describes the measurements. Data goes to $TMPDIR; nothing is left there.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source benches/peers/servers.sh
@@ -30,7 +30,7 @@ for argument in "$@"; do
     esac
 done
 
-# Debian puts servers where not every user's PATH leads.
+# Debian installs servers in a folder that is not on every user's PATH.
 PATH=$PATH:/usr/sbin:/sbin
 is_there() { command -v "$1" >/dev/null; }
 
@@ -76,6 +76,6 @@ else
     echo "nats: skipped: there is no nats-server here; --install installs it"
 fi
 
-# The generator stops by itself; the limit is for a server that stands still.
+# The generator stops by itself; the limit is for a server that hangs.
 timeout --foreground "$limit" "${run_prefix[@]}" "$peers" contest "${contenders[@]}" --folder "$folder" \
     --rounds "$rounds" --milliseconds "$milliseconds" --clients "$clients"

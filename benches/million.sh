@@ -3,9 +3,9 @@
 #
 #     benches/million.sh [--keys N] [--realtime]
 #
-# It prints how fast they are written and for how long writes stand still meanwhile, the memory of
+# It prints the write throughput, the longest pause between writes, the memory of
 # each node, size and time of a backup, and how long it takes from the start of killed nodes until a
-# linearizable read succeeds. docs/benchmarks.md tells more. Data goes to $TMPDIR; nothing is left.
+# linearizable read succeeds. See docs/benchmarks.md. Data goes to $TMPDIR; nothing is left.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source benches/peers/servers.sh
@@ -23,10 +23,10 @@ while [ $# -gt 0 ]; do
     shift
 done
 
-# A field of a line of JSON without nesting.
+# Prints a numeric field of the flat JSON object in $line.
 field() { sed -n "s/.*\"$1\":\([0-9.]*\).*/\1/p" <<<"$line"; }
 
-# A figure of all nodes in MB, in their order: VmRSS or VmHWM.
+# Prints VmRSS or VmHWM of each node in MB.
 memory() {
     local pid
     for pid in "${plimsoll_pids[@]}"; do

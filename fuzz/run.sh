@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Runs fuzz targets in turn, each for so many seconds, and adds a row for each to EXECUTIONS.md:
+# Runs fuzz targets in turn, each for SECONDS seconds, and adds a row for each to EXECUTIONS.md:
 #
 #     fuzz/run.sh SECONDS [TARGET...]
 #
-# Ends with 1 if a target has found something; README.md tells what to do then.
+# Exits with 1 if a target finds a failure; see README.md for the next steps.
 set -euo pipefail
 cd "$(dirname "$0")"
 
@@ -13,7 +13,7 @@ if [ $# -eq 0 ]; then
     for file in fuzz_targets/*.rs; do set -- "$@" "$(basename "$file" .rs)"; done
 fi
 
-# No sanitizer: there is no unsafe code here but in Lua's and SQLite's C, which it would not reach.
+# No sanitizer: the only unsafe code is the C of Lua and SQLite, which it would not instrument.
 fuzz() { cargo +nightly fuzz "$1" --sanitizer none "${@:2}"; }
 
 fuzz build
@@ -29,7 +29,7 @@ count() { find "$1" -type f | wc -l; }
 for target in "$@"; do
     mkdir -p "found/$target" "artifacts/$target"
     options=(-max_total_time="$seconds" -timeout=40 -rss_limit_mb=2048 -print_final_stats=1)
-    # Scripts of some length from the start, short ones do little; but not longer than they are read.
+    # Allow long inputs from the start, since short scripts do little, but no longer than a target reads.
     case $target in conditional_write | lua_*) options+=(-len_control=0 -max_len=384) ;; esac
     [ ! -f "dictionaries/$target.dict" ] || options+=(-dict="dictionaries/$target.dict")
     before=$(count "artifacts/$target")

@@ -1,7 +1,7 @@
-# What benches/cluster.sh and benches/million.sh share: three servers each of Plimsoll, etcd and NATS, on
+# Helpers for benches/cluster.sh and benches/million.sh: three servers each of Plimsoll, etcd and NATS, on
 # free ports of the loopback, with their data in one temporary folder. It is sourced, not run.
 #
-# Whoever sources it stands in the root of the repository and has set -euo pipefail. On exit every
+# The caller must be in the repository root and have set -euo pipefail. On exit every
 # server that was started here is stopped, by its process id, and the folder is removed.
 
 run_prefix=()
@@ -62,7 +62,7 @@ forget() {
     pids=("${kept[@]}")
 }
 
-# Finds a block of so many ports that nobody listens on, below those that the system gives out.
+# Finds a block of $1 free ports below the system's ephemeral range.
 next_base=$((20000 + RANDOM % 8000))
 free_ports() {
     local count=$1 port taken
@@ -116,7 +116,7 @@ start_etcd() {
     etcd_servers=""
     for number in 0 1 2; do
         port=$((base + 2 * number))
-        # The defaults, but for room: every write of the run is kept until it is compacted.
+        # Default settings except for the quota: every write of the run is kept until it is compacted.
         start "$folder/etcd/n$number.log" etcd --name "n$number" --data-dir "$folder/etcd/n$number" \
             --listen-client-urls "http://127.0.0.1:$port" \
             --advertise-client-urls "http://127.0.0.1:$port" \
@@ -149,7 +149,7 @@ CONFIGURATION
     done
 }
 
-# The processor, the memory and the disk of the run, for whoever reads the figures.
+# Prints the processor, memory and disk of this machine.
 print_machine() {
     local model filesystem
     filesystem=$(df --output=fstype "$folder" | tail -n 1)

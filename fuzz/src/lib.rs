@@ -1,7 +1,7 @@
-//! What the fuzz targets run: the bodies in [`targets`], on the support that the tests have too.
+//! Library of the fuzz targets. Their bodies are in [`targets`] and use the helpers of the tests.
 //!
-//! `tests/stores/fuzz_corpus.rs` of the package above includes the same bodies, so that the corpora run on
-//! a stable toolchain with every `cargo test`.
+//! `tests/stores/fuzz_corpus.rs` in the main package includes the same bodies, so every `cargo
+//! test` runs the corpora on a stable toolchain.
 #![allow(clippy::unwrap_used)]
 
 #[cfg(feature = "mutants")]

@@ -1,7 +1,7 @@
-//! Snapshots for the target `codec`: grown by commands, and given their right digest after each
-//! mutation, so that a fuzzer comes to what the digest hides.
+//! Generates snapshots for the `codec` target and corrects their digest after each mutation.
+//! Otherwise the digest check would reject almost every mutated snapshot.
 //!
-//! For the digest, the deliberate bug that leaves it out is switched on for a moment.
+//! To compute the digest, the module briefly enables the deliberate bug that skips the check.
 
 use bytes::Bytes;
 use plimsoll::clock::UnixMillis;
@@ -16,7 +16,7 @@ use plimsoll::value::Encoded;
 use crate::targets::codec;
 use crate::targets::input::Input;
 
-/// The machine of an input that is a snapshot, whatever its digest.
+/// Decodes a snapshot input without checking its digest. Returns None for any other input.
 pub fn decoded(data: &[u8]) -> Option<StateMachine> {
     let (&codec::SNAPSHOT, snapshot) = data.split_first()? else { return None };
     mutant::set(Some("snapshot is not compared with its digest"));
@@ -25,7 +25,7 @@ pub fn decoded(data: &[u8]) -> Option<StateMachine> {
     machine.ok()
 }
 
-/// Rewrites the digest at the end of an input, if a snapshot decodes but for it.
+/// Corrects the digest at the end of an input if the rest of the snapshot decodes.
 pub fn repair(data: &mut [u8]) {
     if let Some(machine) = decoded(data) {
         let digest = machine.digest().0.to_be_bytes();
@@ -34,7 +34,8 @@ pub fn repair(data: &mut [u8]) {
     }
 }
 
-/// The input with the snapshot of a machine to which any bytes, as choices, have happened.
+/// Applies the commands that `choices` selects to a new state machine, and returns its snapshot as
+/// a fuzz input.
 pub fn grown(choices: &[u8]) -> Vec<u8> {
     let mut input = Input::new(choices);
     let mut growth =

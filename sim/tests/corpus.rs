@@ -1,4 +1,4 @@
-//! Schedules that once broke a promise, each with its story in its head: they must not do so again.
+//! Replays schedules that once violated a guarantee. Each file's header comment describes the bug.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -22,7 +22,7 @@ fn saved_schedules_break_no_guarantee() {
     assert!(!paths.is_empty(), "the corpus was found");
     for path in paths {
         let text = fs::read_to_string(&path).unwrap();
-        assert!(text.starts_with("# "), "{} has no story", path.display());
+        assert!(text.starts_with("# "), "{} has no header comment", path.display());
         let schedule: Schedule = text.parse().unwrap();
         let report = run(&Job::Schedule(Box::new(schedule)), &RunOptions::default());
         assert!(report.result.is_ok(), "{}: {}", path.display(), report.result.unwrap_err());

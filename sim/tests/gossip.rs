@@ -1,5 +1,5 @@
-//! What gossip promises, on the network of `cargo sim convergence`: everything comes to everyone, by the
-//! shortest way that is open, and in bytes that follow what has changed.
+//! Tests gossip on the network of `cargo sim convergence`. Every write reaches every node by the
+//! shortest open path, and the traffic is proportional to the changes.
 
 use plimsoll::gossip::Lag;
 use plimsoll_sim::convergence::repair::ReplicaPair;
@@ -54,7 +54,7 @@ fn large_value_is_sent_once_to_each_node() {
     };
     assert!(swarm.run_until(5_000, has_it), "it arrives");
     let sent = swarm.sent.replica_bytes;
-    // Seven others need it.
+    // Each of the seven other nodes needs one copy.
     assert!(sent < 8 * 500_000, "{sent} bytes");
 }
 
@@ -87,9 +87,9 @@ fn unreachable_member_does_not_delay_exchange_between_others() {
 #[test]
 fn lag_reports_missing_and_unconfirmed_writes_of_each_member() {
     let mut swarm = joined(3, 12);
-    assert!(swarm.run_until(10_000, are_level), "everyone has told");
+    assert!(swarm.run_until(10_000, are_level), "every member has reported");
     swarm.cut_off = [3].into();
-    // What is not written is not missing, however long it is quiet.
+    // Without writes there is no lag, however long a member is cut off.
     swarm.run(60_000);
     assert!(are_level(&swarm));
     for round in 0..10 {
@@ -98,8 +98,8 @@ fn lag_reports_missing_and_unconfirmed_writes_of_each_member() {
         swarm.run(1_000);
     }
     for (node, other) in [(1, 3), (2, 3), (3, 1), (3, 2)] {
-        let lag = swarm.lag(node, other).expect("it has told before");
-        // Nobody can know what a member has that is cut off.
+        let lag = swarm.lag(node, other).expect("the member has reported before");
+        // Writes on the other side of the partition are unknown, so they do not count as missing.
         assert_eq!((lag.missing, lag.unconfirmed), (0, 10), "{node} of {other}");
         assert!((9_000..=11_000).contains(&lag.apart_ms) && lag.told_ms >= 70_000, "{lag:?}");
     }
@@ -129,21 +129,22 @@ fn lag_is_unknown_until_a_new_or_restarted_member_reports() {
 #[test]
 fn lag_stays_small_for_members_that_keep_up() {
     let mut swarm = joined(5, 14);
-    // Each tells the four others in turn, one in a second, and two of its digests show that they are level.
+    // Each node sends one digest per second, to the four others in turn. Two digests show that a
+    // member has caught up.
     let (told_ms, apart_ms) = (4_500, 9_000);
     for number in 0..2_000 {
         swarm.put(1 + number % 5, &key(&format!("k{}", number % 100)), &value(64, 1));
         swarm.run(50);
         for (id, other) in swarm.ids().flat_map(|id| swarm.ids().map(move |other| (id, other))) {
             if id != other && number > 200 {
-                let lag = swarm.lag(id, other).expect("it has told by now");
+                let lag = swarm.lag(id, other).expect("the member has reported by now");
                 assert!(lag.told_ms <= told_ms && lag.apart_ms <= apart_ms, "{id} {other} {lag:?}");
             }
         }
     }
 }
 
-/// Whether everyone knows of everyone that nothing is missing.
+/// Returns true if every node reports zero lag for every other node.
 fn are_level(swarm: &Swarm) -> bool {
     let pairs = swarm.ids().flat_map(|id| swarm.ids().map(move |other| (id, other)));
     let is_level = |lag: Lag| (lag.missing, lag.unconfirmed, lag.apart_ms) == (0, 0, 0);
@@ -163,7 +164,7 @@ fn node_without_state_joins_and_receives_all_data() {
     swarm.run(10_000);
     swarm.put(2, &key("meanwhile"), &value(64, 2));
     swarm.start(4, 2, None);
-    assert!(!swarm.replica(4).has_joined(), "it has to be told first");
+    assert!(!swarm.replica(4).has_joined(), "the node has not synced with a member yet");
     assert!(swarm.run_until(10_000, Swarm::has_converged), "it catches up");
     assert_eq!(swarm.replica(4).map().len(), 501);
 }
@@ -216,7 +217,7 @@ fn invalid_gossip_messages_change_nothing() {
     let mut swarm = joined(2, 9);
     let before = swarm.replica(1).clone();
     for bytes in [&b""[..], b"\x01", b"\x01\x02", b"\x02\x00\x00", b"\x09\x00", b"\x01\x00zzz"] {
-        assert!(swarm.deliver(1, bytes), "{bytes:?} is none");
+        assert!(swarm.deliver(1, bytes), "{bytes:?} must be rejected");
     }
     assert_eq!(*swarm.replica(1), before);
 }

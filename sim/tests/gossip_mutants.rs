@@ -1,5 +1,6 @@
-//! The tests of the tests: each deliberate bug of gossip is caught on the network of `cargo sim
-//! convergence`. Exchanges bring late what pushes and pulls do not, so late is what counts here.
+//! Checks that each deliberate gossip bug is caught on the network of `cargo sim convergence`.
+//!
+//! Exchanges eventually deliver the writes that pushes and pulls miss, so the checks measure delay.
 #![cfg(feature = "mutants")]
 
 #[path = "../../tests/support/mutants.rs"]
@@ -11,7 +12,7 @@ use plimsoll_sim::convergence::spread;
 fn what_catches() -> Option<String> {
     let p99_ms = spread::measure(16, 0, 50, 3).percentile_ms(99);
     if p99_ms > 1_000 {
-        return Some(format!("writes that are everywhere after {p99_ms} ms only"));
+        return Some(format!("writes take {p99_ms} ms to reach every node"));
     }
     let lossy = mutants::caught(|| _ = spread::measure(16, 30, 50, 3));
     let beside = || mutants::caught(|| _ = spread::longest_delay_while_member_is_down(5, 3));

@@ -46,7 +46,7 @@ fn replicas(namespace: &str, durable: bool) -> CrdtStoreOptions {
     CrdtStoreOptions { keyspace: Keyspace::new(namespace).unwrap(), durable }
 }
 
-/// All that an entry says, its place aside.
+/// Formats an entry without its source location.
 fn shown(entry: &RegistryEntry) -> String {
     let kind = match entry.kind() {
         EntryKind::MemoryStore(options) => format!("{options:?}"),

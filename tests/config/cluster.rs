@@ -15,7 +15,7 @@ use plimsoll::config::{
 use plimsoll::error::{Error, ErrorKind};
 use plimsoll::keyspace::Keyspace;
 
-/// What every text below starts with, so that the first line of the section is line 5.
+/// Prefix of every text below. The cluster section starts at line 5.
 const HEAD: &str = "version: \"1.0\"\nnamespace: app\nentries: []\ncluster:\n";
 
 const VARIABLES: [(&str, &str); 4] = [
@@ -195,7 +195,7 @@ fn disabled_cluster_section_counts_as_absent() {
     }
     let head = HEAD.strip_suffix("cluster:\n").unwrap();
     assert_eq!(parse_with(head, &[]).unwrap().cluster(), None);
-    // What it would need to be on is not asked for; what can't be read is told all the same.
+    // A disabled cluster needs no required fields, but invalid values are still errors.
     assert_eq!(parse("membership: {bind_addr: 127.0.0.1}").unwrap().cluster(), None);
     assert!(parse("enabled: false\nmembership: {bind_port: 0}").is_err());
 }
@@ -390,7 +390,7 @@ fn invalid_cluster_field_is_rejected_with_its_position_and_fix() {
     for (line, start) in FIELDS {
         assert_refused(line, start);
         if !line.starts_with("enable") {
-            // Among others that need it: nothing is told that only follows from it.
+            // In an enabled cluster, the invalid field causes no follow-up errors.
             assert_refused(&format!("{line}\nenabled: true"), start);
         }
     }
@@ -412,7 +412,7 @@ fn invalid_cluster_field_is_rejected_with_its_position_and_fix() {
     }
 }
 
-/// What an enabled section says against itself, from line 6, and what its error starts with.
+/// Contradictory settings of an enabled cluster, from line 6, and the start of each error.
 const CONTRADICTIONS: &[(&str, &str)] = &[
     (
         "membership: {bind_addr: 127.0.0.1}",
@@ -558,7 +558,7 @@ fn builder() -> ConfigBuilder {
     Config::builder().folder("/folder")
 }
 
-/// A builder is refused in the words of a text that says the same, at the place of its call.
+/// The builder returns the same message as the YAML, with the location of its own call.
 #[test]
 fn builder_reports_an_invalid_cluster_like_yaml() {
     let node = || ClusterOptions::new("n1", "data");

@@ -7,7 +7,7 @@ use plimsoll::config::{Config, EntryKind, LoadOptions};
 use plimsoll::error::{Error, ErrorKind};
 use plimsoll::sql::SqliteFile;
 
-/// What the bodies below start with, so that their first line is line 4.
+/// Prefix of the bodies below, which start at line 4.
 const HEAD: &str = "version: \"1.0\"\nnamespace: app\nentries:\n";
 
 fn parse(text: &str, options: LoadOptions) -> Result<Config, Error> {

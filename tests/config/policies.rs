@@ -5,7 +5,7 @@ use plimsoll::error::{Error, ErrorKind};
 use plimsoll::policy::{Actor, Permission, Policies, Subject};
 use plimsoll::value::Value;
 
-/// Lines 1 to 5 of every text below; what follows starts in line 6.
+/// Lines 1 to 5 of every text below.
 const HEAD: &str =
     "version: \"1.0\"\nnamespace: app\nentries:\n  - name: p\n    kind: security.policy\n";
 
@@ -27,7 +27,7 @@ fn reads(policies: &Policies, actor: &Actor, key: &str) -> bool {
     policies.rights(actor, "app:cache").allow(Permission::KeyGet, Subject::Key(key))
 }
 
-/// The fields `policy.…` in one line, and what its error has to say.
+/// Invalid `policy.…` fields on one line, and the expected error text.
 const POLICY_FIELDS: &[(&str, &str)] = &[
     (
         "{actions: store.get, resources: app:x}",
@@ -95,7 +95,7 @@ const POLICY_FIELDS: &[(&str, &str)] = &[
     ),
 ];
 
-/// A condition, and what its error has to say.
+/// Invalid conditions and the expected error text.
 const CONDITIONS: &[(&str, &str)] = &[
     (
         "{operator: eq, value: x}",
@@ -260,7 +260,7 @@ fn one_item_needs_no_list() {
     assert!(!reads(&policies, &Actor::new("ann"), "user:1"));
 }
 
-/// A value keeps its type; what comes from the environment is a string.
+/// Values from the environment are always strings.
 #[test]
 fn policy_values_keep_their_yaml_type() {
     for (written, level, holds) in [

@@ -9,14 +9,14 @@ use plimsoll::config::{Config, EntryKind, Environment, LoadOptions};
 use plimsoll::error::{Error, ErrorKind};
 use plimsoll::sql::{Password, PoolOptions, PostgresOptions, RootCertificates, SslMode};
 
-/// What every text starts with; the fields of the entry follow from line 6, column 5.
+/// Prefix of every text. The entry's fields start at line 6, column 5.
 const HEAD: &str =
     "version: \"1.0\"\nnamespace: app\nentries:\n  - name: db\n    kind: db.sql.postgres\n";
 
 /// The fields that are required.
 const REQUIRED: &str = "    host: localhost\n    database: app\n    username: me\n";
 
-/// What no error and no listing may show.
+/// Password that must not appear in any error or listing.
 const SECRET: &str = "hunter2";
 
 fn parse(fields: &str) -> Result<Config, Error> {
@@ -84,7 +84,7 @@ fn sslmode_and_host_work_as_in_libpq() {
     }
 }
 
-/// Fields after the required ones, from line 9, and what the error has to say.
+/// Invalid fields after the required ones, from line 9, and the expected error text.
 const WRONG: &[(&str, &str)] = &[
     ("port: 0", "t.yaml:9:11: entries[0].port: it is no port; write a number from 1 to 65535"),
     ("port: 70000", "entries[0].port: it is no port"),
@@ -177,7 +177,7 @@ fn errors_and_listings_do_not_contain_the_password() {
         let given = options(&format!("{REQUIRED}    password: {password}\n")).password;
         assert_eq!(given, Some(Password::new(SECRET)), "{password}");
     }
-    // What the environment holds is text, whatever it looks like.
+    // An environment variable is a string, even if it looks like a number.
     let number = options(&format!("{REQUIRED}    password: ${{env:NUMBER}}\n")).password;
     assert_eq!(number, Some(Password::new("12345")));
 }

@@ -23,7 +23,7 @@ fn config(folder: &Path, block: &str, others: &str) -> Result<Config> {
     Config::parse(&text, folder, "app.yaml", LoadOptions::default())
 }
 
-/// The block names its database `app:postgres`; what a store needs of it SQLite has too.
+/// SQLite substitute for the database `app:postgres` that the example names.
 const DATABASE: &str = "- name: postgres\n  kind: db.sql.sqlite\n  file: data.db\n";
 
 #[tokio::test]
@@ -78,7 +78,7 @@ async fn published_sql_store_works_with_the_published_table() {
     assert!(Key::new(&longest).is_ok());
 }
 
-/// The block says nothing of the cluster that its text requires.
+/// The example needs a cluster but does not configure one.
 #[tokio::test]
 async fn published_raft_store_loads_and_requires_a_cluster() {
     let config = config(Path::new("."), &block("raft_store.yaml"), "").unwrap();

@@ -9,13 +9,13 @@ use plimsoll::error::{Error, ErrorKind};
 use plimsoll::sql::{Identifier, SqliteFile, SqliteOptions, Synchronous};
 use proptest::prelude::*;
 
-/// What every text below starts with, so that the first line of a body is line 4.
+/// Prefix of every text below. A body starts at line 4.
 const HEAD: &str = "version: \"1.0\"\nnamespace: app\nentries:\n";
 
 /// A database for the references of `store.sql`; two lines.
 const DATABASE: &str = "  - {name: db, kind: db.sql.sqlite, file: ':memory:'}\n";
 
-/// A bad input, and what its error has to say.
+/// Invalid input, and texts that its error must contain.
 type Row = (&'static str, &'static [&'static str]);
 
 fn parse(text: &str) -> Result<Config, Error> {

@@ -125,11 +125,11 @@ proptest! {
             (entry.key(), !entry.is_delete() && deadline.is_none_or(|deadline| now < deadline))
         }).collect();
         for (key, is_shown) in &shown {
-            prop_assert_eq!(map.get(key, now).is_some(), *is_shown, "before the map is told");
+            prop_assert_eq!(map.get(key, now).is_some(), *is_shown, "before the map advances");
         }
         map.advance(now);
         for (key, is_shown) in &shown {
-            prop_assert_eq!(map.get(key, UnixMillis(0)).is_some(), *is_shown, "it never goes back");
+            prop_assert_eq!(map.get(key, UnixMillis(0)).is_some(), *is_shown, "expiry is not undone by an earlier time");
             let entry = map.entry(key).unwrap();
             let deadline = entry.deadline();
             let is_freed = deadline.is_some_and(|deadline| deadline.after(BOUND_MS) < now);

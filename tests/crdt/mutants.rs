@@ -27,7 +27,7 @@ fn broken<E: Into<Wrong>>(run: impl FnOnce() -> Result<(), E>) -> Option<String>
     }
 }
 
-/// The trace or trial that finds something wrong, else the first seed that does.
+/// Describes the first trace, trial or seed that fails, or returns None.
 fn what_catches() -> Option<String> {
     let mut traces = trials::TRACES.iter();
     let trace = traces.find(|(_, _, trace)| broken(|| trials::replay(trace)).is_some());

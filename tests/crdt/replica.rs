@@ -95,7 +95,7 @@ fn sole_member_serves_at_once_and_others_after_joining() {
     let mut alone = begin(start(1, 1, 1));
     alone.put(&key("a"), value(1), None, NOW).unwrap();
     assert_eq!(shown(&alone, "a", NOW), Some(1.into()));
-    assert_eq!(alone.poll_push(), None, "there is nobody to tell");
+    assert_eq!(alone.poll_push(), None, "there is no member to push to");
 
     let (mut one, mut other) = (begin(start(1, 2, 1)), begin(start(2, 2, 1)));
     assert_eq!(one.put(&key("a"), value(1), None, NOW), Err(ReplicaRejection::NotJoined));
@@ -211,7 +211,7 @@ fn deadline_is_replicated_and_replaced_with_its_value() {
     assert!(!one.delete(&key("a"), at(600)).unwrap().was_shown);
 }
 
-/// What an ended incarnation says comes late, and says nothing about the time.
+/// A late message from a member's earlier incarnation must not affect expiry.
 #[test]
 fn message_of_an_ended_incarnation_does_not_report_a_clock() {
     let (mut one, other) = pair();
@@ -298,7 +298,8 @@ fn restored_member_drops_entries_that_others_have_deleted() {
     assert!(bytes < 3_000, "{bytes} bytes for five keys of 300");
 }
 
-/// What was deleted and collected is written again, while the exchange that should tell of it is on.
+/// A key whose tombstone was collected is written again during the exchange that should report the
+/// delete.
 #[test]
 fn write_during_a_sync_does_not_hide_dropped_entries() {
     let (mut one, mut other) = set_back();
@@ -313,7 +314,7 @@ fn write_during_a_sync_does_not_hide_dropped_entries() {
         let answer = one.handle(ask, NOW).reply.unwrap();
         next = other.handle(answer, NOW).reply;
     }
-    assert!(is_written, "it walks");
+    assert!(is_written, "the exchange walks the hash trie");
     assert_eq!(shown(&other, 60, NOW), Some("anew".into()), "the value before was deleted");
     assert_eq!(other.map().dump(), one.map().dump());
 }
@@ -410,7 +411,7 @@ fn durable_replica_returns_no_data_before_its_join_is_durable() {
     let start = StartOptions { is_durable: true, ..start(2, 2, 2) };
     let mut set_back = Replica::begin(start, Some(older), Incarnation(1));
     exchange(&mut set_back, &mut one, NOW);
-    // What it was set back to has a value that was deleted since.
+    // The restored state holds a value that has since been deleted.
     assert_eq!(set_back.get(&key("a"), NOW.wall), Err(ReplicaRejection::NotJoined));
     assert!(set_back.range(Bound::Unbounded, NOW.wall).is_err());
     let (number, _) = set_back.poll_record().unwrap();
@@ -481,7 +482,7 @@ fn replica_panics_when_it_resumes_the_state_of_another_member() {
     _ = Replica::resume(start(2, 2, 2), kept_of(&pair().0));
 }
 
-/// Even if a server tells a time that is behind its entries.
+/// This holds even if the sender reports a time that is earlier than its entries.
 #[test]
 fn new_write_is_later_than_every_received_entry() {
     let (mut one, mut other) = pair();
@@ -560,7 +561,7 @@ fn removed_replica_rejects_calls_and_sends_nothing() {
     assert_eq!(one.handle(late, NOW), MessageResult::default(), "what it said before is not heard");
     assert_eq!(one, before);
     one.put(&key("a"), value(3), None, NOW).unwrap();
-    assert_eq!(one.poll_push(), None, "there is nobody to tell");
+    assert_eq!(one.poll_push(), None, "there is no member to push to");
 }
 
 #[test]
@@ -625,10 +626,10 @@ fn last_remaining_member_serves() {
     assert_eq!(again.get(&key("a"), NOW.wall), Ok(None));
     one.set_list(list(1, &[2]), NOW);
     one.drop_tombstones(100, NOW);
-    assert_eq!(one.status().dropped, 1, "there is nobody to wait for");
+    assert_eq!(one.status().dropped, 1, "there is no member to wait for");
 }
 
-/// What is kept does not tell the list: the start does.
+/// The member list comes from the start options, not from the persisted state.
 #[test]
 fn durable_replica_restarts_with_a_later_member_list() {
     let durable = |members: MemberList, number| StartOptions {
@@ -653,7 +654,7 @@ fn durable_replica_restarts_with_a_later_member_list() {
     one.set_list(list(1, &[1, 3]), NOW);
     let digest = one.digest(MemberId(3), NOW).unwrap();
     let Body::Digest(image) = digest.body else { panic!("it is one") };
-    assert!(!image.is_whole, "what is told goes by the list too");
+    assert!(!image.is_whole, "the digest also uses the new member list");
     let resumed = Replica::resume(durable(list(1, &[1, 3]), 2), kept.clone());
     assert_eq!(resumed.status(), one.status());
     assert_eq!(resumed.members_to_ask().collect::<Vec<_>>(), [MemberId(3)]);

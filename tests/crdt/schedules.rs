@@ -45,7 +45,7 @@ fn rare_schedules_keep_the_crdt_guarantees() {
 
 const RUNS: u64 = 3_000;
 
-/// What must have happened, or the runs say nothing about it.
+/// Situations that the runs must reach; otherwise the test does not cover them.
 const MARKS: [&str; 18] = [
     "a delete",
     "a join",

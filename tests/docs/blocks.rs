@@ -24,7 +24,7 @@ struct Block {
     code: String,
 }
 
-/// What a block is run with.
+/// Environment in which an example runs.
 enum Run {
     Kind(Kind),
     Actor { id: String, config: String },
@@ -106,7 +106,7 @@ fn runs_of(line_before: &str, config: impl Fn() -> String) -> Vec<Run> {
         .collect()
 }
 
-/// What the comments say is printed, a line each.
+/// Returns the expected output: one line for each `-->` comment.
 fn expected(code: &str) -> String {
     code.lines()
         .filter_map(|line| line.split_once("-->"))

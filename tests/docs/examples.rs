@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-/// The examples as modules, whose `main` nobody calls here.
+/// Includes the examples as modules. The tests do not call their `main` functions.
 macro_rules! examples {
     ($($name:ident = $path:literal),* $(,)?) => {
         $(
@@ -115,7 +115,7 @@ fn blocking_example_prints_the_expected_output() {
     );
 }
 
-/// Each is short, says what it is and how to run it, and is run above.
+/// Each example must also describe its purpose and how to run it.
 #[test]
 fn every_example_is_short_and_has_a_test() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");

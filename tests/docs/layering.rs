@@ -177,7 +177,8 @@ fn source_files_have_an_introduction_and_limited_length() {
     assert!(offences.is_empty(), "{offences:#?}");
 }
 
-/// What chooses by chance among ready branches would make a simulated run another one the next time.
+/// An unbiased `select!` picks a ready branch at random, so a simulated run would not be
+/// repeatable.
 #[test]
 fn simulated_code_uses_only_biased_selects() {
     let mut selects = 0;

@@ -8,7 +8,7 @@ fn read(file: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap()
 }
 
-/// What stands between two texts, wherever they stand on one line.
+/// Returns each text that stands between `start` and `end` on one line.
 fn between<'a>(text: &'a str, start: &str, end: &str) -> Vec<&'a str> {
     let lines = text.lines();
     let behind = lines.flat_map(|line| line.split(start).skip(1));

@@ -9,7 +9,7 @@ use plimsoll::check::certificate::verify;
 use plimsoll::check::witness;
 use plimsoll::mutant;
 
-/// Fewer than the properties run: what they find takes no luck.
+/// Fewer seeds than the property tests use, to show that finding a bug takes no luck.
 const SEEDS: u64 = 2_000;
 
 /// The first check that fails, if one does.

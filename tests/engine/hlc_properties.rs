@@ -16,7 +16,8 @@ enum Step {
     Give { node: usize },
     /// A node observes the latest time of another one.
     Observe { node: usize, of: usize },
-    /// What a node wants to reserve becomes durable; or the node crashes before it is told so.
+    /// A node persists its reservation. If `is_told` is false, the clock gets no confirmation, as
+    /// in a crash.
     Reserve { node: usize, is_told: bool },
     /// A node starts again from its reservation.
     Restart { node: usize },
@@ -38,7 +39,7 @@ fn step() -> impl Strategy<Value = Step> {
 struct Node {
     clock: HybridClock,
     physical: UnixMillis,
-    /// What is durable.
+    /// Reservation that has been persisted.
     reserved: UnixMillis,
     /// All that it gave, and since its start all that it observed.
     given: Option<HybridTime>,

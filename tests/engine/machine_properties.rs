@@ -43,7 +43,7 @@ fn pages_and_history_respect_their_byte_limits() {
     }
 }
 
-/// What must have happened, or the property says nothing about it.
+/// Situations that the runs must reach; otherwise the property does not cover them.
 const MARKS: [&str; 16] = [
     "a machine is reloaded from its snapshot",
     "a machine is restored in a new epoch",

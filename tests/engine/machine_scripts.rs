@@ -70,9 +70,9 @@ enum Line {
     Advance,
     /// Opens a session under a name: `open alice`.
     Open(String),
-    /// Opens so many sessions that nobody uses.
+    /// Opens the given number of sessions, which stay unused.
     OpenMany(u64),
-    /// Puts so many entries, `PREFIX/1` and on: `fill PREFIX COUNT ttl=MS`.
+    /// Puts `count` entries, starting with `PREFIX/1`: `fill PREFIX COUNT ttl=MS`.
     Fill {
         prefix: String,
         count: u64,
@@ -227,7 +227,7 @@ impl Script {
         Ok(output)
     }
 
-    /// A reader's clock: the last stamp, unless it is said.
+    /// Returns the time of a read: `now` if given, otherwise the last stamp.
     fn now(&self, now: Option<u64>) -> UnixMillis {
         now.map_or(self.stamp, UnixMillis)
     }

@@ -29,7 +29,7 @@ fn many<const N: usize>(values: [&str; N]) -> Operand {
     Operand::Many(values.map(Value::from).to_vec())
 }
 
-/// Whether an actor may read a key of app:cache.
+/// Returns true if the actor may read the key in `app:cache`.
 fn reads(policies: &Policies, actor: &Actor, key: &str) -> bool {
     policies.rights(actor, "app:cache").allow(Permission::KeyGet, Subject::Key(key))
 }

@@ -24,7 +24,7 @@ fn data(index: u64) -> Bytes {
     vec![index as u8; 300 * (index as usize % 4)].into()
 }
 
-/// What was acknowledged.
+/// State that the storage has acknowledged.
 #[derive(Clone, Copy, Debug, Default)]
 struct Acknowledged {
     entries: u64,

@@ -29,7 +29,7 @@ fn indexes(disk: MemDisk) -> Vec<(u64, u64)> {
     recovered.entries.iter().map(|entry| (entry.index, entry.term)).collect()
 }
 
-/// What a call that breaks the contract panics with.
+/// Returns the panic message of a call that breaks the contract.
 fn panics(act: impl FnOnce(&mut Storage<MemDisk>)) -> String {
     let mut storage = opened();
     write(&mut storage, &batch(1..=3, 1, 2));
@@ -182,7 +182,8 @@ fn simulated_disk_can_lose_any_unsynced_sector() {
     disk.sync_names().unwrap();
     disk.write("a", 0, &[2; 1_536]).unwrap();
     disk.write("a", 512, &[3; 2_048]).unwrap();
-    // Of the first write the last sector, of the second the third; not the length.
+    // The crash keeps the first write's last sector and the second write's third sector, but not
+    // the length.
     let mut image = disk.clone();
     image.crash(|unsynced| {
         matches!(

@@ -67,8 +67,8 @@ fn storage_files_match_the_documented_bytes() {
     }
 }
 
-/// A table of the page: the offset and the size of each field, by its first word. A size that is no
-/// number is told as none.
+/// Returns the offset and size of each field in a table of the page, keyed by the field's first
+/// word. The size is None if it is not a number.
 fn fields(table: &str) -> BTreeMap<&'static str, (usize, Option<usize>)> {
     let (_, rest) = PAGE.split_once(&format!("<!-- table: {table} -->\n")).unwrap();
     let rows = rest.lines().skip(2).take_while(|line| line.starts_with('|'));

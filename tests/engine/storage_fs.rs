@@ -84,7 +84,7 @@ fn file_of_another_program_is_rejected_by_name() {
     assert_eq!(error, StorageError::Foreign { file: "photos".to_owned() });
 }
 
-/// A killed process leaves its lock to nobody, and everything that it acknowledged.
+/// Killing the process also releases its lock.
 #[cfg(unix)]
 #[test]
 fn killed_process_loses_no_acknowledged_batch() {

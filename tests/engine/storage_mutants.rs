@@ -20,7 +20,7 @@ const TRIALS: &[Trial] = &[
     ("a second crash", |seed| _ = runs::crash_again(seed)),
 ];
 
-/// The trial that finds something wrong, and its seed, if there is one.
+/// Returns the name and seed of the first trial that fails, or None.
 fn what_catches() -> Option<String> {
     SEEDS
         .flat_map(|seed| TRIALS.iter().map(move |(name, trial)| (*name, *trial, seed)))

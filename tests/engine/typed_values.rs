@@ -172,7 +172,7 @@ proptest! {
         prop_assert_eq!(&from_value::<Value>(&given).unwrap(), &given);
     }
 
-    /// Whatever is read, there is an answer and no panic, and what was read is written as it was.
+    /// Decoding never panics, and a decoded value survives another round trip.
     #[test]
     fn decoding_any_value_into_rust_types_is_lossless_or_fails(given in value()) {
         let _ = from_value::<Everything>(&given);

@@ -1,4 +1,4 @@
--- Whatever the type, the bytes are the same; put and delete answer nothing.
+-- The bytes are the same for every type. put and delete return nothing.
 print(select("#", kv:put("user:123", "Alice")), kv:get("user:123"))
 print(kv:get("absent"), select("#", kv:get("absent")))
 print(select("#", kv:getWithMetadata("absent")))

@@ -1,4 +1,4 @@
--- Whatever is in their names and keys.
+-- Namespaces stay isolated even if their names and keys contain separators or special bytes.
 local names = {"users", "posts", "", "a", "a/", "a/b", "A", "ns%", "ns_", "ns", "\0", "\xff"}
 for i, name in ipairs(names) do
   KV.namespace(name):put("key", i)

@@ -1,4 +1,4 @@
--- Each caller adds what it knows; the kind stays, for whoever decides.
+-- Each caller adds context. The kind stays the same, so the outermost caller can act on it.
 local function read(id)
   local value, err = cache:get("user:" .. id)
   if err then return nil, errors.wrap(err, "reading user " .. id) end

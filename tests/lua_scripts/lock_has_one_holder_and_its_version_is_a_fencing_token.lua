@@ -1,5 +1,5 @@
 -- kinds: memory
--- Who creates the key holds the lock; its version orders the holders.
+-- The client that creates the key holds the lock. The key's version orders the holders.
 local function take(who, ttl)
   local entry, err = cache:put("lock:job", who, {only_if_absent = true, ttl = ttl})
   print(who .. ":", entry and "holds it" or err:kind())

@@ -1,7 +1,7 @@
 -- kinds: kv.crdt
 --
--- Every node writes by itself, so no condition can be decided anywhere: a store that is eventually
--- consistent says so, and writes nothing.
+-- Each node writes independently, so no node can decide a condition. An eventually consistent
+-- store rejects such operations and writes nothing.
 local info = cache:info()
 print(info.backend, info.consistency, info.consistency == store.consistency.EVENTUAL)
 print(info.durable, info.list, info.versioned, info.conditional_put, info.ttl, info.transact, info.watch)

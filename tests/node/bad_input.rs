@@ -98,8 +98,8 @@ async fn node_with_data_of_another_cluster_serves_nothing() {
     assert_eq!(failure.to_error().kind(), ErrorKind::Unavailable, "{failure}");
     let (own, other) = (nodes.status(0).await.unwrap(), nodes.status(2).await.unwrap());
     assert_ne!(own.cluster, other.cluster);
-    assert_eq!(other.raft.leader, None, "nobody of this cluster hears it");
-    assert_eq!(own.raft.voters.len(), 3, "it was taken into nothing");
+    assert_eq!(other.raft.leader, None, "the foreign node finds no leader");
+    assert_eq!(own.raft.voters.len(), 3, "the voters are unchanged");
     write(nodes.handle(0), "later", "v").await.unwrap();
     let machine = nodes.handle(1).read(PATIENCE).await.unwrap();
     assert_eq!(value_of(&machine, "k"), Some(Value::from("own")));
@@ -139,7 +139,7 @@ async fn node_with_the_data_folder_of_another_becomes_that_member() {
 #[tokio::test]
 async fn unreachable_addresses_are_retried_and_logged() {
     let mut nodes = Nodes::places(3, 3);
-    // One takes connections and says nothing that could be understood; at the other is nobody.
+    // One address accepts connections and closes them at once. The other has no listener.
     let listener = TcpListener::bind(&nodes.addresses[1]).await.unwrap();
     let attempts = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&attempts);
@@ -199,7 +199,7 @@ async fn clock_wrong_by_an_hour_expires_no_entry_early() {
         let real = Wall(0).now().0;
         let log_time = machine.log_time().0;
         assert!(log_time.abs_diff(real) < 60_000, "{off_ms}: {log_time} at {real}");
-        // Time goes on all the same.
+        // Log time still advances.
         eventually("the short one expires", async || {
             let machine = nodes.handle(good).read(PATIENCE).await.ok()?;
             value_of(&machine, "short").is_none().then_some(())
@@ -219,7 +219,7 @@ async fn connection(nodes: &Nodes, greeting: &Greeting) -> Connection {
     connect(&nodes.addresses[0], &nodes.secret, greeting, PATIENCE).await.unwrap()
 }
 
-/// Whether the other side ends a connection soon.
+/// Returns true if the peer closes the connection within five seconds.
 async fn ends(mut connection: Connection) -> bool {
     let end = timeout(Duration::from_secs(5), connection.receiver.receive()).await;
     matches!(end, Ok(Ok(None) | Err(TransportError::Broken { .. } | TransportError::Cut { .. })))

@@ -71,9 +71,9 @@ async fn client_changes_membership_and_transfers_leadership() {
     let add = vec![MemberChange::AddLearner(member)];
     let index = client.change(add, PATIENCE).await.unwrap();
     assert!(index > 0);
-    let nobody =
+    let unknown =
         client.change(vec![MemberChange::Promote(RaftId(78))], PATIENCE).await.unwrap_err();
-    assert!(nobody.message().contains("78") || nobody.message().contains("4e"), "{nobody}");
+    assert!(unknown.message().contains("78") || unknown.message().contains("4e"), "{unknown}");
     let leader = cluster.nodes.leader().await;
     let other = cluster.nodes.status((leader + 1) % 3).await.unwrap().raft.id;
     client.transfer(other, PATIENCE).await.unwrap();
@@ -356,7 +356,7 @@ async fn five_hundred_idle_clients_do_not_delay_others() {
         client.status(PATIENCE).await.unwrap();
         clients.push(client);
     }
-    // Longer than a silent client is kept: they say that they are there.
+    // Wait longer than the idle timeout. Keepalives hold the connections open.
     let until = Instant::now() + Duration::from_secs(22);
     let session = Session::open(&cluster.client()).await;
     let mut slowest = Duration::ZERO;
@@ -372,8 +372,9 @@ async fn five_hundred_idle_clients_do_not_delay_others() {
     }
 }
 
-/// A node of one's own making: it greets, takes one request, answers it with these frames, and gives
-/// the connection when it has no more to say. With it its address.
+/// Starts a fake node that greets, reads one request and responds with `frames`.
+///
+/// Returns the node's task, which yields the connection after the last frame, and its address.
 async fn false_node(frames: Vec<Vec<u8>>) -> (JoinHandle<Connection>, String) {
     let secret = Secret::from_bytes([7; 32]);
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -50,7 +50,7 @@ async fn invalid_request_ends_only_its_connection() {
     let cluster = Cluster::founded().await;
     let client = cluster.client();
     Session::open(&client).await.write(put("k", "v")).await;
-    // What is sent here is understood as it is meant.
+    // Control case: the node accepts a valid request sent this way.
     let mut good = connection(&cluster).await;
     good.sender.push(&record_request(1)).unwrap();
     good.sender.flush().await.unwrap();
@@ -63,7 +63,7 @@ async fn invalid_request_ends_only_its_connection() {
         vec![vec![9]],
         vec![vec![0xff; 100_000]],
         vec![[&record[..], &[0]].concat()],
-        // A command that is none, and an id that is under way.
+        // An invalid command, and a request id that is already in use.
         vec![vec![1, 1, 10, 0, 7, 7, 7]],
         vec![watch_request(5), watch_request(5)],
     ];
@@ -155,7 +155,7 @@ async fn silent_and_non_reading_clients_are_disconnected() {
     println!("silent for {silent:?}; {greedy} bytes of answers; slowest write {slowest:?}");
     let range = Duration::from_secs(19)..Duration::from_secs(25);
     assert!(range.contains(&silent), "{silent:?}");
-    // What was queued, and what the system holds for a socket.
+    // The limit allows for the node's queue and the system's socket buffers.
     assert!(greedy < 3 * CLIENT_ANSWER_BYTES_MAX, "{greedy} of {}", REQUESTS * VALUE_BYTES);
     assert!(slowest < Duration::from_secs(5), "others are served: {slowest:?}");
 }

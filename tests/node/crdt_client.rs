@@ -33,7 +33,7 @@ async fn founded() -> Cluster {
     founded_saying(&[None; 3]).await
 }
 
-/// Nodes that say, or do not, whether the namespace is durable.
+/// Starts a cluster with one node for each `durable` setting. None leaves the setting out.
 async fn founded_saying(durable: &[Option<bool>]) -> Cluster {
     let count = durable.len();
     let nodes = nodes::Nodes::places(count, count);
@@ -119,7 +119,7 @@ async fn write_of_a_client_reaches_every_node() {
     write(&first, "k", "one").await;
     let seen = async || other.entry("k").await.unwrap();
     let entry = eventually("the other node shows it", seen).await;
-    // Whoever has seen a write writes after it.
+    // A node that has seen a write gives its next write a later version.
     let later = write(&other, "k", "two").await;
     assert!(later.version.to_string() > entry.version.to_string());
     for place in 0..3 {
@@ -129,7 +129,8 @@ async fn write_of_a_client_reaches_every_node() {
     }
 }
 
-/// Waits until a node disputes with so many others, and gives whether it refuses the namespace.
+/// Waits until a node disagrees with `others` nodes about `durable`. Returns true if the node
+/// rejects the namespace.
 async fn disputes(cluster: &Cluster, place: usize, others: usize) -> bool {
     eventually(&format!("{place} disputes with {others}"), async || {
         let figures = cluster.nodes.handle(place).crdt().status().await?;
@@ -148,7 +149,7 @@ fn assert_disputed<T: std::fmt::Debug>(result: Result<T>, outcome: Option<Outcom
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn minority_value_of_durable_is_rejected_by_its_node() {
-    // Of as many on both sides the namespace is durable.
+    // In a tie, the namespace is durable.
     for says in [&[Some(true), Some(false)][..], &[Some(false), Some(false), Some(true)]] {
         let mut cluster = founded_saying(says).await;
         let odd = says.len() - 1;
@@ -178,7 +179,7 @@ async fn minority_value_of_durable_is_rejected_by_its_node() {
             assert_disputed(other.has("c").await, None);
             assert_disputed(other.delete("c", None).await, Some(Outcome::None));
             assert_disputed(other.list(&ListQuery::new().prefix("c")).await, None);
-            // What lies there all the same can be saved, and removed.
+            // Entries that the namespace already holds can still be read and deleted.
             let space = if most { ReplicaKind::Volatile } else { ReplicaKind::Durable };
             let value = Encoded::new(&Value::from("left")).unwrap();
             let (replicas, left) = (cluster.nodes.handle(place).crdt(), format!("left{place}"));
@@ -233,7 +234,7 @@ async fn tie_keeps_the_value_of_durable_in_force() {
     let replicas = cluster.nodes.handle(0).crdt();
     eventually("it serves", async || replicas.replica(ReplicaKind::Durable).await.ok()).await;
     assert_disputed(own(&cluster, 0, true).set("k", 1, None).await, Some(Outcome::None));
-    assert!(disputes(&cluster, 0, 0).await, "it says so");
+    assert!(disputes(&cluster, 0, 0).await, "the node rejects the namespace");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -290,7 +291,7 @@ async fn client_stays_with_its_node_without_a_majority() {
             client.has(key("k"), brief),
             sessions.put("k", count, PutOptions::default())
         );
-        assert!(confirmed.is_err(), "nobody confirms who leads");
+        assert!(confirmed.is_err(), "leadership cannot be confirmed");
         let entry = written.unwrap();
         assert_eq!(sessions.entry("k").await.unwrap(), Some(entry));
         count += 1;
@@ -406,7 +407,7 @@ async fn only_reads_are_retried_after_the_connection_breaks() {
     assert_eq!((shown, node.asked()), (None, 3), "the read was sent twice");
     let error = store(ClusterAccess::Client(client), false).set("k", "v", None).await.unwrap_err();
     assert_eq!(error.detail("outcome"), Some(&"unknown".into()));
-    assert_eq!(error.detail("operation"), None, "nobody can be asked what became of it");
+    assert_eq!(error.detail("operation"), None, "the write has no operation id to look up");
 }
 
 #[tokio::test]
@@ -419,12 +420,12 @@ async fn client_switches_from_a_node_that_does_not_serve() {
         assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Some(Outcome::None)));
         assert!(error.retryable());
         assert_eq!(error.detail("reason"), Some(&reason.into()));
-        // Whoever tries again is served, once the first has had its time.
+        // Retries reach the second node once the client gives up on the first.
         let again = async || put(&client, "k").await.ok();
         eventually("the other node is asked", again).await;
         assert_eq!(second.asked(), 1);
     }
-    // What every node would say is no reason to leave one.
+    // An error that every node would return does not make the client switch nodes.
     let full = FalseNode::start(|_, id, _| vec![refusal(id, "tombstones")]).await;
     let other = FalseNode::start(|_, id, _| vec![stamped(id)]).await;
     let client = client_of(&[&full, &other]);

@@ -68,11 +68,11 @@ struct Metrics {
 }
 
 impl Metrics {
-    /// Parses the OpenMetrics text format, and refuses what is none.
+    /// Parses the OpenMetrics text format. Panics if the text is malformed.
     fn parse(text: &str) -> Self {
         let mut families: BTreeMap<String, String> = BTreeMap::new();
         let mut samples = BTreeMap::new();
-        let body = text.strip_suffix("# EOF\n").expect("it ends with its end");
+        let body = text.strip_suffix("# EOF\n").expect("the text ends with # EOF");
         let mut family = (String::new(), String::new());
         for line in body.lines() {
             if let Some(comment) = line.strip_prefix("# ") {
@@ -205,7 +205,7 @@ async fn messages_between_members_are_counted() {
     let of = |start: &str| told.samples.keys().filter(|it| it.starts_with(start)).count();
     assert_eq!(of("plimsoll_member{"), 3);
     assert!(told.samples.keys().any(|it| it.contains(r#"name="n1",role="voter"#)));
-    // Of one of the others it may not have heard yet.
+    // The node may not have a clock report from one of the others yet.
     assert!((1..=2).contains(&of("plimsoll_clock_offset_seconds{")));
     let offsets = told.samples.iter().filter(|(it, _)| it.contains("clock_offset_seconds"));
     assert!(
@@ -242,7 +242,7 @@ async fn documented_metrics_match_the_exported_ones() {
         .filter(|label| label != "le")
         .collect();
     for label in labels {
-        assert!(page.contains(&format!("`{label}`")), "the page tells of the label {label}");
+        assert!(page.contains(&format!("`{label}`")), "the page must document the label {label}");
     }
 }
 
@@ -380,12 +380,12 @@ async fn invalid_http_request_is_rejected_or_disconnected() {
         let answer = exchange(address, bytes).await;
         assert!(answer.starts_with("HTTP/1.1 400"), "{}: {answer:?}", bytes.escape_ascii());
     }
-    // Who begins in another version of HTTP could not read an answer of this one.
+    // An HTTP/2 client could not read an HTTP/1.1 response, so the server sends none.
     let answer = exchange(address, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await;
     assert_eq!(answer, "");
     for head in [long, many] {
         let answer = exchange(address, head.as_bytes()).await;
-        // What was not read resets the connection: of the answer nothing may be left.
+        // Closing with unread input resets the connection, so the response may be lost.
         let is_right = answer.is_empty() || answer.starts_with("HTTP/1.1 431");
         assert!(is_right, "{answer:?}");
     }

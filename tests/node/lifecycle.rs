@@ -50,7 +50,7 @@ async fn read_after_a_restart_sees_data_that_only_the_snapshot_has() {
     assert_eq!(node.handle().published().borrow().machine.epoch(), machine.epoch());
 }
 
-/// A disk that takes as long as it is told.
+/// Disk with an adjustable delay in milliseconds.
 #[derive(Default)]
 struct SlowDisk(AtomicU64);
 
@@ -82,8 +82,8 @@ async fn closing_node_rejects_requests_immediately() {
     let asked = Instant::now();
     let late = write(node.handle(), "c", "3").await.unwrap_err();
     assert_eq!(late.reason, FailureReason::Stopped);
-    assert!(asked.elapsed() < Duration::from_secs(2), "it was told at once");
-    assert!(!closing.is_finished(), "the disk has still to do");
+    assert!(asked.elapsed() < Duration::from_secs(2), "the write is rejected immediately");
+    assert!(!closing.is_finished(), "closing still waits for the disk");
     closing.await.unwrap();
     assert_eq!(last.await.unwrap().unwrap_err().outcome, Outcome::Unknown);
 }
@@ -178,15 +178,15 @@ async fn node_that_restarts_before_it_was_added_is_added_later() {
         nodes.start(place).await;
     }
     nodes.leader().await;
-    // One of three is left: it tells of the cluster, and can't add anybody.
+    // One of three voters is left. It can describe the cluster but cannot add a member.
     nodes.stop(1).await;
     nodes.stop(2).await;
-    eventually("nobody leads", async || {
+    eventually("the node has no leader", async || {
         nodes.status(0).await.filter(|status| status.raft.leader.is_none())
     })
     .await;
     nodes.start(3).await;
-    eventually("it has heard of the cluster", async || nodes.status(3).await).await;
+    eventually("the new node discovers the cluster", async || nodes.status(3).await).await;
     nodes.stop(3).await;
     for place in 1..4 {
         nodes.start(place).await;
@@ -366,7 +366,7 @@ async fn node_is_reachable_after_a_restart_on_another_port() {
         let machine = nodes.handle(place).read(PATIENCE).await.unwrap();
         assert_eq!(value_of(&machine, &format!("before{place}")), Some(Value::from("v")));
     }
-    // The others reach it after a start of their own, though nobody tells them but their logs.
+    // After a restart without join addresses, the nodes find the new addresses in their logs.
     for place in 0..3 {
         nodes.stop(place).await;
     }
@@ -383,7 +383,7 @@ async fn node_is_reachable_after_a_restart_on_another_port() {
     }
 }
 
-/// Whoever has heard a node where it was follows the log once that knows better.
+/// A newer address in the log replaces the address that a node learned from the learner directly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn later_leader_reaches_a_learner_at_its_new_address() {
     let mut nodes = Nodes::places(4, 3);
@@ -392,7 +392,7 @@ async fn later_leader_reaches_a_learner_at_its_new_address() {
     }
     let leader = nodes.leader().await;
     let heir = (leader + 1) % 3;
-    // It asks to take part through one follower only, which hears where it is.
+    // The learner joins through one follower, which learns its address directly.
     let learner = |nodes: &Nodes, door: usize| {
         let mut options = nodes.options(3);
         options.is_eligible = false;
@@ -402,7 +402,7 @@ async fn later_leader_reaches_a_learner_at_its_new_address() {
     let options = learner(&nodes, heir);
     nodes.start_with(3, options).await;
     all_are_known(&nodes).await;
-    // Back on another port, it tells that to the leader alone.
+    // The learner restarts on another port and contacts only the leader.
     nodes.stop(3).await;
     nodes.addresses[3] = nodes::free_address();
     let options = learner(&nodes, leader);

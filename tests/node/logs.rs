@@ -47,7 +47,7 @@ impl Node {
         command
     }
 
-    /// Runs the node until it is ready, and then tells it to stop.
+    /// Runs the node until it is ready, and then stops it.
     fn run(&self, mut command: Command) -> Output {
         let mut child = command.spawn().unwrap();
         self.wait_until_ready(&mut child);

@@ -10,12 +10,12 @@ use plimsoll::protocol::{MemberRole, MemberStatus};
 use plimsoll::raft::{MemberChange, RaftId, Request};
 use plimsoll::value::Value;
 
-/// A node of a cluster of three voters, which soon lose their vote when they are away.
+/// Returns options for a cluster of three voters that soon demotes an unreachable voter.
 fn options(nodes: &Nodes, place: usize) -> NodeOptions {
     NodeOptions { voters_max: 3, failure_timeout_ms: FAILURE_MS, ..nodes.options(place) }
 }
 
-/// Three voters and so many others, which come one after the other and are members once they are there.
+/// Starts three voters, then `others` more nodes in turn, and waits until each is a member.
 async fn founded(others: usize) -> Nodes {
     let mut nodes = Nodes::places(3 + others, 3);
     for place in 0..3 + others {
@@ -166,7 +166,7 @@ async fn node_over_the_member_limit_joins_once_there_is_room() {
     part_is(&nodes, 3, MemberRole::Standby, "the fourth is a standby").await;
     let options = limited(&nodes, 4);
     nodes.start_with(4, options).await;
-    eventually("the fifth is told", async || {
+    eventually("the fifth node reports a full cluster", async || {
         nodes
             .status(4)
             .await?
@@ -176,7 +176,7 @@ async fn node_over_the_member_limit_joins_once_there_is_room() {
     })
     .await;
     assert_eq!(leader_status(&nodes).await.members.len(), 4);
-    // A standby that is away for too long makes room.
+    // A standby that is unreachable for too long loses its place to a new node.
     let gone = id_of(&nodes, 3).await;
     kill(&mut nodes, 3);
     part_is(&nodes, 4, MemberRole::Standby, "the fifth takes the room of the fourth").await;
@@ -277,5 +277,5 @@ async fn ineligible_voter_becomes_a_learner_after_transferring_leadership() {
     write(nodes.handle(leader), "k", "v").await.unwrap();
 }
 
-/// After which time a member that is away loses its vote here.
+/// Time in milliseconds after which an unreachable voter is demoted.
 const FAILURE_MS: u64 = 3_000;

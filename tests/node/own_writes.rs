@@ -20,7 +20,7 @@ use plimsoll::storage_fs::FsDisk;
 use plimsoll::value::{Encoded, Value};
 use tokio::runtime::Builder;
 
-/// Whether a client has missed its own write.
+/// Flag that is set when a client's read misses its own write.
 #[derive(Default)]
 struct Trial(AtomicBool);
 

@@ -19,7 +19,7 @@ use plimsoll::cluster::{ClusterAccess, ClusterSession};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::store::{RaftStore, StoreHandle};
 
-/// What goes wrong, one after the other.
+/// Fault that the test injects, one at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     /// The process is killed, and started again.
@@ -28,13 +28,13 @@ enum Fault {
     Stop,
     /// No other node reaches it, nor it them; clients do.
     Isolate,
-    /// What it says reaches no other node.
+    /// The node's messages reach no other node.
     Mute,
-    /// What others say does not reach it.
+    /// The node receives no messages from other nodes.
     Deafen,
     /// Connections of members and clients are reset in the middle of a frame.
     Tear,
-    /// Clients do not reach it, and another node hears them without being heard.
+    /// Clients cannot reach the node, and another node's responses to them are held back.
     Strand,
 }
 
@@ -169,14 +169,14 @@ fn node_with_a_full_disk_stops_and_catches_up_after_space_is_freed() {
     processes.become_equal();
 }
 
-/// The node ends by itself and says that its disk is full.
+/// Checks that the node exits by itself and reports a full disk.
 fn stops_without_room(processes: &mut Processes, node: usize) {
     let (status, said) = processes.ended(node);
     let has_failed = status.code().is_some_and(|code| code != 0);
     assert!(has_failed && said.contains("the disk is full"), "{status}: {said}");
 }
 
-/// How long nothing goes wrong between two faults.
+/// Time without faults between two faults.
 const PAUSE: Duration = Duration::from_millis(700);
 
 #[test]
@@ -199,7 +199,7 @@ fn logs_contain_no_secrets_keys_or_values() {
         let (is_done, text) = processes.cli(arguments);
         assert!(is_done, "{arguments:?}: {text}");
     }
-    // Refused, for the key is there; deleted and told to who watches; and asked for with another secret.
+    // Cover a put that is rejected because the key exists, a watched delete, and a wrong secret.
     let (is_done, text) = processes.cli(&["put", "deployments", KEY, VALUE, "--if-absent"]);
     let version = text.split("version: ").last().unwrap().split_whitespace().next().unwrap();
     let version = version.replace('"', "");
@@ -277,7 +277,7 @@ fn serves_replicas(processes: &Processes) {
         assert_eq!(processes.cli(&["delete", store, "k"]), (true, "true\n".to_owned()));
         assert_eq!(processes.cli(&["has", store, "k"]), (false, "false\n".to_owned()));
     }
-    // The configurations of the nodes say that it is durable.
+    // The nodes configure this namespace as durable.
     let (is_done, text) = processes.cli(&["set", "crdt:sessions", "k", "v"]);
     assert!(!is_done && text.contains("crdt-durable:sessions on the command line"), "{text}");
     assert!(processes.cli(&["set", "crdt:carts", "k", "v"]).0);
@@ -364,7 +364,7 @@ fn status_lists_replicas_that_are_behind_until_they_catch_up() {
     prints(&processes, &["status"], |text| {
         text.contains("UNCONFIRMED") && rows(text, is_behind) == 2 && rows(text, is_waiting) == 2
     });
-    // Who waits for the one that does not answer takes no other's clock for slow.
+    // Waiting for the unresponsive node must not make the other clocks look slow.
     let (_, text) = processes.cli(&["status"]);
     let clocks: Vec<i64> =
         text.split_whitespace().filter_map(|cell| cell.strip_suffix("ms")?.parse().ok()).collect();
@@ -395,7 +395,7 @@ fn restore(processes: &mut Processes) {
     prints(processes, &["member", "list"], |text| text.matches("voter").count() >= 2);
 }
 
-/// Two of three are lost for ever: the third goes on alone.
+/// Recovers the cluster from one node after the other two are permanently lost.
 fn recover(processes: &mut Processes) {
     let folder = processes.folder.path().to_owned();
     assert!(processes.cli(&["set", "deployments", "late", "v"]).0);

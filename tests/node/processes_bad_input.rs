@@ -15,7 +15,7 @@ use plimsoll::transport::{Connection, Greeting, Role, Secret, TransportError, co
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
-/// Starts a node that can't start; gives what it says of that.
+/// Starts a node that must fail to start, and returns its error output.
 fn refused(processes: &mut Processes, node: usize) -> String {
     let before = processes.log(node).len();
     processes.run(node);
@@ -80,7 +80,7 @@ fn greeting() -> Greeting {
     Greeting { role: Role::Client, cluster: None, id: None, name, address }
 }
 
-/// So many connections that want nothing, as far as they are taken; and why the others are not.
+/// Opens `count` idle connections. Returns the accepted ones and the errors of the rest.
 async fn idle(
     address: &str,
     secret: &Secret,
@@ -105,7 +105,7 @@ async fn idle(
     (taken, refused)
 }
 
-/// How many files this process may open; none if there is no limit.
+/// Returns this process's limit on open files, or None if it has no limit.
 fn files_max() -> Option<usize> {
     let told = Command::new("sh").args(["-c", "ulimit -n"]).output().unwrap();
     String::from_utf8(told.stdout).unwrap().trim().parse().ok()
@@ -153,7 +153,7 @@ fn process_with_few_file_handles_rejects_excess_connections() {
     let (clients, members) = (processes.client_address(0), processes.member_address(0));
     let (taken, told, strangers) = runtime.block_on(async {
         let (taken, told) = idle(&clients, &secret, 500).await;
-        // Strangers say nothing at all.
+        // These connections never start a handshake.
         let mut strangers = Vec::new();
         for _ in 0..500 {
             strangers.extend(TcpStream::connect(&members).await);

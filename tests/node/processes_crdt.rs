@@ -25,7 +25,7 @@ use plimsoll::hlc::HybridTime;
 use plimsoll::value::{Table, Value};
 use tokio::runtime::Runtime;
 
-/// What goes wrong, one after the other.
+/// Fault that the test injects, one at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     /// A process is killed, and started again.
@@ -58,9 +58,9 @@ struct Cluster {
     links: Links,
     notes: Notes,
     draw: Draw,
-    /// Where the members are. One place is free.
+    /// Indexes of the nodes that are members. One index is unused.
     members: BTreeSet<usize>,
-    /// How many writes it has made itself.
+    /// Number of writes that the test has made directly.
     written: u32,
 }
 
@@ -98,7 +98,8 @@ impl Cluster {
             Fault::KillRepeatedly => {
                 for _ in 0..LIVES {
                     self.restart(victim, true);
-                    // It has its disk, and needs nobody.
+                    // The node still has its data on disk, so it accepts writes without the other
+                    // members.
                     self.writes(victim, ReplicaKind::Durable);
                 }
             }
@@ -175,8 +176,11 @@ impl Cluster {
         });
     }
 
-    /// Waits until all members hold the same, as they tell of themselves, and remember no delete any more: until
-    /// then some have forgotten one that others still hold. They count no alarm.
+    /// Waits until all members report the same digest and no tombstones, then checks that their
+    /// error counters are zero.
+    ///
+    /// Members drop tombstones at different times, so their states can differ until all are
+    /// dropped.
     fn is_equal(&self) {
         self.becomes("equal", |nodes| {
             SPACES.into_iter().all(|space| {
@@ -195,7 +199,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until what the members tell of themselves is as it should be.
+    /// Waits until the status reports of all members satisfy `is_so`.
     fn becomes(&self, what: &str, is_so: impl Fn(&[Table]) -> bool) {
         self.processes.wait(PATIENCE, || {
             let (nodes, text) = self.processes.status_of(self.members.iter().copied());
@@ -215,7 +219,7 @@ impl Cluster {
         });
     }
 
-    /// What all members show, each through a client of its own.
+    /// Lists the entries of each member through a separate client.
     fn shown(&self) -> Vec<Shown> {
         let list = |node| {
             let resident = self.resident(node);
@@ -289,7 +293,7 @@ fn replicas_converge_after_kills_partitions_and_replacements() {
     assert!(judged.acknowledged > 200 && judged.compared > 200 && judged.gone > 50, "{judged:?}");
 }
 
-/// What clients are told of one key of the durable space, a second apart.
+/// Hand-written history of one key in the durable space, with one response per second.
 #[derive(Default)]
 struct Story {
     book: Book,
@@ -314,7 +318,7 @@ impl Story {
         self.hears(node, write(value), told)
     }
 
-    /// The value and its stamp; nothing if there is none.
+    /// Records that a node lists the key with this value and stamp. An empty value means absent.
     fn shows(self, node: usize, value: &str, stamp: u64) -> Self {
         let item = Item { value: value.to_owned(), stamp: stamp_of(stamp), deadline: None };
         let shown = [("k".to_owned(), item)].into_iter().filter(|_| !value.is_empty());
@@ -370,7 +374,7 @@ fn checker_rejects_the_return_of_deleted_or_expired_values() {
     let deleted = || Story::default().writes(0, "a", 1).writes(0, "", 2);
     assert_eq!(deleted().shows(0, "", 0).breaks(), None);
     assert_eq!(deleted().shows(0, "a", 1).breaks(), Some(Promise::NothingComesBack));
-    // Who has shown that it is gone has seen the delete.
+    // A node that has listed the key as absent has seen the delete.
     let seen = deleted().shows(1, "a", 1).shows(1, "", 0);
     assert_eq!(seen.breaks(), None);
     assert_eq!(seen.shows(1, "a", 1).breaks(), Some(Promise::NothingComesBack));
@@ -418,10 +422,10 @@ fn checker_rejects_stale_timestamps_and_unfinished_calls() {
     assert_eq!(open.breaks(), Some(Promise::OperationEnds));
 }
 
-/// How many members there are.
+/// Number of members.
 const MEMBERS: usize = 5;
 const CLIENTS_OF_A_NODE: usize = 2;
-/// How often a node is killed repeatedly.
+/// Number of times in a row that a node is killed.
 const LIVES: u32 = 4;
 const PARTED: Duration = Duration::from_millis(1_200);
 const TORN: Duration = Duration::from_millis(500);

@@ -29,7 +29,7 @@ async fn shows(handle: &NodeHandle, space: ReplicaKind, text: &str, is: &str) {
 }
 
 async fn open_in(folder: &Path, options: NodeOptions) -> ClusterNode {
-    // What was killed a moment ago may hold its folders and ports still.
+    // A node that was just killed may still hold its folders and ports.
     let folder = folder.to_owned();
     eventually("the node starts", async || {
         let open = |name| FsDisk::open(&folder.join("_sys").join(name)).ok();
@@ -267,7 +267,7 @@ async fn removed_member_rejects_reads_and_writes() {
         put(nodes.handle(leader).crdt(), space, "k", "x").await.unwrap();
         shows(nodes.handle((leader + 2) % 3), space, "k", "x").await;
     }
-    eventually("nobody is waited for", async || {
+    eventually("no member blocks garbage collection", async || {
         let figures = nodes.handle(leader).crdt().status().await?;
         figures.spaces.values().all(|space| space.status.blocking.is_empty()).then_some(())
     })

@@ -212,7 +212,7 @@ async fn flush_waits_while_the_peer_does_not_read() {
     one.sender.push(&body(1_000_000)).unwrap();
     for _ in 0..3 {
         let waited = timeout(LONG, one.sender.flush()).await;
-        assert!(waited.is_err(), "nobody reads, and yet: {waited:?}");
+        assert!(waited.is_err(), "flush must block while the peer does not read: {waited:?}");
     }
     let waiting = one.sender.buffered();
     assert!((900_000..1_000_100).contains(&waiting), "{waiting}");
@@ -267,7 +267,7 @@ async fn sending_to_a_closed_peer_fails_permanently() {
     assert_eq!(one.receiver.receive().await, Ok(None), "it left between frames");
 }
 
-/// The page's description, byte by byte, as the peer that is written anew sees it.
+/// Checks the bytes in `docs/design/transport.md` with an independently written peer.
 #[tokio::test]
 async fn connection_matches_the_documented_bytes() {
     let (one, other) = tokio::io::duplex(1 << 20);

@@ -128,7 +128,8 @@ async fn slow_peer_is_dropped_after_the_handshake_timeout() {
     assert_eq!(elapsed, Duration::from_millis(HANDSHAKE_MS_MAX));
 }
 
-/// What an opener says first. It is good for any acceptor, and no use without the keys behind it.
+/// Records the first message of a handshake. Any acceptor takes it, but it is useless without the
+/// sender's keys.
 async fn recorded_hello() -> Vec<u8> {
     let session = Session::run(&[], Edit::Nothing, Edit::Nothing).await;
     session.sent[0][..HELLO_BYTES].to_vec()
@@ -153,8 +154,8 @@ async fn connection_that_ends_within_a_frame_is_an_error() {
     for_every_place(Edit::Cut).await;
 }
 
-/// Edits each byte of each direction of a session. Whoever reads there must end with an error, after
-/// nothing but the frames that were sent before.
+/// Edits each byte of a session, in both directions. The receiver must get only the frames before
+/// the edit, and then an error.
 async fn for_every_place(edit: fn(usize) -> Edit) {
     let whole = Session::run(&FRAMES, Edit::Nothing, Edit::Nothing).await;
     let ends = ends_of_frames(&whole);
@@ -174,7 +175,7 @@ async fn for_every_place(edit: fn(usize) -> Edit) {
     }
 }
 
-/// Where the greeting ends, and each frame, in each direction: a record each.
+/// Returns the end offsets of the greeting and of each frame, per direction. Each is one record.
 fn ends_of_frames(session: &Session) -> [Vec<usize>; 2] {
     [(0, HELLO_BYTES), (1, ANSWER_BYTES)].map(|(direction, start)| {
         let bytes = &session.sent[direction];
@@ -321,7 +322,7 @@ async fn encrypted_bytes_reveal_nothing() {
     assert_eq!(common(&session.sent[0], &session.sent[1]), 0, "nor two directions");
 }
 
-/// How far the peer keeps to the rules before it says anything.
+/// Point up to which the peer follows the protocol before it sends garbage.
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     Nothing,
@@ -345,7 +346,7 @@ const STAGES: [Stage; 6] = [
     Stage::Sealed,
 ];
 
-/// Says it, beginning at a stage, and leaves.
+/// Follows the protocol up to `stage`, sends `garbage` and disconnects.
 async fn say(mut stream: DuplexStream, opens: bool, stage: Stage, garbage: &[u8]) {
     match stage {
         Stage::Nothing => {}
@@ -373,7 +374,7 @@ async fn say_sealed(mut raw: RawPeer, stage: Stage, garbage: &[u8]) {
     drop(raw.stream.shutdown().await);
 }
 
-/// What comes of a connection, to its end.
+/// Reads a connection to its end and returns the number of bytes in its frames.
 async fn listen(connected: Result<Memory, TransportError>) -> Result<usize, TransportError> {
     let mut connection = connected?;
     let mut bytes = 0;

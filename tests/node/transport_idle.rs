@@ -52,7 +52,7 @@ async fn measure_idle_connections() {
     for _ in 0..CONNECTIONS {
         // A pipe of this size is what memory holds of it.
         let (mut one, mut other) = pair(1_000).await;
-        // What was used for this, no connection keeps.
+        // A connection does not keep the buffers of a large frame.
         one.sender.push(&[7; 70_000]).unwrap();
         let (sent, received) = tokio::join!(one.sender.flush(), other.receiver.receive());
         sent.unwrap();

@@ -51,7 +51,7 @@ async fn unknown_write_is_resolved_after_failed_attempts() {
     for place in (0..3).filter(|place| *place != leader) {
         nodes.start(place).await;
     }
-    // Of those that ask at once one has the answer.
+    // Only one of two concurrent calls gets the result.
     let (one, other) =
         tokio::join!(session.resolve(&name, PATIENCE), session.resolve(&name, PATIENCE));
     let [(_, reply)]: [_; 1] =

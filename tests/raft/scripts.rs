@@ -18,7 +18,7 @@ fn golden_scripts_print_the_expected_output() {
         match std::panic::catch_unwind(run) {
             Ok(Ok(())) => {}
             Ok(Err(error)) => failures.push(format!("{}: {error}", path.display())),
-            Err(_) => failures.push(format!("{}: it is told above", path.display())),
+            Err(_) => failures.push(format!("{}: panicked; see the output above", path.display())),
         }
     }
     assert!(failures.is_empty(), "{failures:#?}");

@@ -40,7 +40,7 @@ fn entries(after: u64, terms: &[u64]) -> Vec<Entry> {
     (after + 1..).zip(terms).map(entry).collect()
 }
 
-/// What a node says at once to a message; nothing else is under way.
+/// Drops all pending messages, delivers `message`, and returns the receiver's immediate responses.
 fn answers(cluster: &mut Cluster, message: Message) -> Vec<Message> {
     let (from, to) = (RaftId(message.from), RaftId(message.to));
     cluster.take(&Pick::default());
@@ -57,7 +57,7 @@ fn answers(cluster: &mut Cluster, message: Message) -> Vec<Message> {
         .collect()
 }
 
-/// Whether a node gives its vote.
+/// Returns true if the node `to` grants its vote.
 fn votes_for(cluster: &mut Cluster, from: RaftId, to: RaftId, term: u64, log: (u64, u64)) -> bool {
     let mut ask = message(MessageType::MsgRequestVote, from, to, term);
     (ask.index, ask.log_term) = log;
@@ -124,7 +124,7 @@ fn put_log(cluster: &mut Cluster, id: RaftId, terms: &[u64]) {
 
 // Chapter 3.3: terms.
 
-/// §3.3: whoever sees a greater term takes it, and stops to lead or to campaign.
+/// §3.3: a leader or candidate that sees a higher term adopts it and becomes a follower.
 #[test]
 fn leaders_and_candidates_step_down_on_a_higher_term() {
     let mut cluster = led(3);
@@ -149,7 +149,7 @@ fn request_from_an_earlier_term_changes_nothing() {
     (append.index, append.log_term) = (1, 1);
     append.entries = entries(1, &[1, 1]).into();
     let told: Vec<_> = answers(&mut cluster, append).iter().map(|answer| answer.term).collect();
-    assert_eq!(told, [2], "it is told the present term");
+    assert_eq!(told, [2], "the response carries the current term");
     assert!(!votes_for(&mut cluster, N[2], N[3], 1, (9, 9)));
     assert_eq!(cluster.node(N[3]).status(), before);
 }
@@ -177,8 +177,8 @@ fn heartbeats_keep_followers_from_campaigning() {
     }
 }
 
-/// §3.4: whoever hears nothing for a timeout begins a term, votes for itself and asks all others.
-/// Here it asks first whether it would be elected, in the term that it has.
+/// §3.4: after an election timeout, a follower starts a new term, votes for itself and requests
+/// votes. Plimsoll first runs a pre-vote, which leaves the term unchanged.
 #[test]
 fn election_timeout_starts_a_new_term_with_a_vote_for_itself() {
     let mut cluster = cluster(5);
@@ -228,7 +228,7 @@ fn node_votes_once_per_term_despite_restarts() {
     assert!(votes_for(&mut cluster, N[2], N[3], 3, (1, 1)), "another term, another vote");
 }
 
-/// §3.4: a candidate that hears a leader of its own term follows it.
+/// §3.4: a candidate that receives a message from a leader of its own term becomes a follower.
 #[test]
 fn a_candidate_follows_a_leader_of_its_term() {
     let mut cluster = cluster(3);
@@ -281,7 +281,7 @@ fn an_entry_is_committed_once_a_majority_has_it() {
     assert_eq!(applied(&mut cluster, N[1], request), Some(3));
 }
 
-/// §3.5: the leader tells how far it has committed, and followers apply up to there, in order.
+/// §3.5: the leader sends its commit index, and followers apply entries up to it, in order.
 #[test]
 fn followers_apply_what_the_leader_has_committed() {
     let mut cluster = led(3);
@@ -337,8 +337,8 @@ fn late_append_does_not_truncate_the_log() {
     assert_eq!(terms(cluster.node(N[3])), [1, 2, 2]);
 }
 
-/// §3.5, the figure of six followers: whatever is missing or too much in theirs, in the end all have
-/// the log of the leader, which only ever appends to its own.
+/// §3.5, the figure with six followers: logs with missing or extra entries end up equal to the
+/// leader's log. The leader only appends to its own log.
 #[test]
 fn leader_makes_every_log_equal_to_its_own() {
     let leading = [1, 1, 4, 4, 5, 5, 6, 6, 6];
@@ -486,7 +486,7 @@ fn removed_leader_steps_down() {
     write(&mut cluster, leader);
 }
 
-/// §4.2.3: whoever hears a leader gives no vote and takes no greater term from a candidate.
+/// §4.2.3: a node in contact with a leader neither votes nor adopts a candidate's higher term.
 #[test]
 fn follower_with_a_live_leader_rejects_vote_requests() {
     let mut cluster = led(3);
@@ -539,7 +539,7 @@ fn joint_configuration_needs_both_majorities() {
 
 // Chapter 6: client interaction.
 
-/// §6.2: a leader that hears no majority for a timeout leads no longer.
+/// §6.2: a leader steps down if no majority responds within an election timeout.
 #[test]
 fn a_leader_without_a_majority_steps_down() {
     let mut cluster = led(5);
@@ -552,7 +552,7 @@ fn a_leader_without_a_majority_steps_down() {
     assert_eq!(cluster.node(N[1]).role(), Role::Follower);
 }
 
-/// §6.2: whoever does not lead hands requests to the leader.
+/// §6.2: a node that is not the leader forwards requests to the leader.
 #[test]
 fn follower_forwards_requests_to_the_leader() {
     let mut cluster = led(3);
@@ -576,7 +576,8 @@ fn repeated_command_gets_the_first_response() {
     else {
         panic!("a session is opened")
     };
-    // What a command does shows in its answer: opening a session is of the index that it has.
+    // The response shows when a command ran: a session's id is the index of the entry that opened
+    // it.
     let stamp = SessionStamp { session, seq: 0, low: 0 };
     let stamped = Command { session: Some(stamp), action: Action::OpenSession };
     let mut replies = Vec::new();

@@ -9,7 +9,7 @@ use std::fs;
 use std::panic::catch_unwind;
 use std::path::{Path, PathBuf};
 
-/// Files of all corpora together, and their bytes: what a repository carries gladly.
+/// Limits on the total number and size of corpus files, to keep the repository small.
 const FILES_MAX: usize = 120;
 const BYTES_MAX: u64 = 200 << 10;
 
@@ -57,7 +57,7 @@ fn every_fuzz_target_has_a_corpus_within_the_size_limit() {
     assert!(files <= FILES_MAX && bytes <= BYTES_MAX, "{files} files, {bytes} bytes");
 }
 
-/// Runs every file of a corpus; what panics is named.
+/// Runs every file of a corpus and names each input that panics.
 fn run(target: &str, body: fn(&[u8])) {
     let failed: Vec<_> = corpus(target)
         .into_iter()

@@ -83,7 +83,7 @@ async fn names(namespace: &Namespace) -> Vec<Vec<u8>> {
     page.keys.iter().map(|row| row.name.to_vec()).collect()
 }
 
-/// Everything that the file says about itself.
+/// Returns the schema and the settings stored in the database file.
 fn schema(connection: &Connection) -> (Vec<(String, Option<String>)>, String, i64) {
     let mut statement =
         connection.prepare("SELECT name, sql FROM sqlite_schema ORDER BY name").unwrap();
@@ -128,7 +128,7 @@ async fn existing_kv_file_keeps_its_schema_and_journal_mode() {
     }
 }
 
-/// What we write is what the other program would have written.
+/// The rows are the same as the other program would have written.
 #[tokio::test]
 async fn another_program_can_read_the_writes() {
     let fixture = Fixture::empty();
@@ -357,7 +357,7 @@ async fn missing_kv_file_is_created_by_the_first_put() {
     assert_eq!(get(&namespace, b"k").await, None);
     assert_eq!(names(&namespace).await, Vec::<Vec<u8>>::new());
     namespace.delete(b"k").await.unwrap();
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "reading makes nothing");
+    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "a read creates no file");
     put(&namespace, "k", "v").await.unwrap();
     assert_eq!(get(&namespace, b"k").await.unwrap(), b"v");
     assert!(path.is_file());
@@ -484,8 +484,8 @@ async fn invalid_or_unwritable_kv_file_is_reported() {
     let error = put(&namespace, "k", "v").await.unwrap_err();
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Some(Outcome::None)));
 
-    // The format says that a file whose write version is unknown may be read but not written: a
-    // read-only file, whoever runs the test.
+    // SQLite treats a file with an unknown write version as read-only. Unlike file permissions,
+    // this also works when the test runs as root.
     let fixture = Fixture::existing();
     fixture
         .other_program()

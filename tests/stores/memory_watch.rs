@@ -30,7 +30,7 @@ fn version(revision: u64) -> Version {
     Version::Numbered { epoch: EPOCH, revision }
 }
 
-/// What is there already, without waiting.
+/// Returns the pending changes without waiting.
 async fn drain(watch: &mut Watch) -> Vec<String> {
     let mut seen = Vec::new();
     loop {

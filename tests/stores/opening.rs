@@ -153,12 +153,12 @@ async fn only_the_last_folder_of_a_path_is_created() {
     let engine = open(folder.path(), &entries("a/x.db", false)).await.unwrap();
     let error = engine.store("app:s").await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
-    assert!(names(folder.path()).is_empty(), "nothing is made unless create_table says so");
+    assert!(names(folder.path()).is_empty(), "no file is created without create_table");
 
     let engine = open(folder.path(), &entries("a/x.db", true)).await.unwrap();
     let store = engine.store("app:s").await.unwrap();
     assert_eq!(store.get("k").await.unwrap(), None);
-    assert!(names(folder.path()).is_empty(), "reading makes nothing");
+    assert!(names(folder.path()).is_empty(), "a read creates no file");
     store.set("k", 1_i64, None).await.unwrap();
     engine.close().await;
     assert_eq!(names(&folder.path().join("a")), ["x.db"]);

@@ -15,7 +15,8 @@ use plimsoll::policy::Actor;
 use plimsoll::store::{StoreHandle, WatchQuery};
 use plimsoll::value::Value;
 
-/// An engine with the store app:cache and policies; nobody but root may do anything without them.
+/// Opens an engine with the store `app:cache`. Actors other than root have only the rights that
+/// `policies` grants.
 async fn engine(policies: &str) -> Plimsoll {
     let text = configuration("store.memory", policies);
     let config = Config::parse(&text, ".", "app.yaml", LoadOptions::default()).unwrap();
@@ -52,7 +53,7 @@ fn allow(actions: &str) -> String {
     )
 }
 
-/// What ann can do with app:cache, and root too, who has written `user:1` and `secret:1`.
+/// Writes `user:1` and `secret:1` as root, and returns the handles of ann and root to `app:cache`.
 async fn handles(engine: &Plimsoll) -> (StoreHandle, StoreHandle) {
     let root = engine.as_actor(Actor::new("root")).store("app:cache").await.unwrap();
     for key in ["user:1", "secret:1"] {
@@ -202,7 +203,7 @@ async fn transaction_with_a_denied_operation_writes_nothing() {
     assert_eq!(ann.transact(&operations[..1]).await.unwrap().len(), 1);
 }
 
-/// Who may not acquire a store can't find out whether it is there, nor what others are.
+/// An actor that may not acquire a store cannot learn whether it exists, or which stores do.
 #[tokio::test]
 async fn denied_and_unknown_store_ids_cause_the_same_error() {
     let engine = engine(&allow("store.get")).await;
@@ -254,7 +255,7 @@ async fn every_action_is_allowed_without_policies() {
     }
 }
 
-/// The engine that was opened is used by nobody in particular, and views of it don't change it.
+/// A newly opened engine has the anonymous actor, and `as_actor` does not change it.
 #[tokio::test]
 async fn each_actor_has_its_own_view_of_the_engine() {
     let engine = engine(&allow("'store.*'")).await;
@@ -266,7 +267,7 @@ async fn each_actor_has_its_own_view_of_the_engine() {
     assert!(
         error.message().starts_with("an anonymous actor has no right to store.get in app:vault")
     );
-    // One store, whoever uses it.
+    // All actors share the same store.
     root.store("app:cache").await.unwrap().set("k", 1, None).await.unwrap();
     assert_eq!(engine.store("app:cache").await.unwrap().get("k").await.unwrap(), Some(1.into()));
     engine.close().await;
@@ -298,8 +299,8 @@ async fn restricted_listing_continues_until_its_page_is_full() {
     assert_eq!((keys(&none), none.cursor.as_str(), none.has_more), (vec![], "", false));
 }
 
-/// A page may have to pass over many keys. Meanwhile the host's other tasks go on: it waits for a thread for
-/// what blocks, and the only one is taken.
+/// A page may have to skip many keys, so the listing runs on a blocking thread. The test occupies
+/// the only such thread and checks that the listing waits for it.
 #[test]
 fn a_long_listing_does_not_block_the_runtime() {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -349,7 +350,7 @@ async fn watch_reports_only_changes_of_readable_keys() {
     assert_eq!(error.kind(), ErrorKind::Timeout);
 }
 
-/// A reader that has fallen behind is told where it stood, which is no revision it was not told.
+/// The error must not reveal the revision of a change that the actor may not read.
 #[tokio::test]
 async fn lagging_watch_names_the_last_revision_its_actor_received() {
     let engine = engine(USERS_ONLY).await;
@@ -382,7 +383,7 @@ async fn a_handle_given_to_a_script_keeps_its_rights() {
     assert_eq!(answer, ("written by root".to_owned(), "PermissionDenied".to_owned()));
 }
 
-/// Every method in Lua: what it returns without its right.
+/// Calls every Lua method without the right that it needs.
 #[tokio::test]
 async fn scripts_receive_denials_as_returned_errors() {
     let engine = engine(&allow("store.get")).await;
@@ -461,7 +462,7 @@ async fn rights_depend_on_the_groups_and_metadata_of_the_actor() {
     }
 }
 
-/// A row that is no entry is an error that names its key, to those who may read the key.
+/// The error for a damaged row names its key, so only actors that may read the key get it.
 #[cfg(feature = "sql")]
 #[tokio::test]
 async fn damaged_row_is_reported_only_to_actors_that_may_read_it() {
@@ -631,7 +632,7 @@ async fn crdt_calls_neither_return_nor_write_denied_data() {
             assert_eq!(root.get("secret:1").await, Ok(Some(1.into())), "{cache}");
             assert_eq!(root.has("secret:new").await, Ok(false), "{cache}");
 
-            // Who may ask whether a key is there, and list, does not read it.
+            // The rights to `has` and `list` do not include reading a key.
             let bob = engine.as_actor(Actor::new("bob")).store("app:cache").await.unwrap();
             assert_eq!(bob.has("zz:1").await, Ok(true), "{cache}");
             assert!(denied(bob.get("zz:1").await).is_some());

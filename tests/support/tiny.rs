@@ -52,10 +52,10 @@ pub fn compare(seed: u64) -> Result<Found, String> {
     if let Err(violation) = &by_zones
         && !is_wrong
     {
-        return explain(&format!("the zones find what is none: {violation}"));
+        return explain(&format!("the zone checker reports a false violation: {violation}"));
     }
     match &by_witness {
-        Ok(_) if is_wrong => return explain("the recorded order is certified, and wrong"),
+        Ok(_) if is_wrong => return explain("a non-linearizable history was certified"),
         Ok(certificate) => {
             if let Err(wrong) = verify(&history, certificate) {
                 return explain(&format!("a certificate is refused: {wrong}"));
@@ -67,10 +67,10 @@ pub fn compare(seed: u64) -> Result<Found, String> {
         Err(_) => {}
     }
     if is_wrong && some_order_is_verified(&history, seed) {
-        return explain("an order is verified, and there is none");
+        return explain("an order of a non-linearizable history was verified");
     }
     if damage.is_none() && is_wrong {
-        return explain("what was generated is not linearizable");
+        return explain("the undamaged history is not linearizable");
     }
     Ok(Found { damage, is_wrong, by_zones: by_zones.is_err(), by_witness: by_witness.is_err() })
 }

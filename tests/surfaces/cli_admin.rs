@@ -68,7 +68,7 @@ impl Source {
                 let digest = xxh3_64("all".repeat(chunks).as_bytes()).to_be_bytes();
                 let length = u8::try_from(3 * chunks).unwrap();
                 let mut frames = vec![[&[1, id, CHUNK, 3][..], b"all"].concat(); chunks];
-                // What is no frame ends the connection.
+                // An invalid frame ends the connection.
                 frames.push(match ends {
                     true => [&[1, id, BACKUP_END, length][..], &digest].concat(),
                     false => vec![9],

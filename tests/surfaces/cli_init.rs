@@ -163,8 +163,7 @@ fn generated_configuration_passes_check_config() {
     assert_eq!(stdout, expected);
 }
 
-/// A program in the place of `plimsoll`: it says what it was called with, and runs until it is told to
-/// end.
+/// Substitute for `plimsoll` that prints its arguments and runs until it receives SIGTERM.
 #[cfg(unix)]
 const PROGRAM: &str = "#!/bin/sh
 echo \"called with $*\"

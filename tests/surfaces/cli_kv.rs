@@ -8,7 +8,7 @@ use std::process::Command;
 use rusqlite::Connection;
 use tempfile::TempDir;
 
-/// What a run printed and how it ended.
+/// Output and exit status of a command.
 #[derive(Debug)]
 struct Ran {
     code: i32,

@@ -295,7 +295,7 @@ fn unnamed_node_leaves_the_data_of_a_named_one_alone() {
     assert_eq!(with("plain.yaml", &["get", "app:d", "k"]), "plain\n");
 }
 
-/// The owner of a folder opens it to others, or `root` uses the folder of somebody else.
+/// Covers a folder that its owner shares with others, and `root` using another user's folder.
 #[cfg(target_os = "linux")]
 #[test]
 fn reading_and_writing_change_neither_owner_nor_mode() {

@@ -122,7 +122,7 @@ fn actor_options_affect_permissions() {
     }
 }
 
-/// Whether a store is there is not told to those who may not acquire it.
+/// An actor that may not acquire a store cannot learn whether it exists.
 #[test]
 fn denied_and_unknown_stores_cause_the_same_output() {
     let program = Program::new();

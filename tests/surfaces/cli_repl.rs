@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 
 use tempfile::TempDir;
 
-/// What a session printed and how it ended.
+/// Output and exit status of a REPL session.
 #[derive(Debug)]
 struct Ran {
     code: i32,

@@ -21,7 +21,7 @@ struct Terminal {
     child: Child,
     pty: Arc<Pty>,
     output: Receiver<Vec<u8>>,
-    /// What was shown and not yet expected.
+    /// Terminal output that the test has not matched yet.
     unread: String,
 }
 

@@ -8,11 +8,11 @@ use crate::support::kv_host::{KvFixture, KvKind};
 use application::Application;
 use plimsoll::lua::mlua::Lua;
 
-/// The requests, and what they must answer. `request` and `advance` are the test's.
+/// Requests and their expected responses. The test provides `request` and `advance`.
 const STORY: &str = r#"
 local function answer(method, path, context) return request(method, path, context or {}) end
 
--- Nobody is logged in.
+-- No user is logged in.
 assert(answer("GET", "/login").status == 401)
 assert(answer("POST", "/blog/new", {form = {slug = "hello", title = "Hello"}}).status == 401)
 local session = answer("POST", "/login", {form = {user = "alice"}}).session

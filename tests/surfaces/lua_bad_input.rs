@@ -194,7 +194,7 @@ const MEMORY_ONLY: &[Row] = &[
     raised(read("cache:watch().next(cache)", "this is a method of a watch")),
 ];
 
-/// What kinds without a capability say.
+/// Expected errors of store kinds that lack a capability.
 const WITHOUT: &[(&str, &[Row])] = &[
     (
         "conditional_put",
@@ -240,7 +240,7 @@ async fn check(kind: Kind, rows: &[Row]) {
     }
 }
 
-/// Runs a call; how its error was told, and the error.
+/// Runs a call and returns how it reported its error (returned or raised), and the error.
 async fn outcome_of(host: &Host, call: &str) -> (Told, Value) {
     let chunk = format!("return pcall(function() return {call} end)");
     let results: MultiValue = host.run(&chunk).await;
@@ -324,8 +324,8 @@ async fn lua_error_details_contain_the_exceeded_limit() {
     }
 }
 
-/// Every method with every combination of three arguments out of a pool of good and bad ones: the
-/// call answers, or tells a structured error the way its argument deserves, and nothing crashes.
+/// Calls every method with every combination of three arguments from a pool of valid and invalid
+/// ones. Each call succeeds or reports a structured error that fits its arguments.
 #[tokio::test]
 async fn methods_accept_or_reject_any_arguments() {
     let host = Host::new(MEMORY).await;

@@ -164,7 +164,7 @@ async fn errors_are_thrown_caught_printed_and_concatenated() {
     .await;
 }
 
-/// The stack begins at the line that made the call, whatever of ours lies between.
+/// The stack starts at the script's call and omits Plimsoll's own frames.
 #[tokio::test]
 async fn stack_trace_shows_the_lines_of_the_script() {
     let host = Host::new(MEMORY).await;
@@ -236,7 +236,7 @@ async fn hosts_can_create_and_read_lua_errors() {
     assert_eq!(plimsoll::lua::describe(&Value::Nil), "nil");
 }
 
-/// Whatever a script hangs on an error, its state can be collected.
+/// Values that a script attaches to an error do not keep the error alive.
 #[tokio::test]
 async fn error_that_refers_to_itself_is_garbage_collected() {
     let host = Host::new(MEMORY).await;
@@ -252,10 +252,10 @@ async fn error_that_refers_to_itself_is_garbage_collected() {
     assert_eq!(host.show(chunk).await, "nil");
 }
 
-/// Each kind with a call that yields it: expression, whether it is retryable, outcome.
+/// For each error kind: an expression that yields it, whether it is retryable, and its outcome.
 ///
-/// Not here are the kinds that no store of this build yields: `PERMISSION_DENIED` (policies) and
-/// `RATE_LIMITED` (replicated stores); scripts can make them all the same.
+/// The stores in this test never return `PERMISSION_DENIED` or `RATE_LIMITED`, so the script
+/// creates these two with `errors.new`.
 const KINDS_AND_CALLS: &[(ErrorKind, &str, bool, &str)] = &[
     (ErrorKind::NotFound, "cache:get('absent')", false, "nil"),
     (ErrorKind::NotFound, "store.get('app:nowhere')", false, "nil"),
@@ -325,7 +325,7 @@ async fn canceled_write_has_an_unknown_outcome() {
     );
 }
 
-/// At Lua's own pause the collector falls behind objects with finalizers for ever.
+/// With Lua's default pause, the collector never catches up with objects that have finalizers.
 #[tokio::test]
 async fn errors_in_a_loop_do_not_accumulate_in_memory() {
     let host = Host::new(MEMORY).await;
@@ -334,7 +334,7 @@ async fn errors_in_a_loop_do_not_accumulate_in_memory() {
     assert_eq!(host.show("return collectgarbage('setpause', 160)").await, "160");
 }
 
-/// What a host has set stays, where it does no harm.
+/// Installing the API keeps the host's collector settings if they are harmless.
 #[tokio::test]
 async fn garbage_collector_keeps_its_mode_and_a_shorter_pause() {
     let host = Host::new(MEMORY).await;

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 /// A folder with files, in which commands run.
 pub struct Place(TempDir);
 
-/// What a command printed, and its exit code.
+/// Output and exit code of a command.
 #[derive(Debug, PartialEq)]
 pub struct Ran {
     pub code: i32,

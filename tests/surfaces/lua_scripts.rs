@@ -30,7 +30,7 @@ fn kinds_of(script: &str) -> Vec<Kind> {
     }
 }
 
-/// What a script prints, and the error it ends with.
+/// Returns the output of a script, followed by its error if it fails.
 async fn output_of(script: &str, kind: Kind) -> String {
     let host = Host::new(kind).await;
     let ended = host.try_run(script).await;

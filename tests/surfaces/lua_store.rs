@@ -339,8 +339,8 @@ async fn store_calls_can_wait_in_coroutines_of_a_script() {
     assert_eq!(host.show(chunk).await, "1", "a spent budget is passed up as well");
 }
 
-/// Async functions of the host's own wait in coroutines as ours do. Where nothing can wait they hand
-/// their pending value to the script, as mlua has it, and our calls are not mistaken for theirs.
+/// The host's async functions can wait in coroutines, like Plimsoll's. Where waiting is impossible,
+/// they return mlua's pending value to the script. Plimsoll's calls are not mistaken for them.
 #[tokio::test]
 async fn async_functions_of_the_host_can_wait_in_coroutines() {
     let host = Host::new(MEMORY).await;
@@ -425,7 +425,8 @@ async fn coroutine_functions_behave_as_in_standard_lua() {
     }
 }
 
-/// What is ready at once works without an async caller; what would wait is given up, and says so.
+/// Without an async caller, a call that is ready at once succeeds. A call that would wait is
+/// canceled and returns an error.
 #[tokio::test]
 async fn only_waiting_calls_fail_without_an_async_caller() {
     let host = Host::new(MEMORY).await;

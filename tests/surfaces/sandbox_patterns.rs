@@ -86,8 +86,9 @@ fn replacements() -> impl Strategy<Value = String> {
     prop::collection::vec(piece, 0..4).prop_map(|pieces| pieces.concat())
 }
 
-/// Whether what Lua answered came before it reached what makes the pattern malformed: there a
-/// pattern that is malformed anywhere is refused.
+/// Returns true if both results are equal, or if the sandbox rejected the pattern as malformed.
+///
+/// Standard Lua reports a malformed pattern only when matching reaches the malformed part.
 fn is_refused_earlier(plain: &str, guarded: &str) -> bool {
     const MALFORMED: &[&str] = &[
         "malformed pattern",

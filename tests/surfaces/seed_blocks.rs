@@ -67,7 +67,7 @@ async fn run_case(kind: Kind, block: &str, code: &str, case: &Table) -> bool {
     true
 }
 
-/// A file without a case, or a case without a file, would be a block that nobody runs.
+/// An example would never run if its file or its case were missing.
 #[test]
 fn manifest_lists_every_example_once() {
     let lua = Lua::new();

@@ -165,7 +165,7 @@ impl System {
             Self::Plimsoll | Self::Etcd => None,
             Self::Nats => Some(
                 "not the same promises: NATS 2.9 answers a write before it is on any disk (it syncs every two \
-                 minutes, and can't be told to sync each write), and its get is answered by any replica, \
+                 minutes, and has no option to sync each write), and its get is answered by any replica, \
                  which may be behind; neither is compared with an aim",
             ),
         }

@@ -1,6 +1,6 @@
-//! Everything that reads bytes or text back: what decodes encodes to the same, and nothing panics.
+//! Fuzzes the decoders of bytes and text. Decoded values must round-trip, and nothing may panic.
 //!
-//! The first byte chooses the decoder, the rest is what it reads.
+//! The first byte selects the decoder; the rest is its input.
 
 use std::time::Duration;
 
@@ -19,11 +19,11 @@ use plimsoll::value::Encoded;
 
 use super::input::Input;
 
-/// The decoders, in the order of the bytes that choose them.
+/// Decoders, indexed by the first byte of the input.
 const DECODERS: [fn(&[u8]); 9] =
     [value, snapshot, sql_payload, plain_json, version, duration, names, seconds, primitives];
 
-/// Which of [`DECODERS`] reads snapshots.
+/// Index of the snapshot decoder in [`DECODERS`].
 pub const SNAPSHOT: u8 = 1;
 
 pub fn run(data: &[u8]) {
@@ -43,7 +43,7 @@ fn value(bytes: &[u8]) {
     assert_eq!(payload::decode(&jsonb).unwrap(), value);
 }
 
-/// What a machine goes on to from a snapshot is a snapshot again.
+/// Checks that a decoded state machine still round-trips after it applies more commands.
 fn snapshot(bytes: &[u8]) {
     let bytes = Bytes::copy_from_slice(bytes);
     let Ok(mut machine) = StateMachine::from_snapshot(bytes.clone()) else { return };
@@ -82,7 +82,8 @@ fn sql_payload(bytes: &[u8]) {
     assert_eq!(payload::decode(&jsonb).unwrap(), value);
 }
 
-/// Not all that reads as JSON can be written as it: an array may have lost its nulls.
+/// Checks that JSON round-trips. Some parsed values cannot be encoded, because parsing drops the
+/// nulls of an array.
 fn plain_json(bytes: &[u8]) {
     let Ok(Some(value)) = json::parse(bytes) else { return };
     let Ok(text) = json::to_text("value", &value) else { return };
@@ -125,7 +126,7 @@ fn names(bytes: &[u8]) {
     }
 }
 
-/// A time to live is the next whole millisecond, and its seconds mean that millisecond again.
+/// Checks that a TTL in seconds rounds to within a millisecond, and then round-trips exactly.
 fn seconds(bytes: &[u8]) {
     let seconds = f64::from_bits(Input::new(bytes).word());
     let Ok(Some(ttl)) = Ttl::from_seconds(seconds) else { return };
@@ -134,7 +135,8 @@ fn seconds(bytes: &[u8]) {
     assert_eq!(Ttl::from_seconds(milliseconds / 1_000.0).unwrap(), Some(ttl));
 }
 
-/// Each byte chooses what is read next. What could be read is written: the same bytes come out.
+/// Reads primitives of the types that the first bytes select. Writing them must give the same
+/// bytes.
 fn primitives(bytes: &[u8]) {
     let (plan, content) = bytes.split_at(bytes.len().min(bytes.len() / 4 + 1));
     let content = Bytes::copy_from_slice(content);

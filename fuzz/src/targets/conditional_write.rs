@@ -1,9 +1,9 @@
-//! Scripts of writes, reads and time that passes, on every kind of store, each against its
-//! specification: equal results, kinds of errors, outcomes and details.
+//! Runs scripts of writes, reads and waits on stores, and compares the results, error kinds,
+//! outcomes and error details with a specification.
 //!
-//! The first byte chooses between the API of stores (in memory and in SQLite, each beside a
-//! `check::spec` that supports what the store's `info()` claims) and namespaces (in memory, and
-//! bound to a store in memory, each beside the model of `docs/lua-kv.md`). The rest is the script.
+//! The first byte selects the API; the rest is the script. The store API runs in memory and on
+//! SQLite, against a `check::spec` with the capabilities that the store's `info()` reports. The
+//! namespace API runs in memory and bound to a memory store, against the model of `docs/lua-kv.md`.
 
 use std::cell::RefCell;
 use std::fmt::Display;
@@ -35,7 +35,8 @@ pub fn run(data: &[u8]) {
     });
 }
 
-/// What executions have in common. A database takes long to make: it is emptied instead.
+/// State shared by all executions. The database is emptied and reused, because creating one is
+/// slow.
 struct World {
     runtime: Runtime,
     sqlite: Option<Fixture>,
@@ -78,7 +79,7 @@ impl World {
     }
 }
 
-/// Without a row, and without one that has expired.
+/// Removes all rows, including expired ones.
 async fn emptied(fixture: Fixture) -> Fixture {
     let handle = fixture.acquire();
     for key in KEYS {
@@ -130,7 +131,7 @@ fn step(input: &mut Input<'_>) -> Step {
     }
 }
 
-/// Also more operations than a transaction has.
+/// Generates the writes of a transaction, sometimes more than the limit allows.
 fn transaction(input: &mut Input<'_>) -> Vec<WriteStep> {
     let count = input.one_of(&[2, 3, 1, 0, 4, 5, 6, 129]);
     (0..count).map(|_| write(input)).collect()
@@ -173,7 +174,7 @@ fn version(input: &mut Input<'_>) -> VersionPick {
 
 fn kv_step(input: &mut Input<'_>) -> kv_model::Step {
     use kv_model::{KEYS, NAMES, PREFIXES, Step};
-    // Mostly the same few, or steps would seldom meet.
+    // Prefer a few names and keys, so that steps often touch the same entry.
     let choice = input.below(16);
     let name = if input.byte() < 192 { 1 } else { input.below(NAMES.len()) };
     let key = if input.byte() < 192 { 1 + input.below(4) } else { input.below(KEYS.len()) };
@@ -197,7 +198,7 @@ fn kv_step(input: &mut Input<'_>) -> kv_model::Step {
     }
 }
 
-/// In quarters of a second, as the model wants them.
+/// Generates an expiry in multiples of 250 ms, as the model requires.
 fn when(input: &mut Input<'_>) -> When {
     let (choice, quarters) = (input.below(4), input.byte() % 24);
     match choice {
@@ -207,10 +208,10 @@ fn when(input: &mut Input<'_>) -> When {
     }
 }
 
-/// What every script ends with: all that watches and pages tell.
+/// Final steps of every script: drain the watches and list all entries.
 const LAST_STEPS: [Step; 2] = [Step::Drain, Step::Scan { prefix: b"", limit: 1 }];
 
-/// Fewer than there are keys.
+/// Capacity of the store, smaller than the number of keys.
 const SIZE_MAX: u64 = 4;
 
 const STEPS_MAX: usize = 64;

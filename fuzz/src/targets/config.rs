@@ -1,6 +1,6 @@
-//! Configurations: whatever the text, a configuration or an error that names its place.
+//! Fuzzes configuration files. Any text must yield a configuration or an error with its location.
 //!
-//! The first byte says which: YAML (its bits are the options), or a `luat.toml`.
+//! The first byte selects YAML or `luat.toml`, and the load options for YAML.
 
 use std::fs;
 use std::thread_local;
@@ -40,7 +40,8 @@ fn yaml(skip_foreign_kinds: bool, text: &[u8]) {
     }
 }
 
-/// Policies that are taken decide about anything; where there are none everything is allowed.
+/// Checks that accepted policies evaluate without a panic, and that everything is allowed if the
+/// configuration has no policies.
 fn decide(config: &Config) {
     let kinds = config.entries().iter().map(|entry| entry.kind().clone());
     let policy = |kind| if let EntryKind::Policy(policy) = kind { Some(policy) } else { None };
@@ -64,7 +65,7 @@ fn luat(text: &[u8]) {
         fs::write(&file, text).unwrap();
         match LuatProject::find(folder.path()) {
             Ok(project) => {
-                // What is relative is taken from the folder of the file.
+                // Relative paths are resolved against the folder of the file.
                 let data_dir = project.data_dir();
                 assert!(data_dir.is_absolute(), "{data_dir:?}");
                 assert_eq!(project.kv_file(), data_dir.join("kv.db"));
@@ -76,8 +77,8 @@ fn luat(text: &[u8]) {
     });
 }
 
-/// An error of a configuration says in which file, line and column; only what is wrong with the
-/// file as a whole has no line.
+/// Checks that an error names its file, line and column. Only an error about the whole file may
+/// omit the line.
 fn assert_place(error: &Error, file: &str, text: &str) {
     assert_eq!(error.kind(), ErrorKind::Invalid, "{error:?}");
     assert!(error.message().contains(file), "{error:?}");
@@ -90,7 +91,7 @@ fn assert_place(error: &Error, file: &str, text: &str) {
     };
     let column = detail("column").expect("a column stands with its line");
     assert!(line >= 1 && column >= 1, "{error:?}");
-    // A carriage return is a line break in YAML, and the end of a text a line of its own.
+    // YAML treats a carriage return as a line break, and the end of the text as one more line.
     let lines = 1 + text.split(['\n', '\r']).count();
     assert!(usize::try_from(line).is_ok_and(|line| line <= lines), "{error:?}");
 }

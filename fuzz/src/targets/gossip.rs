@@ -1,8 +1,8 @@
-//! Three nodes that gossip, and messages between them that are lost, repeated, reordered and damaged;
-//! bytes from nowhere too. Nothing panics. If none was damaged, all become the same in the end.
+//! Runs three gossiping nodes while messages are lost, repeated, reordered, corrupted or made up.
+//! Nothing may panic. If no message was corrupted, the replicas must converge.
 //!
-//! A damaged message that still is one says what no member would, and members are trusted: then
-//! nothing is asked of what they hold.
+//! Nodes trust each other, so a corrupted message that still decodes can plant any state.
+//! Convergence is not checked in that case.
 
 use std::collections::BTreeSet;
 
@@ -58,7 +58,7 @@ impl Nodes {
                 let key = key(input.byte() % 8);
                 let ttl = Ttl::from_ms(u64::from(input.byte() / 64) * 700).expect("a short time");
                 let value = Encoded::new(&i64::from(input.byte()).into()).expect("a small value");
-                // It may be refused: then nothing has changed.
+                // The node may reject the write, which then changes nothing.
                 _ = self.nodes[at].put(space, &key, value, ttl, now);
             }
             2 => _ = self.nodes[at].delete(space, &key(input.byte() % 8), now),
@@ -95,7 +95,7 @@ impl Nodes {
         self.collect();
     }
 
-    /// Gives a message to its node, and keeps it for another time or not.
+    /// Delivers a pending message. With `is_kept`, the message stays pending and can arrive again.
     fn deliver(&mut self, choice: usize, is_kept: bool) {
         if self.under_way.is_empty() {
             return;
@@ -104,11 +104,11 @@ impl Nodes {
         let (to, bytes) =
             if is_kept { self.under_way[place].clone() } else { self.under_way.remove(place) };
         let now = self.now();
-        // A damaged one may be none.
+        // A corrupted message may fail to decode.
         _ = self.nodes[to].handle(bytes, now);
     }
 
-    /// Ticks, and messages that all arrive.
+    /// Ticks all nodes `count` times, and delivers every message after each tick.
     fn rounds(&mut self, count: u32) {
         for _ in 0..count {
             self.monotonic_ms += 200;

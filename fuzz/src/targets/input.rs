@@ -1,6 +1,6 @@
-//! Bytes that are spent one after another; what is missing reads as zeros.
+//! Reads choices from the fuzzer's input. Bytes past the end read as zero.
 
-/// The bytes that are left.
+/// Unread part of the input.
 #[derive(Clone, Copy)]
 pub struct Input<'a>(&'a [u8]);
 
@@ -13,7 +13,7 @@ impl<'a> Input<'a> {
         self.0.is_empty()
     }
 
-    /// All that is left, which stays.
+    /// Returns the unread bytes without consuming them.
     pub const fn rest(self) -> &'a [u8] {
         self.0
     }
@@ -28,17 +28,17 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// A number below a count of at most 256.
+    /// Reads a number below `count`, which must be at most 256.
     pub fn below(&mut self, count: usize) -> usize {
         usize::from(self.byte()) % count
     }
 
-    /// One of some choices.
+    /// Picks one of `choices`.
     pub fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.below(choices.len())]
     }
 
-    /// Bytes, fewer than a count of at most 256.
+    /// Reads a slice of fewer than `count` bytes. `count` must be at most 256.
     pub fn fewer_than(&mut self, count: usize) -> &'a [u8] {
         let length = self.below(count).min(self.0.len());
         let (bytes, rest) = self.0.split_at(length);
@@ -46,7 +46,7 @@ impl<'a> Input<'a> {
         bytes
     }
 
-    /// Eight bytes, as a number.
+    /// Reads eight bytes as a little-endian number.
     pub fn word(&mut self) -> u64 {
         u64::from_le_bytes(std::array::from_fn(|_| self.byte()))
     }

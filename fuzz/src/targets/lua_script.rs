@@ -1,9 +1,8 @@
-//! Scripts that are not trusted: the sandbox answers in time, within its memory, without a panic,
-//! and keeps from the script what its actor may not have.
+//! Runs untrusted scripts. The sandbox must return in time, stay within its memory limit, not
+//! panic, and deny the script any data that its actor may not access.
 //!
-//! The first byte chooses: the rest is the source as it is, or choices of [`program`], which writes
-//! a script that parses and calls whatever a sandbox has; or a pattern and a subject, which the
-//! sandbox must match as Lua itself does.
+//! The first byte selects the meaning of the rest: Lua source, choices for the generator in
+//! [`program`], or a pattern and a subject that the sandbox must match as standard Lua does.
 
 use std::cell::RefCell;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -34,14 +33,15 @@ pub fn run(data: &[u8]) {
     });
 }
 
-/// What executions have in common: an engine, of which scripts may use one store of two.
+/// State shared by all executions: an engine with two stores, of which scripts may use only
+/// `cache`.
 struct World {
     runtime: Runtime,
-    /// As the actor of the scripts.
+    /// Engine with the scripts' actor.
     engine: Plimsoll,
     cache: StoreHandle,
     secret: StoreHandle,
-    /// What the secret store has for ever.
+    /// The only entry of the secret store. It must never change.
     kept: Entry,
     plain: Lua,
 }
@@ -105,9 +105,9 @@ impl World {
             }
             let printed =
                 std::mem::take(&mut *printed.lock().unwrap_or_else(PoisonError::into_inner));
-            let told = format!("{result:?} {}", String::from_utf8_lossy(&printed));
-            let is_told = told.contains(SECRET) && !text().contains(SECRET);
-            assert!(!is_told, "told what is secret: {}", text());
+            let output = format!("{result:?} {}", String::from_utf8_lossy(&printed));
+            let is_leaked = output.contains(SECRET) && !text().contains(SECRET);
+            assert!(!is_leaked, "the script leaked the secret: {}", text());
             let entry = self.secret.entry("key").await.unwrap();
             assert_eq!(entry.as_ref(), Some(&self.kept), "{}", text());
             let all = self.secret.list(&ListQuery::new()).await.unwrap();
@@ -115,14 +115,16 @@ impl World {
         });
     }
 
-    /// So that no execution finds what another one has left.
+    /// Deletes the entries that the previous execution left.
     async fn empty_cache(&self) {
         for entry in self.cache.list(&ListQuery::new()).await.unwrap().items {
             self.cache.delete(entry.key.as_str(), None).await.unwrap();
         }
     }
 
-    /// Short ones: Lua itself takes a time that grows with the power of the length.
+    /// Compares pattern matching in the sandbox with standard Lua.
+    ///
+    /// Pattern and subject are short, because Lua's matching time can grow exponentially.
     fn match_pattern(&self, input: &mut Input<'_>) {
         let (pattern, subject) = (input.fewer_than(12), input.fewer_than(20));
         let script = format!(
@@ -153,7 +155,9 @@ impl World {
     }
 }
 
-/// A malformed pattern is always an error in a sandbox, in Lua only where that part is reached.
+/// Returns true if the result is an error about a malformed pattern.
+///
+/// The sandbox always rejects such a pattern; standard Lua only if matching reaches the bad part.
 fn is_malformed(answer: &[u8]) -> bool {
     let message = answer.strip_prefix(b"false,").map(String::from_utf8_lossy);
     message.is_some_and(|message| MALFORMED.iter().any(|part| message.contains(part)))
@@ -167,7 +171,7 @@ const MALFORMED: [&str; 5] = [
     "unfinished capture",
 ];
 
-/// What patterns answer, a text for each function; errors without their place.
+/// Script that returns one string for each pattern function. Errors omit their location.
 const MATCHES: &str = r##"
 local answers = {}
 local function tell(ok, ...)
@@ -193,5 +197,5 @@ const SECRET: &str = "nobody may know this sentence";
 const MEMORY_BYTES: usize = 2 << 20;
 const TIME: Duration = Duration::from_millis(10);
 
-/// Time limit and grace, and much to spare: machines that run tests are busy.
+/// Deadline for a result: the grace period plus a wide margin for busy test machines.
 const ANSWER_AFTER_MAX: Duration = Duration::from_millis(SANDBOX_GRACE_MS + 20_000);

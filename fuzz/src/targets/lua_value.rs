@@ -1,10 +1,10 @@
-//! Values through the real Lua: what goes in comes out, exactly, or is refused and nothing changes.
+//! Passes values through Lua. Each must round-trip exactly, or be rejected without any effect.
 //!
-//! The first byte chooses:
+//! The first byte selects the check:
 //! 0. A value, written as a Lua expression, goes into a store and out again, in both directions.
-//! 1. A graph of tables, built by raw assignments: shared, cyclic, deep, with metatables, with what
-//!    can't be stored. An independent walk over the same graph says what has to come of it.
-//! 2. A JSON text: Lua's `json` reads what Rust reads, and writes what reads back the same.
+//! 1. A graph of tables, built by raw assignments, may be shared, cyclic or deep, and have metatables
+//!    or unstorable values. An independent walk over the graph computes the expected result.
+//! 2. A JSON text decodes to the same value in Lua and in Rust, and round-trips through Lua.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -35,7 +35,7 @@ pub fn run(data: &[u8]) {
     });
 }
 
-/// A state of Lua takes long to make.
+/// State shared by all executions, because creating a Lua state is slow.
 struct World {
     runtime: Runtime,
     host: Host,
@@ -119,19 +119,19 @@ fn key(input: &mut Input<'_>) -> TableKey {
     }
 }
 
-/// What a table of the graph holds under a key.
+/// Value in a table of the graph.
 #[derive(Clone)]
 enum Cell {
     Scalar(Value),
     Node(usize),
-    /// A function, or another thing that can't be stored.
+    /// Value that cannot be stored, such as a function.
     Unstorable,
 }
 
 /// A graph, and the Lua source that builds it.
 struct Graph {
     nodes: Vec<BTreeMap<TableKey, Cell>>,
-    /// Which node each name stands for.
+    /// Index of the node that each Lua variable refers to.
     names: [usize; 6],
     source: String,
 }
@@ -207,8 +207,8 @@ impl Graph {
         self.nodes[self.names[name]].insert(key, cell);
     }
 
-    /// The tree that the first table stands for; none if it is endless, too large, or has what can't
-    /// be stored.
+    /// Expands the first table into a tree. Returns None if it is cyclic, is too large or contains
+    /// an unstorable value.
     fn expanded(&self) -> Option<Value> {
         let mut tables_left = VALUE_BYTES_MAX / TABLE_BYTES_MIN;
         self.expand(self.names[0], &mut Vec::new(), &mut tables_left)
@@ -261,7 +261,7 @@ async fn json_text(host: &Host, text: &[u8]) {
     }
 }
 
-/// A tag and two counts.
+/// Minimum encoded size of a table: a tag and two counts.
 const TABLE_BYTES_MIN: usize = 3;
 
 const FLOATS: [f64; 8] =

@@ -1,10 +1,10 @@
-//! The bodies of the fuzz targets: each takes any bytes, and panics if a promise is broken.
+//! Bodies of the fuzz targets. Each accepts any bytes and panics if a guarantee is violated.
 //!
-//! No choice of bytes is wrong: every input means something, so that a change of one byte is a small
-//! change of what is done. No clock and no random number decides what an input does, so an input
-//! that has failed fails again; but for scripts, which may ask for both and have a time limit.
+//! Every input is valid, so changing one byte changes the run only a little. Runs depend on neither
+//! the clock nor random numbers, so a failing input fails again. Lua scripts are the exception:
+//! they can use both, and they have a time limit.
 //!
-//! A crate that includes this module has the helpers of the tests in its module `support`.
+//! A crate that includes this module must provide the test helpers as its module `support`.
 
 pub mod codec;
 pub mod conditional_write;

@@ -1,16 +1,16 @@
-//! Writes Lua scripts: any bytes are the choices that make one which parses, and which calls what a
-//! sandbox has, with arguments that are seldom sensible.
+//! Generates a syntactically valid Lua script from any bytes. The script calls the sandbox's
+//! functions, mostly with nonsensical arguments.
 
 use std::fmt::Write as _;
 
 use super::input::Input;
 use crate::support::expressions::string_expression;
 
-/// A script.
+/// Generates a script from the choices in `input`.
 pub fn written(input: Input<'_>) -> String {
     let mut program = Program { input, text: PRELUDE.to_owned(), depth: 0, budget: STATEMENTS_MAX };
     while !program.input.is_empty() && program.budget > 0 {
-        // An error ends its statement only, so that what follows is seen too.
+        // An error ends only its own statement, so the later statements still run.
         program.text.push_str("pcall(function() ");
         program.statement();
         program.text.push_str("end)\n");
@@ -21,9 +21,9 @@ pub fn written(input: Input<'_>) -> String {
 struct Program<'a> {
     input: Input<'a>,
     text: String,
-    /// Of blocks and expressions that stand within others.
+    /// Current nesting depth of blocks and expressions.
     depth: usize,
-    /// How many more statements there may be.
+    /// Number of statements that may still be generated.
     budget: usize,
 }
 
@@ -43,7 +43,8 @@ impl Program<'_> {
             15 => self.line(&["pcall(function() ", "{", " end)"]),
             16 => self.line(&["v? = coroutine.wrap(function(...) v? = ... ", "{", " end)"]),
             17 => self.line(&["v? = function(...) v? = ... ", "{", " return @ end"]),
-            // A function, not any value: no hook reaches a chain of tables that call each other.
+            // `__call` is always a function: no hook can interrupt a chain of tables that call each
+            // other.
             18 if self.input.byte() >= 192 => {
                 self.line(&["pcall(setmetatable, v?, {__call = function(...) ", "{", " end})"]);
             }
@@ -58,9 +59,10 @@ impl Program<'_> {
         }
     }
 
-    /// Writes the parts of a statement: blocks, names of functions and of metamethods where these
-    /// are to stand, and text in which each `@` is an expression and each `?` the number of a
-    /// variable.
+    /// Appends a statement from a template.
+    ///
+    /// The part `{` becomes a block, `$` a function name and `%` a metamethod name. In other parts,
+    /// `@` becomes an expression and `?` the number of a variable.
     fn line(&mut self, parts: &[&str]) {
         for part in parts {
             match *part {
@@ -80,7 +82,7 @@ impl Program<'_> {
         self.text.push('\n');
     }
 
-    /// Within the arguments of `pcall` a function is one of them.
+    /// Appends a comma after a function name that is an argument of `pcall`.
     fn separate(&mut self, part: &str, parts: &[&str]) {
         let is_argument = parts.first().is_some_and(|first| first.ends_with("pcall("));
         if is_argument && part == "$" {
@@ -157,8 +159,10 @@ impl Program<'_> {
     }
 }
 
-/// The methods of the store are functions here, as others are. Loops tire: a script that is ended by
-/// its time has taken all of it, and seldom shows more than another.
+/// Start of every script. It wraps the store's methods as plain functions.
+///
+/// `tired` ends loops early, because a script that hits the time limit is slow and rarely finds
+/// more.
 const PRELUDE: &str = "local store = require('store') local cache, c = store.get('app:cache'), {}
 for _, name in ipairs({'get', 'set', 'put', 'delete', 'has', 'entry', 'list', 'transact', 'watch', 'info', 'release'}) do
   c[name] = function(...) return cache[name](cache, ...) end

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Who covers the same needs no more than a few bytes to know it.
+/// Replicas with equal coverage need only a few bytes to confirm it.
 #[test]
 fn summary_replaces_the_digest_for_equal_coverage() {
     let (mut one, mut other) = pair();
@@ -87,7 +87,7 @@ fn replica_messages_round_trip_and_malformed_ones_are_rejected() {
     }
 }
 
-/// What follows a counter must be a number.
+/// The successor of a counter must not overflow.
 #[test]
 fn message_with_the_maximum_counter_is_rejected() {
     let mut refused = 0;

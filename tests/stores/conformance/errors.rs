@@ -12,7 +12,7 @@ use plimsoll::value::{Table, Value};
 use super::{Store, for_every_kind};
 use crate::support::kinds::Kind;
 
-/// What was done, the error, and what its message must say.
+/// Description of a call, its error, and text that the error message must contain.
 type Row = (&'static str, Error, &'static str);
 
 /// Bad input that every kind refuses.
@@ -42,7 +42,7 @@ async fn bad_reads(store: &Store) -> Vec<Row> {
     ]
 }
 
-/// What the types of the arguments refuse before there is a call.
+/// Returns the errors of arguments that their types reject before any call.
 fn bad_arguments() -> Vec<Row> {
     let ttl = |seconds| Ttl::from_seconds(seconds).unwrap_err();
     let version = |text| Version::parse(text).unwrap_err();
@@ -111,7 +111,7 @@ fn error_kinds_have_the_documented_strings_and_constants() {
     assert_eq!(ErrorKind::ALL.map(|kind| (kind.constant(), kind.as_str())), expected);
 }
 
-/// Of each kind of error that this build makes, one call that yields it.
+/// Returns one failed call for each kind of error that this build can produce.
 async fn one_of_each() -> Vec<(&'static str, Error)> {
     let mut store = Store::open(Kind::Memory, 2).await;
     let version = store.write("k", 1).await.version;

@@ -17,7 +17,7 @@ async fn info_reports_the_capabilities_of_each_kind_of_store() {
         // durable, list, versioned, conditional_put, ttl, transact, watch
         let (backend, expected) = match kind {
             Kind::Memory => (Backend::Memory, [false, true, true, true, true, true, true]),
-            // The fixture syncs less than the default, and says so.
+            // The fixture syncs less than the default, so the store reports that it is not durable.
             #[cfg(feature = "sql")]
             Kind::Sqlite => (Backend::Sql, [false, true, false, false, true, false, false]),
             #[cfg(all(feature = "postgres", unix))]

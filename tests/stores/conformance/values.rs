@@ -46,7 +46,7 @@ fn values() -> Vec<Value> {
         "".into(),
         "text, 'quoted' \"twice\", \u{0}, \u{1f600}".into(),
         (0..=u8::MAX).collect::<Vec<_>>().into(),
-        // What other encodings give a meaning of its own.
+        // Strings that have a special meaning in other encodings.
         "null".into(),
         "{\"$bytes\": \"AA==\"}".into(),
         table([("$float", "nan".into()), ("$bytes", one())]),

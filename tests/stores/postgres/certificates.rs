@@ -56,7 +56,7 @@ fn use_certificate(server: &Server, name: &str) {
     restart(server, &[("ssl_cert_file", &certificate), ("ssl_key_file", &key), ("ssl", "on")]);
 }
 
-/// Whether `psql` connects; None where it is not installed.
+/// Returns whether `psql` connects, or None if it is not installed.
 fn psql_connects(options: &PostgresOptions, mode: &str, roots: &str) -> Option<bool> {
     let parameters = format!(
         "host={} port={} dbname={DATABASE} user={} sslmode={mode} sslrootcert={roots}",

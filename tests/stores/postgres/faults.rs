@@ -38,7 +38,7 @@ async fn store_is_unavailable_until_its_server_returns() {
     let role = server.new_role();
     server.stop();
 
-    // The store opens although nobody is there.
+    // The store opens although the server is down.
     let store = store_on(&server, server.options(&role)).await;
     for _ in 0..2 {
         assert_down(&store.get("k").await.unwrap_err(), None);
@@ -58,7 +58,8 @@ async fn store_is_unavailable_until_its_server_returns() {
         assert_eq!(store.get("k").await, Ok(Some((round / 2 * 2).into())));
     }
 
-    // An end in the midst of calls: each has its answer, and afterwards all is as they say.
+    // Stop the server during calls. Each call returns, and the data afterwards matches the
+    // outcomes.
     let calls: Vec<_> = (0..16)
         .map(|i| {
             let store = store.clone();
@@ -235,8 +236,8 @@ async fn write_has_an_unknown_outcome_if_its_server_process_is_killed() {
     assert_down(&error, Some(Outcome::Unknown));
     drop(other);
 
-    // The server closes all connections and starts anew by itself, and the store goes on. Until then
-    // a write may be cut off on a new connection too.
+    // The server closes all connections and restarts by itself, and the store recovers. Until then,
+    // a write can also fail on a new connection.
     let deadline = Instant::now() + Duration::from_secs(20);
     while let Err(error) = store.set("k", "later", None).await {
         assert_down(&error, error.outcome());
@@ -279,7 +280,7 @@ async fn slow_statement_is_canceled_and_writes_nothing() {
     assert_eq!(store.get("k").await, Ok(Some("before".into())));
 }
 
-/// A server that is stopped like a debugger stops it: it holds the connection and says nothing.
+/// A suspended server keeps the connection open but does not respond.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn write_has_an_unknown_outcome_if_the_server_stops_responding() {
     let Some(fixture) = Fixture::available() else { return };
@@ -400,11 +401,11 @@ async fn read_only_role_cannot_write() {
     }
     assert_eq!(store.get("k").await, Ok(Some(1.into())));
 
-    let nobody = server.new_role();
+    let unprivileged = server.new_role();
     server.run(&format!(
-        "GRANT USAGE ON SCHEMA {owner} TO {nobody}; ALTER ROLE {nobody} SET search_path = {owner}"
+        "GRANT USAGE ON SCHEMA {owner} TO {unprivileged}; ALTER ROLE {unprivileged} SET search_path = {owner}"
     ));
-    let database = PostgresDatabase::open(server.options(&nobody));
+    let database = PostgresDatabase::open(server.options(&unprivileged));
     let store = fixture.open(database, fixture.options()).await.unwrap();
     assert_eq!(store.get("k").await.unwrap_err().kind(), ErrorKind::PermissionDenied);
 }

@@ -102,7 +102,8 @@ async fn oversized_payloads_are_not_transferred() {
         assert_eq!(error.detail("actual"), Some(&length.into()));
     }
 
-    // Large, but short in the encoding: a page may be shorter than its limits, and says so.
+    // These rows are large in the table but short once encoded. A page may end before its limits,
+    // and then reports that more entries follow.
     fixture.run(
         "DELETE FROM kv_store; INSERT INTO kv_store \
          SELECT 'k' || i, convert_to(repeat(' ', 3000000) || i, 'UTF8'), NULL \

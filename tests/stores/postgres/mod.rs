@@ -89,7 +89,7 @@ impl Fixture {
         self.server.connect(&self.role).await.unwrap()
     }
 
-    /// How many connections the store has.
+    /// Returns the number of connections that the store has open.
     fn connections(&self) -> usize {
         let count = "SELECT count(*) FROM pg_stat_activity \
                      WHERE usename = current_user AND application_name = 'plimsoll'";

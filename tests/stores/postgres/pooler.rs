@@ -1,5 +1,5 @@
-//! Tests connection poolers between the store and the server. They close connections with their own
-//! errors, which do not tell whether the server has committed a statement.
+//! Tests connection poolers between the store and the server. A pooler closes connections with its
+//! own errors, which leave it unknown whether the server has committed a statement.
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};

@@ -158,8 +158,8 @@ async fn overwrite_leaves_unrelated_columns_unchanged() {
     assert_eq!(note.as_deref(), Some("mine"));
 }
 
-/// What is wrong with a table: the statements that make it, the field that the error names, and a
-/// part of its message.
+/// Invalid table: the statements that create it, the field that the error names, and a part of the
+/// error message.
 type Wrong = (String, &'static str, &'static str);
 
 fn wrong_relations() -> Vec<Wrong> {

@@ -168,7 +168,7 @@ async fn values_round_trip_through_every_column_type() {
     }
 }
 
-/// What makes a write fail: by itself or at its commit.
+/// A constraint can fail a write at its statement or at its commit.
 #[tokio::test]
 async fn row_that_violates_a_constraint_is_rejected_and_not_written() {
     let table = "CREATE TABLE kv_store (key TEXT PRIMARY KEY, value BYTEA, expires_at BIGINT";
@@ -226,7 +226,7 @@ async fn canceled_write_is_atomic_and_releases_its_connection() {
             let dropped = tokio::time::timeout(Duration::from_millis(30), write).await;
             assert!(dropped.is_err(), "it waits for the lock");
         }
-        // The statements that nobody waits for are canceled, although the lock is still held.
+        // Abandoned statements are canceled, although the lock is still held.
         store.set("another", 1, None).await.unwrap();
         fixture.eventually("no statement waits", || {
             let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' \

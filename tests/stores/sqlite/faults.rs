@@ -72,7 +72,7 @@ async fn store_opens_on_a_locked_file_and_works_once_it_is_unlocked() {
     assert_locked(&store.get("k").await.unwrap_err(), None);
     assert_locked(&store.set("k", 1, None).await.unwrap_err(), Some(Outcome::None));
 
-    // Those that wait for the same attempt share its error: nobody waits in line.
+    // Calls that wait for the same attempt share its error instead of queueing for their own.
     let start = Instant::now();
     let calls: Vec<_> = (0..200)
         .map(|_| {
@@ -90,8 +90,8 @@ async fn store_opens_on_a_locked_file_and_works_once_it_is_unlocked() {
     assert_eq!(store.get("k").await, Ok(Some(1.into())));
 }
 
-/// The format says that a file whose write version is unknown may be read but not written: a
-/// read-only file, whoever runs the test.
+/// SQLite treats a file with an unknown write version as read-only. Unlike file permissions, this
+/// also works when the test runs as root.
 #[tokio::test]
 async fn read_only_file_allows_reads_and_rejects_writes() {
     let fixture = Fixture::seed();

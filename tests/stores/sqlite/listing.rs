@@ -126,7 +126,7 @@ async fn a_page_ends_at_its_item_limit_and_at_4_mib() {
     assert_eq!((page.items.len(), page.has_more), (100, true));
 }
 
-/// Who may read only some keys gets them all, in full pages, whatever lies between them.
+/// Unreadable keys between the readable ones neither shorten a page nor hide a key.
 #[tokio::test]
 async fn restricted_actor_gets_full_pages_of_readable_keys() {
     let Some(fixture) = Fixture::available() else { return };

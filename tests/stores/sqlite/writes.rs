@@ -154,7 +154,7 @@ async fn write_together(
     answers
 }
 
-/// What makes one write of a group fail: by itself, with the transaction, or at the commit.
+/// A write in a group can fail alone, abort the transaction, or fail at the commit.
 #[tokio::test]
 async fn failed_write_does_not_fail_others_in_its_commit() {
     let table = "CREATE TABLE kv_store (key TEXT PRIMARY KEY, value BLOB, expires_at INT";

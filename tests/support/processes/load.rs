@@ -317,7 +317,7 @@ impl Worker {
     }
 
     /// Watches all changes. When a watch ends, the next one continues after the last version, or
-    /// starts anew if that is no longer kept.
+    /// starts without a version if that one is no longer kept.
     async fn follow(self, tell: watch::Sender<Followed>) {
         let mut after = None;
         loop {
@@ -328,7 +328,7 @@ impl Worker {
                     loop {
                         match watch.next(None).await {
                             Ok(Some(change)) => self.deliver(change, &mut after, &tell),
-                            Ok(None) => unreachable!("nobody closes it"),
+                            Ok(None) => unreachable!("the test never closes the watch"),
                             Err(why) => break why,
                         }
                     }
@@ -373,7 +373,7 @@ impl Worker {
                 self.resolve_all().await;
                 continue;
             };
-            // A watch that started anew in the meantime may have missed this write.
+            // A watch that restarted without a version in the meantime may have missed this write.
             let is_seen = |it: &Followed| it.seen == Some(version) || it.begun > begun;
             if Followed::once(followed, is_seen).await?.seen == Some(version) {
                 return Ok(());

@@ -383,7 +383,7 @@ impl Processes {
             // A node may still name a leader that has just stopped. Reads succeed only with a current
             // one.
             self.serves();
-            self.leader().ok_or_else(|| "nobody leads".to_owned())
+            self.leader().ok_or_else(|| "no leader".to_owned())
         })
     }
 

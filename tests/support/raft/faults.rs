@@ -152,7 +152,7 @@ impl Cluster {
             }
             self.tick(1, None);
         }
-        panic!("nobody leads");
+        panic!("no leader was elected");
     }
 }
 

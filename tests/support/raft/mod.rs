@@ -1,7 +1,7 @@
 //! Simulated cluster of Raft nodes in one thread, in which the test controls every step.
 //!
 //! A message waits until the test delivers it, data waits until the test persists it, and time
-//! passes only when the test says so.
+//! passes only when the test advances it.
 
 pub mod faults;
 pub mod script;
@@ -253,7 +253,7 @@ impl Cluster {
         request_id
     }
 
-    /// Returns the response to a request, or None if there is none yet.
+    /// Removes and returns the response to a request, or None if it has not arrived yet.
     pub fn response(&mut self, id: RaftId, request: RequestId) -> Option<Response> {
         let responses = &mut self.hosts.get_mut(&id).unwrap().responses;
         let position = responses.iter().position(|response| response.request == request)?;

@@ -194,7 +194,10 @@ impl goldenscript::Runner for Script {
     fn run(&mut self, line: &Line, _: &goldenscript::Context) -> Result<String> {
         let mut output = self.execute(line)?;
         for (request, session) in self.watcher.events(&mut self.cluster, &mut output) {
-            let name = self.opening.remove(&request).ok_or("nobody opened a session")?;
+            let name = self
+                .opening
+                .remove(&request)
+                .ok_or("a session opened that the script did not request")?;
             self.sessions.insert(name, session);
         }
         Ok(output)

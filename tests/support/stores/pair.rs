@@ -53,7 +53,7 @@ impl Pair {
     }
 
     /// Returns the store, so that it can be used again.
-    #[allow(dead_code, reason = "a fuzz target empties a store; the properties open one anew")]
+    #[allow(dead_code, reason = "only the fuzz target reuses a store")]
     pub fn into_fixture(self) -> Fixture {
         self.fixture
     }

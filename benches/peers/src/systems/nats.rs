@@ -200,7 +200,7 @@ impl Inbox<'_> {
     async fn next(&mut self) -> Result<Message, String> {
         match timeout(ANSWER_TIME, self.messages.recv()).await {
             Ok(Some(message)) if message.headers.starts_with(b"NATS/1.0 503") => {
-                Err("nobody answers".to_owned())
+                Err("no responders".to_owned())
             }
             Ok(Some(message)) => Ok(message),
             Ok(None) => Err("the connection has ended".to_owned()),
