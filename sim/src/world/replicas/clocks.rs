@@ -1,14 +1,14 @@
 //! Clocks of the simulated nodes, and the checks that depend on them.
 //!
 //! Each message between replicas is a *clock report*: it contains the time of its sender. A replica
-//! relies on a report for [`CLOCK_REPORT_MS_MAX`]. It compares its own clock with the reports, and
+//! relies on a report for up to [`CLOCK_REPORT_MS_MAX`]. It compares its own clock with the reports, and
 //! rejects writes if the clocks differ by more than the *clock bound*. A delayed message reports an
 //! old time, so that a correct clock seems slow.
 //!
 //! This module tracks which reports a replica has received. It then checks that a replica rejects
 //! writes only with a reason, and does not expire values too early.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use plimsoll::clock::{Now, UnixMillis};
 use plimsoll::crdt::MemberId;
@@ -28,6 +28,11 @@ const TIMELY_TRANSIT_US_MAX: u64 = 200_000;
 const DRIFT_PERCENT_MAX: u64 = 4;
 /// Maximum drift of a clock, in milliseconds, while a peer's report of its time remains valid.
 const DRIFT_MS_MAX: u64 = CLOCK_REPORT_MS_MAX * DRIFT_PERCENT_MAX / 100;
+/// Time after a timely message for which a replica is sure to know the sender's clock, in microseconds.
+///
+/// The replica may keep an older report instead, which has at least half of its lifetime left. With
+/// a fast clock, the replica discards that report a little earlier.
+const CLOCK_KNOWN_US_MIN: u64 = (CLOCK_REPORT_MS_MAX / 2 - DRIFT_MS_MAX) * 1_000;
 
 /// Tracks the clock reports that one replica has received from its peers.
 ///
@@ -52,24 +57,18 @@ impl ClockReports {
     ///
     /// That happens when a message from the peer is delayed, and so reports an old time.
     fn may_make_clock_seem_slow(&self, now_us: u64) -> bool {
-        let is_recent = |arrival_us: &u64| now_us < arrival_us + CLOCK_REPORT_MS_MAX * 1_000;
-
         // A delayed message contains an old time, which only a timely message corrects.
         self.delayed_arrivals_us.iter().any(|(sender, delayed_arrival_us)| {
-            let is_corrected = self.timely_arrivals_us.get(sender).is_some_and(is_recent);
-            is_recent(delayed_arrival_us) && !is_corrected
+            let may_still_count = now_us < delayed_arrival_us + CLOCK_REPORT_MS_MAX * 1_000;
+            may_still_count && !self.knows_clock_of(*sender, now_us)
         })
     }
 
-    /// Returns true if one of `members` has recently reported the time on its clock.
-    ///
-    /// Reports that were delayed in the network don't count.
-    fn has_recent_report_from_any(&self, members: &BTreeSet<MemberId>, now_us: u64) -> bool {
-        // A replica with a fast clock discards a report a little earlier.
-        let lifetime_us = (CLOCK_REPORT_MS_MAX - DRIFT_MS_MAX) * 1_000;
-        self.timely_arrivals_us.iter().any(|(sender, arrival_us)| {
-            members.contains(sender) && now_us < arrival_us + lifetime_us
-        })
+    /// Returns true if a timely message of `peer` is so recent that the replica must know its clock.
+    fn knows_clock_of(&self, peer: MemberId, now_us: u64) -> bool {
+        self.timely_arrivals_us
+            .get(&peer)
+            .is_some_and(|arrival_us| now_us < arrival_us + CLOCK_KNOWN_US_MIN)
     }
 }
 
@@ -250,7 +249,7 @@ impl World {
         let host = &self.hosts[host_index];
         let reports = &host.replicas.observed.clock_reports[ReplicaKind::Volatile];
         let members = &host.replicas.disk.metadata.member_list.members;
-        if !reports.has_recent_report_from_any(members, self.run.now_us) {
+        if !members.iter().any(|member| reports.knows_clock_of(*member, self.run.now_us)) {
             return None;
         }
 
@@ -259,5 +258,26 @@ impl World {
         let fastest_peer_clock = self.true_wall_time().after(reports.largest_clock_lead_ms);
         let tolerated_skew_ms = self.run.plan.clock_bound_ms;
         Some(fastest_peer_clock.after(tolerated_skew_ms + DRIFT_MS_MAX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use plimsoll::hlc::PeerClocks;
+
+    use super::*;
+
+    #[test]
+    fn engine_knows_a_clock_whenever_the_check_expects_it() {
+        let at = |monotonic_ms| Now { monotonic_ms, wall: UnixMillis(0) };
+        for last_message_ms in (0..CLOCK_REPORT_MS_MAX).step_by(1_000) {
+            // The peer's clock stands still, so that its second report is worse than its first.
+            let mut engine = PeerClocks::default();
+            engine.report(1, UnixMillis(0), at(0));
+            engine.report(1, UnixMillis(0), at(last_message_ms));
+
+            let last_expected_ms = last_message_ms + CLOCK_KNOWN_US_MIN / 1_000;
+            assert!(engine.is_any_known(at(last_expected_ms)), "message at {last_message_ms} ms");
+        }
     }
 }
