@@ -2,6 +2,12 @@
 
 use std::process::ExitCode;
 
+/// The system's allocator would take a fifth of the time. It stays under madsim, which simulates the
+/// clock and the random numbers that mimalloc reads.
+#[cfg(not(madsim))]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     match std::env::args().nth(1).as_deref() {
         Some("madsim") => madsim_main(),

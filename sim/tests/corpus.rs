@@ -31,9 +31,16 @@ fn saved_schedules_break_no_guarantee() {
 
 #[test]
 fn recorded_schedule_replays_the_run_of_its_seed() {
-    for name in
-        ["everything", "membership", "disks", "restarts", "lost-majority", "founding", "crdt"]
-    {
+    for name in [
+        "everything",
+        "membership",
+        "disks",
+        "restarts",
+        "lost-majority",
+        "founding",
+        "crdt",
+        "whole-node",
+    ] {
         let scenario = Scenario::named(name).unwrap();
         let job = Job::Seed { scenario, seed: 7, nodes: Some(3) };
         let drawn = run(&job, &RunOptions::default());

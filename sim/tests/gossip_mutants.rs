@@ -9,7 +9,7 @@ mod mutants;
 use plimsoll::mutant;
 use plimsoll_sim::convergence::spread;
 
-fn what_catches() -> Option<String> {
+fn first_failure() -> Option<String> {
     let p99_ms = spread::measure(16, 0, 50, 3).percentile_ms(99);
     if p99_ms > 1_000 {
         return Some(format!("writes take {p99_ms} ms to reach every node"));
@@ -21,5 +21,5 @@ fn what_catches() -> Option<String> {
 
 #[test]
 fn every_mutant_is_caught_and_unchanged_gossip_passes() {
-    mutants::all_are_caught(mutant::GOSSIP, what_catches);
+    mutants::all_are_caught(mutant::GOSSIP, first_failure);
 }

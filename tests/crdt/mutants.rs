@@ -28,7 +28,7 @@ fn broken<E: Into<Wrong>>(run: impl FnOnce() -> Result<(), E>) -> Option<String>
 }
 
 /// Describes the first trace, trial or seed that fails, or returns None.
-fn what_catches() -> Option<String> {
+fn first_failure() -> Option<String> {
     let mut traces = trials::TRACES.iter();
     let trace = traces.find(|(_, _, trace)| broken(|| trials::replay(trace)).is_some());
     let trial = || trials::TRIALS.iter().find(|(_, trial)| broken(trial).is_some());
@@ -43,7 +43,7 @@ fn what_catches() -> Option<String> {
 
 #[test]
 fn every_mutant_is_caught_and_unchanged_crdt_engine_passes() {
-    mutants::all_are_caught(mutant::CRDT, what_catches);
+    mutants::all_are_caught(mutant::CRDT, first_failure);
 }
 
 /// A trace that was found for a weaker rule breaks the promise that it was found to break.

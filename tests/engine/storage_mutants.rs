@@ -21,7 +21,7 @@ const TRIALS: &[Trial] = &[
 ];
 
 /// Returns the name and seed of the first trial that fails, or None.
-fn what_catches() -> Option<String> {
+fn first_failure() -> Option<String> {
     SEEDS
         .flat_map(|seed| TRIALS.iter().map(move |(name, trial)| (*name, *trial, seed)))
         .find(|(_, trial, seed)| mutants::caught(|| trial(*seed)).is_err())
@@ -30,5 +30,5 @@ fn what_catches() -> Option<String> {
 
 #[test]
 fn every_mutant_is_caught_and_unchanged_storage_passes() {
-    mutants::all_are_caught(mutant::STORAGE, what_catches);
+    mutants::all_are_caught(mutant::STORAGE, first_failure);
 }

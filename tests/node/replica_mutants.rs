@@ -14,7 +14,7 @@ fn run(trial: impl Future<Output = ()>) -> bool {
     mutants::caught(|| runtime.block_on(trial)).is_err()
 }
 
-fn what_catches() -> Option<String> {
+fn first_failure() -> Option<String> {
     if run(replicas::crash_and_set_back()) {
         return Some("a crash and a clock that is set back".to_owned());
     }
@@ -26,5 +26,5 @@ fn what_catches() -> Option<String> {
 
 #[test]
 fn every_mutant_is_caught_and_unchanged_node_passes() {
-    mutants::all_are_caught(mutant::REPLICAS, what_catches);
+    mutants::all_are_caught(mutant::REPLICAS, first_failure);
 }

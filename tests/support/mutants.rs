@@ -27,18 +27,18 @@ impl Panic {
 
 /// Asserts that the checks find every mutant and pass without one. Prints what found each.
 ///
-/// `what_catches` runs the checks and returns a description of the first failure, or None.
-pub fn all_are_caught(mutants: &[&str], what_catches: impl Fn() -> Option<String>) {
+/// `first_failure` runs the checks and returns a description of the first failure, or None.
+pub fn all_are_caught(mutants: &[&str], first_failure: impl Fn() -> Option<String>) {
     let (mut survivors, mut without) = (Vec::new(), None);
     quietly(|| {
         println!("mutant                                                   caught by");
         for name in mutants {
-            match with(Some(name), &what_catches) {
+            match with(Some(name), &first_failure) {
                 Some(how) => println!("{name:<55}  {how}"),
                 None => survivors.push(name),
             }
         }
-        without = with(None, &what_catches);
+        without = with(None, &first_failure);
     });
     assert!(survivors.is_empty(), "not caught: {survivors:?}");
     assert_eq!(without, None, "caught though there is no mutant");

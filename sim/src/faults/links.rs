@@ -47,3 +47,15 @@ pub const fn links_between(sender_bits: u64, receiver_bits: u64) -> u64 {
     }
     links
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_make_sets_of_links() {
+        // Each binary number is a set of nodes. Its last digit stands for node 0.
+        assert_eq!(links_between(0b001, 0b110), link(0, 1) | link(0, 2));
+        assert_eq!(links_between(0b110, 0b001), link(1, 0) | link(2, 0));
+    }
+}

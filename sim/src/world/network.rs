@@ -224,6 +224,7 @@ impl FaultKind {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::faults::links::{NO_LINKS, link};
 
     #[test]
     fn messages_stay_in_order_on_each_link() {
@@ -272,12 +273,5 @@ mod tests {
     fn fault_that_cuts(links: &[(u8, u8)]) -> Fault {
         let link_bits = links.iter().fold(NO_LINKS, |bits, (from, to)| bits | link(*from, *to));
         Fault::new(FaultKind::Partition).with_links(link_bits)
-    }
-
-    #[test]
-    fn groups_make_sets_of_links() {
-        // Each binary number is a set of nodes. Its last digit stands for node 0.
-        assert_eq!(links_between(0b001, 0b110), link(0, 1) | link(0, 2));
-        assert_eq!(links_between(0b110, 0b001), link(1, 0) | link(2, 0));
     }
 }

@@ -62,7 +62,7 @@ impl Run {
         let pending_calls = state.replica_checker.counts.pending;
         if pending_calls > 0 {
             let details = format!("{pending_calls} calls of replica clients have no outcome");
-            return Err(invariants::OPERATION_ENDS.broken(details));
+            return Err(promises::OPERATION_ENDS.broken(details));
         }
         state.replica_checker.check_rejected_writes()
     }
@@ -108,7 +108,7 @@ impl Run {
                             "the {} replica of {name} rejects writes",
                             replica_kind.as_str()
                         );
-                        return Err(invariants::AVAILABLE_AFTER_HEALING.broken(details));
+                        return Err(promises::AVAILABLE_AFTER_HEALING.broken(details));
                     }
                 }
             }
@@ -128,7 +128,7 @@ impl Run {
             };
             let Some(node) = node else {
                 let details = format!("the replicas of {} do not respond", NodeName(host_index));
-                return Err(invariants::AVAILABLE_AFTER_HEALING.broken(details));
+                return Err(promises::AVAILABLE_AFTER_HEALING.broken(details));
             };
             nodes.push(node);
         }
@@ -172,7 +172,7 @@ impl NodeReplicas {
             if member != self.member() && !self.sees_as_alive(member) {
                 let name = NodeName(self.host_index);
                 let details = format!("{name} does not see {} as alive", MemberName(member.0));
-                return Err(invariants::SEEN_AFTER_HEALING.broken(details));
+                return Err(promises::SEEN_AFTER_HEALING.broken(details));
             }
         }
         Ok(())
@@ -192,7 +192,7 @@ impl NodeReplicas {
         }
 
         let [volatile, durable] = self.replicas.each_ref().map(describe_inconsistencies);
-        Err(invariants::NO_INTERNAL_ERRORS.broken(format!(
+        Err(promises::NO_INTERNAL_ERRORS.broken(format!(
             "{} reports {malformed_messages} malformed messages, {volatile} in its volatile \
              replica, and {durable} in its durable one",
             NodeName(self.host_index)

@@ -58,7 +58,7 @@ impl Run {
         // By now all members must follow the same leader, or else the invariant is broken.
         if self.common_leader().await.is_none() {
             let leaders = self.describe_leaders().await;
-            return Err(invariants::LEADER_AFTER_HEALING.broken(format!(
+            return Err(promises::LEADER_AFTER_HEALING.broken(format!(
                 "the members have no common leader {allowed_time:?} after the repair: {leaders}"
             )));
         }
@@ -126,7 +126,7 @@ impl Run {
         for operation in state.clients.describe_pending().iter().take(REPORTED_OPERATIONS_MAX) {
             details += &format!("\n  {operation}");
         }
-        invariants::RESOLVED_AFTER_HEALING.broken(details)
+        promises::RESOLVED_AFTER_HEALING.broken(details)
     }
 
     /// Waits until all membership changes are complete, and all members have the same state.
@@ -151,7 +151,7 @@ impl Run {
 
             if now() > deadline {
                 let details = self.describe_members().await;
-                return Err(invariants::CONVERGED_AFTER_HEALING.broken(details));
+                return Err(promises::CONVERGED_AFTER_HEALING.broken(details));
             }
         }
     }

@@ -31,8 +31,12 @@ impl World {
     }
 
     pub(super) fn trace_start(&mut self, host_index: u8, node_seed: u64, last_log_index: u64) {
-        let event =
-            EventKind::node_start(self.hosts[host_index].replicas.start_count, last_log_index);
+        // A Raft member has already reported the start of the process.
+        let event = if self.run.plan.has_raft() {
+            EventKind::Detail("starts its replicas")
+        } else {
+            EventKind::node_start(self.hosts[host_index].replicas.start_count, last_log_index)
+        };
 
         // The run hashes its events, to check that a rerun with the same seed is identical.
         let hash_input = node_seed ^ last_log_index;
