@@ -61,7 +61,10 @@ fn command_prints_time_node_invariant_and_reproduction() {
     assert!(text.starts_with("FAILED: seed 1 of elections, at 1."), "{text}");
     assert!(text.contains(" s (step "), "{text}");
     assert!(text.contains("invariant \"durable before sent\": a node confirms a term"), "{text}");
-    assert!(text.contains("checked in sim/src/promises/durability.rs:"), "{text}");
+    assert!(
+        text.contains("checked in sim/src/promises/durability/durable_before_sent.rs:"),
+        "{text}"
+    );
     assert!(text.contains(" n0 starts (start 1)\n"), "{text}");
     let reproduction =
         format!("\nreproduce: cargo sim --seed 1 --scenario elections --mutant {mutant:?}\n");

@@ -1,10 +1,8 @@
 //! Remembers what the first node reported for each log index, to compare later nodes with it.
 
-/// Length to which the vector of values grows when the first value is inserted.
 const INITIAL_LEN: usize = 1_024;
 
-/// Remembers one value for each Raft log index, such as the entry's term. The first report of each
-/// index wins.
+/// First reported value for each log index.
 #[derive(Debug)]
 pub(super) struct FirstSeenByIndex<T> {
     values: Vec<Option<T>>,
@@ -17,10 +15,7 @@ impl<T> Default for FirstSeenByIndex<T> {
 }
 
 impl<T: Copy> FirstSeenByIndex<T> {
-    /// Returns the value stored for a log index. If the index has no value yet, stores and
-    /// returns `value`.
     pub fn get_or_insert(&mut self, log_index: u64, value: T) -> T {
-        // If the vector is too short, grow it in large steps, so that we seldom have to resize it.
         let position = usize::try_from(log_index).expect("the log fits in memory");
         if self.values.len() <= position {
             let new_len = (position + 1).next_power_of_two().max(INITIAL_LEN);

@@ -1,13 +1,17 @@
-//! Invariants that the simulator checks after every step.
+//! Promises (invariants) that the simulator checks.
 //!
-//! Each invariant is a [`Promise`]: a name and one sentence. [`PROMISES`] lists all of them; most
-//! have one small check in a module of this folder:
+//! A [`Promise`] has a name and one sentence; [`PROMISES`] lists them. A promise's name in a
+//! failure report is the name of its file: "one leader" is `raft/one_leader.rs`. The file holds the
+//! promise, its check and the state that only this check needs. Each folder's `mod.rs` holds the
+//! shared state and the order of the checks. Promises that other parts of the simulator check are
+//! in the files `checked_elsewhere.rs`.
 //!
-//! - `raft`, `elections`, `membership`: terms, logs and voters.
+//! - `raft`: terms, logs and elections.
+//! - `membership`: changes of the voters.
 //! - `bootstrap`: the first start of a cluster.
 //! - `durability`: state that must survive a crash.
 //! - `machine`, `expiry`: the replicated state machine and the expiry of its entries.
-//! - `crdt`: CRDT replicas.
+//! - `replicas`: CRDT replicas.
 //!
 //! After each step, the simulator reports to the `Checker` what the step changed: a node wrote an
 //! entry, applied a command or sent a message. The checker examines only these changes, so checking
@@ -17,42 +21,40 @@
 //! Programs that use the simulator as a library can add invariants; see [`Invariant`].
 
 mod bootstrap;
-mod crdt;
+mod checked_elsewhere;
+mod checker;
 mod durability;
-mod elections;
 mod expiry;
 mod first_seen;
 mod machine;
 mod membership;
 mod raft;
+mod replicas;
 
 use std::fmt;
 use std::panic::Location;
 
-use plimsoll::clock::UnixMillis;
-use plimsoll::entry::Ttl;
-use plimsoll::kv::QualifiedKey;
-use plimsoll::raft::{Node, Role};
-
 use crate::world::World;
 
-pub(crate) use bootstrap::{BootstrapChecker, FOUNDED_AFTER_HEALING};
-pub(crate) use crdt::{
-    AVAILABLE_AFTER_HEALING, ClockReadings, MembersAndClocks, NO_EARLY_CRDT_EXPIRY,
-    NO_INTERNAL_ERRORS, READS_WHAT_WAS_WRITTEN, REJECTION_IS_JUSTIFIED, ReplicaChanges,
-    SEEN_AFTER_HEALING, UNJOINED_REPLICA_IGNORES_PUSHES, WriteLog,
-};
-pub(crate) use durability::{
-    DurableState, ReceivedEntries, disk_does_not_open, start_violation, term_was_forgotten,
-    undetected_damage,
-};
-pub(crate) use elections::CampaignMonitor;
-#[cfg(madsim)]
-pub(crate) use elections::ELECTIONS_HAVE_A_CAUSE;
-pub(crate) use expiry::{ExpiryChecker, ExpiryConditions};
-pub(crate) use machine::{SAME_STATE_ON_ALL_NODES, StateMachineChecker, check_recomputed};
-pub(crate) use membership::MembershipChecker;
-pub(crate) use raft::{EntryFingerprint, RaftChecker};
+pub(crate) use checked_elsewhere::*;
+pub(crate) use checker::Checker;
+pub(crate) use durability::DurableState;
+pub(crate) use durability::damage_is_refused::undetected_damage;
+pub(crate) use durability::durable_before_sent::ReceivedEntries;
+pub(crate) use durability::nothing_forgotten::term_was_forgotten;
+pub(crate) use durability::storage_opens::{disk_does_not_open, start_violation};
+pub(crate) use expiry::ExpiryConditions;
+pub(crate) use expiry::exact_deadline::check_deadline;
+pub(crate) use machine::equal_digests::SAME_STATE_ON_ALL_NODES;
+pub(crate) use machine::recomputed_digests::check_recomputed;
+pub(crate) use raft::LastCheck;
+pub(crate) use raft::elections_have_a_cause::{CampaignMonitor, ELECTIONS_HAVE_A_CAUSE};
+pub(crate) use raft::log_matching::EntryFingerprint;
+pub(crate) use replicas::checked_elsewhere::*;
+pub(crate) use replicas::reads_the_newest::ClockReadings;
+pub(crate) use replicas::reads_what_was_written::READS_WHAT_WAS_WRITTEN;
+pub(crate) use replicas::serves_after_healing::AVAILABLE_AFTER_HEALING;
+pub(crate) use replicas::{MembersAndClocks, ReplicaChanges, WriteLog};
 
 /// A promise that the system must always keep (an invariant), with its name and description.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,31 +130,31 @@ pub trait Invariant {
 /// All promises that the simulator checks by default. To check more, implement the [`Invariant`]
 /// trait.
 pub const PROMISES: &[Promise] = &[
-    raft::ONE_LEADER,
-    raft::LOG_MATCHING,
-    raft::LEADER_COMPLETENESS,
-    raft::COMMITTED_ONCE,
-    raft::TERM_AND_COMMIT_NEVER_DECREASE,
-    elections::ELECTIONS_HAVE_A_CAUSE,
-    durability::NOTHING_FORGOTTEN,
-    durability::DURABLE_BEFORE_SENT,
-    durability::STORAGE_OPENS,
-    durability::DAMAGE_IS_REFUSED,
-    machine::SAME_STATE_ON_ALL_NODES,
-    machine::RECOMPUTED_DIGESTS,
-    machine::REVISION_GROWS,
-    machine::VERSION_MATCHES_COMMAND,
-    machine::LOG_TIME_GROWS,
-    expiry::EXPIRY_ORDER,
-    expiry::NOT_EARLY,
-    expiry::NOT_LATE,
-    EXACT_DEADLINE,
-    membership::QUORUM_OVERLAP,
-    membership::EQUAL_CONFIGURATIONS,
-    machine::SESSION_OF_EPOCH,
-    bootstrap::PLEDGE_DURABLE_BEFORE_SENT,
-    bootstrap::PLEDGE_NEVER_CHANGES,
-    bootstrap::CLUSTER_STARTS_AS_PLEDGED,
+    raft::one_leader::ONE_LEADER,
+    raft::log_matching::LOG_MATCHING,
+    raft::leader_completeness::LEADER_COMPLETENESS,
+    raft::committed_once::COMMITTED_ONCE,
+    raft::term_grows::TERM_AND_COMMIT_NEVER_DECREASE,
+    ELECTIONS_HAVE_A_CAUSE,
+    durability::nothing_forgotten::NOTHING_FORGOTTEN,
+    durability::durable_before_sent::DURABLE_BEFORE_SENT,
+    durability::storage_opens::STORAGE_OPENS,
+    durability::damage_is_refused::DAMAGE_IS_REFUSED,
+    SAME_STATE_ON_ALL_NODES,
+    machine::recomputed_digests::RECOMPUTED_DIGESTS,
+    machine::revision_grows::REVISION_GROWS,
+    machine::version_once::VERSION_MATCHES_COMMAND,
+    machine::log_time_grows::LOG_TIME_GROWS,
+    expiry::expiry_order::EXPIRY_ORDER,
+    expiry::not_early::NOT_EARLY,
+    expiry::not_late::NOT_LATE,
+    expiry::exact_deadline::EXACT_DEADLINE,
+    membership::quorum_overlap::QUORUM_OVERLAP,
+    membership::equal_configurations::EQUAL_CONFIGURATIONS,
+    machine::sessions_end_with_their_epoch::SESSION_OF_EPOCH,
+    bootstrap::pledge_is_durable_before_sent::PLEDGE_DURABLE_BEFORE_SENT,
+    bootstrap::pledged_once::PLEDGE_NEVER_CHANGES,
+    bootstrap::cluster_is_founded_once::CLUSTER_STARTS_AS_PLEDGED,
     FOUNDED_AFTER_HEALING,
     READS_SERVED,
     REMOVED_NODE_IS_NO_VOTER,
@@ -162,163 +164,54 @@ pub const PROMISES: &[Promise] = &[
     RESOLVED_AFTER_HEALING,
     CONVERGED_AFTER_HEALING,
     LINEARIZABLE,
-    crdt::WRITES_ARE_UNIQUE_AND_ORDERED,
-    crdt::REPLICA_MATCHES_RECEIVED_WRITES,
-    crdt::OLD_VALUES_NEVER_RETURN,
-    crdt::NO_DELETE_IS_MISSED,
-    crdt::REPLICATION_IS_NOT_OVERESTIMATED,
+    replicas::stamps_grow::WRITES_ARE_UNIQUE_AND_ORDERED,
+    replicas::covered_write_is_kept::REPLICA_MATCHES_RECEIVED_WRITES,
+    replicas::nothing_comes_back::OLD_VALUES_NEVER_RETURN,
+    replicas::deletes_are_known::NO_DELETE_IS_MISSED,
+    replicas::assumed_coverage_is_right::REPLICATION_IS_NOT_OVERESTIMATED,
     UNJOINED_REPLICA_IGNORES_PUSHES,
-    crdt::NOTHING_FROM_THE_FUTURE,
-    crdt::SAME_WRITES_SAME_VALUES,
-    crdt::ACKNOWLEDGED_WRITE_IS_KEPT,
-    crdt::READS_OWN_WRITES,
+    replicas::nothing_from_the_future::NOTHING_FROM_THE_FUTURE,
+    replicas::equal_coverage::SAME_WRITES_SAME_VALUES,
+    replicas::acknowledged_is_kept::ACKNOWLEDGED_WRITE_IS_KEPT,
+    replicas::reads_own_writes::READS_OWN_WRITES,
     READS_WHAT_WAS_WRITTEN,
-    crdt::READS_THE_NEWEST,
+    replicas::reads_the_newest::READS_THE_NEWEST,
     NO_EARLY_CRDT_EXPIRY,
     NO_INTERNAL_ERRORS,
     REJECTION_IS_JUSTIFIED,
     AVAILABLE_AFTER_HEALING,
     SEEN_AFTER_HEALING,
-    crdt::TOMBSTONES_DROPPED_AFTER_HEALING,
-    crdt::REPLICAS_CONVERGE,
+    replicas::collected_after_healing::TOMBSTONES_DROPPED_AFTER_HEALING,
+    replicas::replicas_converge::REPLICAS_CONVERGE,
     NO_PANIC,
 ];
 
-pub(crate) const EXACT_DEADLINE: Promise = Promise {
-    name: "exact deadline",
-    sentence: "the deadline of a new value is the time of its write plus its time to live, to the \
-               millisecond",
-};
-pub(crate) const OPERATION_ENDS: Promise = Promise {
-    name: "operation ends",
-    sentence: "a node responds to every request by the first tick after the request's deadline",
-};
-pub(crate) const NO_UNEXPECTED_STOP: Promise = Promise {
-    name: "node lives",
-    sentence: "a node stops by itself only after its storage has failed",
-};
-pub(crate) const READS_SERVED: Promise = Promise {
-    name: "reads are answered",
-    sentence: "while the cluster has a stable leader, an up-to-date voter answers reads, even if one or \
-               two messages are lost",
-};
-pub(crate) const REMOVED_NODE_IS_NO_VOTER: Promise = Promise {
-    name: "removed node knows",
-    sentence: "after all faults are repaired, a removed node no longer counts itself as a voter",
-};
-pub(crate) const LEADER_AFTER_HEALING: Promise = Promise {
-    name: "leader after healing",
-    sentence: "the cluster elects a leader within ten election timeouts after all faults are repaired",
-};
-pub(crate) const RESOLVED_AFTER_HEALING: Promise = Promise {
-    name: "resolved after healing",
-    sentence: "every pending operation gets a known outcome after all faults are repaired",
-};
-pub(crate) const CONVERGED_AFTER_HEALING: Promise = Promise {
-    name: "converged after healing",
-    sentence: "all members reach the same state after all faults are repaired, and no expired entry \
-               remains",
-};
-pub(crate) const LINEARIZABLE: Promise = Promise {
-    name: "linearizable",
-    sentence: "a single order of all operations, consistent with real time, explains every response and \
-               watch event",
-};
-pub(crate) const NO_PANIC: Promise =
-    Promise { name: "no panic", sentence: "no input makes a node panic" };
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::path::Path;
 
-/// Checks that the deadline of a value is the time of the write plus the time to live.
-///
-/// A value without a time to live must not have a deadline.
-pub(crate) fn check_deadline(
-    key: &QualifiedKey,
-    deadline: Option<UnixMillis>,
-    ttl: Option<Ttl>,
-    written_at: UnixMillis,
-) -> Result<(), Violation> {
-    let expected = ttl.map(|ttl| written_at.after(ttl.as_ms()));
-    if deadline == expected {
-        return Ok(());
+    use super::PROMISES;
+
+    /// Returns the name of each `Promise` constant in a source file or folder.
+    fn declared_names(path: &Path) -> Vec<String> {
+        if path.is_dir() {
+            let entries = fs::read_dir(path).unwrap();
+            return entries.flat_map(|entry| declared_names(&entry.unwrap().path())).collect();
+        }
+        let source = fs::read_to_string(path).unwrap();
+        // `concat!` keeps this line from matching itself.
+        let constants = source.split(concat!(": Promise", " =")).skip(1);
+        constants.map(|constant| constant.split('"').nth(1).unwrap().to_owned()).collect()
     }
 
-    // Report that the `EXACT_DEADLINE` invariant is broken.
-    let ttl_text = ttl.map_or("without a time to live".to_owned(), |ttl| {
-        format!("with a time to live of {} ms", ttl.as_ms())
-    });
-    let deadline_text = deadline.map_or("it has no deadline".to_owned(), |deadline| {
-        format!("its deadline is {deadline:?}")
-    });
-    let details = format!("{key:?} was written at {written_at:?} {ttl_text}, but {deadline_text}");
-    Err(EXACT_DEADLINE.broken(details))
-}
-
-/// Checks the invariants of a simulated Raft cluster, with one checker for each topic.
-#[derive(Debug, Default)]
-pub(crate) struct Checker {
-    pub raft: RaftChecker,
-    pub machines: StateMachineChecker,
-    pub expiry: ExpiryChecker,
-    pub membership: MembershipChecker,
-    pub bootstraps: BootstrapChecker,
-}
-
-/// State of a node when the simulator last checked it. The next check examines only what has
-/// changed since then.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct LastCheck {
-    pub term: u64,
-    /// Latest term in which the node was leader.
-    pub led_term: u64,
-    /// Last committed log index.
-    pub commit: u64,
-    /// Last applied log index.
-    pub applied: u64,
-}
-
-impl LastCheck {
-    const fn was_leader_in(&self, term: u64) -> bool {
-        self.led_term == term
-    }
-
-    const fn record_leader_in(&mut self, term: u64) {
-        self.led_term = term;
-    }
-}
-
-impl Checker {
-    /// Checks Raft's safety properties for the changes on a node since its last check.
-    ///
-    /// Returns true if the node has just become leader.
-    pub fn check_node(
-        &mut self,
-        node: &Node,
-        last_check: &mut LastCheck,
-    ) -> Result<bool, Violation> {
-        // We only check what has changed since the node's last check, and update `last_check` as we
-        // go. First, the node's term and commit index must not have gone backwards.
-        raft::check_term_and_commit_index_never_decrease(node, last_check)?;
-        last_check.term = node.term();
-
-        // If the node has committed more entries, they must match those that other nodes committed.
-        if node.commit() != last_check.commit {
-            self.raft.check_newly_committed_entries(node, last_check.commit)?;
-            last_check.commit = node.commit();
-        }
-
-        // If it has applied more entries, it must have reached the same state as other nodes did.
-        if node.applied() != last_check.applied {
-            last_check.applied = node.applied();
-            self.machines.check_same_state_as_other_nodes(node)?;
-        }
-
-        // If it has just become leader, it must be the only leader of its term, and must have all
-        // committed entries. We also tell the caller about the new leader.
-        let is_new_leader = node.role() == Role::Leader && !last_check.was_leader_in(node.term());
-        if is_new_leader {
-            last_check.record_leader_in(node.term());
-            self.raft.check_only_leader(node)?;
-            self.raft.check_leader_has_committed_entries(node)?;
-        }
-        Ok(is_new_leader)
+    #[test]
+    fn every_promise_is_listed() {
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/promises");
+        let mut declared = declared_names(&folder);
+        let mut listed: Vec<_> = PROMISES.iter().map(|promise| promise.name).collect();
+        declared.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(declared, listed);
     }
 }

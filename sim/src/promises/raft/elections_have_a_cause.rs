@@ -1,7 +1,8 @@
-//! Invariant of elections: a node campaigns only for a valid reason.
+//! A node campaigns only after an election timeout, after a leadership transfer, or as the only
+//! voter.
 //!
-//! A node may campaign if it has heard from no leader for an election timeout, if the leader has
-//! transferred leadership to it, or if it is the only voter.
+//! A needless election deposes a working leader and delays requests. Checked once for each
+//! campaign, when it starts. `sim/src/production/run/small_faults.rs` checks the production node.
 
 use plimsoll::raft::{Body, Envelope, Node, Role};
 
@@ -26,38 +27,28 @@ pub(crate) struct CampaignMonitor {
 }
 
 impl CampaignMonitor {
-    /// Advances the count of ticks since the node last heard from a leader.
     pub const fn tick(&mut self) {
         self.ticks_without_leader += 1;
     }
 
-    /// Records an incoming message from the leader, which affects whether the node may start an
-    /// election.
+    /// Records a heartbeat, an append or a leadership transfer from the current leader.
     pub fn record_message(&mut self, envelope: &Envelope, node: &Node) {
-        // Track the messages of the current leader that forbid or allow an election by this node.
         let Body::Raft(message) = &envelope.body else { return };
         if message.term < node.term() {
             return;
         }
         match envelope.body.kind() {
-            // As long as the leader sends these messages, there is no reason for an election.
             "append" | "heartbeat" => self.ticks_without_leader = 0,
-            // The leader asks this node to take over the leadership, which needs an election.
             "timeout-now" => self.has_received_timeout_now = true,
             _ => {}
         }
     }
 
-    /// Checks that a node starts an election only for a valid reason.
-    ///
-    /// Valid reasons are an election timeout, a leadership transfer, and being the only voter.
     pub fn check_campaign_has_reason(
         &mut self,
         node: &Node,
         election_timeout_ticks: u64,
     ) -> Result<(), Violation> {
-        // Needless elections disrupt the cluster, so a node must have a reason to campaign. We
-        // check this once for each campaign, at the moment when it starts.
         let was_campaigning = self.is_campaigning;
         self.is_campaigning = matches!(node.role(), Role::PreCandidate | Role::Candidate);
         let has_started_campaign = self.is_campaigning && !was_campaigning;
@@ -65,9 +56,7 @@ impl CampaignMonitor {
             return Ok(());
         }
 
-        // A node may campaign if the leader has transferred leadership to it, if it hasn't heard
-        // from a leader for an election timeout, or if it is the only voter. A transfer justifies
-        // only one campaign, so we clear its flag.
+        // A transfer justifies only one campaign.
         let status = node.status();
         let has_received_timeout_now = std::mem::take(&mut self.has_received_timeout_now);
         let has_timed_out = self.ticks_without_leader >= election_timeout_ticks;

@@ -22,8 +22,7 @@ impl WriteLog {
         }
     }
 
-    /// Describes the write that has this key and timestamp. Without a timestamp, returns "no
-    /// entry".
+    /// Describes the write with this key and timestamp, or returns "no entry".
     pub(super) fn describe_stamp(&self, key: &QualifiedKey, stamp: Option<Stamp>) -> String {
         let Some(stamp) = stamp else { return "no entry".to_owned() };
         match self.find_write_id(key, stamp) {
@@ -32,8 +31,6 @@ impl WriteLog {
         }
     }
 
-    /// Describes the first [`LISTED_WRITES_MAX`] writes of a set. Any others are summarized, as in
-    /// "3 more".
     pub(super) fn describe_writes(&self, writes: &WriteIdSet) -> String {
         let mut texts: Vec<_> = write_ids(writes).map(|id| self.describe_write_id(id)).collect();
         let omitted = texts.len().saturating_sub(LISTED_WRITES_MAX);
@@ -49,7 +46,6 @@ impl WriteLog {
         let Some(writes) = self.writes_by_key.get(key) else { return String::new() };
         let mut text = format!("\nwrites of {key:?} by timestamp, oldest first:");
 
-        // List only the newest writes, each with the nodes that have received it.
         let skipped = writes.len().saturating_sub(LISTED_WRITES_MAX);
         for id in writes.values().skip(skipped) {
             let mut nodes = Vec::new();
@@ -67,7 +63,6 @@ impl WriteLog {
 
 impl Write {
     fn describe(&self) -> String {
-        // For example: `volatile/k3 = 17, written by n1 at 12.345678 s (step 3456)`.
         let Self { key, value, node, time, deadline, state, .. } = self;
         let origin =
             format!("by {} at {} (step {})", NodeName(*node), Seconds(time.at_us), time.step);

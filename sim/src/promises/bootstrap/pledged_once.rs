@@ -1,0 +1,35 @@
+//! A founder never changes or loses its pledge.
+//!
+//! Otherwise, the founder could start a second cluster, and clients would see two separate stores.
+//! Checked whenever a node saves its identity or reads it at a restart.
+
+use plimsoll::raft::Identity;
+
+use super::{BootstrapChecker, Promise, Violation, describe_pledge};
+use crate::names::MemberName;
+
+pub(crate) const PLEDGE_NEVER_CHANGES: Promise = Promise {
+    name: "pledged once",
+    sentence: "a founder keeps its pledge after every crash and never makes another one",
+};
+
+impl BootstrapChecker {
+    /// Checks the pledge in `identity` against the earlier one, and records it.
+    pub fn check_and_record_pledge(&mut self, identity: &Identity) -> Result<(), Violation> {
+        let node_id = identity.id;
+        let previous_pledge = self.saved_pledges.get(&node_id);
+        let current_pledge = identity.pledge.as_ref();
+        if previous_pledge.is_some() && previous_pledge != current_pledge {
+            return Err(PLEDGE_NEVER_CHANGES.broken(format!(
+                "{} had saved the pledge to {}, and now has {}",
+                MemberName(node_id.0),
+                describe_pledge(previous_pledge),
+                describe_pledge(current_pledge)
+            )));
+        }
+        if let Some(pledge) = current_pledge {
+            self.saved_pledges.insert(node_id, pledge.clone());
+        }
+        Ok(())
+    }
+}

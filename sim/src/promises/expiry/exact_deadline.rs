@@ -1,0 +1,53 @@
+//! The deadline of a new value is the time of its write plus its time to live.
+//!
+//! The other checks of expiry trust the deadline, so they would miss a value that lives too long or
+//! too briefly. Checked for every value that a Raft command or a CRDT replica writes.
+
+use plimsoll::clock::UnixMillis;
+use plimsoll::entry::Ttl;
+use plimsoll::kv::{KeyEvent, QualifiedKey, Write};
+use plimsoll::raft::AppliedCommand;
+
+use super::{Promise, Violation};
+
+pub(crate) const EXACT_DEADLINE: Promise = Promise {
+    name: "exact deadline",
+    sentence: "the deadline of a new value is the time of its write plus its time to live, to the \
+               millisecond",
+};
+
+/// Checks the deadline of a value. A value without a time to live must have none.
+pub(crate) fn check_deadline(
+    key: &QualifiedKey,
+    deadline: Option<UnixMillis>,
+    ttl: Option<Ttl>,
+    written_at: UnixMillis,
+) -> Result<(), Violation> {
+    let expected = ttl.map(|ttl| written_at.after(ttl.as_ms()));
+    if deadline == expected {
+        return Ok(());
+    }
+
+    let ttl_text = ttl.map_or("without a time to live".to_owned(), |ttl| {
+        format!("with a time to live of {} ms", ttl.as_ms())
+    });
+    let deadline_text = deadline.map_or("it has no deadline".to_owned(), |deadline| {
+        format!("its deadline is {deadline:?}")
+    });
+    let details = format!("{key:?} was written at {written_at:?} {ttl_text}, but {deadline_text}");
+    Err(EXACT_DEADLINE.broken(details))
+}
+
+pub(super) fn check_event(event: &KeyEvent, applied: &AppliedCommand) -> Result<(), Violation> {
+    let Some(record) = &event.record else { return Ok(()) };
+    let written_at = applied.log_time;
+    let ttl = find_ttl(applied, &event.key);
+    check_deadline(&event.key, record.deadline, ttl, written_at)
+}
+
+fn find_ttl(applied: &AppliedCommand, key: &QualifiedKey) -> Option<Ttl> {
+    applied.command.action.writes().iter().find_map(|write| match write {
+        Write::Put { key: written, ttl, .. } if written == key => *ttl,
+        _ => None,
+    })
+}

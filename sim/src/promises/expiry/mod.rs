@@ -1,0 +1,202 @@
+//! Promises of expiry: entries expire in the order of their deadlines, and on time.
+//!
+//! The state machine compares deadlines with *log time*, the timestamp of the newest command. At
+//! its election, a leader takes an *anchor*: the time on which the clocks of a majority agree. Log
+//! time then advances from the anchor with the leader's monotonic clock. A leader that finds no
+//! such majority continues from the last log time, which then lags behind.
+//!
+//! The limits for early and late expiry are in simulator time, which is exact. They apply while
+//! fewer than half of the voters have wrong clocks. An anchor is then wrong by at most the clock
+//! bound, the normal error of a right clock and a round trip. Two anchors affect an entry: that of
+//! the leader that wrote it, and that of the leader that expires it.
+
+pub(super) mod exact_deadline;
+pub(super) mod expiry_order;
+pub(super) mod not_early;
+pub(super) mod not_late;
+
+use std::collections::BTreeMap;
+
+use plimsoll::clock::UnixMillis;
+use plimsoll::entry::EventKind;
+use plimsoll::kv::{KeyEvent, QualifiedKey};
+use plimsoll::raft::AppliedCommand;
+
+use super::{Promise, Violation};
+use crate::trace::Seconds;
+use not_late::{CLOCK_DISAGREEMENT_DELAY_US, LeaderlessTime};
+
+/// Largest drift of a simulated clock, in percent.
+const DRIFT_PERCENT_MAX: u64 = 2;
+
+/// Checks that entries with a time to live expire in order and on time.
+#[derive(Debug, Default)]
+pub(crate) struct ExpiryChecker {
+    expiring_entries: BTreeMap<QualifiedKey, ExpiringEntry>,
+    /// Simulator time at which the last command was applied, in microseconds.
+    last_command_us: u64,
+    leaderless: LeaderlessTime,
+}
+
+/// Key-value entry that will expire: when it was written, and how long it should live.
+#[derive(Clone, Copy, Debug)]
+struct ExpiringEntry {
+    deadline: UnixMillis,
+    ttl_us: u64,
+    /// Simulator time at which the write was proposed, in microseconds.
+    proposed_at_us: u64,
+    /// Log index of the write.
+    index: u64,
+    /// Simulator time at which the first node applied the entry's write, in microseconds.
+    written_at_us: u64,
+    /// Term of the leader that gave the write its timestamp.
+    write_term: u64,
+    /// Time without a leader before this entry was written.
+    leaderless_at_write: LeaderlessTime,
+    /// Upper bound for how far the leader's time was behind the true time when it wrote this entry,
+    /// in microseconds. The deadline may be too early by as much.
+    max_timestamp_lag_us: u64,
+}
+
+/// Timing of an applied command, used to decide how early or late the command may expire entries.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ExpiryConditions {
+    /// Current simulator time in microseconds.
+    pub now_us: u64,
+    /// Simulator time at which the command was proposed, in microseconds.
+    pub proposed_us: u64,
+    /// Term in which the command was proposed.
+    pub term: u64,
+    /// Upper bound for the error in a new leader's estimate of the current time, in microseconds.
+    ///
+    /// None means that there is no bound, because too many voters have had wrong clocks.
+    pub leader_clock_error_max_us: Option<u64>,
+    /// Number of elections at which the voters' clocks disagreed.
+    pub elections_without_agreed_time: u64,
+    /// Upper bound for how far the leader's time is behind the true time, in microseconds.
+    ///
+    /// A leader falls behind if it cannot determine the time at its election and resumes from an
+    /// old timestamp.
+    pub timestamp_lag_us: u64,
+}
+
+impl ExpiryChecker {
+    /// Checks a command, once. Returns true if an entry expired under a later leader than wrote it.
+    pub fn check_applied(
+        &mut self,
+        applied: &AppliedCommand,
+        conditions: ExpiryConditions,
+    ) -> Result<bool, Violation> {
+        self.leaderless.record_gap(conditions.now_us - self.last_command_us);
+        self.last_command_us = conditions.now_us;
+
+        let mut previous_deadline = None;
+        let mut has_expired_under_later_leader = false;
+        for event in key_events(applied) {
+            if event.kind == EventKind::Expire {
+                let entry = self.expiring_entries.get(&event.key);
+                let entry = expiry_order::check_deadline_has_passed(&event.key, entry, applied)?;
+                self.check_lifetime(&event.key, entry, applied.index, conditions)?;
+                expiry_order::check_order(&event.key, entry.deadline, previous_deadline, applied)?;
+                previous_deadline = Some(entry.deadline);
+                has_expired_under_later_leader |= conditions.term > entry.write_term;
+            }
+
+            exact_deadline::check_event(event, applied)?;
+            self.track_deadline(event, applied, conditions);
+        }
+        Ok(has_expired_under_later_leader)
+    }
+
+    /// Returns the tolerated lag of a leader that found no agreed time at its election.
+    pub const fn tolerated_lag_us(&self, previous_term_lag_us: u64, now_us: u64) -> u64 {
+        // The leader continues from the timestamp of the last command.
+        let since_last_command_us = now_us - self.last_command_us;
+        previous_term_lag_us + CLOCK_DISAGREEMENT_DELAY_US + since_last_command_us
+    }
+
+    fn check_lifetime(
+        &self,
+        key: &QualifiedKey,
+        entry: &ExpiringEntry,
+        index: u64,
+        conditions: ExpiryConditions,
+    ) -> Result<(), Violation> {
+        // If too many clocks are wrong, the error is unbounded and nothing can be checked.
+        let Some(leader_clock_error_us) = conditions.leader_clock_error_max_us else {
+            return Ok(());
+        };
+
+        let two_leaders_error_us = 2 * leader_clock_error_us;
+        let lifetime = Lifetime { key, entry, index, conditions, two_leaders_error_us };
+        not_early::check(&lifetime)?;
+        not_late::check(&lifetime, self.leaderless)
+    }
+
+    fn track_deadline(
+        &mut self,
+        event: &KeyEvent,
+        applied: &AppliedCommand,
+        conditions: ExpiryConditions,
+    ) {
+        let deadline = event.record.as_ref().and_then(|record| record.deadline);
+        let Some(deadline) = deadline else {
+            self.expiring_entries.remove(&event.key);
+            return;
+        };
+
+        let ttl_ms = deadline.0 - applied.log_time.0;
+        let entry = ExpiringEntry {
+            deadline,
+            ttl_us: ttl_ms * 1_000,
+            index: applied.index,
+            write_term: conditions.term,
+            proposed_at_us: conditions.proposed_us,
+            written_at_us: conditions.now_us,
+            leaderless_at_write: self.leaderless,
+            max_timestamp_lag_us: conditions.timestamp_lag_us,
+        };
+        self.expiring_entries.insert(event.key.clone(), entry);
+    }
+}
+
+/// Life of an entry that has just expired, in simulator time.
+struct Lifetime<'a> {
+    key: &'a QualifiedKey,
+    entry: &'a ExpiringEntry,
+    /// Log index of the command that removes the entry.
+    index: u64,
+    conditions: ExpiryConditions,
+    /// Combined clock error of the leaders that wrote and removed the entry, in microseconds.
+    two_leaders_error_us: u64,
+}
+
+impl Lifetime<'_> {
+    const fn elapsed_us(&self) -> u64 {
+        self.conditions.now_us - self.entry.written_at_us
+    }
+
+    fn drift_us(&self) -> u64 {
+        self.entry.ttl_us.max(self.elapsed_us()) * DRIFT_PERCENT_MAX / 100
+    }
+
+    fn describe(&self, allowed_us: u64) -> String {
+        let Self { key, entry, index, .. } = self;
+        format!(
+            "{key:?} was written by the command at index {} ({}) with a time to live of {} ms, and the \
+             command at index {index} removed it after {} ms; the allowed error is {} ms",
+            entry.index,
+            Seconds(entry.written_at_us),
+            entry.ttl_us / 1_000,
+            self.elapsed_us() / 1_000,
+            allowed_us / 1_000
+        )
+    }
+}
+
+fn key_events(applied: &AppliedCommand) -> &[KeyEvent] {
+    match &applied.outcome.change {
+        Some(change) => &change.events,
+        None => &[],
+    }
+}

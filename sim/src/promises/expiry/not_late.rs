@@ -1,0 +1,51 @@
+//! An entry is gone after its time to live, plus the error of the leaders' clocks and the time
+//! without a leader.
+//!
+//! Otherwise, the lock of a crashed client could block others for too long. Checked in simulator
+//! time for every key that expires.
+
+use super::{Lifetime, Promise, Violation};
+
+pub(crate) const NOT_LATE: Promise = Promise {
+    name: "not late",
+    sentence: "an entry is gone after its time to live, plus the error of the leaders' clocks and the \
+               time without a leader",
+};
+
+/// Longest gap between two commands that does not count as time without a leader.
+const LEADERLESS_GAP_US: u64 = 300_000;
+/// Tolerance for entries that expire late even though all clocks are right, in microseconds.
+///
+/// Expiry takes time: the leader proposes the removal at its next tick, may have to retry, and
+/// needs a majority to commit it.
+const LATE_TOLERANCE_US: u64 = 3_000_000;
+/// Tolerated lag of log time for each election at which the voters' clocks disagreed.
+pub(super) const CLOCK_DISAGREEMENT_DELAY_US: u64 = 10_000_000;
+
+/// Estimated total time that the cluster has spent without a leader.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LeaderlessTime {
+    total_us: u64,
+}
+
+impl LeaderlessTime {
+    /// Records the gap between two commands. Only a leader commits, so a long gap suggests none.
+    pub const fn record_gap(&mut self, gap_us: u64) {
+        if gap_us > LEADERLESS_GAP_US {
+            self.total_us += gap_us;
+        }
+    }
+}
+
+pub(super) fn check(lifetime: &Lifetime<'_>, leaderless: LeaderlessTime) -> Result<(), Violation> {
+    let Lifetime { entry, conditions, two_leaders_error_us, .. } = *lifetime;
+    let allowed_late_us = two_leaders_error_us
+        + lifetime.drift_us()
+        + (leaderless.total_us - entry.leaderless_at_write.total_us)
+        + conditions.elections_without_agreed_time * CLOCK_DISAGREEMENT_DELAY_US
+        + LATE_TOLERANCE_US;
+    if lifetime.elapsed_us() > entry.ttl_us + allowed_late_us {
+        return Err(NOT_LATE.broken(lifetime.describe(allowed_late_us)));
+    }
+    Ok(())
+}

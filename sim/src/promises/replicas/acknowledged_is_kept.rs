@@ -1,0 +1,68 @@
+//! A replica keeps every write that it has acknowledged, until it loses its data.
+//!
+//! Otherwise, a crash could undo a write to a durable replica that the client saw succeed. Checked
+//! at the acknowledgement, and again when the replica continues as a new author.
+
+use plimsoll::crdt::WriteId;
+#[cfg(madsim)]
+use plimsoll::{clock::UnixMillis, crdt::Stamp, kv::QualifiedKey, value::Encoded};
+
+use super::{Promise, Violation, WriteLog, WriteState};
+use crate::names::NodeName;
+
+pub(crate) const ACKNOWLEDGED_WRITE_IS_KEPT: Promise = Promise {
+    name: "acknowledged is kept",
+    sentence: "a replica knows every write that it has acknowledged, until it loses its data; a \
+               durable replica keeps its data when the node crashes",
+};
+
+impl WriteLog {
+    pub fn mark_acknowledged_and_check_kept(
+        &mut self,
+        node: u8,
+        id: WriteId,
+    ) -> Result<(), Violation> {
+        self.observed_replicas[usize::from(node)].acknowledged.push(id);
+        let write = self.writes.get_mut(&id).expect("the write is recorded");
+        write.state = WriteState::Stored;
+        self.check_acknowledged(node, &[id])
+    }
+
+    pub(super) fn check_acknowledged(&self, node: u8, ids: &[WriteId]) -> Result<(), Violation> {
+        let replica = &self.observed_replicas[usize::from(node)];
+        let Some(id) = ids.iter().find(|id| !replica.has_received(**id)) else { return Ok(()) };
+        Err(ACKNOWLEDGED_WRITE_IS_KEPT.broken(format!(
+            "{} has acknowledged a write and does not contain it: {}",
+            NodeName(node),
+            self.describe_write_id(*id)
+        )))
+    }
+
+    /// Checks that the acknowledged write is the requested one (None for a delete), and is kept.
+    #[cfg(madsim)]
+    pub fn check_acknowledgement(
+        &mut self,
+        key: &QualifiedKey,
+        requested_value: Option<&Encoded>,
+        acknowledgement: (Stamp, Option<UnixMillis>),
+    ) -> Result<(), Violation> {
+        let (stamp, deadline) = acknowledgement;
+        let matching_write = self
+            .find_write(key, stamp)
+            .filter(|write| write.value.as_ref() == requested_value && write.deadline == deadline);
+        let Some(write) = matching_write else {
+            let named_write = self.describe_stamp(key, Some(stamp));
+            let history = self.describe_key_history(key);
+            return Err(ACKNOWLEDGED_WRITE_IS_KEPT.broken(format!(
+                "the acknowledgement of a write to {key:?} names another write: \
+                 {named_write}{history}"
+            )));
+        };
+
+        // The replica must still have the write, unless a fault has destroyed its data since.
+        if write.state == WriteState::Lost {
+            return Ok(());
+        }
+        self.mark_acknowledged_and_check_kept(write.node, write.id)
+    }
+}

@@ -1,0 +1,36 @@
+//! After all faults are repaired, the replicas drop all tombstones, and nothing blocks them from
+//! dropping more.
+//!
+//! Otherwise, deleted keys would use memory and disk space forever. Checked at the end of a run.
+
+use plimsoll::crdt::Replica;
+
+use super::{Promise, Violation};
+use crate::names::{NodeName, member_names};
+
+pub(crate) const TOMBSTONES_DROPPED_AFTER_HEALING: Promise = Promise {
+    name: "collected after healing",
+    sentence: "after all faults are repaired, the replicas drop all tombstones",
+};
+
+pub(super) fn check(node: u8, replica: &Replica) -> Result<(), Violation> {
+    let status = replica.status();
+    let tombstone_count = status.tombstones;
+
+    // A member that may lack a delete blocks future drops, and so does data not yet fetched.
+    let blocking_members = &status.blocking;
+    let has_fetched_missing_data = status.is_whole;
+    let can_drop_future_tombstones = blocking_members.is_empty() && has_fetched_missing_data;
+    if tombstone_count == 0 && can_drop_future_tombstones {
+        return Ok(());
+    }
+
+    let node = NodeName(node);
+    let blocking_names = member_names(blocking_members.iter().map(|member| member.0));
+    let has_or_has_not = if has_fetched_missing_data { "has" } else { "has not" };
+    Err(TOMBSTONES_DROPPED_AFTER_HEALING.broken(format!(
+        "{node} has {tombstone_count} tombstones and cannot drop tombstones because of these \
+         members: {blocking_names}. It {has_or_has_not} fetched missing data from every other \
+         member"
+    )))
+}

@@ -1,0 +1,310 @@
+//! Promises of CRDT replicas.
+//!
+//! Each simulated node has a volatile and a durable replica. A [`WriteLog`] records all writes to
+//! one of these two kinds, as soon as a node accepts them. After every step, the log compares what
+//! the affected replica has received and contains with the recorded writes. It determines the
+//! newest received write of each key by itself and does not rely on the engine. It examines only
+//! newly received writes, so that a check costs no more than the step.
+//!
+//! `docs/design/crdt.md` explains the rules of the replicas. Terms:
+//!
+//! - The writes that a replica has *received* include its own, and those that newer writes have
+//!   replaced. [`Replica::received_writes`] returns them. Reports say that it *knows* or *covers* them.
+//! - A replica has *joined* once it has fetched the data of the other members and serves clients.
+//! - A *member* is on the newest member list. Each new list begins an *epoch*. A removed node may
+//!   still use an old list and receives no writes, so most checks exempt it.
+//! - A *stamp* is the unique timestamp of a write. The write with the greatest stamp wins.
+//! - The *id* of a write consists of its author and a counter.
+//! - An *author* is one incarnation of a member. A member begins a new incarnation when it has lost
+//!   data.
+//! - A *tombstone* is the entry of a deleted key. A replica drops it once all members have it.
+//! - A write is *fully replicated* once all members have received it, or once a member has dropped
+//!   it as a tombstone.
+
+pub(super) mod acknowledged_is_kept;
+pub(super) mod assumed_coverage_is_right;
+pub(super) mod checked_elsewhere;
+pub(super) mod collected_after_healing;
+pub(super) mod covered_write_is_kept;
+pub(super) mod deletes_are_known;
+pub(super) mod equal_coverage;
+pub(super) mod nothing_comes_back;
+pub(super) mod nothing_from_the_future;
+pub(super) mod reads_own_writes;
+pub(super) mod reads_the_newest;
+pub(super) mod reads_what_was_written;
+pub(super) mod replicas_converge;
+pub(super) mod serves_after_healing;
+pub(super) mod stamps_grow;
+
+mod observed;
+#[cfg(madsim)]
+mod production;
+mod text;
+mod write;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use plimsoll::clock::UnixMillis;
+use plimsoll::crdt::{Replica, Stamp, VisibleValue, WriteId, WriteIdSet};
+use plimsoll::kv::QualifiedKey;
+
+use super::{Promise, Violation};
+use observed::{ObservedReplica, serves_clients};
+use write::{Write, WriteState};
+
+/// Log of all client writes to one kind of replica, and the state of its checks.
+#[derive(Debug)]
+pub(crate) struct WriteLog {
+    writes: BTreeMap<WriteId, Write>,
+    /// Writes of each key in the order of their timestamps.
+    writes_by_key: BTreeMap<QualifiedKey, BTreeMap<Stamp, WriteId>>,
+    /// Last observed state of the replica on each node.
+    observed_replicas: Vec<ObservedReplica>,
+    last_stamps: stamps_grow::LastStamps,
+    replicated_writes: nothing_comes_back::ReplicatedWrites,
+    required_to_join: deletes_are_known::RequiredToJoin,
+    /// Largest tolerated difference between the clocks of two nodes, in milliseconds.
+    max_clock_skew_ms: u64,
+}
+
+/// Current cluster members and clock readings. The invariant checks of a CRDT replica need both.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MembersAndClocks<'a> {
+    /// Indexes of the nodes that are currently members.
+    pub listed_nodes: &'a BTreeSet<u8>,
+    /// Version of the newest member list.
+    pub epoch: u64,
+    /// Current wall-clock time on the node whose CRDT replica is being checked.
+    pub wall: UnixMillis,
+    /// Highest time that the node's clock has shown since the newly received writes arrived.
+    ///
+    /// The clock may have jumped back since the replica accepted those writes, so the current time
+    /// may be too low to judge their timestamps.
+    pub highest_since_write_arrival: UnixMillis,
+    /// Highest time that the node's clock has ever shown.
+    pub highest_on_node: UnixMillis,
+    /// Highest time that any clock has ever shown.
+    pub highest_on_any_node: UnixMillis,
+}
+
+/// Newest list of the cluster's members.
+#[derive(Clone, Copy, Debug)]
+struct MemberList<'a> {
+    nodes: &'a BTreeSet<u8>,
+    epoch: u64,
+}
+
+/// Flags that show how a CRDT replica has changed since the simulator last checked it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ReplicaChanges {
+    pub has_changed: bool,
+    pub has_dropped_tombstone: bool,
+    pub has_joined: bool,
+}
+
+impl MemberList<'_> {
+    fn contains(self, node: u8) -> bool {
+        self.nodes.contains(&node)
+    }
+}
+
+impl WriteLog {
+    pub fn new(node_count: usize, max_clock_skew_ms: u64) -> Self {
+        Self {
+            writes: BTreeMap::new(),
+            writes_by_key: BTreeMap::new(),
+            observed_replicas: vec![ObservedReplica::default(); node_count],
+            last_stamps: Default::default(),
+            replicated_writes: Default::default(),
+            required_to_join: Default::default(),
+            max_clock_skew_ms,
+        }
+    }
+
+    /// Checks a replica after its node has handled an event, and returns how it has changed.
+    pub fn check_replica(
+        &mut self,
+        node: u8,
+        replica: &Replica,
+        conditions: &MembersAndClocks<'_>,
+    ) -> Result<ReplicaChanges, Violation> {
+        let observed = &mut self.observed_replicas[usize::from(node)];
+        observed.epoch = replica.epoch();
+        if !observed.differs_from(replica) {
+            return Ok(ReplicaChanges::default());
+        }
+
+        let members = MemberList { nodes: conditions.listed_nodes, epoch: conditions.epoch };
+
+        // A replica that has lost data continues under a new author id, possibly with fewer writes.
+        let is_new_author = observed.author != Some(replica.author());
+        if is_new_author {
+            observed.reset_for_new_author(replica.author());
+            self.waive_catch_up_if_no_source(members.nodes);
+        }
+        let has_joined = serves_clients(replica);
+        let observed = &mut self.observed_replicas[usize::from(node)];
+        let has_just_joined = has_joined && !observed.has_joined;
+        observed.has_joined = has_joined;
+
+        let newly_received = self.record_received_writes(node, replica.received_writes())?;
+        if is_new_author {
+            // A new author starts with writes that may have arrived at any earlier time.
+            self.check_no_future_write(node, &newly_received, conditions.highest_on_node)?;
+            self.check_acknowledged(node, &self.observed_replicas[usize::from(node)].acknowledged)?;
+        } else {
+            self.check_no_future_write(
+                node,
+                &newly_received,
+                conditions.highest_since_write_arrival,
+            )?;
+        }
+
+        let observed = &mut self.observed_replicas[usize::from(node)];
+        let previous_entries = std::mem::take(&mut observed.entries);
+        observed.record_entries(replica);
+        let dropped = observed.dropped_since(previous_entries);
+
+        // No client can read the entries before the replica has joined.
+        if has_joined {
+            self.check_has_newest_writes(node, conditions.highest_on_any_node)?;
+            self.check_entries_match_writes(node, replica)?;
+            if has_just_joined {
+                self.check_newly_joined(node, members.nodes)?;
+            }
+            self.record_fully_replicated_writes(node, &newly_received, &dropped, members);
+            self.check_dropped_tombstones(node, &dropped, members.nodes)?;
+            self.check_no_older_value(node, replica, members.nodes, conditions.wall)?;
+            self.check_equal_values(node, members.nodes)?;
+        }
+        let has_dropped_tombstone = !dropped.is_empty();
+        Ok(ReplicaChanges { has_changed: true, has_dropped_tombstone, has_joined: has_just_joined })
+    }
+
+    /// Checks that a read returns a value that was really written, and that the value is not stale.
+    ///
+    /// A value is stale if it is older than `last_seen_stamp`, the newest that the client has
+    /// seen at this replica. A missing value may have expired by `fastest_clock_time`, the highest
+    /// reading of any clock so far.
+    pub fn check_read(
+        &self,
+        key: &QualifiedKey,
+        result: Option<&VisibleValue>,
+        last_seen_stamp: Option<Stamp>,
+        fastest_clock_time: UnixMillis,
+    ) -> Result<(), Violation> {
+        let Some(result) = result else {
+            return self.check_absent(key, last_seen_stamp, fastest_clock_time);
+        };
+        self.check_was_written(key, result)?;
+        self.check_not_older(key, result, last_seen_stamp)
+    }
+
+    /// Checks at the end of a run that all replicas have converged, and have lost no stored write.
+    pub fn check_converged(&self, replicas: &[(u8, &Replica)]) -> Result<(), Violation> {
+        let Some((first_node, first_replica)) = replicas.first() else { return Ok(()) };
+        for (node, replica) in replicas {
+            serves_after_healing::check(*node, replica)?;
+            self.check_same_replica((*node, replica), (*first_node, first_replica))?;
+            collected_after_healing::check(*node, replica)?;
+        }
+
+        // The replicas agree, but they could agree on wrong data. Check the first on behalf of all.
+        for key in self.writes_by_key.keys() {
+            self.check_newest_write_won(key, first_replica, replicas)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the latest time among the timestamps and expiry deadlines of all writes.
+    ///
+    /// At the end of a run, the simulator advances all clocks to at least this time, so that no
+    /// write lies in the future.
+    pub fn latest_instant(&self) -> UnixMillis {
+        let mut latest = UnixMillis(0);
+        for write in self.writes.values() {
+            latest = latest.max(write.wall_clock_time()).max(write.deadline.unwrap_or_default());
+        }
+        latest
+    }
+
+    /// Records that the replica on a node has lost all or part of its state.
+    pub fn record_lost_state(&mut self, node: u8, member_nodes: &BTreeSet<u8>) {
+        self.observed_replicas[usize::from(node)] = ObservedReplica::default();
+        for write in self.writes.values_mut().filter(|write| write.node == node) {
+            write.state = WriteState::Lost;
+        }
+        self.forget_lost_writes(member_nodes);
+    }
+
+    fn record_fully_replicated_writes(
+        &mut self,
+        node: u8,
+        newly_received: &[WriteId],
+        dropped_tombstones: &[(QualifiedKey, Stamp)],
+        members: MemberList<'_>,
+    ) {
+        for write_id in newly_received {
+            if self.have_all_members_received(*write_id, members) {
+                self.mark_fully_replicated(*write_id);
+            }
+        }
+
+        // A member drops a tombstone only once all members have received the delete. A removed node
+        // proves nothing, because its member list may be outdated.
+        if !members.contains(node) {
+            return;
+        }
+        for (key, timestamp) in dropped_tombstones {
+            if let Some(delete_id) = self.find_write_id(key, *timestamp) {
+                self.mark_fully_replicated(delete_id);
+            }
+        }
+    }
+
+    fn have_all_members_received(&self, id: WriteId, members: MemberList<'_>) -> bool {
+        members.nodes.iter().all(|node| {
+            let replica = &self.observed_replicas[usize::from(*node)];
+            let has_current_member_list = replica.epoch == members.epoch;
+            replica.has_joined && has_current_member_list && replica.has_received(id)
+        })
+    }
+
+    fn mark_fully_replicated(&mut self, id: WriteId) {
+        let Write { key, timestamp: stamp, .. } = &self.writes[&id];
+        self.replicated_writes.record(key, *stamp, id);
+        self.required_to_join.record(key, *stamp);
+    }
+
+    fn observed_replica(&self, node: u8) -> &ObservedReplica {
+        &self.observed_replicas[usize::from(node)]
+    }
+
+    fn replicas_serving_clients(
+        &self,
+        nodes: &BTreeSet<u8>,
+    ) -> impl Iterator<Item = (u8, &ObservedReplica)> {
+        let replicas = nodes.iter().map(|node| (*node, self.observed_replica(*node)));
+        replicas.filter(|(_, replica)| replica.has_joined)
+    }
+
+    /// Returns the earliest time at which a node may remove an expired value from all replicas.
+    fn earliest_removal_time(&self, deadline: UnixMillis) -> UnixMillis {
+        deadline.after(self.max_clock_skew_ms)
+    }
+
+    fn find_write(&self, key: &QualifiedKey, timestamp: Stamp) -> Option<&Write> {
+        self.find_write_id(key, timestamp).map(|id| &self.writes[&id])
+    }
+
+    fn find_write_id(&self, key: &QualifiedKey, stamp: Stamp) -> Option<WriteId> {
+        self.writes_by_key.get(key)?.get(&stamp).copied()
+    }
+}
+
+fn write_ids(set: &WriteIdSet) -> impl Iterator<Item = WriteId> {
+    set.ranges().flat_map(|(author, (first_counter, last_counter))| {
+        (first_counter..=last_counter).map(move |counter| WriteId { author, counter })
+    })
+}

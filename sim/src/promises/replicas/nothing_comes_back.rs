@@ -1,0 +1,72 @@
+//! Once a write is fully replicated, no replica returns an older value of its key.
+//!
+//! Otherwise, a deleted or overwritten value could reappear. Checked whenever the joined replica of
+//! a member changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use plimsoll::clock::UnixMillis;
+use plimsoll::crdt::{Replica, Stamp, WriteId};
+use plimsoll::kv::QualifiedKey;
+
+use super::{Promise, Violation, WriteLog};
+use crate::names::NodeName;
+
+pub(crate) const OLD_VALUES_NEVER_RETURN: Promise = Promise {
+    name: "nothing comes back",
+    sentence: "once the replicas of all members know a write, or one has dropped it as a \
+               tombstone, no joined replica returns an older value of the key, until all of them \
+               have lost the write",
+};
+
+/// Newest fully replicated write of each key.
+#[derive(Debug, Default)]
+pub(super) struct ReplicatedWrites {
+    by_key: BTreeMap<QualifiedKey, (Stamp, WriteId)>,
+}
+
+impl ReplicatedWrites {
+    pub fn record(&mut self, key: &QualifiedKey, stamp: Stamp, id: WriteId) {
+        let newest = self.by_key.entry(key.clone()).or_insert((stamp, id));
+        *newest = (*newest).max((stamp, id));
+    }
+}
+
+impl WriteLog {
+    /// Stops expecting writes that no member has any more. Call this when the members change.
+    pub fn forget_lost_writes(&mut self, member_nodes: &BTreeSet<u8>) {
+        let observed = &self.observed_replicas;
+        self.replicated_writes.by_key.retain(|_, (_, write_id)| {
+            member_nodes.iter().any(|node| observed[usize::from(*node)].has_received(*write_id))
+        });
+        self.waive_catch_up_if_no_source(member_nodes);
+    }
+
+    pub(super) fn check_no_older_value(
+        &self,
+        node: u8,
+        replica: &Replica,
+        member_nodes: &BTreeSet<u8>,
+        now: UnixMillis,
+    ) -> Result<(), Violation> {
+        if !member_nodes.contains(&node) {
+            return Ok(());
+        }
+
+        // A missing value is fine: the key may have been deleted or have expired.
+        for (key, (replicated_stamp, replicated_id)) in &self.replicated_writes.by_key {
+            let Some(entry) = replica.map().get(key, now) else { continue };
+            if entry.stamp() < *replicated_stamp {
+                let node = NodeName(node);
+                let old_value = self.describe_stamp(key, Some(entry.stamp()));
+                let replicated_write = self.describe_write_id(*replicated_id);
+                let history = self.describe_key_history(key);
+                return Err(OLD_VALUES_NEVER_RETURN.broken(format!(
+                    "{node} returns an old value: {old_value}. \
+                     All replicas had already known a newer write: {replicated_write}{history}"
+                )));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,47 @@
+//! Queries of the [`WriteLog`] that only `cargo madsim`, the simulation of the production node,
+//! needs.
+
+use plimsoll::crdt::{Author, WriteId};
+use plimsoll::kv::QualifiedKey;
+use plimsoll::value::Encoded;
+
+use super::WriteLog;
+
+impl WriteLog {
+    /// Describes the write that set `key` to `value`, if a replica has accepted one.
+    pub fn describe_write(&self, key: &QualifiedKey, value: &Encoded) -> Option<String> {
+        let mut ids = self.writes_by_key.get(key)?.values();
+        let id = ids.find(|id| self.writes[*id].value.as_ref() == Some(value))?;
+        Some(self.describe_write_id(*id))
+    }
+
+    /// Returns the author of a replica's writes, or None before the first observation.
+    pub fn author_at(&self, node: u8) -> Option<Author> {
+        self.observed_replicas[usize::from(node)].author
+    }
+
+    /// Returns the number of writes that only the replica on this node has.
+    pub fn count_unreplicated(&self, node: u8) -> usize {
+        let node = usize::from(node);
+        let is_only_on_node = |id: WriteId| {
+            let mut other_nodes = (0..self.observed_replicas.len()).filter(|other| *other != node);
+            self.observed_replicas[node].has_received(id)
+                && !other_nodes.any(|other| self.observed_replicas[other].has_received(id))
+        };
+        self.writes.keys().filter(|id| is_only_on_node(**id)).count()
+    }
+
+    /// Returns the number of writes received from other nodes, summed over all replicas.
+    pub fn count_merged(&self) -> usize {
+        let mut merged_count = 0;
+        for (node, replica) in self.observed_replicas.iter().enumerate() {
+            for (id, write) in &self.writes {
+                let is_from_other_node = usize::from(write.node) != node;
+                if is_from_other_node && replica.has_received(*id) {
+                    merged_count += 1;
+                }
+            }
+        }
+        merged_count
+    }
+}

@@ -1,0 +1,113 @@
+//! After all faults are repaired, all replicas contain the newest surviving write of each key.
+//!
+//! Otherwise, clients would read different or outdated values forever. Checked at the end of a run.
+
+use plimsoll::crdt::{Replica, Stamp, WriteId};
+use plimsoll::kv::QualifiedKey;
+
+use super::{Promise, Violation, Write, WriteLog, WriteState};
+use crate::names::NodeName;
+
+pub(crate) const REPLICAS_CONVERGE: Promise = Promise {
+    name: "replicas converge",
+    sentence: "after all faults are repaired, all replicas contain the same entries, and the \
+               surviving write with the greatest timestamp wins; an acknowledged write is lost \
+               only if every replica that had it lost its data or was removed",
+};
+
+impl WriteLog {
+    pub(super) fn check_same_replica(
+        &self,
+        (node, replica): (u8, &Replica),
+        (first_node, first_replica): (u8, &Replica),
+    ) -> Result<(), Violation> {
+        let has_same_writes = replica.received_writes() == first_replica.received_writes();
+        let has_same_entries = replica.map().dump() == first_replica.map().dump();
+        if !has_same_writes || !has_same_entries {
+            let difference = self.describe_difference((node, replica), (first_node, first_replica));
+            return Err(REPLICAS_CONVERGE.broken(difference));
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_newest_write_won(
+        &self,
+        key: &QualifiedKey,
+        converged_replica: &Replica,
+        members: &[(u8, &Replica)],
+    ) -> Result<(), Violation> {
+        // The key's entry must come from its newest received write. This check runs last, when only
+        // permanent values (neither deleted nor expiring) still have entries.
+        let received = converged_replica.received_writes();
+        let newest_received = self.find_newest_write(key, |id| received.contains(*id));
+        let actual_timestamp = converged_replica.map().entry(key).map(|entry| entry.stamp());
+        let expected_timestamp = newest_received.and_then(Write::timestamp_if_permanent);
+        let has_wrong_entry = actual_timestamp != expected_timestamp;
+
+        // The replicas must not have missed a newer write that survived all faults.
+        let newest_survivor = self.find_newest_write(key, |id| self.has_survived(id, members));
+        let has_missed_survivor = newest_survivor.is_some_and(|survivor| {
+            newest_received.is_none_or(|write| write.timestamp < survivor.timestamp)
+        });
+
+        if has_wrong_entry || has_missed_survivor {
+            let entry = self.describe_stamp(key, actual_timestamp);
+            let known = self.describe_stamp(key, newest_received.map(|write| write.timestamp));
+            let survivor = self.describe_stamp(key, newest_survivor.map(|write| write.timestamp));
+            let history = self.describe_key_history(key);
+            return Err(REPLICAS_CONVERGE.broken(format!(
+                "all replicas contain {entry}. The newest write that they know: {known}. \
+                 The newest write that survived: {survivor}{history}"
+            )));
+        }
+        Ok(())
+    }
+
+    fn find_newest_write(
+        &self,
+        key: &QualifiedKey,
+        predicate: impl Fn(&WriteId) -> bool,
+    ) -> Option<&Write> {
+        let mut newest_first = self.writes_by_key.get(key)?.values().rev();
+        let id = newest_first.find(|id| predicate(id))?;
+        Some(&self.writes[id])
+    }
+
+    fn has_survived(&self, id: &WriteId, members: &[(u8, &Replica)]) -> bool {
+        let write = &self.writes[id];
+        write.state == WriteState::Stored && members.iter().any(|(node, _)| *node == write.node)
+    }
+
+    fn describe_difference(
+        &self,
+        (node_a, replica_a): (u8, &Replica),
+        (node_b, replica_b): (u8, &Replica),
+    ) -> String {
+        let (a, b) = (NodeName(node_a), NodeName(node_b));
+        let only_on_b = replica_b.received_writes().difference(replica_a.received_writes());
+        let only_on_a = replica_a.received_writes().difference(replica_b.received_writes());
+        if !only_on_b.is_empty() || !only_on_a.is_empty() {
+            return format!(
+                "{a} and {b} know different writes. Only {b} knows: {}. Only {a} knows: {}",
+                self.describe_writes(&only_on_b),
+                self.describe_writes(&only_on_a)
+            );
+        }
+
+        // The replicas know the same writes, so they differ in the entry of some key.
+        let key = self.writes_by_key.keys().find(|key| {
+            let stamp = |replica: &Replica| replica.map().entry(key).map(|entry| entry.stamp());
+            stamp(replica_a) != stamp(replica_b)
+        });
+        let history = key.map_or(String::new(), |key| self.describe_key_history(key));
+        format!("{a} and {b} know the same writes, but contain different entries{history}")
+    }
+}
+
+impl Write {
+    /// Returns the timestamp, or None for a delete or an expiring value.
+    fn timestamp_if_permanent(&self) -> Option<Stamp> {
+        let is_permanent_value = self.value.is_some() && self.deadline.is_none();
+        is_permanent_value.then_some(self.timestamp)
+    }
+}
