@@ -2,25 +2,27 @@
 //!
 //! Lua modules written in C find Lua's functions in the binary. Release builds contain the name of
 //! their commit. With the feature `mutants`, the library is built from a copy of the sources that
-//! contains the deliberate bugs of `bugs/`.
+//! contains the deliberate bugs of `bugs/`, or only the bug in the file that `PLIMSOLL_BUG` names.
 
 use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
 
+// The published crate lacks the bugs and the simulator.
+#[cfg(feature = "mutants")]
 #[path = "bugs/apply.rs"]
 mod bugs;
+#[cfg(feature = "mutants")]
+#[path = "sim/src/cli/own_bug/format.rs"]
+mod format;
+#[cfg(feature = "mutants")]
+#[path = "sim/src/cli/own_bug/patch.rs"]
+mod patch;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    if env::var_os("CARGO_FEATURE_MUTANTS").is_some() {
-        println!("cargo::rerun-if-changed=src");
-        println!("cargo::rerun-if-changed=bugs");
-        let target = env::var_os("OUT_DIR").expect("cargo sets the variable");
-        if let Err(error) = bugs::copy_with_bugs(Path::new("."), Path::new(&target)) {
-            println!("cargo::error={}", error.replace('\n', "\ncargo::error="));
-        }
-    }
+    #[cfg(feature = "mutants")]
+    copy_sources_with_bugs();
     if env::var_os("CARGO_FEATURE_CLI").is_none() {
         return;
     }
@@ -39,6 +41,23 @@ fn main() {
         _ => return,
     };
     println!("cargo::rustc-link-arg-bins={argument}");
+}
+
+#[cfg(feature = "mutants")]
+fn copy_sources_with_bugs() {
+    println!("cargo::rerun-if-changed=src");
+    println!("cargo::rerun-if-changed=bugs");
+    println!("cargo::rerun-if-env-changed=PLIMSOLL_BUG");
+    println!("cargo::rerun-if-env-changed=PLIMSOLL_BUG_HASH");
+    let own_bug = env::var_os("PLIMSOLL_BUG").filter(|path| !path.is_empty());
+    let own_bug = own_bug.as_deref().map(Path::new);
+    if let Some(path) = own_bug {
+        println!("cargo::rerun-if-changed={}", path.display());
+    }
+    let target = env::var_os("OUT_DIR").expect("cargo sets the variable");
+    if let Err(error) = bugs::copy_with_bugs(Path::new("."), Path::new(&target), own_bug) {
+        println!("cargo::error={}", error.replace('\n', "\ncargo::error="));
+    }
 }
 
 /// Returns the commit of the sources, or None if neither a repository nor a package of cargo names it.

@@ -2,11 +2,16 @@
 //!
 //! In the copy, a function with bugs has its body several times: once for each bug, then the correct
 //! one. `mutant::is_active` selects the body at run time. `README.md` describes the format of a bug.
+//!
+//! A copy with the user's own bug contains only that bug, in place of the correct code.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+
+use crate::format::{self, Change};
+use crate::patch::{self, find};
 
 type Result<T> = std::result::Result<T, String>;
 
@@ -17,23 +22,26 @@ struct Bug {
     changes: Vec<Change>,
 }
 
-/// A text that occurs once in a source file, and the wrong text that replaces it.
-#[derive(Default)]
-struct Change {
-    file: String,
-    old: String,
-    new: String,
-}
-
-/// Copies `<package>/src` to `<target>/src` and puts all bugs into the copy.
+/// Copies `<package>/src` to `<target>/src` and puts all bugs, or only `own_bug`, into the copy.
 ///
 /// Unchanged files are not written again, so cargo compiles only what has changed.
 ///
 /// # Errors
 /// Fails if the old text of a bug does not occur exactly once in its file. The error lists all such
 /// bugs.
-pub fn copy_with_bugs(package: &Path, target: &Path) -> Result<()> {
-    let bugs = read_bugs(&package.join("bugs"))?;
+pub fn copy_with_bugs(package: &Path, target: &Path, own_bug: Option<&Path>) -> Result<()> {
+    let mut bugs = read_bugs(&package.join("bugs"))?;
+    let mut modules = module_list(&read(&package.join("src/lib.rs"))?)?;
+    let mut texts_with_own_bug = BTreeMap::new();
+    if let Some(path) = own_bug {
+        texts_with_own_bug = format::read(path)
+            .and_then(|changes| patch::apply(package, &changes))
+            .map_err(|mistake| mistake.describe(path))?;
+        // The names of the other bugs stay, because the simulators and tests refer to their lists.
+        bugs.iter_mut().for_each(|bug| bug.changes.clear());
+        modules = without_warnings(&modules);
+    }
+
     let mut errors = Vec::new();
     let mut copied = BTreeSet::new();
     let mut files_with_bugs: BTreeSet<&str> =
@@ -41,7 +49,7 @@ pub fn copy_with_bugs(package: &Path, target: &Path) -> Result<()> {
     for path in files_in(&package.join("src"))? {
         let name = path.strip_prefix(package).expect("the file is in the package");
         let name = name.to_string_lossy().replace('\\', "/");
-        let mut text = read(&path)?;
+        let mut text = texts_with_own_bug.remove(&name).map_or_else(|| read(&path), Ok)?;
         if files_with_bugs.remove(name.as_str()) {
             text = insert_bugs(&name, &text, &bugs, &mut errors);
         }
@@ -54,7 +62,7 @@ pub fn copy_with_bugs(package: &Path, target: &Path) -> Result<()> {
         return Err(errors.join("\n"));
     }
     for (name, text) in [
-        ("src/modules.rs", module_list(&read(&package.join("src/lib.rs"))?)?),
+        ("src/modules.rs", modules),
         ("src/mutant.rs", read(&package.join("bugs/mutant.rs"))? + &constants(&bugs)),
     ] {
         write_if_changed(&target.join(name), &text)?;
@@ -72,7 +80,7 @@ fn read_bugs(folder: &Path) -> Result<Vec<Bug>> {
         if path.extension().is_some_and(|extension| extension == "bug") {
             let name = path.file_stem().expect("the file has a name").to_string_lossy();
             let list = path.parent().and_then(Path::file_name).expect("the file is in a folder");
-            let changes = parse(&read(&path)?).map_err(|e| format!("{}: {e}", path.display()))?;
+            let changes = format::read(&path).map_err(|mistake| mistake.describe(&path))?;
             bugs.push(Bug {
                 name: name.replace('-', " "),
                 list: list.to_string_lossy().to_uppercase(),
@@ -81,40 +89,6 @@ fn read_bugs(folder: &Path) -> Result<Vec<Bug>> {
         }
     }
     Ok(bugs)
-}
-
-fn parse(text: &str) -> Result<Vec<Change>> {
-    let mut changes: Vec<Change> = Vec::new();
-    let mut file = String::new();
-    let mut starts_change = true;
-    for (index, line) in text.lines().enumerate() {
-        if let Some(name) = line.strip_prefix("file:") {
-            file = name.trim().to_owned();
-        }
-        if line.trim().is_empty() || line.starts_with('#') || line.starts_with("file:") {
-            starts_change = true;
-            continue;
-        }
-        if starts_change {
-            changes.push(Change { file: file.clone(), ..Change::default() });
-            starts_change = false;
-        }
-        let change = changes.last_mut().expect("the first line starts a change");
-        let (marker, code) = line.split_at(1);
-        if !matches!(marker, "-" | "+" | " ") {
-            return Err(format!("line {} starts with none of `-`, `+`, ` ` and `#`", index + 1));
-        }
-        if marker != "+" {
-            change.old += &format!("{code}\n");
-        }
-        if marker != "-" {
-            change.new += &format!("{code}\n");
-        }
-    }
-    if changes.iter().any(|change| change.file.is_empty() || change.old.trim().is_empty()) {
-        return Err("each change needs a line `file:` and old text".to_owned());
-    }
-    Ok(changes)
 }
 
 /// Returns the text of a source file with all its bugs. Lines keep their numbers.
@@ -186,14 +160,6 @@ fn edited(text: &str, mut edits: Vec<Edit>) -> String {
     text
 }
 
-/// Returns where a text contains another one, regardless of spaces and line breaks.
-fn find(text: &str, wanted: &str) -> Vec<Range<usize>> {
-    let wanted: Vec<char> = wanted.chars().filter(|char| !char.is_whitespace()).collect();
-    let chars: Vec<_> = text.char_indices().filter(|(_, char)| !char.is_whitespace()).collect();
-    let found = chars.windows(wanted.len()).filter(|it| it.iter().map(|(_, c)| c).eq(&wanted));
-    found.map(|it| it[0].0..it[it.len() - 1].0 + it[it.len() - 1].1.len_utf8()).collect()
-}
-
 /// Returns the innermost function that contains a part of a formatted source file.
 fn function_around<'a>(text: &str, place: &Range<usize>) -> Option<Function<'a>> {
     let lines = text[..place.start].rmatch_indices('\n').map(|(index, _)| index + 1);
@@ -239,6 +205,15 @@ fn module_list(lib: &str) -> Result<String> {
     let (_, rest) = lib.split_once("\n    } else {\n").ok_or("src/lib.rs has no branch `else`")?;
     let (modules, _) = rest.split_once("\n    }\n").ok_or("the branch `else` does not end")?;
     Ok(format!("pub mod mutant;\n{modules}\n"))
+}
+
+/// Turns off the warnings in a list of modules, because a bug often leaves code unused.
+fn without_warnings(modules: &str) -> String {
+    let lines = modules.lines().map(|line| {
+        let is_module = line.contains("mod ") && line.ends_with(';');
+        format!("{}{line}\n", if is_module { "#[allow(warnings)]" } else { "" })
+    });
+    lines.collect()
 }
 
 /// Returns a constant for each list, with the names of its bugs.

@@ -7,6 +7,8 @@
 mod known_bugs;
 pub(crate) mod mutants;
 mod output;
+pub(crate) mod own_bug;
+mod shell;
 mod totals;
 
 use std::num::NonZero;
@@ -26,12 +28,13 @@ use crate::runner::{self, Job, RunOptions};
 use crate::scenario::Scenario;
 use crate::trace::Filter;
 use mutants::{rebuild_with_bugs_and_rerun, search_for_deliberate_bugs};
+use own_bug::{Catch, Simulator, Verdict};
 use totals::Totals;
 
 /// Number of seeds to run if the command line sets no limit.
 const DEFAULT_SEED_COUNT: u64 = 20;
 /// Exit code if the simulations could not start, for example because of an invalid argument.
-const EXIT_CANNOT_START: u8 = 2;
+pub(crate) const EXIT_CANNOT_START: u8 = 2;
 /// True if this build of the engine contains the deliberate bugs.
 const IS_BUILT_WITH_BUGS: bool = cfg!(feature = "mutants");
 /// Directory for the build that contains the deliberate bugs.
@@ -48,8 +51,8 @@ pub(crate) struct Args {
     /// Run this one seed.
     #[arg(long = "seed", value_name = "SEED", conflicts_with_all = ["seed_count", "replay"])]
     only_seed: Option<u64>,
-    /// Number of seeds to run (default 20), or with --mutants, to try on each deliberate bug
-    /// (default 3,000).
+    /// Number of seeds to run (default 20, with --bug 200), or with --mutants, to try on each
+    /// deliberate bug (default 3,000).
     #[arg(long = "seeds", value_name = "SEEDS")]
     seed_count: Option<u64>,
     /// First of the seeds to run.
@@ -88,6 +91,11 @@ pub(crate) struct Args {
     /// Folder in which each failed run saves a file for --replay.
     #[arg(long, default_value = "target/sim")]
     schedules: PathBuf,
+    /// Check whether the simulator catches the bug in this file, such as sim/example.bug. Exits
+    /// with 1 if it does, with 0 if it does not, and with 2 after an error.
+    #[arg(long = "bug", value_name = "FILE")]
+    #[arg(conflicts_with_all = ["deliberate_bug", "search_for_deliberate_bugs"])]
+    own_bug: Option<PathBuf>,
     /// Enable this deliberate bug.
     #[arg(long = "mutant", value_name = "MUTANT")]
     deliberate_bug: Option<String>,
@@ -141,7 +149,7 @@ impl Args {
         } else {
             // With a time limit, the number of seeds is unlimited.
             let has_time_limit = self.duration.is_some();
-            if !has_time_limit && n >= self.seed_count.unwrap_or(DEFAULT_SEED_COUNT) {
+            if !has_time_limit && n >= self.seed_count.unwrap_or(self.default_seed_count()) {
                 return None;
             }
             self.first_seed + n
@@ -150,6 +158,14 @@ impl Args {
         // Consecutive seeds cycle through the scenarios.
         let index = usize::try_from(seed % scenarios.len() as u64).expect("an index fits in usize");
         Some(Job::Seed { scenario: scenarios[index].clone(), seed, nodes: self.nodes })
+    }
+
+    const fn default_seed_count(&self) -> u64 {
+        if self.own_bug.is_some() {
+            Simulator::Sim.default_seed_count()
+        } else {
+            DEFAULT_SEED_COUNT
+        }
     }
 
     fn run_options(&self) -> RunOptions {
@@ -200,7 +216,7 @@ fn run(args: &Args) -> Result<ExitCode, String> {
     // With `--replay`, we only repeat the run that is recorded in the given file.
     if let Some(path) = &args.replay {
         let recorded_run = read_schedule(path)?;
-        return Ok(replay(args, recorded_run));
+        return conclude(args, || replay(args, recorded_run));
     }
 
     let scenarios = args.selected_scenarios()?;
@@ -211,18 +227,26 @@ fn run(args: &Args) -> Result<ExitCode, String> {
     }
 
     // By default, we test the engine with one random run for each seed.
-    Ok(run_seeds(args, &scenarios))
+    conclude(args, || run_seeds(args, &scenarios))
+}
+
+/// Calls `simulate`, with the user's bug if there is one, and returns the exit code.
+fn conclude(args: &Args, simulate: impl FnOnce() -> Verdict) -> Result<ExitCode, String> {
+    match &args.own_bug {
+        Some(path) => own_bug::try_bug(Simulator::Sim, path, args.json, simulate),
+        None => Ok(if simulate().has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }),
+    }
 }
 
 /// Repeats one recorded run.
-fn replay(args: &Args, recorded_run: Schedule) -> ExitCode {
+fn replay(args: &Args, recorded_run: Schedule) -> Verdict {
     let only_job = Job::Schedule(Box::new(recorded_run));
     let nth_job = |n| (n == 0).then(|| only_job.clone());
     run_jobs(args, nth_job)
 }
 
 /// Runs one simulation for each seed that the arguments select.
-fn run_seeds(args: &Args, scenarios: &[Scenario]) -> ExitCode {
+fn run_seeds(args: &Args, scenarios: &[Scenario]) -> Verdict {
     let nth_job = |n| args.nth_job(scenarios, n);
     run_jobs(args, nth_job)
 }
@@ -236,7 +260,7 @@ fn read_schedule(path: &Path) -> Result<Schedule, String> {
 /// Runs simulations in parallel until all are done, the time is up, or one fails.
 ///
 /// `nth_job` returns the n-th simulation, or None after the last one.
-fn run_jobs(args: &Args, nth_job: impl Fn(u64) -> Option<Job> + Sync) -> ExitCode {
+fn run_jobs(args: &Args, nth_job: impl Fn(u64) -> Option<Job> + Sync) -> Verdict {
     let options = args.run_options();
     let start = Instant::now();
     let has_time_left = || args.duration.is_none_or(|duration| start.elapsed() < duration);
@@ -257,6 +281,9 @@ fn run_jobs(args: &Args, nth_job: impl Fn(u64) -> Option<Job> + Sync) -> ExitCod
             }
             if let Err(violation) = &report.result {
                 output::print_failure(args, &job, &report, violation);
+                totals
+                    .first_catch
+                    .get_or_insert(Catch { invariant: violation.name, runs: job_index + 1 });
                 is_aborted.store(!args.keep_going, Ordering::Relaxed);
             }
             if args.print_hashes {
@@ -273,7 +300,9 @@ fn run_jobs(args: &Args, nth_job: impl Fn(u64) -> Option<Job> + Sync) -> ExitCod
     });
 
     let totals = totals.into_inner().expect("lock poisoned");
-    output::print_summary(args, &totals, start.elapsed())
+    let has_failed = output::print_summary(args, &totals, start.elapsed());
+    let is_replay = args.replay.is_some();
+    Verdict { runs: totals.runs, first_catch: totals.first_catch, has_failed, is_replay }
 }
 
 fn print_scenarios_and_invariants() {

@@ -6,7 +6,7 @@ use std::fmt;
 use std::process::{Command, ExitCode};
 
 use super::known_bugs::{self, CRDT_SCENARIO, INVISIBLE_BUGS, InvisibleBug};
-use super::{Args, EXIT_CANNOT_START};
+use super::{Args, EXIT_CANNOT_START, own_bug};
 use crate::runner::{self, RunOptions};
 use crate::scenario::Scenario;
 
@@ -54,12 +54,8 @@ struct Detection {
 ///
 /// The build goes to `target_dir`, so that it does not replace the usual build.
 pub(crate) fn rebuild_with_bugs_and_rerun(target_dir: &str, extra_cargo_args: &[&str]) -> ExitCode {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let own_args = std::env::args().skip(1);
-
-    // The feature `mutants` compiles the deliberate bugs into the engine.
-    let status = Command::new(cargo)
-        .args(["run", "--quiet", "--release", "--package", "plimsoll-sim", "--features", "mutants"])
+    let status = cargo_with_bugs("run")
         .args(extra_cargo_args)
         .args(["--target-dir", target_dir, "--"])
         .args(own_args)
@@ -74,6 +70,16 @@ pub(crate) fn rebuild_with_bugs_and_rerun(target_dir: &str, extra_cargo_args: &[
             ExitCode::from(EXIT_CANNOT_START)
         }
     }
+}
+
+/// Returns a cargo command for the simulator with the feature `mutants`, which compiles in bugs.
+pub(super) fn cargo_with_bugs(subcommand: &str) -> Command {
+    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    cargo.arg(subcommand);
+    cargo.args(["--quiet", "--release", "--package", "plimsoll-sim", "--features", "mutants"]);
+    // A bug file in the user's environment would replace the deliberate bugs.
+    cargo.env_remove(own_bug::PATH_VARIABLE).env_remove(own_bug::HASH_VARIABLE);
+    cargo
 }
 
 /// Prints a table of how many seeds it takes to find each deliberate bug. Fails if a bug is missed.

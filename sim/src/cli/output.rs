@@ -4,11 +4,11 @@
 
 use std::fs;
 use std::io::{IsTerminal, Write};
-use std::process::{Command, ExitCode};
+use std::process::Command;
 use std::time::Duration;
 
 use super::totals::Totals;
-use super::{Args, run_name};
+use super::{Args, own_bug, run_name, shell};
 use crate::coverage::{Coverage, Situation};
 use crate::promises::Violation;
 use crate::runner::{Job, Report};
@@ -93,20 +93,23 @@ fn command_to_rerun_job(args: &Args, job: &Job, replay_file: &str) -> String {
         Job::Schedule(_) => command_to_replay_file(args, replay_file),
         Job::Seed { scenario, seed, nodes } => {
             let nodes = nodes.map_or(String::new(), |nodes| format!(" --nodes {nodes}"));
-            let mutant = mutant_argument(args);
-            format!("cargo sim --seed {seed} --scenario {}{nodes}{mutant}", scenario.name)
+            let bug = bug_argument(args);
+            format!("cargo sim --seed {seed} --scenario {}{nodes}{bug}", scenario.name)
         }
     }
 }
 
 fn command_to_replay_file(args: &Args, replay_file: &str) -> String {
-    format!("cargo sim --replay {replay_file}{}", mutant_argument(args))
+    format!("cargo sim --replay {}{}", shell::quote(replay_file), bug_argument(args))
 }
 
-/// Returns the argument ` --mutant "name"`, which enables a deliberate bug in the simulator.
+/// Returns the argument ` --mutant "name"` or ` --bug PATH`, which enables a bug.
 ///
 /// Returns an empty string if the user has enabled no bug.
-fn mutant_argument(args: &Args) -> String {
+fn bug_argument(args: &Args) -> String {
+    if let Some(path) = &args.own_bug {
+        return own_bug::argument(path);
+    }
     args.deliberate_bug.as_ref().map_or(String::new(), |name| format!(" --mutant {name:?}"))
 }
 
@@ -125,8 +128,8 @@ fn save_replay_file(args: &Args, job: &Job, report: &Report) -> Result<String, S
     Ok(path.display().to_string())
 }
 
-/// Prints the totals and the requested coverage, and returns the exit code of `cargo sim`.
-pub(super) fn print_summary(args: &Args, totals: &Totals, elapsed: Duration) -> ExitCode {
+/// Prints the totals and the requested coverage, and returns true if `cargo sim` has failed.
+pub(super) fn print_summary(args: &Args, totals: &Totals, elapsed: Duration) -> bool {
     clear_progress_line();
     let mut has_failed = totals.failed_runs > 0;
 
@@ -150,7 +153,7 @@ pub(super) fn print_summary(args: &Args, totals: &Totals, elapsed: Duration) -> 
         has_failed = true;
     }
     println!("{}", if args.json { totals.to_json(elapsed) } else { totals.to_line(elapsed) });
-    if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+    has_failed
 }
 
 /// Lists what the simulations should have tested but did not, such as a kind of fault.
@@ -205,7 +208,7 @@ pub(super) fn json_object(fields: &[(&str, String)]) -> String {
 }
 
 /// Returns the text as a JSON string.
-fn json_string(text: &str) -> String {
+pub(super) fn json_string(text: &str) -> String {
     let mut quoted = String::from("\"");
     for character in text.chars() {
         match character {

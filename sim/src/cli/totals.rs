@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use super::output::json_object;
+use super::own_bug::Catch;
 use super::run_name;
 use crate::coverage::Coverage;
 use crate::runner::{Job, Report};
@@ -24,6 +25,7 @@ const WEAK_PERCENT_MAX: u64 = 5;
 pub(super) struct Totals {
     pub runs: u64,
     pub failed_runs: u64,
+    pub first_catch: Option<Catch>,
     /// Number of simulations that passed but proved little.
     ///
     /// Either no fault was injected, or most client operations ended with an unknown outcome.

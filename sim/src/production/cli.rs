@@ -4,6 +4,7 @@
 //! go to stdout. Each failure report ends with the command that reproduces the failure.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,7 +16,9 @@ use clap::Parser;
 use super::faults::FaultKind;
 use super::replica_checker::ReplicaCounts;
 use super::run::{Report, has_automatic_membership, run};
+use crate::cli::EXIT_CANNOT_START;
 use crate::cli::mutants::rebuild_with_bugs_and_rerun;
+use crate::cli::own_bug::{self, Catch, Simulator, Verdict};
 use crate::names::parse_node;
 use crate::report::Failure;
 use crate::runner::{self, REPEATABLE};
@@ -79,8 +82,8 @@ struct Args {
     /// Run this one seed.
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
-    /// Number of seeds to run; 20 by default. With --mutants, the most seeds to try for each
-    /// deliberate bug; 100 by default.
+    /// Number of seeds to run; 20 by default, or 100 with --bug. With --mutants, the most seeds to
+    /// try for each deliberate bug; 100 by default.
     #[arg(long)]
     seeds: Option<u64>,
     /// First of the seeds to run.
@@ -107,6 +110,10 @@ struct Args {
     /// Run each seed only once. By default, it runs twice, to check that both runs are equal.
     #[arg(long)]
     once: bool,
+    /// Check whether the simulator catches the bug in this file, such as sim/example.bug. Exits
+    /// with 1 if it does, with 0 if it does not, and with 2 after an error.
+    #[arg(long = "bug", value_name = "FILE", conflicts_with_all = ["mutant", "search_all_bugs"])]
+    own_bug: Option<PathBuf>,
     /// Run the nodes with this deliberate bug, which the checks must find.
     #[arg(long)]
     mutant: Option<String>,
@@ -121,6 +128,7 @@ struct Totals {
     runs: u64,
     /// Number of simulation runs that violated an invariant.
     failed: u64,
+    first_catch: Option<Catch>,
     /// Number of weak simulation runs. A run is weak if it passes but proves little, for example
     /// because no fault occurred.
     weak_runs: u64,
@@ -156,23 +164,37 @@ pub fn main(arguments: impl Iterator<Item = String>) -> ExitCode {
     // A panic appears in the failure report of its seed, so don't also print it when it happens.
     runner::quiet_panics();
 
+    if let Some(path) = &args.own_bug {
+        let result = own_bug::try_bug(Simulator::Madsim, path, false, || run_and_summarize(&args));
+        return result.unwrap_or_else(|error| {
+            eprintln!("error: {error}");
+            ExitCode::from(EXIT_CANNOT_START)
+        });
+    }
+
     let has_passed = if args.search_all_bugs {
         let missed_bug_count = search_all_bugs(&args);
         missed_bug_count == 0
     } else {
-        let start = Instant::now();
-        let totals = run_seeds(&args);
-        print_summary(&totals, start.elapsed());
-        totals.failed == 0 && test_coverage_warnings(&totals).is_empty()
+        !run_and_summarize(&args).has_failed
     };
     if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Simulates the selected seeds, and prints the summary.
+fn run_and_summarize(args: &Args) -> Verdict {
+    let start = Instant::now();
+    let totals = run_seeds(args);
+    print_summary(&totals, start.elapsed());
+    let has_failed = totals.failed > 0 || !test_coverage_warnings(&totals).is_empty();
+    Verdict { runs: totals.runs, first_catch: totals.first_catch, has_failed, is_replay: false }
 }
 
 /// Simulates the selected seeds on several threads, and prints the report of each failure.
 fn run_seeds(args: &Args) -> Totals {
     let (first_seed, seed_count) = match args.seed {
         Some(seed) => (seed, 1),
-        None => (args.start, args.seeds.unwrap_or(DEFAULT_SEED_COUNT)),
+        None => (args.start, args.seeds.unwrap_or(args.default_seed_count())),
     };
     let started_runs = AtomicU64::new(0);
     let should_stop = AtomicBool::new(false);
@@ -194,7 +216,10 @@ fn run_seeds(args: &Args) -> Totals {
                 return;
             }
             totals.add(&report);
-            if report.result.is_err() {
+            if let Err(violation) = &report.result {
+                totals
+                    .first_catch
+                    .get_or_insert(Catch { invariant: violation.name, runs: offset + 1 });
                 print_failure(args, seed, &report);
                 if !args.keep_going {
                     should_stop.store(true, Ordering::Relaxed);
@@ -305,6 +330,14 @@ impl Args {
         self.mutant.is_some() || self.search_all_bugs
     }
 
+    const fn default_seed_count(&self) -> u64 {
+        if self.own_bug.is_some() {
+            Simulator::Madsim.default_seed_count()
+        } else {
+            DEFAULT_SEED_COUNT
+        }
+    }
+
     /// Returns a copy of these options that enables one deliberate bug.
     fn with_bug(&self, bug: &str) -> Self {
         Self { mutant: Some(bug.to_owned()), ..self.clone() }
@@ -367,8 +400,9 @@ fn print_failure(args: &Args, seed: u64, report: &Report) {
     let failure = report.failure.clone().unwrap_or_default();
     print!("{}", failure.report(&format!("seed {seed} of cargo madsim"), violation));
     let mutant = args.mutant.as_ref().map_or(String::new(), |name| format!(" --mutant {name:?}"));
+    let own_bug = args.own_bug.as_deref().map_or(String::new(), own_bug::argument);
     println!("all events: add --trace; limit them with --from STEP, --to STEP and --node NAME");
-    println!("reproduce: cargo madsim --seed {seed}{mutant}");
+    println!("reproduce: cargo madsim --seed {seed}{mutant}{own_bug}");
 }
 
 /// Prints the statistics of all simulation runs, including any gaps in their test coverage.
