@@ -127,7 +127,7 @@ pub trait Invariant {
     }
 }
 
-/// All promises that the simulator checks by default. To check more, implement the [`Invariant`]
+/// All promises about the engine that `cargo sim` checks by default. To check more, implement the [`Invariant`]
 /// trait.
 pub const PROMISES: &[Promise] = &[
     raft::one_leader::ONE_LEADER,
