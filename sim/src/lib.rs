@@ -9,13 +9,13 @@
 //! | [`runner`] | runs a seed or a recorded schedule; `cli` is the command `cargo sim` |
 //! | [`report`] | explains a failed run |
 //!
-//! A [`scenario`] sets the rates of the faults and the parts of a node that take part. The seed of a run
-//! determines all [`choices`], such as message delays and faults.
+//! A [`scenario`] sets the rates of the faults and the parts of a node that take part. The seed of
+//! a run determines all [`choices`], such as message delays and faults.
 //!
 //! `docs/simulation.md` explains the simulator. Its examples run as tests of this crate.
 //!
-//! The cfg `madsim` adds a second simulator, `production`. It runs the complete production node on a
-//! simulated runtime, with the same clients.
+//! The cfg `madsim` adds a second simulator, `production`. It runs the complete production node on
+//! a simulated runtime, with the same clients.
 //!
 //! Invariants:
 //! 1. A world uses no tokio, no threads, no real time, and no randomness except from its seeds.

@@ -1,10 +1,12 @@
 //! Runs seeds and recorded schedules, and checks that each run is repeatable.
 //!
-//! Each run has its own thread with fresh thread-local state, such as the random numbers of libraries and
-//! the active deliberate bug. A run therefore does not depend on earlier runs. If [`RunOptions::is_repeated`]
-//! is set, the runner runs each job twice and compares a hash of all effects, such as sent messages.
+//! Each run has its own thread with fresh thread-local state, such as the random numbers of
+//! libraries and the active deliberate bug. A run therefore does not depend on earlier runs. If
+//! [`RunOptions::is_repeated`] is set, the runner runs each job twice and compares a hash of all
+//! effects, such as sent messages.
 //!
-//! WebAssembly has neither threads nor a clock. There, a run uses the current thread and reports no real time.
+//! WebAssembly has neither threads nor a clock. There, a run uses the current thread and reports no
+//! real time.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -60,7 +62,7 @@ impl Job {
         }
     }
 
-    /// Returns how the run gets its faults: at random from its seed, or from the record of an earlier run.
+    /// Returns the source of the run's faults: its seed, or the record of an earlier run.
     fn fault_source(&self) -> FaultSource {
         match self {
             Self::Seed { scenario, seed, .. } => {

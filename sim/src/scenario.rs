@@ -1,11 +1,12 @@
 //! Scenarios, and the plans that seeds draw from them.
 //!
-//! A [`Scenario`] defines how often each kind of fault occurs, and adjusts the default plan. A [`Plan`]
-//! contains the settings of one run: sizes, timeouts, latencies and the mix of operations. A recorded
-//! schedule contains the plan and the faults that occurred, so a replay does not need the fault rates.
+//! A [`Scenario`] defines how often each kind of fault occurs, and adjusts the default plan. A
+//! [`Plan`] contains the settings of one run: sizes, timeouts, latencies and the mix of operations.
+//! A recorded schedule contains the plan and the faults that occurred, so a replay does not need
+//! the fault rates.
 //!
-//! Each plan lasts at least one simulated minute, with at least five clients and fifty operations per
-//! second. The simulator then repairs all faults and checks that the cluster recovers.
+//! Each plan lasts at least one simulated minute, with at least five clients and fifty operations
+//! per second. The simulator then repairs all faults and checks that the cluster recovers.
 
 mod overrides;
 mod plan;
@@ -88,10 +89,10 @@ impl Scenario {
         Self { name, about, rates, override_default_settings: overrides::none }
     }
 
-    /// Returns true if the scenario simulates CRDT nodes instead of Raft nodes.
+    /// Returns true if the scenario runs CRDT replicas without Raft.
     #[must_use]
     pub fn is_crdt(&self) -> bool {
-        // All seeds of a scenario simulate the same kind of node.
+        // All seeds of a scenario run the same parts.
         let any_seed = 0;
         !self.plan_for_seed(any_seed).has_raft()
     }
@@ -182,7 +183,7 @@ impl Scenario {
             disk_us_min,
             disk_us_max: disk_us_min * rng.between(2, 4),
 
-            // All other settings are 0, which turns off optional features such as CRDT nodes.
+            // All other settings are 0, which turns off optional features such as CRDT replicas.
             ..Plan::zeroed()
         };
         plan.with_fault_free_seed(fault_free_seed)

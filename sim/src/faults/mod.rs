@@ -1,8 +1,9 @@
 //! Kinds of faults, their parameters, and how often each kind occurs.
 //!
-//! A fault has a text form, such as `pause node=2 for_ms=900`, so that a recorded schedule can be read,
-//! shortened and replayed. [`crate::world`] injects the faults. It also decides at that moment whether a
-//! fault may occur: for example, single disk faults always leave a majority of intact disks.
+//! A fault has a text form, such as `pause node=2 for_ms=900`, so that a recorded schedule can be
+//! read, shortened and replayed. [`crate::world`] injects the faults. It also decides at that
+//! moment whether a fault may occur: for example, single disk faults always leave a majority of
+//! intact disks.
 
 pub(crate) mod links;
 mod parameters;
@@ -35,7 +36,7 @@ macro_rules! fault_kinds {
             /// All kinds of faults.
             pub const ALL: &[Self] = &[$(Self::$name),+];
 
-            /// Returns the name of this kind of fault in schedules and reports, such as `crash-all`.
+            /// Returns the name of this kind in schedules and reports, such as `crash-all`.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self {
@@ -64,7 +65,7 @@ fault_kinds! {
     Clog = "clog",
     /// A link is slow for a while.
     SlowLink = "slow-link",
-    /// The messages that one node sends are held back until their receivers have restarted.
+    /// The gossip that one node sends is held back until its receivers have restarted.
     ///
     /// Alternatively, the messages arrive on time, and copies of them are held back.
     Straggle = "straggle",
@@ -76,9 +77,9 @@ fault_kinds! {
     CrashAll = "crash-all",
     /// A node loses its disk and restarts with an empty one.
     LostDisk = "lost-disk",
-    /// A CRDT node is set back to older data: it restarts from an earlier snapshot.
+    /// A durable replica is set back to older data: it restarts from an earlier snapshot.
     ///
-    /// The node knows that its data is outdated.
+    /// The replica knows that its data is outdated.
     SetBack = "set-back",
     /// A sync fails.
     SyncError = "sync-error",
@@ -88,7 +89,7 @@ fault_kinds! {
     SlowDisk = "slow-disk",
     /// A node crashes during a file operation.
     CrashInWrite = "crash-in-write",
-    /// The disk corrupts data that a node has already synced. The node must then refuse to start.
+    /// The disk corrupts Raft data that is already synced. The node must then refuse to start.
     Corruption = "corruption",
     /// The disk puts a write at the wrong offset of a file.
     ///
@@ -148,8 +149,8 @@ pub struct Fault {
     pub set: u64,
     /// Duration of the fault in milliseconds.
     pub for_ms: u64,
-    /// Size of the fault, in a unit that depends on its kind: for example milliseconds for a clock step,
-    /// microseconds for a delay, and parts per million for a clock drift.
+    /// Size of the fault, in a unit that depends on its kind: for example milliseconds for a clock
+    /// step, microseconds for a delay, and parts per million for a clock drift.
     pub amount: i64,
 }
 
@@ -280,7 +281,8 @@ impl Rates {
     ///
     /// Only some kinds of faults stay enabled. Each gets 30 % to 200 % of its usual rate.
     ///
-    /// Some bugs appear only while many other faults are absent (Groce and others: "Swarm testing", 2012).
+    /// Some bugs appear only while many other faults are absent (Groce and others: "Swarm testing",
+    /// 2012).
     #[must_use]
     pub fn draw_subset(&self, rng: &mut Rng) -> Self {
         Self { per_million: draw_rates(&self.per_million, rng) }

@@ -140,7 +140,7 @@ fn draw_host_fault_parameters(fault: Fault, rng: &mut Rng) -> Fault {
             let pause_ms = rng.pick(&[100, 500, 1_500, 4_000]);
             fault.lasting(pause_ms)
         }
-        // For a short time, the messages that the node sends are set aside, to arrive much later.
+        // For a short time, the node's gossip is set aside, to arrive much later.
         FaultKind::Straggle => {
             let duration_ms = rng.between(10, 500);
             fault.lasting(duration_ms)

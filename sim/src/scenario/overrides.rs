@@ -6,13 +6,13 @@ use super::plan::{BootstrapMode, Parts, Plan};
 use super::{FAULT_TOLERANT_NODES_MIN, KIB};
 use crate::rng::Rng;
 
-/// Probability that a CRDT run lasts four minutes instead of one, in parts per million.
+/// Probability that a run without Raft lasts four minutes instead of one, in parts per million.
 const LONG_RUNS_PER_MILLION: u32 = 40_000;
-/// Probability that a CRDT simulation has spare nodes, in parts per million.
+/// Probability that a run without Raft has spare nodes, in parts per million.
 ///
 /// Spare nodes start outside the cluster, and may join it while the simulation runs.
 const RUNS_WITH_SPARES_PER_MILLION: u32 = 400_000;
-/// Probability that a CRDT simulation hunts for deleted values that reappear, in parts per million.
+/// Probability that a run without Raft hunts for resurrected values, in parts per million.
 const RESURRECTION_RUNS_PER_MILLION: u32 = 500_000;
 /// Generous limit for the number of tombstones in a CRDT replica.
 ///
@@ -81,7 +81,7 @@ pub(super) fn bootstrap(plan: &mut Plan, rng: &mut Rng) {
     plan.set_bootstrap_mode(mode);
 }
 
-/// Makes a simulation use CRDT nodes instead of Raft nodes, and picks random settings for them.
+/// Makes each node run CRDT replicas without Raft, and picks random settings for them.
 pub(super) fn switch_to_crdt(plan: &mut Plan, rng: &mut Rng) {
     plan.set_parts(Parts::Replicas);
 

@@ -121,7 +121,7 @@ plan! {
     /// Minimum Raft election timeout in ticks. Each node picks a random timeout of up to twice
     /// this.
     election_ticks,
-    /// Largest difference between two nodes' clocks that still counts as agreement, in milliseconds.
+    /// Largest difference between two clocks that still counts as agreement, in milliseconds.
     clock_bound_ms,
     /// Number of log entries between snapshots.
     snapshot_threshold,
@@ -147,11 +147,11 @@ plan! {
     record_bytes_max,
     /// Percentage of writes to CRDT replicas that are deletes.
     delete_percent,
-    /// Lifetime of the keys in a CRDT simulation, in milliseconds; 0 means unlimited.
+    /// Lifetime of the keys of the replicas' clients, in milliseconds; 0 means unlimited.
     ///
     /// After this time, the clients abandon their keys and use new ones.
     key_life_ms,
-    /// Time between two shifts of the network partitions in a CRDT simulation, in milliseconds.
+    /// Time between two shifts of the network partitions in a run without Raft, in milliseconds.
     ///
     /// Each shift changes which nodes can reach each other. 0 disables the shifts.
     shift_ms,
@@ -220,12 +220,12 @@ impl Plan {
         self.record_bytes_max = log_bytes;
     }
 
-    /// Makes the clients of a CRDT simulation abandon their keys and use new ones at this interval.
+    /// Makes the clients of the replicas abandon their keys and use new ones at this interval.
     pub(super) const fn switch_keys_every_ms(&mut self, interval_ms: u64) {
         self.key_life_ms = interval_ms;
     }
 
-    /// Makes the network partitions of a CRDT simulation shift at this interval.
+    /// Makes the network partitions of a run without Raft shift at this interval.
     ///
     /// Each shift changes which nodes can reach each other.
     pub(super) const fn repartition_every_ms(&mut self, interval_ms: u64) {

@@ -171,7 +171,7 @@ pub(super) const CRDT: &[(FaultKind, RatePerMillion)] = &[
 
 /// Faults of nodes, disks and clocks, and changes of members and leaders.
 ///
-/// The scenario that injects all kinds of Raft faults combines these with the network faults.
+/// The scenarios `everything` and `whole-node` combine these with the network faults.
 pub(super) const NON_NETWORK: &[(FaultKind, RatePerMillion)] = &[
     (F::Pause, 6_000),
     (F::Crash, 8_000),

@@ -68,7 +68,7 @@ impl World {
         self.run.is_over()
     }
 
-    /// Describes a client request or a logged command for the trace. Returns None if it isn't found.
+    /// Describes a client request or a logged command for the trace, or returns None.
     pub(crate) fn describe(&self, payload: Payload) -> Option<String> {
         let replica_request = self.replicas.clients.describe_payload(payload);
         replica_request.or_else(|| self.raft.describe(&self.hosts, payload))

@@ -79,7 +79,7 @@ pub(super) fn is_power_failure(disk_fault: Option<Fault>) -> bool {
     disk_fault.is_some_and(|fault| fault.kind == FaultKind::CrashInWrite)
 }
 
-/// Simulates the crash of the process that uses a disk. Returns true if the power fails too.
+/// Simulates a process crash on one folder. Returns true if the power fails too.
 ///
 /// If the power stays on, no data is lost. Unsynced writes remain in the page cache.
 pub(crate) fn crash_and_maybe_lose_power(disk: &mut MemDisk, crash_seed: u64) -> bool {
@@ -103,7 +103,7 @@ fn seed_chooses_power_failure(crash_seed: u64) -> bool {
     !PROCESS_ONLY_CRASH_DIGITS.contains(&first_hex_digit)
 }
 
-/// Returns the disk that a process leaves behind if it crashes while it opens its storage.
+/// Returns the folder that a process leaves behind if it crashes while it opens its storage.
 ///
 /// `disk` must already contain the injected fault that will interrupt the opening.
 pub(crate) fn disk_after_failed_open(
@@ -117,14 +117,14 @@ pub(crate) fn disk_after_failed_open(
     disk
 }
 
-/// Simulates a power failure on a disk.
+/// Simulates a power failure on one folder.
 ///
 /// The crash seed decides which unsynced changes survive: none, all, or a random subset.
 pub(crate) fn cut_power(disk: &mut MemDisk, crash_seed: u64) {
     cut_power_and_report(disk, crash_seed, |_, _| {});
 }
 
-/// Simulates a power failure on a disk, and reports what happens to each unsynced change.
+/// Simulates a power failure on one folder, and reports what happens to each unsynced change.
 ///
 /// The callback `report` receives the change, and true if the change survives.
 pub(super) fn cut_power_and_report(

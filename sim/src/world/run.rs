@@ -46,7 +46,7 @@ pub(crate) struct Run {
     pub hash: u64,
     /// True once the simulator has ended all faults, so that the cluster can recover.
     pub is_healed: bool,
-    /// Number of parts, of Raft and the replicas, that have not reached their last check.
+    /// Number of parts (Raft, replicas) that have not reached their last check.
     unfinished_parts: u8,
 }
 
@@ -176,10 +176,8 @@ impl Run {
         event_hash: u64,
         describe_payload: impl FnOnce(Payload) -> Option<String>,
     ) {
-        // Add the event to the run's hash, which shows whether two runs are identical.
         self.add_to_hash(event_hash);
 
-        // Add the event to the trace. The callback describes its request or command as text.
         let entry = self.new_trace_entry(Some(node), event);
         self.trace.record(entry, describe_payload);
     }

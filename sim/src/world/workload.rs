@@ -19,7 +19,7 @@ use crate::trace::SimTime;
 /// Number of nodes whose addresses are in the configuration of each simulated client.
 const CONFIGURED_NODE_COUNT: u8 = 3;
 
-/// Source of the requests to a simulated cluster, usually a set of simulated clients.
+/// Source of the requests to the Raft members, usually a set of simulated clients.
 ///
 /// Nodes are numbered from 0.
 pub trait Workload {
@@ -53,7 +53,7 @@ pub trait Workload {
         let _ = (node, progress, is_new, context);
     }
 
-    /// Called after a node has crashed or stopped. Its connections to the clients are now closed.
+    /// Called after a Raft member has crashed or stopped, which closes its client connections.
     ///
     /// Does nothing by default.
     fn end_node(&mut self, node: u8, context: &mut Context<'_>) {

@@ -1,7 +1,7 @@
-//! Ends the Raft member of a crashed process, and checks what its disk has kept.
+//! Ends the Raft member of a crashed process, and checks what its folder has kept.
 //!
 //! A crash ends the process, and usually the power fails too. Only a power failure can lose
-//! unsynced data. After each crash, the simulator opens a copy of the disk, which must contain
+//! unsynced data. After each crash, the simulator opens a copy of the folder, which must contain
 //! everything that the node had synced. A restarted process must sync the data that it finds in the
 //! page cache, and a second crash soon after the restart tests this.
 
@@ -25,9 +25,9 @@ const SECOND_CRASH_DOWN_MS: u64 = 100;
 /// Salt for the random decision whether a crashed node crashes again after its restart.
 const SECOND_CRASH_SALT: u64 = 0x706f_7765;
 
-/// Disk of a node after a crash.
+/// Raft folder after a crash.
 struct DiskAfterCrash {
-    /// Data that the node will read when it restarts, or an error if the disk cannot be opened.
+    /// Data that the node will read when it restarts, or an error if the folder cannot be opened.
     recovered: Result<Recovered, StorageError>,
     /// Batch of log entries that the node had written but not synced before the crash, or None.
     unsynced_batch: Option<Batch>,
@@ -103,7 +103,7 @@ impl World {
         Ok(())
     }
 
-    /// Simulates how a node's crash affects its disk, and returns the data that has survived.
+    /// Applies a crash to the Raft folder, and returns the data that has survived.
     fn crash_host_disk(
         &mut self,
         host_index: HostIndex,
@@ -189,7 +189,7 @@ impl World {
         Ok(())
     }
 
-    /// Checks that a crashed node's disk still has all data that the node had synced.
+    /// Checks that the Raft folder of a crashed node still has all data that the node had synced.
     fn check_disk(
         &mut self,
         host_index: HostIndex,

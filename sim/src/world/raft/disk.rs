@@ -1,4 +1,4 @@
-//! Disk operations of a simulated node: write, sync and save a snapshot.
+//! Disk operations of a Raft member: write, sync and save a snapshot.
 //!
 //! Each operation is an event of its own, so that a crash can happen between any two. While a batch
 //! waits for its sync, new writes queue up and form the next batch, like the group commit in

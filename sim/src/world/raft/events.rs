@@ -1,4 +1,4 @@
-//! Events of the Raft members, their clients and their operator, and the function that handles each.
+//! Events of the Raft members, their clients and their operator, and their handlers.
 
 use plimsoll::raft::{RaftId, Request, RequestId};
 

@@ -67,7 +67,7 @@ impl World {
         })
     }
 
-    /// Checks that all operations of the clients have ended, and schedules the end of the run.
+    /// Checks that all client operations have ended, and schedules the last check of Raft.
     pub(super) fn check_operations_and_schedule_end(&mut self) -> Result<(), Violation> {
         let pending_count = self.raft.workload.pending();
         if pending_count == 0 {

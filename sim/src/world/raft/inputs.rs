@@ -36,7 +36,7 @@ impl World {
             .push(tick_us, Event::Process(host.current_process(), RaftProcessEvent::Tick.into()));
     }
 
-    /// Advances the timer of a node by one tick, and schedules the next tick.
+    /// Advances a Raft member by one tick, and schedules the next tick.
     pub(crate) fn tick(&mut self, index: HostIndex) -> Result<(), Violation> {
         // A paused node has no ticks. `resume` restarts the timer when the pause ends.
         if self.hosts[index].is_paused() {

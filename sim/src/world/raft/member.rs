@@ -1,4 +1,4 @@
-//! State of the Raft member on one host: its node, its folder, its open requests and its disk queue.
+//! State of the Raft member on one host: its node, folder, open requests and disk queue.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -32,8 +32,7 @@ pub(crate) struct RaftMember {
 
     /// The running process's storage, which owns the folder. None while the process is down.
     pub storage: Option<Storage<MemDisk>>,
-    /// Raft folder of the disk while the process is down. None while the process runs, because `storage`
-    /// then owns the folder.
+    /// Raft folder while the process is down, or None while `storage` owns it.
     pub(super) disk: Option<MemDisk>,
     pub(super) damage: Damage,
     pub(super) disk_queue: DiskQueue,
@@ -105,7 +104,7 @@ pub(super) struct OpenRequest {
 pub(super) struct DiskQueue {
     /// Writes that the node has requested, and that wait for the disk to become idle.
     pub waiting: VecDeque<DiskWrite>,
-    /// True if the simulated disk is busy writing or syncing log entries.
+    /// True if the Raft member is writing or syncing log entries.
     pub is_busy: bool,
     /// True if the node has tried to write to its Raft log since it started.
     pub has_attempted_write: bool,
@@ -232,12 +231,12 @@ impl Host {
         self.raft.storage.as_mut().expect("a running process has a storage")
     }
 
-    /// Closes the storage without a sync, and returns the disk.
+    /// Closes the storage without a sync, and returns the Raft folder.
     pub(super) fn close_storage(&mut self) -> MemDisk {
         self.raft.storage.take().expect("a running process has a storage").into_disk()
     }
 
-    /// Makes one of the next disk operations of the running process fail, if a fault is given.
+    /// Makes one of the Raft member's next disk operations fail, if a fault is given.
     pub(super) fn inject_disk_fault(&mut self, fault: Option<Fault>) {
         if let Some(fault) = fault {
             arm_disk_fault(self.storage_mut().disk_mut(), fault);
@@ -265,7 +264,7 @@ impl Host {
         self.raft.durable.check_message(envelope, &self.raft.received_entries)
     }
 
-    /// Prepares a new host's disk as if the host were already a member of a cluster.
+    /// Prepares a new host's Raft folder as if the host were already a cluster member.
     ///
     /// Writes the member's identity and a snapshot of the cluster's initial state.
     pub(super) fn write_first_state(

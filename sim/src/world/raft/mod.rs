@@ -1,8 +1,8 @@
 //! The Raft part of a simulated cluster: the engine's shipped Raft nodes, their clients and their
 //! operator.
 //!
-//! The [`Workload`] uses the cluster, and usually consists of simulated clients. The *operator* is a
-//! simulated person who changes the membership and replaces disks.
+//! The [`Workload`] uses the cluster, and usually consists of simulated clients. The *operator* is
+//! a simulated person who changes the membership and replaces disks.
 //!
 //! The submodules:
 //! - `member` contains the state on one host, and `events` dispatches the events.
@@ -91,7 +91,7 @@ impl RaftCluster {
         }
     }
 
-    /// Describes a client request or a logged command for the trace. Returns None if it isn't found.
+    /// Describes a client request or a logged command for the trace, or returns None.
     pub fn describe(&self, hosts: &[Host], payload: Payload) -> Option<String> {
         match payload {
             Payload::Request(request) => self.workload.describe(RequestId(request)),
@@ -131,7 +131,7 @@ impl RaftPacket {
 }
 
 impl World {
-    /// Schedules the first starts of the nodes, which either bootstrap a cluster or find one on disk.
+    /// Schedules the first starts of the nodes, which bootstrap a cluster or find one on disk.
     pub(super) fn schedule_first_raft_nodes(&mut self) {
         if self.bootstrap_node_count() == 0 {
             self.create_bootstrapped_cluster();

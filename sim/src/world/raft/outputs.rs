@@ -1,4 +1,4 @@
-//! Processes a simulated node's outputs: disk writes, messages, applied commands and responses.
+//! Processes a Raft member's outputs: disk writes, messages, applied commands and responses.
 
 use plimsoll::raft::{AppliedCommand, Node, Response, StateChange};
 

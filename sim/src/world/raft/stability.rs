@@ -29,7 +29,7 @@ pub(crate) struct Stability {
     /// Time until which a fault, election, node start or membership change makes the cluster
     /// unstable, in microseconds.
     unstable_until_us: u64,
-    /// Number of messages that a fault has dropped, duplicated or delayed.
+    /// Number of Raft messages that a fault has dropped, duplicated or delayed.
     pub message_faults: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Starts the Raft members from their disks.
+//! Starts the Raft members from their folders.
 //!
 //! A node must refuse to start on a damaged disk. If the disk is full or a fault interrupts the
 //! start, the node tries again later. Any other failure violates an invariant.
@@ -21,9 +21,8 @@ use crate::world::{HostIndex, World};
 const RETRY_DELAY_US: u64 = 500_000;
 
 impl World {
-    /// Starts a node from its disk, unless the node is already running.
+    /// Starts a Raft member from its folder, and then any replicas. Ignores a running member.
     pub(crate) fn start_raft(&mut self, host_index: HostIndex) -> Result<(), Violation> {
-        // There is nothing to do if a process is running. A running process owns the disk.
         let host = &mut self.hosts[host_index];
         if host.is_up_or_bootstrapping() {
             return Ok(());
@@ -34,7 +33,7 @@ impl World {
         disk.set_capacity(host.disk_faults.capacity());
         let fault = self.maybe_inject_open_fault(host_index, &mut disk);
 
-        // `Storage::open` consumes the disk even if it fails, so we pass a copy.
+        // `Storage::open` consumes the folder even if it fails, so we pass a copy.
         let (mut storage, recovered) =
             match Storage::open(disk.clone(), self.run.plan.storage_options()) {
                 Ok(opened) => opened,

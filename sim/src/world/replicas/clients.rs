@@ -1,4 +1,4 @@
-//! Simulated clients of CRDT nodes. They write, delete, read and list a few keys in the volatile
+//! Simulated clients of the replicas. They write, delete, read and list a few keys in the volatile
 //! and the durable replicas.
 //!
 //! A client sends a *burst* of several operations at once, and then waits for a random time. It
@@ -41,14 +41,13 @@ const REQUEST_DELAY_US: u64 = 50;
 /// Extra time that a client waits for a response after the node's own timeout, in milliseconds.
 const TIMEOUT_GRACE_MS: u64 = 600;
 
-/// Simulated clients of a CRDT cluster, with their unanswered operations.
+/// Simulated clients of the replicas, with their unanswered operations.
 #[derive(Debug)]
 pub(crate) struct Clients {
     clients: Vec<Client>,
     /// Operations without a response, by their number.
     pending: BTreeMap<u64, PendingOperation>,
-    /// Keys that the clients use: one list for the in-memory replicas, and one for the on-disk
-    /// ones.
+    /// Keys that the clients use: one list for each kind of replica.
     keys: [Vec<QualifiedKey>; 2],
     /// Text of each operation by its number, for example `put volatile/k3 (client 2)`.
     operation_descriptions: BTreeMap<u64, String>,
@@ -123,8 +122,7 @@ impl Clients {
         self.pending.len()
     }
 
-    /// Returns a client's record of what it has seen at a replica: the newest timestamp for each
-    /// key.
+    /// Returns the newest timestamp of each key that a client has seen at a replica.
     pub fn seen_stamps_mut(
         &mut self,
         operation: Operation,
@@ -144,7 +142,7 @@ impl Clients {
     pub fn describe_payload(&self, payload: Payload) -> Option<String> {
         match payload {
             Payload::Request(number) => self.operation_descriptions.get(&number).cloned(),
-            // Only Raft nodes execute commands.
+            // Only Raft members execute commands.
             Payload::Command(_) => None,
         }
     }

@@ -1,9 +1,9 @@
-//! Clocks of the simulated nodes, and the checks that depend on them.
+//! Clock readings of the replicas, and the checks that depend on them.
 //!
 //! Each message between replicas is a *clock report*: it contains the time of its sender. A replica
-//! relies on a report for up to [`CLOCK_REPORT_MS_MAX`]. It compares its own clock with the reports, and
-//! rejects writes if the clocks differ by more than the *clock bound*. A delayed message reports an
-//! old time, so that a correct clock seems slow.
+//! relies on a report for up to [`CLOCK_REPORT_MS_MAX`]. It compares its own clock with the
+//! reports, and rejects writes if the clocks differ by more than the *clock bound*. A delayed
+//! message reports an old time, so that a correct clock seems slow.
 //!
 //! This module tracks which reports a replica has received. It then checks that a replica rejects
 //! writes only with a reason, and does not expire values too early.
@@ -28,7 +28,7 @@ const TIMELY_TRANSIT_US_MAX: u64 = 200_000;
 const DRIFT_PERCENT_MAX: u64 = 4;
 /// Maximum drift of a clock, in milliseconds, while a peer's report of its time remains valid.
 const DRIFT_MS_MAX: u64 = CLOCK_REPORT_MS_MAX * DRIFT_PERCENT_MAX / 100;
-/// Time after a timely message for which a replica is sure to know the sender's clock, in microseconds.
+/// Time after a timely message for which a replica knows the sender's clock, in microseconds.
 ///
 /// The replica may keep an older report instead, which has at least half of its lifetime left. With
 /// a fast clock, the replica discards that report a little earlier.
@@ -64,7 +64,7 @@ impl ClockReports {
         })
     }
 
-    /// Returns true if a timely message of `peer` is so recent that the replica must know its clock.
+    /// Returns true if a timely message of `peer` is so recent that the replica knows its clock.
     fn knows_clock_of(&self, peer: MemberId, now_us: u64) -> bool {
         self.timely_arrivals_us
             .get(&peer)

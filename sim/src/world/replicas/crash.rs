@@ -23,7 +23,6 @@ impl World {
 
         host.replicas.node = None;
 
-        // The seed decides whether the power fails too, in which case unsynced data may be lost.
         let is_power_lost = host.replicas.disk.crash(crash_seed);
 
         // Clients that wait for the disk get no response.
@@ -61,7 +60,7 @@ impl World {
         self.run.record(Some(host_index), EventKind::Crash(crash));
     }
 
-    /// Returns the last log index on the disk of a crashed node, or None if the disk is unreadable.
+    /// Returns the last log index in the replicas' folder, or None if the folder is unreadable.
     fn last_log_index_on_disk(&self, host_index: u8) -> Option<u64> {
         let copy_of_disk = self.hosts[host_index].replicas.disk.files.clone()?;
         let (_, disk_contents) =
@@ -70,8 +69,7 @@ impl World {
         Some(disk_contents.entries.last().map_or(snapshot_index, |entry| entry.index))
     }
 
-    /// Records that a replica has lost its data. The simulator then stops expecting that data
-    /// there.
+    /// Records that a replica has lost its data, so that the checks stop expecting it there.
     pub(super) fn record_data_loss(&mut self, host_index: u8, replica_kind: ReplicaKind) {
         self.replicas.write_checkers[replica_kind]
             .record_lost_state(host_index, &self.replicas.member_hosts);

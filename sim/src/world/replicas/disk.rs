@@ -1,9 +1,9 @@
-//! Disk operations of a simulated CRDT node: write, sync and save a snapshot.
+//! Disk operations of the replicas: write, sync and save a snapshot.
 //!
-//! The disk performs one operation at a time. The node saves its metadata first, and then all
-//! queued records in one batch. New records wait while a batch is being written and synced. An
-//! operation may fail, find the disk full, or be interrupted by a power failure. Even a skipped
-//! write draws a fault, so that existing seeds keep producing the same faults.
+//! The replicas perform one write at a time. The node saves its metadata first, and then all queued
+//! records in one batch. New records wait while a batch is being written and synced. An operation
+//! may fail, find the disk full, or be interrupted by a power failure. Even a skipped write draws a
+//! fault, so that existing seeds keep producing the same faults.
 //!
 //! After a failed operation, the node either ends or continues without its durable replica. In both
 //! cases, it tries to record the failure on the disk. The next start then uses the remaining data
@@ -39,7 +39,7 @@ const SNAPSHOT_FAULT_RATE_FACTOR: u32 = RARE_OPERATION_FAULT_FACTOR;
 ///
 /// A running CRDT replica supplies its own number for this field, so the placeholder is a fallback.
 const NO_TERM: u64 = 0;
-/// Filler for the `kind` field of a log entry. CRDT nodes reuse Raft's log, but not this field.
+/// Filler for the `kind` field of a log entry. Replicas reuse Raft's log, but not this field.
 const UNUSED_ENTRY_KIND: u8 = 0;
 /// Chance per million that the simulator keeps a snapshot as a backup.
 const BACKUP_CHANCE_PER_MILLION: u32 = 300_000;
@@ -180,7 +180,7 @@ impl World {
         Ok(())
     }
 
-    /// Syncs a node's simulated disk, and notifies the node that its written records are durable.
+    /// Syncs the replicas' folder, and notifies the node that its written records are durable.
     pub(super) fn sync_disk(&mut self, host_index: u8) -> Result<(), Violation> {
         // A disk failure may have discarded the batch since it was written.
         let disk = &mut self.hosts[host_index].replicas.disk;
@@ -224,7 +224,7 @@ impl World {
         self.run.plan.record_bytes_max
     }
 
-    /// Saves a snapshot of a node's on-disk data, and compacts its log.
+    /// Saves a snapshot of the durable replica, and compacts its log.
     pub(super) fn save_replica_snapshot(&mut self, host_index: u8) -> Result<(), Violation> {
         // Decide at random whether saving fails.
         let operation_id = self.run.next_disk_operation(host_index);
@@ -243,7 +243,6 @@ impl World {
             return self.handle_replica_storage_error(host_index, &error, fault);
         }
 
-        // Keep some snapshots as backups, so that the simulator can later roll the node back.
         self.maybe_keep_as_backup(host_index, operation_id, bytes);
         self.run.coverage.count_situation(Situation::SnapshotTaken);
         self.trace_saved_snapshot(host_index, meta.index);
@@ -258,10 +257,9 @@ impl World {
         }
     }
 
-    /// Handles a failed disk operation. The injected fault decides whether the node crashes at
-    /// once.
+    /// Handles a failed disk operation. The fault decides whether the node crashes at once.
     ///
-    /// If the node doesn't crash, it continues for a while with only its in-memory data.
+    /// If the node doesn't crash, it continues for a while without its durable replica.
     fn handle_replica_storage_error(
         &mut self,
         host_index: u8,
@@ -278,12 +276,12 @@ impl World {
             return self.restart_after_disk_error(host_index, fault);
         }
 
-        // After any other error, the node stops using its disk.
+        // After any other error, the replicas stop using their folder.
         self.run.coverage.count_situation(Situation::StorageStopped);
         self.close_storage_and_mark_failure(host_index);
 
-        // The node then restarts, or runs without its disk for a while. Once the simulator stops
-        // injecting faults, the node always restarts, so that it can recover.
+        // The node then restarts, or runs without its durable replica for a while. Once the
+        // simulator stops injecting faults, the node always restarts, so that it can recover.
         if causes_restart(fault) || self.run.have_faults_ended() {
             return self.restart_after_disk_error(host_index, fault);
         }
@@ -314,9 +312,10 @@ impl World {
         self.process_replica_outputs(host_index)
     }
 
-    /// Closes a node's storage after a disk error, and tries to record the failure on the disk.
+    /// Closes the replicas' storage after a disk error, and tries to record the failure on the
+    /// disk.
     fn close_storage_and_mark_failure(&mut self, host_index: u8) {
-        // The storage engine owns the disk's simulated files. Close it to get them back.
+        // The storage engine owns the folder's files. Close it to get them back.
         let disk = &mut self.hosts[host_index].replicas.disk;
         let Some(failed_storage) = disk.storage.take() else { return };
         let mut files = failed_storage.into_disk();
@@ -331,8 +330,6 @@ impl World {
 
     /// Stops the durable replica of a node whose disk has failed. The volatile replica continues.
     fn stop_durable_replica(&mut self, host_index: u8) {
-        // A node has two replicas. The durable one can't work without the disk, so we stop it,
-        // while the volatile one keeps running in memory.
         let host = &mut self.hosts[host_index];
         host.running_node_mut().stop(ReplicaKind::Durable);
 
@@ -374,7 +371,8 @@ impl ReplicaFolder {
         entries
     }
 
-    /// Encodes a replica as a snapshot, and determines the snapshot's position in this disk's log.
+    /// Encodes a replica as a snapshot, and determines the snapshot's position in this folder's
+    /// log.
     fn encode_snapshot(&self, replica: &Replica) -> (SnapshotMeta, Bytes) {
         encode_snapshot(replica, self.log_index_offset)
     }
@@ -427,7 +425,7 @@ fn causes_restart(injected_fault: Option<Fault>) -> bool {
     injected_fault.is_some_and(|fault| fault.crash_seed() % 2 == 1)
 }
 
-/// Returns how long a node cannot use its disk after a disk error, in microseconds.
+/// Returns how long the durable replica is out after a disk error, in microseconds.
 fn outage_duration_us(injected_fault: Option<Fault>) -> u64 {
     let fault_duration_us = injected_fault.map_or(0, Fault::duration_us);
     fault_duration_us.max(DOWN_MIN_MS * 1_000)

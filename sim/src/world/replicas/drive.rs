@@ -1,4 +1,4 @@
-//! Passes inputs to the simulated CRDT nodes, and carries out their outputs.
+//! Passes inputs to the replicas, and carries out their outputs.
 //!
 //! A `gossip::Node` does no IO: it returns the messages to send and the records to save. This
 //! module does what the production code must do for the node. Each wait becomes an event in
@@ -12,7 +12,7 @@ use crate::promises::Violation;
 use crate::world::{Event, World};
 
 impl World {
-    /// Runs `action` on a node if the node is up, and then performs the IO that the node requests.
+    /// Runs `action` on a host's gossip node if it is up, and performs the IO that it requests.
     pub(crate) fn call_replicas(
         &mut self,
         host_index: u8,

@@ -1,9 +1,9 @@
 //! Checks that the replicas recover after all faults have ended.
 //!
 //! All replicas must converge. They can do so only once no timestamp is ahead of any clock by more
-//! than the clock bound.
-//! Waiting for that could take hours of virtual time in which nothing else happens.
-//! The simulator therefore sets all clocks to a time after every timestamp and every deadline.
+//! than the clock bound. Waiting for that could take hours of simulated time in which nothing else
+//! happens. The simulator therefore sets all clocks to a time after every timestamp and every
+//! deadline.
 
 use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::{MemberId, Replica, ReplicaRejection};
@@ -51,8 +51,7 @@ impl World {
         self.schedule_after(RECOVERY_TIME_US, ReplicaEvent::ExpectWrites);
     }
 
-    /// Sets all clocks to the same time. That time is at or after every timestamp and expiry
-    /// deadline.
+    /// Sets all clocks to one time, at or after every timestamp and deadline of the replicas.
     pub(crate) fn synchronize_clocks(&mut self) {
         // Fast clocks may have produced timestamps in the future. Instead of waiting for them, skip
         // ahead past every reserved timestamp, write timestamp and expiry deadline.
@@ -75,8 +74,7 @@ impl World {
         self.trace_clock_synchronization(target_time);
     }
 
-    /// Checks that the cluster has recovered from all faults, and schedules the end of the
-    /// simulation.
+    /// Checks that the replicas have recovered from all faults, and schedules their last check.
     pub(super) fn check_recovery_and_schedule_end(&mut self) -> Result<(), Violation> {
         // The cluster has recovered if every member is ready and accepts writes.
         for host_index in &self.replicas.member_hosts {
@@ -88,7 +86,7 @@ impl World {
             }
         }
 
-        // Let the replicas converge before the run ends. Two clocks may be off in opposite
+        // Let the replicas converge before their last check. Two clocks may be off in opposite
         // directions, so we add twice the bound on clock error.
         let clock_bound_us = self.run.plan.clock_bound_ms * 1_000;
         self.schedule_after(

@@ -1,4 +1,4 @@
-//! Delays messages until their receiver has restarted, or has changed to a new member list.
+//! Delays gossip until their receiver has restarted, or has changed to a new member list.
 //!
 //! Such a message is based on an older state of the receiver, and must not confuse the new one.
 //! Messages with random delays rarely arrive at exactly this time.
@@ -29,7 +29,7 @@ pub(crate) struct HeldMessages {
     packets: Vec<Packet>,
 }
 
-/// Period in which the simulator holds back all messages that one node sends.
+/// Period in which the simulator holds back all gossip that one node sends.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct HoldPeriod {
     /// Time at which the simulator stops withholding the node's messages, in microseconds.

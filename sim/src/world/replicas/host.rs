@@ -28,7 +28,7 @@ use crate::world::{Host, arm_disk_fault, crash_and_maybe_lose_power};
 /// The two replicas on a simulated computer.
 #[derive(Debug, Default)]
 pub(crate) struct Replicas {
-    /// Running node, or None while the node is down.
+    /// Gossip node, or None while the replicas are down.
     pub(super) node: Option<Node>,
     /// Number of attempts to start the node. The loss of the disk does not reset the count.
     pub(super) start_count: u64,
@@ -77,10 +77,9 @@ pub(super) struct ObservedNode {
 /// Folder of the replicas on a disk, with its pending operations.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaFolder {
-    /// Storage through which the node uses the disk, or None if the node is down or the disk has
-    /// failed.
+    /// Storage that owns the folder, or None if the replicas are down or the storage has failed.
     pub storage: Option<Storage<MemDisk>>,
-    /// Simulated files of the disk, or None while a running node's storage engine owns them.
+    /// Files of the folder, or None while `storage` owns them.
     pub(super) files: Option<MemDisk>,
     /// Metadata that the node has saved.
     pub(super) metadata: ReplicaMetadata,
@@ -96,7 +95,7 @@ pub(crate) struct ReplicaFolder {
     pub(super) should_restore_backup: bool,
 }
 
-/// Unfinished disk operations of a node.
+/// Unfinished disk operations of the replicas.
 #[derive(Debug, Default)]
 pub(super) struct DiskQueue {
     /// Metadata that the node saves next, or None.
@@ -110,7 +109,7 @@ pub(super) struct DiskQueue {
     /// Size of the records that were written since the last snapshot, in bytes.
     pub bytes_since_snapshot: u64,
     pub has_scheduled_snapshot: bool,
-    /// True if the disk has failed. The node no longer uses the disk.
+    /// True if a disk error has made the replicas stop using their folder.
     pub is_stopped_by_error: bool,
 }
 
@@ -217,7 +216,7 @@ impl ReplicaFolder {
         Self { files: Some(MemDisk::new()), ..Self::default() }
     }
 
-    /// Returns true if the running node has stopped using the disk after an error.
+    /// Returns true if the replicas have stopped using their folder after an error.
     pub const fn has_failed(&self) -> bool {
         self.queue.is_stopped_by_error
     }
@@ -227,12 +226,12 @@ impl ReplicaFolder {
         self.queue.metadata.is_some()
     }
 
-    /// Returns the node's storage. Panics if the node is down or its disk has failed.
+    /// Returns the storage. Panics if the replicas are down or the storage has failed.
     pub const fn storage_mut(&mut self) -> &mut Storage<MemDisk> {
         self.storage.as_mut().expect("the storage is open")
     }
 
-    /// Marks the disk as idle, so that the next write can begin.
+    /// Marks the queue as idle, so that the next write can begin.
     pub const fn mark_idle(&mut self) {
         self.queue.is_busy = false;
     }
@@ -285,7 +284,7 @@ impl ReplicaFolder {
         self.queue_metadata().member_list = member_list;
     }
 
-    /// Deletes all files of the simulated disk. A backup is stored separately, and survives.
+    /// Deletes all files of the folder. A backup is stored separately, and survives.
     pub fn erase(&mut self) {
         self.files = Some(MemDisk::new());
         self.metadata = ReplicaMetadata::default();
@@ -294,7 +293,7 @@ impl ReplicaFolder {
 }
 
 impl DiskQueue {
-    /// Returns true if the disk is idle, and all records are written and synced.
+    /// Returns true if the queue is idle, and all records are written and synced.
     fn is_synced(&self) -> bool {
         !self.is_busy && self.records.is_empty() && self.unsynced.is_none()
     }

@@ -59,8 +59,7 @@ impl World {
         Ok(Injection::Done)
     }
 
-    /// Starts to hold back the messages that a node sends. They arrive after their receivers
-    /// restart.
+    /// Starts to hold back a node's gossip until its receivers restart.
     fn hold_back_messages(&mut self, fault: Fault) {
         let sender = fault.node;
         let until_us = self.run.now_us + fault.duration_us();
@@ -74,7 +73,7 @@ impl World {
         self.crash_and_restart(host_index, fault.crash_seed(), fault.duration_us())
     }
 
-    /// Restarts a node with an empty disk. The fault decides whether the node keeps its member id.
+    /// Restarts a node without Raft on an empty disk. The fault decides whether it keeps its id.
     fn lose_replica_disk(&mut self, fault: Fault) -> Result<(), Violation> {
         let host_index = fault.node;
         let host = &mut self.hosts[host_index];

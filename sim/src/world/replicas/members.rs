@@ -1,12 +1,12 @@
 //! Changes of the member list.
 //!
-//! In production, the list comes from Raft's log. Here, it comes from the simulator: from the faults,
-//! or from the operator of the Raft cluster if there is one. Each change creates a list with the next
-//! *epoch*, a number that grows with each change.
+//! In production, the list comes from Raft's log. Here, it comes from the simulator: from the
+//! faults, or from the operator of the Raft cluster if there is one. Each change creates a list
+//! with the next *epoch*, a number that grows with each change.
 //!
-//! Every node receives the newest
-//! list after a delay of its own, saves it, and uses it from then on. The process of a removed node
-//! continues for a while, whether the node has received the new list or not.
+//! Every node receives the newest list after a delay of its own, saves it, and uses it from then
+//! on. The process of a removed node continues for a while, whether the node has received the new
+//! list or not.
 
 use std::collections::BTreeSet;
 

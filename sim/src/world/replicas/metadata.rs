@@ -1,4 +1,4 @@
-//! Metadata that a simulated node saves on its disk, and reads when it restarts.
+//! Metadata that the replicas save in their folder, and read when they restart.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use plimsoll::codec::{DecodeError, Reader, Writer};
 use plimsoll::crdt::{MemberId, MemberList};
 use plimsoll::storage::{Disk, Recovered, Storage, StorageError};
 
-/// Everything that a node must remember across a restart, apart from its keys and values.
+/// Everything that the replicas must remember across a restart, apart from keys and values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ReplicaMetadata {
     /// Time that separates the timestamps of a node's writes before and after a restart.
@@ -32,7 +32,7 @@ impl ReplicaMetadata {
 
     /// Removes this node's encoded metadata from `disk_contents`, and decodes it.
     ///
-    /// Returns the default metadata if the disk is empty.
+    /// Returns the default metadata if the folder is empty.
     pub fn load(disk_contents: &mut Recovered) -> Result<Self, DecodeError> {
         // The storage was built for Raft, and we use its identity record for our metadata.
         let Some(bytes) = disk_contents.identity.take() else { return Ok(Self::default()) };

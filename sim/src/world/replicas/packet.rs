@@ -1,4 +1,4 @@
-//! Messages between CRDT nodes, with the details that the simulator needs.
+//! Messages between gossip nodes, with the details that the simulator needs.
 //!
 //! The simulator delivers the bytes that a node sends, unchanged. It also decodes them, to describe
 //! each message in traces and to count the situations that it has tested.

@@ -1,7 +1,7 @@
-//! Draws random faults for a cluster of CRDT nodes.
+//! Draws random faults for gossip, and for a cluster without Raft.
 //!
-//! The faults are those of [`crate::faults`], but some are more severe: CRDT replicas work without a
-//! majority of the nodes, so they must tolerate especially long partitions, pauses and delays.
+//! The faults are those of [`crate::faults`], but some are more severe: CRDT replicas work without
+//! a majority of the nodes, so they must tolerate especially long partitions, pauses and delays.
 
 use crate::faults::random::{draw_message_fault, draw_slot_fault};
 use crate::faults::{Fault, FaultKind, Rates};
@@ -53,7 +53,7 @@ const SENDER_CRASH_PER_MILLION: u32 = 20_000;
 /// Possible downtimes of a node that crashes right after sending a message, in milliseconds.
 const SENDER_DOWNTIMES_MS: [u64; 3] = [10, 20, 50];
 
-/// Picks a random fault for a CRDT cluster, or None.
+/// Picks a random fault for a cluster without Raft, or None.
 ///
 /// Partitions and pauses may last longer than in a Raft cluster, and clocks may jump further.
 pub(super) fn draw_crdt_cluster_fault(
@@ -61,8 +61,8 @@ pub(super) fn draw_crdt_cluster_fault(
     host_count: u8,
     rng: &mut Rng,
 ) -> Option<Fault> {
-    // Start with a random fault as for a Raft cluster. CRDT nodes keep working without a majority,
-    // so we can make the fault more severe.
+    // Start with a random fault as for a Raft cluster. Replicas keep working without a majority, so
+    // we can make the fault more severe.
     let fault = draw_raft_cluster_fault(rates, host_count, rng)?;
 
     // A clock step makes a wall clock jump, and we vary the size and duration of the jump.
@@ -81,9 +81,9 @@ pub(super) fn draw_crdt_cluster_fault(
     Some(fault)
 }
 
-/// Picks a random fault in the way that the Raft simulation does, or None.
+/// Picks a random fault of the severity that a cluster with Raft gets, or None.
 ///
-/// The CRDT simulation builds its own faults on the result.
+/// A cluster without Raft builds its faults on the result.
 pub(super) fn draw_raft_cluster_fault(
     rates: &Rates,
     host_count: u8,

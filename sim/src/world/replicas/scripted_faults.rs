@@ -1,4 +1,4 @@
-//! Scripted orders of faults for CRDT clusters.
+//! Scripted orders of faults for runs without Raft.
 //!
 //! Some bugs appear only after several faults in a certain order, each at the right member. Random
 //! faults rarely produce more than the first few. A *script* therefore defines the faults of up to

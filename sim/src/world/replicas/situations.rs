@@ -1,4 +1,4 @@
-//! Counts rare situations in the simulated CRDT nodes, such as an interrupted exchange of data.
+//! Counts rare situations in the replicas, such as an interrupted exchange of data.
 //!
 //! The simulator finds no bugs in situations that it never produces. [`crate::coverage`] therefore
 //! counts them in all runs, and reports those that never occurred.

@@ -1,4 +1,4 @@
-//! Starts simulated CRDT nodes from their disks.
+//! Starts the replicas from their folders.
 //!
 //! A durable replica that finds all of its data resumes. Otherwise it begins a new incarnation: it
 //! must fetch missing data from other members before it serves clients. A volatile replica always
@@ -43,12 +43,12 @@ const NO_INCARNATION: Incarnation = Incarnation(0);
 /// Data that a starting node has recovered from the snapshot and the log on its disk.
 #[derive(Default)]
 struct ReplicaLog {
-    /// Replica state that was loaded from disk, or None if the disk was empty.
+    /// Replica state that was loaded from disk, or None if the folder was empty.
     saved_state: Option<SavedState>,
     /// Offset that converts the replica's own number for a change to that change's index in the
     /// log.
     index_offset: u64,
-    /// Index of the last log entry, or 0 if the disk was empty.
+    /// Index of the last log entry, or 0 if the folder was empty.
     last_index: u64,
 }
 
@@ -65,7 +65,7 @@ enum DataSource {
 }
 
 impl World {
-    /// Starts a node from its disk. Does nothing if the node is already up.
+    /// Starts the replicas from their folder. Does nothing if they already run.
     pub(crate) fn start_replicas(&mut self, host_index: u8) -> Result<(), Violation> {
         let host = &mut self.hosts[host_index];
         if host.runs_replicas() {
@@ -137,7 +137,7 @@ impl World {
         disk_after_failed_open(copy_before_open, options, crash_seed_of(fault))
     }
 
-    /// Schedules another attempt to start a node whose disk has failed or was full.
+    /// Stops a node whose disk has failed or was full, and schedules another start.
     fn retry_replica_start(&mut self, host_index: u8, files: MemDisk) -> Result<(), Violation> {
         let host = &mut self.hosts[host_index];
         host.replicas.disk.files = Some(files);
@@ -157,7 +157,7 @@ impl World {
         Ok(())
     }
 
-    /// Starts a node from the data that was found on its disk. Retries later if the disk fails.
+    /// Starts the replicas from the data in their folder. Retries later if the disk fails.
     fn start_from_storage(
         &mut self,
         host_index: u8,
@@ -190,7 +190,7 @@ impl World {
         self.run_replicas(host_index, replicas, log.last_index)
     }
 
-    /// Decodes the metadata of a starting node, or creates new metadata for an empty disk.
+    /// Decodes the metadata of a starting node, or creates new metadata for an empty folder.
     fn recover_metadata(
         &mut self,
         host_index: u8,
@@ -199,7 +199,7 @@ impl World {
         let mut metadata = ReplicaMetadata::load(disk_contents)
             .map_err(|error| damaged_disk(host_index, &error))?;
 
-        // If the disk has no member list yet, the node starts with the cluster's current list.
+        // If the folder has no member list yet, the node starts with the cluster's current list.
         if !metadata.has_member_list() {
             metadata.member_list = self.replicas.member_list.clone();
         }
@@ -226,7 +226,7 @@ impl World {
         host_index: u8,
         disk_contents: Recovered,
     ) -> Result<ReplicaLog, Violation> {
-        // Every log begins with a snapshot, so a disk without one is empty.
+        // Every log begins with a snapshot, so a folder without one is empty.
         let Some((snapshot_meta, snapshot)) = disk_contents.snapshot else {
             return Ok(ReplicaLog::default());
         };
@@ -371,7 +371,7 @@ impl World {
         }
     }
 
-    /// Starts a node's process with its in-memory replica and its on-disk replica.
+    /// Starts the gossip node with its volatile and its durable replica.
     ///
     /// `last_log_index` is the index of the last log entry that the node found on disk.
     fn run_replicas(
@@ -386,7 +386,7 @@ impl World {
             host.cancel_scheduled_events();
         }
 
-        // Forget everything about the previous process.
+        // Forget the replicas of the previous process.
         host.replicas.disk.queue = DiskQueue::default();
         host.replicas.observed = ObservedNode::default();
         host.replicas.next_tick.due_us = None;

@@ -60,7 +60,6 @@ impl World {
         key: &QualifiedKey,
         change: Change,
     ) -> Result<WriteDecision, Violation> {
-        // Execute a simulated client's write on the node.
         let replica_kind = operation.replica_kind;
         let now = self.read_clock(host_index);
         let node = self.hosts[host_index].running_node_mut();
@@ -150,7 +149,6 @@ impl World {
 
     /// Reports the success of a write to its client.
     fn acknowledge(&mut self, host_index: u8, write: &AcceptedWrite) -> Result<(), Violation> {
-        // Report success to the simulated client.
         let operation = write.operation;
         self.trace_acknowledgement(host_index, operation);
         self.replicas.clients.finish(operation.number);
