@@ -41,13 +41,15 @@ impl World {
         host.disk_faults.delay_us = 0;
         host.clock.set_drift(self.run.now_us, 0);
         self.resume(index)?;
+        let had_raft_member = self.hosts[index].is_up();
         if self.run.plan.has_replicas() {
             self.heal_replicas_on(index)?;
         }
 
+        // A removed Raft member keeps running too, because the cluster may still need its vote.
         let host = &self.hosts[index];
         let is_member = host.raft.should_be_member || self.replicas.member_hosts.contains(&index);
-        if is_member && !host.is_up() && !host.runs_replicas() {
+        if (is_member || had_raft_member) && !host.is_up() && !host.runs_replicas() {
             self.schedule_start(index, SHORTEST_DELAY_US);
         }
         Ok(())
