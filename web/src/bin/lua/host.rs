@@ -19,6 +19,8 @@ thread_local! {
     static STORES: RefCell<Vec<(EntryId, Arc<MemoryStore>)>> = RefCell::default();
     /// Time at which expired entries are next removed, or None before the first script.
     static NEXT_CLEANUP: Cell<Option<UnixMillis>> = const { Cell::new(None) };
+    /// Number of times that JavaScript has polled a script.
+    static POLL_COUNT: Cell<u64> = const { Cell::new(0) };
 }
 
 /// Creates an empty store. `epoch` becomes part of its versions, so it must be random.
@@ -37,8 +39,14 @@ pub fn add_store(id: &str, epoch: u64, max_size: Option<f64>) -> Result<()> {
     Ok(())
 }
 
+/// Does the work that is due before each poll of a script.
+pub fn begin_poll() -> Result<()> {
+    POLL_COUNT.set(POLL_COUNT.get() + 1);
+    remove_expired_entries_if_due()
+}
+
 /// Frees the expired entries of all stores, if the default interval of a memory store has passed.
-pub fn remove_expired_entries_if_due() -> Result<()> {
+fn remove_expired_entries_if_due() -> Result<()> {
     let now = HostClock.now();
     if NEXT_CLEANUP.get().is_some_and(|due| now < due) {
         return Ok(());
@@ -65,14 +73,14 @@ impl Host for ScriptHost {
     fn start_timer(&self, length: Duration) -> Result<HostFuture<()>> {
         let script_id = self.script_id;
         let deadline_ms = js::monotonic_ms() + length.as_secs_f64() * 1000.0;
-        // Even a timer of 0 waits once, so that a script can let other tasks run.
-        let mut has_waited = false;
+        let started_in_poll = POLL_COUNT.get();
         Ok(Box::pin(poll_fn(move |_| {
             let remaining_ms = deadline_ms - js::monotonic_ms();
+            // Even a timer of 0 returns to JavaScript once, so that a script can let other tasks run.
+            let has_waited = POLL_COUNT.get() != started_in_poll;
             if has_waited && remaining_ms <= 0.0 {
                 return Poll::Ready(());
             }
-            has_waited = true;
             js::wake_after(script_id, remaining_ms);
             Poll::Pending
         })))

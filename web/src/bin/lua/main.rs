@@ -65,7 +65,7 @@ pub extern "C" fn poll_script() -> bool {
     fields::run_operation(|arguments, results| {
         let id = read_id(arguments);
         let mut script = take_script(id).ok_or_else(|| Error::internal("the script has ended"))?;
-        host::remove_expired_entries_if_due()?;
+        host::begin_poll()?;
 
         let waker = Waker::from(Arc::new(ScriptWaker(id)));
         match script.as_mut().poll(&mut Context::from_waker(&waker)) {
