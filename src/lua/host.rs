@@ -53,7 +53,7 @@ pub(super) fn start_timer(lua: &Lua, length: Duration) -> Result<HostFuture<()>>
 }
 
 fn start_tokio_timer(length: Duration) -> Result<HostFuture<()>> {
-    // A browser has no tokio runtime. Testing for that first keeps tokio's timers out of its module.
+    // A browser has no tokio runtime. This constant lets the compiler omit tokio's timers there.
     let is_browser = cfg!(all(target_family = "wasm", target_os = "unknown"));
     if is_browser || tokio::runtime::Handle::try_current().is_err() {
         return Err(Error::invalid("waiting for a time needs a tokio runtime around the script"));

@@ -59,7 +59,7 @@ enum State {
     Running,
     /// The script may run until the deadline, and then fails with the error.
     Deadline(Instant, Error),
-    /// The script may run until the function returns an error.
+    /// The script may run until this check of the host returns an error.
     Checked(Box<dyn Fn() -> Option<Error> + Send>),
     /// The script must not continue, and fails with the error.
     Stopped { error: Error, suspension_attempts: u32 },

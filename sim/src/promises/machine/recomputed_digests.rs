@@ -1,6 +1,6 @@
 //! The digest that a node updates with each command equals the digest of its whole state.
 //!
-//! A wrong digest could hide diverged nodes, or report a divergence where there is none. Checked at
+//! A wrong digest could hide diverged nodes, or make equal nodes seem different. Checked at
 //! the end of a run, after all faults are repaired.
 
 use plimsoll::raft::Node;
