@@ -1,28 +1,26 @@
 //! Prepares a build.
 //!
 //! Lua modules written in C find Lua's functions in the binary. Release builds contain the name of
-//! their commit. With the feature `mutants`, the library is built from a copy of the sources that
-//! contains the deliberate bugs of `bugs/`, or only the bug in the file that `PLIMSOLL_BUG` names.
+//! their commit. With `PLIMSOLL_BUGS=all`, the library is built from a copy of the sources that
+//! contains the deliberate bugs of `bugs/`. With `PLIMSOLL_BUG=FILE`, the copy contains only the bug
+//! in that file.
 
-use std::path::Path;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-// The published crate lacks the bugs and the simulator.
-#[cfg(feature = "mutants")]
-#[path = "bugs/apply.rs"]
-mod bugs;
-#[cfg(feature = "mutants")]
-#[path = "sim/src/cli/own_bug/format.rs"]
-mod format;
-#[cfg(feature = "mutants")]
-#[path = "sim/src/cli/own_bug/patch.rs"]
-mod patch;
+/// Source of the program that writes the copy with the bugs. The published crate lacks this file.
+const COPY_PROGRAM: &str = "bugs/copy_engine.rs";
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    #[cfg(feature = "mutants")]
-    copy_sources_with_bugs();
+    println!("cargo::rustc-check-cfg=cfg(feature, values(\"mutants\"))");
+    if Path::new(COPY_PROGRAM).exists()
+        && let Err(error) = add_bugs_if_requested()
+    {
+        println!("cargo::error={}", error.replace('\n', "\ncargo::error="));
+    }
     if env::var_os("CARGO_FEATURE_CLI").is_none() {
         return;
     }
@@ -43,21 +41,51 @@ fn main() {
     println!("cargo::rustc-link-arg-bins={argument}");
 }
 
-#[cfg(feature = "mutants")]
-fn copy_sources_with_bugs() {
+/// Writes the copy of the sources with bugs, if an environment variable requests it.
+fn add_bugs_if_requested() -> Result<(), String> {
+    let own_bug = variable("PLIMSOLL_BUG");
+    match variable("PLIMSOLL_BUGS") {
+        Some(value) if value != "all" => {
+            return Err(format!("PLIMSOLL_BUGS: unknown value {value:?}; set `all`, or unset it"));
+        }
+        None if own_bug.is_none() => return Ok(()),
+        _ => {}
+    }
+    println!("cargo::rustc-cfg=deliberate_bugs");
+    println!("cargo::rustc-cfg=feature=\"mutants\"");
     println!("cargo::rerun-if-changed=src");
     println!("cargo::rerun-if-changed=bugs");
-    println!("cargo::rerun-if-env-changed=PLIMSOLL_BUG");
+    println!("cargo::rerun-if-changed=sim/src/cli/own_bug");
     println!("cargo::rerun-if-env-changed=PLIMSOLL_BUG_HASH");
-    let own_bug = env::var_os("PLIMSOLL_BUG").filter(|path| !path.is_empty());
-    let own_bug = own_bug.as_deref().map(Path::new);
-    if let Some(path) = own_bug {
+    if let Some(path) = &own_bug {
         println!("cargo::rerun-if-changed={}", path.display());
+        // The bug is always active, so a forgotten variable would give a broken program.
+        if env::var_os("CARGO_FEATURE_CLI").is_some() {
+            println!("cargo::warning=PLIMSOLL_BUG: this build contains {}", path.display());
+        }
     }
-    let target = env::var_os("OUT_DIR").expect("cargo sets the variable");
-    if let Err(error) = bugs::copy_with_bugs(Path::new("."), Path::new(&target), own_bug) {
-        println!("cargo::error={}", error.replace('\n', "\ncargo::error="));
+
+    // The program is not a module of this script, so that builds without bugs never compile it.
+    let target = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets the variable"));
+    let program = target.join("copy_engine").with_extension(env::consts::EXE_EXTENSION);
+    let rustc = env::var_os("RUSTC").expect("cargo sets the variable");
+    run(Command::new(rustc).args(["--edition=2024", COPY_PROGRAM, "-o"]).arg(&program))?;
+    run(Command::new(program).arg(target).args(own_bug))
+}
+
+/// Returns an environment variable, or None if it is unset or empty. A change reruns this script.
+fn variable(name: &str) -> Option<OsString> {
+    println!("cargo::rerun-if-env-changed={name}");
+    env::var_os(name).filter(|value| !value.is_empty())
+}
+
+/// Runs a program. The error contains its standard error.
+fn run(command: &mut Command) -> Result<(), String> {
+    let output = command.output().map_err(|error| format!("cannot run {command:?}: {error}"))?;
+    if output.status.success() {
+        return Ok(());
     }
+    Err(String::from_utf8_lossy(&output.stderr).trim_end().to_owned())
 }
 
 /// Returns the commit of the sources, or None if neither a repository nor a package of cargo names it.

@@ -1,9 +1,7 @@
-//! Puts the deliberate bugs of this folder into a copy of the sources.
+//! Puts deliberate bugs into a copy of the sources of a package.
 //!
 //! In the copy, a function with bugs has its body several times: once for each bug, then the correct
 //! one. `mutant::is_active` selects the body at run time. `README.md` describes the format of a bug.
-//!
-//! A copy with the user's own bug contains only that bug, in place of the correct code.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,37 +9,32 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use crate::format::{self, Change};
-use crate::patch::{self, find};
+use crate::patch::find;
 
-type Result<T> = std::result::Result<T, String>;
+pub type Result<T> = std::result::Result<T, String>;
 
-/// A deliberate bug: the file `bugs/<list>/<name>.bug`, with hyphens for the spaces of the name.
-struct Bug {
-    name: String,
-    list: String,
-    changes: Vec<Change>,
+/// A deliberate bug: the file `bugs/<list>/<name>.bug` of a package.
+pub struct Bug {
+    /// Argument of `mutant::is_active` in the copy.
+    pub name: String,
+    pub path: PathBuf,
+    pub changes: Vec<Change>,
 }
 
-/// Copies `<package>/src` to `<target>/src` and puts all bugs, or only `own_bug`, into the copy.
+/// Copies `<package>/src` to `<target>/src` and puts the bugs into the copy.
 ///
-/// Unchanged files are not written again, so cargo compiles only what has changed.
+/// `replacements` contains texts that replace or add files, by their path in the package. Unchanged
+/// files are not written again, so cargo compiles only what has changed.
 ///
 /// # Errors
 /// Fails if the old text of a bug does not occur exactly once in its file. The error lists all such
 /// bugs.
-pub fn copy_with_bugs(package: &Path, target: &Path, own_bug: Option<&Path>) -> Result<()> {
-    let mut bugs = read_bugs(&package.join("bugs"))?;
-    let mut modules = module_list(&read(&package.join("src/lib.rs"))?)?;
-    let mut texts_with_own_bug = BTreeMap::new();
-    if let Some(path) = own_bug {
-        texts_with_own_bug = format::read(path)
-            .and_then(|changes| patch::apply(package, &changes))
-            .map_err(|mistake| mistake.describe(path))?;
-        // The names of the other bugs stay, because the simulators and tests refer to their lists.
-        bugs.iter_mut().for_each(|bug| bug.changes.clear());
-        modules = without_warnings(&modules);
-    }
-
+pub fn copy_with_bugs(
+    package: &Path,
+    target: &Path,
+    bugs: &[Bug],
+    mut replacements: BTreeMap<String, String>,
+) -> Result<()> {
     let mut errors = Vec::new();
     let mut copied = BTreeSet::new();
     let mut files_with_bugs: BTreeSet<&str> =
@@ -49,9 +42,9 @@ pub fn copy_with_bugs(package: &Path, target: &Path, own_bug: Option<&Path>) -> 
     for path in files_in(&package.join("src"))? {
         let name = path.strip_prefix(package).expect("the file is in the package");
         let name = name.to_string_lossy().replace('\\', "/");
-        let mut text = texts_with_own_bug.remove(&name).map_or_else(|| read(&path), Ok)?;
+        let mut text = replacements.remove(&name).map_or_else(|| read(&path), Ok)?;
         if files_with_bugs.remove(name.as_str()) {
-            text = insert_bugs(&name, &text, &bugs, &mut errors);
+            text = insert_bugs(&name, &text, bugs, &mut errors);
         }
         write_if_changed(&target.join(&name), &text)?;
         copied.insert(target.join(&name));
@@ -61,11 +54,8 @@ pub fn copy_with_bugs(package: &Path, target: &Path, own_bug: Option<&Path>) -> 
     if !errors.is_empty() {
         return Err(errors.join("\n"));
     }
-    for (name, text) in [
-        ("src/modules.rs", modules),
-        ("src/mutant.rs", read(&package.join("bugs/mutant.rs"))? + &constants(&bugs)),
-    ] {
-        write_if_changed(&target.join(name), &text)?;
+    for (name, text) in replacements {
+        write_if_changed(&target.join(&name), &text)?;
         copied.insert(target.join(name));
     }
     for old in files_in(&target.join("src"))?.iter().filter(|path| !copied.contains(*path)) {
@@ -74,18 +64,14 @@ pub fn copy_with_bugs(package: &Path, target: &Path, own_bug: Option<&Path>) -> 
     Ok(())
 }
 
-fn read_bugs(folder: &Path) -> Result<Vec<Bug>> {
+/// Reads all `.bug` files below a folder. The name of a bug is that of its file.
+pub fn read_bugs(folder: &Path) -> Result<Vec<Bug>> {
     let mut bugs = Vec::new();
     for path in files_in(folder)? {
         if path.extension().is_some_and(|extension| extension == "bug") {
             let name = path.file_stem().expect("the file has a name").to_string_lossy();
-            let list = path.parent().and_then(Path::file_name).expect("the file is in a folder");
             let changes = format::read(&path).map_err(|mistake| mistake.describe(&path))?;
-            bugs.push(Bug {
-                name: name.replace('-', " "),
-                list: list.to_string_lossy().to_uppercase(),
-                changes,
-            });
+            bugs.push(Bug { name: name.into_owned(), path, changes });
         }
     }
     Ok(bugs)
@@ -201,34 +187,11 @@ fn on_one_line(code: &str) -> String {
 }
 
 /// Returns the module declarations of `lib.rs`, which the branch `else` of `cfg_if!` contains.
-fn module_list(lib: &str) -> Result<String> {
+pub fn module_list(package: &Path) -> Result<String> {
+    let lib = read(&package.join("src/lib.rs"))?;
     let (_, rest) = lib.split_once("\n    } else {\n").ok_or("src/lib.rs has no branch `else`")?;
     let (modules, _) = rest.split_once("\n    }\n").ok_or("the branch `else` does not end")?;
-    Ok(format!("pub mod mutant;\n{modules}\n"))
-}
-
-/// Turns off the warnings in a list of modules, because a bug often leaves code unused.
-fn without_warnings(modules: &str) -> String {
-    let lines = modules.lines().map(|line| {
-        let is_module = line.contains("mod ") && line.ends_with(';');
-        format!("{}{line}\n", if is_module { "#[allow(warnings)]" } else { "" })
-    });
-    lines.collect()
-}
-
-/// Returns a constant for each list, with the names of its bugs.
-fn constants(bugs: &[Bug]) -> String {
-    let mut lists: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for bug in bugs {
-        lists.entry(&bug.list).or_default().push(&bug.name);
-    }
-    let mut text = String::new();
-    for (list, names) in &lists {
-        text += &format!("\n/// The bugs in `bugs/{}`.\n", list.to_lowercase());
-        text += &format!("pub const {list}: &[&str] = &{names:?};\n");
-    }
-    let lists: Vec<_> = lists.into_keys().collect();
-    text + &format!("\nconst LISTS: &[&[&str]] = &[{}];\n", lists.join(", "))
+    Ok(format!("{modules}\n"))
 }
 
 fn files_in(folder: &Path) -> Result<Vec<PathBuf>> {

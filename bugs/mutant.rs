@@ -1,7 +1,7 @@
 //! Deliberate bugs that tests activate, to prove that a check detects them.
 //!
-//! Only builds with the feature `mutants` contain this module and the bugs. `bugs/README.md`
-//! describes them.
+//! Only builds with `PLIMSOLL_BUGS=all` or `PLIMSOLL_BUG=FILE` contain this module.
+//! `bugs/README.md` describes the bugs.
 
 use std::cell::Cell;
 

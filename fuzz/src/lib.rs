@@ -4,7 +4,6 @@
 //! test` runs the corpora on a stable toolchain.
 #![allow(clippy::unwrap_used)]
 
-#[cfg(feature = "mutants")]
 pub mod snapshots;
 #[allow(dead_code, reason = "the tests use more of them")]
 #[path = "../../tests/support"]

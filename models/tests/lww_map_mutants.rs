@@ -1,5 +1,5 @@
 //! The deliberate bugs of the engine's map are found by its model, which runs the engine's own code.
-#![cfg(feature = "mutants")]
+#![cfg(deliberate_bugs)]
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{HashSet, VecDeque};

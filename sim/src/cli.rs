@@ -36,7 +36,7 @@ const DEFAULT_SEED_COUNT: u64 = 20;
 /// Exit code if the simulations could not start, for example because of an invalid argument.
 pub(crate) const EXIT_CANNOT_START: u8 = 2;
 /// True if this build of the engine contains the deliberate bugs.
-const IS_BUILT_WITH_BUGS: bool = cfg!(feature = "mutants");
+const IS_BUILT_WITH_BUGS: bool = cfg!(deliberate_bugs);
 /// Directory for the build that contains the deliberate bugs.
 const TARGET_DIR_WITH_BUGS: &str = "target/mutants";
 const NO_EXTRA_CARGO_ARGS: &[&str] = &[];

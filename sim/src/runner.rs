@@ -302,13 +302,13 @@ fn run_to_end(mut world: World, started_at: Option<Instant>) -> Report {
 }
 
 /// Enables the named deliberate bug on this thread. None disables all deliberate bugs.
-#[cfg(feature = "mutants")]
+#[cfg(deliberate_bugs)]
 fn enable_deliberate_bug(name: Option<&str>) {
     plimsoll::mutant::set(name);
 }
 
 /// Panics if a deliberate bug is requested, because this build contains no deliberate bugs.
-#[cfg(not(feature = "mutants"))]
+#[cfg(not(deliberate_bugs))]
 fn enable_deliberate_bug(name: Option<&str>) {
     assert!(name.is_none(), "built without mutants");
 }

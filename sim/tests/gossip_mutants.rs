@@ -1,7 +1,7 @@
 //! Checks that each deliberate gossip bug is caught on the network of `cargo sim convergence`.
 //!
 //! Exchanges eventually deliver the writes that pushes and pulls miss, so the checks measure delay.
-#![cfg(feature = "mutants")]
+#![cfg(deliberate_bugs)]
 
 #[path = "../../tests/support/mutants.rs"]
 mod mutants;

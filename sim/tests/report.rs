@@ -1,5 +1,5 @@
 //! Failure reports: a run with a deliberate bug shows when, where and why it failed, and how to repeat it.
-#![cfg(feature = "mutants")]
+#![cfg(deliberate_bugs)]
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;

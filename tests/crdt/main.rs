@@ -6,7 +6,7 @@
 mod support;
 
 mod laws;
-#[cfg(feature = "mutants")]
+#[cfg(deliberate_bugs)]
 mod mutants;
 mod replica;
 mod schedules;

@@ -17,7 +17,7 @@ fn every_mutant_is_caught_and_unchanged_state_machine_passes() {
         seed: explore::seed(Some(1)),
         steps_min: STEPS_MAX,
         shrinks_max: 0,
-        command: "cargo test --no-default-features --features mutants --test mutants",
+        command: "PLIMSOLL_BUGS=all cargo test --test engine machine_mutants",
     };
     let mut survivors = Vec::new();
     println!("operations  mutant");

@@ -7,12 +7,12 @@
 mod support;
 
 mod check_histories;
-#[cfg(feature = "mutants")]
+#[cfg(deliberate_bugs)]
 mod check_mutants;
 mod check_properties;
 mod history_file;
 mod hlc_properties;
-#[cfg(feature = "mutants")]
+#[cfg(deliberate_bugs)]
 mod machine_mutants;
 mod machine_properties;
 mod machine_scripts;
@@ -21,7 +21,7 @@ mod storage_beside;
 mod storage_contract;
 mod storage_format;
 mod storage_fs;
-#[cfg(feature = "mutants")]
+#[cfg(deliberate_bugs)]
 mod storage_mutants;
 mod storage_runs;
 mod typed_values;

@@ -17,7 +17,7 @@ mod own_writes;
 mod processes;
 mod processes_bad_input;
 mod processes_crdt;
-#[cfg(feature = "mutants")]
+#[cfg(deliberate_bugs)]
 mod replica_mutants;
 mod replicas;
 mod silent_network;

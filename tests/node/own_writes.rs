@@ -139,7 +139,7 @@ fn client_of_follower_sees_its_own_writes() {
     assert!(!has_stale_read(|| {}, 400), "a read has missed the write before it");
 }
 
-#[cfg(feature = "mutants")]
+#[cfg(deliberate_bugs)]
 #[test]
 fn mutants_that_respond_too_early_are_caught() {
     use plimsoll::mutant;

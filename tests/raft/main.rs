@@ -5,7 +5,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 
-#[cfg(feature = "mutants")]
+#[cfg(deliberate_bugs)]
 mod mutants;
 mod node;
 mod scripts;

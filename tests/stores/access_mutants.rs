@@ -18,7 +18,7 @@ fn every_mutant_is_caught() {
         seed: explore::seed(Some(1)),
         steps_min: STEPS_MAX,
         shrinks_max: 0,
-        command: "cargo test --features mutants --test access_mutants",
+        command: "PLIMSOLL_BUGS=all cargo test --test stores access_mutants",
     };
     let mut survivors = Vec::new();
     println!("operations  mutant");

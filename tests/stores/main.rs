@@ -5,13 +5,13 @@
 #[path = "../support/mod.rs"]
 mod support;
 
-#[cfg(feature = "mutants")]
+#[cfg(deliberate_bugs)]
 mod access_mutants;
 mod blocking;
 mod conformance;
 mod fuzz_corpus;
 mod kv_file;
-#[cfg(feature = "mutants")]
+#[cfg(deliberate_bugs)]
 mod kv_mutants;
 mod kv_properties;
 mod leaks;

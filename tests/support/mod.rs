@@ -20,7 +20,7 @@ pub mod kv_model;
 pub mod leaks;
 pub mod lent;
 pub mod machine;
-#[cfg(feature = "mutants")]
+#[cfg(deliberate_bugs)]
 pub mod mutants;
 pub mod nodes;
 pub mod policies;

@@ -141,26 +141,26 @@ pub(super) fn scenario_that_finds_bug_fastest(bug: &str) -> Option<&'static str>
 }
 
 /// Returns the names of the deliberate bugs in the code that `cargo sim` runs.
-#[cfg(feature = "mutants")]
+#[cfg(deliberate_bugs)]
 pub(super) fn all_bugs() -> Vec<&'static str> {
     use plimsoll::mutant::{BOOTSTRAP, CLUSTER, CRDT, GOSSIP, MACHINE, RAFT, STORAGE};
     [RAFT, BOOTSTRAP, STORAGE, MACHINE, CLUSTER, CRDT, GOSSIP].concat()
 }
 
-#[cfg(not(feature = "mutants"))]
+#[cfg(not(deliberate_bugs))]
 pub(super) const fn all_bugs() -> Vec<&'static str> {
     Vec::new()
 }
 
 /// Returns true if the deliberate bug affects CRDT nodes.
-#[cfg(feature = "mutants")]
+#[cfg(deliberate_bugs)]
 pub(super) fn is_crdt_bug(bug: &str) -> bool {
     use plimsoll::mutant::{CRDT, GOSSIP};
     let is_found_by_crdt_scenario = FASTEST_SCENARIOS.contains(&(bug, CRDT_SCENARIO));
     is_found_by_crdt_scenario || CRDT.contains(&bug) || GOSSIP.contains(&bug)
 }
 
-#[cfg(not(feature = "mutants"))]
+#[cfg(not(deliberate_bugs))]
 pub(super) const fn is_crdt_bug(_bug: &str) -> bool {
     false
 }

@@ -1,6 +1,6 @@
 //! Measures how many seeds the simulator needs to find each deliberate bug.
 //!
-//! A *mutant* is a deliberate bug that the feature `mutants` compiles into the engine.
+//! A *mutant* is a deliberate bug that a build with `PLIMSOLL_BUGS=all` puts into the engine.
 
 use std::fmt;
 use std::process::{Command, ExitCode};
@@ -72,11 +72,12 @@ pub(crate) fn rebuild_with_bugs_and_rerun(target_dir: &str, extra_cargo_args: &[
     }
 }
 
-/// Returns a cargo command for the simulator with the feature `mutants`, which compiles in bugs.
+/// Returns a cargo command that builds the simulator with the deliberate bugs.
 pub(super) fn cargo_with_bugs(subcommand: &str) -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.arg(subcommand);
-    cargo.args(["--quiet", "--release", "--package", "plimsoll-sim", "--features", "mutants"]);
+    cargo.args(["--quiet", "--release", "--package", "plimsoll-sim"]);
+    cargo.env("PLIMSOLL_BUGS", "all");
     // A bug file in the user's environment would replace the deliberate bugs.
     cargo.env_remove(own_bug::PATH_VARIABLE).env_remove(own_bug::HASH_VARIABLE);
     cargo

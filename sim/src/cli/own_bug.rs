@@ -29,7 +29,7 @@ pub(super) const PATH_VARIABLE: &str = "PLIMSOLL_BUG";
 pub(super) const HASH_VARIABLE: &str = "PLIMSOLL_BUG_HASH";
 /// Hash of the user's bug in this build, or None in other builds.
 const BUILT_IN_HASH: Option<&str> =
-    if cfg!(feature = "mutants") { option_env!("PLIMSOLL_BUG_HASH") } else { None };
+    if cfg!(deliberate_bugs) { option_env!("PLIMSOLL_BUG_HASH") } else { None };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Simulator {

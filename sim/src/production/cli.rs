@@ -42,7 +42,7 @@ const UNDETECTABLE_BUGS: &[(&str, &str)] = &[(
     "the power fails together with the disk; `tests/node/replica_mutants.rs` finds it",
 )];
 /// True if this build contains the deliberate bugs, which are also called *mutants*.
-const IS_BUILT_WITH_BUGS: bool = cfg!(feature = "mutants");
+const IS_BUILT_WITH_BUGS: bool = cfg!(deliberate_bugs);
 const TARGET_DIR_WITH_BUGS: &str = "target/madsim-mutants";
 /// Arguments that make cargo replace tokio with madsim, the simulated async runtime.
 const SIMULATED_RUNTIME_CARGO_ARGS: [&str; 2] = ["--config", "sim/madsim.toml"];
@@ -286,12 +286,12 @@ fn can_trigger_bug(seed: u64, bug: &str) -> bool {
 }
 
 /// Returns the names of the deliberate bugs that this simulator searches for.
-#[cfg(feature = "mutants")]
+#[cfg(deliberate_bugs)]
 fn deliberate_bugs() -> Vec<&'static str> {
     [plimsoll::mutant::NODE, plimsoll::mutant::REPLICAS, MEMBERSHIP_BUGS].concat()
 }
 
-#[cfg(not(feature = "mutants"))]
+#[cfg(not(deliberate_bugs))]
 const fn deliberate_bugs() -> Vec<&'static str> {
     Vec::new()
 }

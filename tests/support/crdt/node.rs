@@ -75,9 +75,9 @@ fn start(
 ///
 /// The node then does not persist the member list. This bug is in the driver, not in the engine.
 fn forgets_lists() -> bool {
-    #[cfg(feature = "mutants")]
+    #[cfg(deliberate_bugs)]
     return plimsoll::mutant::is_active("restarted replica uses an old member list");
-    #[cfg(not(feature = "mutants"))]
+    #[cfg(not(deliberate_bugs))]
     false
 }
 

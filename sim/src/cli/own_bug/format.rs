@@ -1,6 +1,6 @@
 //! Reads a `.bug` file. `bugs/README.md` describes the format.
 //!
-//! The engine's `build.rs` also compiles this file, so it uses only the standard library.
+//! Build scripts also compile this file, so it uses only the standard library.
 
 use std::path::Path;
 use std::{fs, io};

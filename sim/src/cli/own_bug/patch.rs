@@ -1,6 +1,6 @@
 //! Applies the changes of one bug to the sources, in memory.
 //!
-//! The engine's `build.rs` also compiles this file, so it uses only the standard library.
+//! Build scripts also compile this file, so it uses only the standard library.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

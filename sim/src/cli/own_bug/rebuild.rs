@@ -41,7 +41,8 @@ fn cargo(subcommand: &str, bug: &OwnBug) -> Command {
         cargo.arg("--config").arg(bug.clone_root.join("sim/madsim.toml"));
     }
 
-    // After an edit of the bug, rustc then compiles only the affected functions.
+    // After an edit of the bug, rustc then compiles only the affected functions. The changed
+    // profile also keeps this build from replacing the usual one in the shared folder.
     for package in ["plimsoll", "plimsoll-sim"] {
         cargo.arg("--config").arg(format!("profile.release.package.{package}.incremental=true"));
     }

@@ -138,8 +138,7 @@ fn missed_bug_is_reported_with_the_next_steps() {
         "Not caught: my bug violates no invariant in 200 seeds.\n\
          try more seeds: cargo sim --bug 'my bug' --seeds 2000\n\
          try complete nodes: cargo madsim --bug 'my bug'\n\
-         try the tests: PLIMSOLL_BUG='/home/my bug' cargo test -p plimsoll --features mutants -- \
-         --skip mutant"
+         try the tests: PLIMSOLL_BUG='/home/my bug' cargo test -p plimsoll -- --skip mutant"
     );
     let text = verdict.to_text(&own_bug(Simulator::Madsim, &["src/b.rs"]));
     assert!(text.contains("has no effect: cargo madsim does not compile src/b.rs."), "{text}");

@@ -101,7 +101,7 @@ impl Verdict {
 
         // Tests with `mutant` in their names need the bugs of `bugs/`, which this build lacks.
         let path = shell::quote(&bug.absolute_path.to_string_lossy());
-        let tests = "cargo test -p plimsoll --features mutants -- --skip mutant";
+        let tests = "cargo test -p plimsoll -- --skip mutant";
         steps.push(("try the tests", format!("{PATH_VARIABLE}={path} {tests}")));
         steps
     }

@@ -457,9 +457,9 @@ impl World {
 /// The engine leaves saving the member list to its caller. Here the caller is the simulator, so the
 /// simulator contains this bug.
 fn is_old_member_list_bug_active() -> bool {
-    #[cfg(feature = "mutants")]
+    #[cfg(deliberate_bugs)]
     return plimsoll::mutant::is_active("restarted replica uses an old member list");
-    #[cfg(not(feature = "mutants"))]
+    #[cfg(not(deliberate_bugs))]
     false
 }
 
