@@ -37,8 +37,6 @@ pub struct Node {
     pub incarnation: u64,
     /// Current member list, which is durable.
     pub list: MemberList,
-    /// First member list.
-    first_list: MemberList,
     /// Time by which the clock is ahead, in milliseconds.
     pub skew_ms: u64,
     reserved: UnixMillis,
@@ -71,16 +69,6 @@ fn start(
     StartOptions { member, number: start, members, reserved, is_durable, options: OPTIONS }
 }
 
-/// Returns true if the deliberate bug `restarted replica uses an old member list` is active.
-///
-/// The node then does not persist the member list. This bug is in the driver, not in the engine.
-fn forgets_lists() -> bool {
-    #[cfg(deliberate_bugs)]
-    return plimsoll::mutant::is_active("restarted replica uses an old member list");
-    #[cfg(not(deliberate_bugs))]
-    false
-}
-
 impl Node {
     pub fn new(number: usize, list: MemberList, is_durable: bool, skew_ms: u64) -> Self {
         let begun = start(number, 1, list.clone(), UnixMillis(0), is_durable);
@@ -92,7 +80,6 @@ impl Node {
             is_durable,
             start: 1,
             incarnation: 1,
-            first_list: list.clone(),
             list,
             skew_ms,
             reserved: UnixMillis(0),
@@ -168,9 +155,6 @@ impl Node {
     pub fn restart(&mut self, manner: Manner) {
         self.start += 1;
         self.unsynced.clear();
-        if forgets_lists() && manner != Manner::Durable {
-            self.list = self.first_list.clone();
-        }
         let list = self.list.clone();
         let begun = start(self.number, self.start, list, self.reserved, self.is_durable);
         let last = Incarnation(self.incarnation);

@@ -192,7 +192,7 @@ impl World {
 
     /// Decodes the metadata of a starting node, or creates new metadata for an empty folder.
     fn recover_metadata(
-        &mut self,
+        &self,
         host_index: u8,
         disk_contents: &mut Recovered,
     ) -> Result<ReplicaMetadata, Violation> {
@@ -203,21 +203,7 @@ impl World {
         if !metadata.has_member_list() {
             metadata.member_list = self.replicas.member_list.clone();
         }
-
-        // Some test builds corrupt the member list here, to prove that our checks notice.
-        self.apply_deliberate_bug_if_active(host_index, &mut metadata);
         Ok(metadata)
-    }
-
-    fn apply_deliberate_bug_if_active(&mut self, host_index: u8, metadata: &mut ReplicaMetadata) {
-        // To prove that the simulator finds bugs, a special build can switch on a deliberate one:
-        // each restart goes back to the member list of the node's first start, which we remember.
-        let host = &mut self.hosts[host_index];
-        let first_list =
-            host.replicas.first_member_list.get_or_insert(metadata.member_list.clone());
-        if is_old_member_list_bug_active() {
-            metadata.member_list = first_list.clone();
-        }
     }
 
     /// Rebuilds the state of the durable replica from its snapshot and the later log entries.
@@ -450,17 +436,6 @@ impl World {
         node.set_list(&host.replicas.disk.metadata.member_list, now);
         node
     }
-}
-
-/// Returns true if the deliberate bug `restarted replica uses an old member list` is active.
-///
-/// The engine leaves saving the member list to its caller. Here the caller is the simulator, so the
-/// simulator contains this bug.
-fn is_old_member_list_bug_active() -> bool {
-    #[cfg(deliberate_bugs)]
-    return plimsoll::mutant::is_active("restarted replica uses an old member list");
-    #[cfg(not(deliberate_bugs))]
-    false
 }
 
 fn begin_empty_replica(options: StartOptions) -> Replica {
