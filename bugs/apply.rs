@@ -17,6 +17,7 @@ pub type Result<T> = std::result::Result<T, String>;
 pub struct Bug {
     /// Argument of `mutant::is_active` in the copy.
     pub name: String,
+    #[allow(dead_code, reason = "only the engine groups its bugs by folder")]
     pub path: PathBuf,
     pub changes: Vec<Change>,
 }

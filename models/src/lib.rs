@@ -12,12 +12,21 @@
 //! function by function. The model [`lww_map`] calls the engine's map directly. `docs/models.md`
 //! explains the models and their output.
 
-pub mod catalogue;
-pub mod cli;
-pub mod collection;
-pub mod exchange;
-pub mod group;
-pub mod lww_map;
-mod old_names;
-pub mod search;
-mod trace_format;
+// Programs use a copy of the modules that contains the deliberate bugs of `models/bugs`. The test
+// build compiles the originals, so that `cargo clippy --all-targets` and editors check them.
+cfg_if::cfg_if! {
+    if #[cfg(not(test))] {
+        include!(concat!(env!("OUT_DIR"), "/src/modules.rs"));
+    } else {
+        pub mod catalogue;
+        pub mod cli;
+        pub mod collection;
+        pub mod exchange;
+        pub mod group;
+        pub mod lww_map;
+        mod mutant;
+        mod old_names;
+        pub mod search;
+        mod trace_format;
+    }
+}

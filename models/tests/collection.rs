@@ -8,14 +8,15 @@ use std::collections::{BTreeSet, VecDeque};
 
 use plimsoll_models::collection::TombstoneModel;
 use plimsoll_models::collection::bounds::Bounds;
-use plimsoll_models::collection::mutants::Mutant;
+use plimsoll_models::collection::mutants::{Mutant, Rules};
+use plimsoll_models::collection::rule;
 use plimsoll_models::collection::state::State;
-use plimsoll_models::collection::weakened_rules::Rules;
+use plimsoll_models::collection::types::{Incarnation, Payload, Replica};
 use plimsoll_models::group::ModelGroup as _;
 use stateright::Model;
 use support::{
-    assert_bounds_are_rejected, assert_mutant_list_is_consistent, assert_mutants_are_detected,
-    bounds, check_model, printed_counterexample,
+    assert_bounds_are_rejected, assert_bug_files_match_the_list, assert_mutant_list_is_consistent,
+    assert_mutants_are_detected, bounds, check_model, printed_counterexample,
 };
 
 #[test]
@@ -144,4 +145,17 @@ fn every_sentence_and_guarantee_of_the_rule_has_a_mutant() {
     let expected: BTreeSet<_> = rules.chain(["expiry".to_owned()]).collect();
     assert_eq!(weakened.collect::<BTreeSet<_>>(), expected);
     assert_mutant_list_is_consistent::<TombstoneModel>();
+    assert_bug_files_match_the_list::<TombstoneModel>("collection");
+}
+
+#[test]
+#[expect(deprecated, reason = "the former methods of `Rules` must keep working")]
+fn bug_is_active_only_during_a_call_with_its_rules() {
+    let (joining, incarnation) = (Replica::default(), Incarnation(0));
+    let accepts_push = || rule::accepts_message(&joining, 1, incarnation, Payload::Push);
+    let rules = Rules { mutant: Some(Mutant::MessagesBeforeJoin) };
+    assert!(rules.with_bug(accepts_push));
+    assert!(rules.accepts_message(&joining, 1, incarnation, Payload::Push));
+    assert!(!rules.with_bug(|| Rules::CORRECT.with_bug(accepts_push)));
+    assert!(!accepts_push());
 }

@@ -11,8 +11,8 @@ use plimsoll_models::exchange::bounds::Bounds;
 use plimsoll_models::exchange::mutants::Mutant;
 use plimsoll_models::group::ModelGroup as _;
 use support::{
-    assert_bounds_are_rejected, assert_mutant_list_is_consistent, assert_mutants_are_detected,
-    bounds, check_model, printed_counterexample,
+    assert_bounds_are_rejected, assert_bug_files_match_the_list, assert_mutant_list_is_consistent,
+    assert_mutants_are_detected, bounds, check_model, printed_counterexample,
 };
 
 #[test]
@@ -96,4 +96,5 @@ fn every_sync_assumption_has_a_mutant_with_a_unique_name() {
     let rules: BTreeSet<_> = (1..=6).map(|rule| format!("rule {rule}")).collect();
     assert_eq!(weakened.collect::<BTreeSet<_>>(), rules);
     assert_mutant_list_is_consistent::<ExchangeModel>();
+    assert_bug_files_match_the_list::<ExchangeModel>("exchange");
 }

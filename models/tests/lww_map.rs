@@ -9,8 +9,8 @@ use plimsoll_models::lww_map::LwwMapModel;
 use plimsoll_models::lww_map::bounds::Bounds;
 use plimsoll_models::lww_map::mutants::Mutant;
 use support::{
-    assert_bounds_are_rejected, assert_mutant_list_is_consistent, assert_mutants_are_detected,
-    bounds, check_model, printed_counterexample,
+    assert_bounds_are_rejected, assert_bug_files_match_the_list, assert_mutant_list_is_consistent,
+    assert_mutants_are_detected, bounds, check_model, printed_counterexample,
 };
 
 #[test]
@@ -73,4 +73,5 @@ fn invalid_search_bounds_are_rejected() {
 #[test]
 fn every_lww_map_guarantee_has_a_mutant_with_a_unique_name() {
     assert_mutant_list_is_consistent::<LwwMapModel>();
+    assert_bug_files_match_the_list::<LwwMapModel>("lww_map");
 }

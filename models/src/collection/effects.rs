@@ -3,29 +3,26 @@
 //! A request and its answer are a single event. The answer contains a copy of the request, so that the
 //! requester can recognize a delayed answer to a request from before its last data loss.
 
-use super::events::{Event, RestartData, epoch_of_answer};
-use super::late_writes;
-use super::mutants::Mutant;
-use super::rule::{has_exchanged_with_all, restart_with_latest_state};
+use super::events::{Event, RestartData};
+use super::rule::{self, has_exchanged_with_all, restart_with_latest_state};
 use super::state::{Message, Snapshot, State, Write, WriteKind, index_as_u8};
 use super::types::{
     MemberList, MemberSet, Payload, Replica, Request, SenderState, Stamp, WriteSet,
 };
-use super::weakened_rules::Rules;
 
 pub use crate::old_names::collection_effects::*;
 
 /// Returns the state of the cluster after an event.
 #[must_use]
-pub fn state_after_event(state: &State, rules: Rules, event: Event) -> State {
+pub fn state_after_event(state: &State, event: Event) -> State {
     let mut next = state.clone();
-    apply_event(&mut next, rules, event);
+    apply_event(&mut next, event);
     record_fully_replicated_delete(&mut next);
     next.normalize();
     next
 }
 
-fn apply_event(state: &mut State, rules: Rules, event: Event) {
+fn apply_event(state: &mut State, event: Event) {
     match event {
         // Writes and expiry.
         Event::Write { member, kind, stamp } => accept_write(state, member, kind, stamp),
@@ -36,43 +33,43 @@ fn apply_event(state: &mut State, rules: Rules, event: Event) {
         Event::PassDeadline { member } => state.members_past_deadline.insert(member),
 
         // Messages that arrive immediately.
-        Event::Push { stamp, to } => receive_write_from_author(state, rules, to, stamp),
+        Event::Push { stamp, to } => receive_write_from_author(state, to, stamp),
         Event::Relay { from, to } => {
-            let message = unrequested_message(state, rules, from);
-            receive_message(state, rules, to, Payload::Push, message);
+            let message = unrequested_message(state, from);
+            receive_message(state, to, Payload::Push, message);
         }
         Event::Digest { from, to } => {
-            let message = unrequested_message(state, rules, from);
-            receive_message(state, rules, to, Payload::Digest, message);
+            let message = unrequested_message(state, from);
+            receive_message(state, to, Payload::Digest, message);
         }
-        Event::Exchange { from, to } => exchange(state, rules, from, to),
+        Event::Exchange { from, to } => exchange(state, from, to),
         Event::PartialExchange { from, to } => {
-            let answer = answer_state_request(state, rules, from, to);
-            rules.merge_partial_state(&mut state.replicas[to], to, &answer.sender_state);
+            let answer = answer_state_request(state, from, to);
+            rule::merge_partial_state(&mut state.replicas[to], to, &answer.sender_state);
         }
 
         // Delayed messages.
         Event::DelaySync { from } => {
-            let message = unrequested_message(state, rules, from);
+            let message = unrequested_message(state, from);
             delay_message(state, message);
         }
         Event::DelayAnswer { from, to } => {
-            let answer = answer_state_request(state, rules, from, to);
+            let answer = answer_state_request(state, from, to);
             delay_message(state, answer);
         }
         Event::ReceiveDelayed { message: index, to, payload } => {
             let message = state.delayed_messages[index].expect("the message is in transit");
-            receive_message(state, rules, to, payload, message);
+            receive_message(state, to, payload, message);
         }
 
         // Restarts and membership changes.
-        Event::TakeSnapshot { member } => take_snapshot(state, rules, member),
-        Event::Restart { member, data } => restart(state, rules, member, data),
+        Event::TakeSnapshot { member } => take_snapshot(state, member),
+        Event::Restart { member, data } => restart(state, member, data),
         Event::RemoveMember { member } => remove_member(state, member),
         Event::AddMember { member } => add_member(state, member),
         Event::AdoptList { member, epoch } => {
             let list = state.list_of(epoch);
-            adopt_list(state, rules, member, list);
+            adopt_list(state, member, list);
         }
     }
 }
@@ -108,79 +105,43 @@ pub fn drop_tombstone(state: &mut State, member: usize) {
 }
 
 /// Copies the full state of member `from` to member `to`, with one request and its answer.
-pub fn exchange(state: &mut State, rules: Rules, from: usize, to: usize) {
-    let answer = answer_state_request(state, rules, from, to);
-    receive_message(state, rules, to, Payload::Sync, answer);
+pub fn exchange(state: &mut State, from: usize, to: usize) {
+    let answer = answer_state_request(state, from, to);
+    receive_message(state, to, Payload::Sync, answer);
 }
 
 /// Returns the answer that the member `server` sends when `requester` asks for a copy of its state.
-fn answer_state_request(
-    state: &mut State,
-    rules: Rules,
-    server: usize,
-    requester: usize,
-) -> Message {
+fn answer_state_request(state: &mut State, server: usize, requester: usize) -> Message {
     // The server first notes any data loss of the requester, whose earlier writes may be gone.
     let data_loss_count = state.replicas[requester].data_loss_count(requester);
-    rules.record_requester_data_losses(&mut state.replicas[server], requester, data_loss_count);
+    rule::record_requester_data_losses(&mut state.replicas[server], requester, data_loss_count);
 
-    // The answer holds the server's state, its epoch (member list version), and the request.
-    let mut sender_state = copy_sender_state(state, rules, server);
-    sender_state.epoch = epoch_of_answer(state, rules, server, requester);
+    // The answer holds the server's state and the request.
+    let sender_state = copy_sender_state(state, server);
     let request = Request::new(&state.replicas[requester], requester);
     Message { sender_state, answered_request: Some(request) }
 }
 
 /// Builds a message with the state of the member `from`. The message does not answer any request.
-fn unrequested_message(state: &State, rules: Rules, from: usize) -> Message {
-    Message { sender_state: copy_sender_state(state, rules, from), answered_request: None }
+fn unrequested_message(state: &State, from: usize) -> Message {
+    Message { sender_state: copy_sender_state(state, from), answered_request: None }
 }
 
 /// Copies the parts of a member's state that go into an outgoing message.
-fn copy_sender_state(state: &State, rules: Rules, sender_index: usize) -> SenderState {
+fn copy_sender_state(state: &State, sender_index: usize) -> SenderState {
     let sender = &state.replicas[sender_index];
     SenderState {
         member: index_as_u8(sender_index),
         epoch: sender.membership_epoch(),
         entry: sender.stored_write(),
         coverage: sender.received_writes(),
-        // Equal to the received writes, unless a test has injected a bug.
-        reported_writes: writes_to_report(state, rules, sender),
+        reported_writes: sender.received_writes(),
         // How often each member has lost its data.
         incarnations: sender.incarnations,
         has_joined: sender.has_joined,
         // Whether the sender has copied the state of every peer.
         has_exchanged_with_all: has_exchanged_with_all(sender, sender_index),
     }
-}
-
-/// Returns the writes that a member reports to its peers as received.
-fn writes_to_report(state: &State, rules: Rules, replica: &Replica) -> WriteSet {
-    // Deliberate bug: omit all writes that follow a missing write.
-    if rules.has_injected_bug(Mutant::ReportsStopAtGaps) {
-        return writes_before_each_authors_first_gap(state, replica.received_writes());
-    }
-    replica.received_writes()
-}
-
-/// Cuts off each author's writes at the first one that has not been received, and returns the
-/// writes before the cut.
-fn writes_before_each_authors_first_gap(state: &State, received_writes: WriteSet) -> WriteSet {
-    // We visit all writes from the oldest to the newest, and keep each author's writes up to the
-    // first one that is missing. For example, if we have received A1, A3 and B1, we keep A1 and B1,
-    // but not A3, because A2 is missing.
-    let mut kept_writes = WriteSet::default();
-    let mut authors_with_gap = Vec::new();
-    for (write_id, write) in state.stamped_writes() {
-        // A member that has lost its data continues as a new incarnation, and so as a new author.
-        let author = (write.member, write.incarnation);
-        if !received_writes.contains(write_id) {
-            authors_with_gap.push(author);
-        } else if !authors_with_gap.contains(&author) {
-            kept_writes.insert(write_id);
-        }
-    }
-    kept_writes
 }
 
 /// Stores a message so that it can arrive at any later time.
@@ -191,76 +152,63 @@ fn delay_message(state: &mut State, message: Message) {
 }
 
 /// Delivers a message of the kind `payload` to member `to`.
-fn receive_message(state: &mut State, rules: Rules, to: usize, payload: Payload, message: Message) {
+fn receive_message(state: &mut State, to: usize, payload: Payload, message: Message) {
     match payload {
-        Payload::Push => receive_forwarded_write(state, rules, to, &message.sender_state),
-        Payload::Digest => receive_digest(state, rules, to, &message.sender_state),
-        Payload::Sync => receive_full_state(state, rules, to, message),
+        Payload::Push => receive_forwarded_write(state, to, &message.sender_state),
+        Payload::Digest => receive_digest(state, to, &message.sender_state),
+        Payload::Sync => receive_full_state(state, to, message),
     }
 }
 
-fn receive_forwarded_write(state: &mut State, rules: Rules, to: usize, sender_state: &SenderState) {
+fn receive_forwarded_write(state: &mut State, to: usize, sender_state: &SenderState) {
     let receiver = &mut state.replicas[to];
-    rules.record_data_loss_count(receiver, sender_state.index(), sender_state.incarnation());
+    rule::record_data_loss_count(receiver, sender_state.index(), sender_state.incarnation());
 
     // The sender forwards the write that it stores, if any.
     if let Some(write) = sender_state.entry {
-        merge_write(state, rules, to, write);
+        merge_write(state, to, write);
     }
 }
 
-fn receive_digest(state: &mut State, rules: Rules, to: usize, sender_state: &SenderState) {
+fn receive_digest(state: &mut State, to: usize, sender_state: &SenderState) {
     let receiver = &mut state.replicas[to];
-    rules.merge_data_loss_counts(receiver, to, sender_state);
+    rule::merge_data_loss_counts(receiver, to, sender_state);
 
     // A digest reports which writes the sender has received.
-    rules.record_reported_writes(receiver, sender_state);
+    rule::record_reported_writes(receiver, sender_state);
 }
 
-fn receive_full_state(state: &mut State, rules: Rules, to: usize, message: Message) {
+fn receive_full_state(state: &mut State, to: usize, message: Message) {
     // A data loss gives the receiver a new incarnation number, and cancels its earlier requests.
     let is_still_valid = |request: &Request| request.incarnation == state.current_incarnation(to);
     let answered_request = message.answered_request.filter(is_still_valid);
 
-    let mut sender_state = message.sender_state;
-    late_writes::strip_late_writes_if_bug_injected(state, rules, to, &mut sender_state);
-    rules.receive_sync(&mut state.replicas[to], to, &sender_state, answered_request);
+    rule::receive_sync(&mut state.replicas[to], to, &message.sender_state, answered_request);
 }
 
-fn receive_write_from_author(state: &mut State, rules: Rules, to: usize, stamp: Stamp) {
+fn receive_write_from_author(state: &mut State, to: usize, stamp: Stamp) {
     let write = state.write(stamp);
-    rules.record_data_loss_count(&mut state.replicas[to], write.author(), write.incarnation);
-    merge_write(state, rules, to, stamp);
+    rule::record_data_loss_count(&mut state.replicas[to], write.author(), write.incarnation);
+    merge_write(state, to, stamp);
 }
 
-fn merge_write(state: &mut State, rules: Rules, to: usize, write: Stamp) {
-    // Deliberate bug: ignore a write whose author has since lost its data.
-    if rules.has_injected_bug(Mutant::LateWritesRejected)
-        && late_writes::find_late_writes(state, to).contains(write)
-    {
-        return;
-    }
-    rules.merge_entry(&mut state.replicas[to], write);
+fn merge_write(state: &mut State, to: usize, write: Stamp) {
+    rule::merge_entry(&mut state.replicas[to], write);
 }
 
 /// Takes a snapshot of a member, from which the member can restart later.
-fn take_snapshot(state: &mut State, rules: Rules, member: usize) {
+fn take_snapshot(state: &mut State, member: usize) {
     // Clear the fields that a restart never restores, so that equivalent snapshots compare equal.
     let mut replica = state.replicas[member];
     replica.forget_writes_reported_by_peers();
     replica.list = MemberList::default();
-
-    // One deliberate bug does restore the set of copied peers, so keep the set for that bug.
-    let restores_copied_peers = rules.has_injected_bug(Mutant::SnapshotRestartHidesDataLoss);
-    if !restores_copied_peers {
-        replica.set_peers_copied_from(MemberSet::default());
-    }
+    replica.set_peers_copied_from(MemberSet::default());
 
     state.snapshot = Some(Snapshot { member: index_as_u8(member), replica });
 }
 
 /// Restarts a member with all of its data, with none, or from a snapshot.
-fn restart(state: &mut State, rules: Rules, member: usize, surviving_data: RestartData) {
+fn restart(state: &mut State, member: usize, surviving_data: RestartData) {
     // The model checker tries a limited number of restarts of each kind, so we count this one.
     match surviving_data {
         // A durable restart keeps all data.
@@ -271,33 +219,24 @@ fn restart(state: &mut State, rules: Rules, member: usize, surviving_data: Resta
         RestartData::Nothing => {
             state.remaining_budget.empty_restarts -= 1;
             let empty_snapshot = Replica::default();
-            restart_from_snapshot(state, rules, member, &empty_snapshot);
+            restart_from_snapshot(state, member, &empty_snapshot);
         }
         RestartData::Snapshot => {
             state.remaining_budget.snapshot_restarts -= 1;
             let snapshot = state.snapshot.expect("the member has a snapshot");
-            restart_from_snapshot(state, rules, member, &snapshot.replica);
+            restart_from_snapshot(state, member, &snapshot.replica);
         }
     }
 }
 
-fn restart_from_snapshot(state: &mut State, rules: Rules, member: usize, snapshot: &Replica) {
-    // The member keeps its member list, unless a test has injected a bug that restores an old one.
+fn restart_from_snapshot(state: &mut State, member: usize, snapshot: &Replica) {
+    // The member keeps its member list.
     let before_restart = state.replicas[member];
-    let member_list = if rules.has_injected_bug(Mutant::OldListRestored) {
-        oldest_list_containing(state, member)
-    } else {
-        before_restart.member_list()
-    };
+    let member_list = before_restart.member_list();
 
     // The protocol rules decide how much of the snapshot the member restores.
     state.replicas[member] =
-        rules.restart_with_data_loss(&before_restart, snapshot, member, member_list);
-}
-
-fn oldest_list_containing(state: &State, member: usize) -> MemberList {
-    let mut lists = (0..=state.epoch).map(|epoch| state.list_of(epoch));
-    lists.find(|list| list.members.contains(member)).expect("every member is in some list")
+        rule::restart_with_data_loss(&before_restart, snapshot, member, member_list);
 }
 
 fn remove_member(state: &mut State, member: usize) {
@@ -323,9 +262,9 @@ fn commit_member_list(state: &mut State, members: MemberSet) {
 }
 
 /// Switches a member to a newer version of the member list.
-pub fn adopt_list(state: &mut State, rules: Rules, member: usize, new_member_list: MemberList) {
+pub fn adopt_list(state: &mut State, member: usize, new_member_list: MemberList) {
     let replica = &mut state.replicas[member];
-    rules.set_member_list(replica, member, new_member_list);
+    rule::set_member_list(replica, member, new_member_list);
 
     // Each version of the member list has a number, its epoch. Peers reject messages from other
     // epochs, so the member resends its own writes in the new epoch.

@@ -8,10 +8,9 @@
 //! A delayed message stores the full state of its sender, and can arrive as any kind of message. One stored
 //! message thus stands for all messages that the sender could have sent at that moment.
 
-use super::mutants::Mutant;
+use super::rule;
 use super::state::{State, Write, WriteKind};
 use super::types::{EpochSet, Incarnation, Payload, Replica, SenderState, Stamp};
-use super::weakened_rules::Rules;
 
 /// An event in the modelled cluster. Members are identified by their index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,8 +51,7 @@ pub enum Event {
     PassDeadline { member: usize },
     /// A member deletes an expired value by making a new write.
     ///
-    /// Correct members never do this. A test injects it as a bug, which the model checker must
-    /// find.
+    /// The correct rules never cause this event.
     DeleteExpired { member: usize, stamp: Stamp },
     /// A snapshot of a member is taken.
     TakeSnapshot { member: usize },
@@ -83,27 +81,26 @@ pub enum RestartData {
 ///
 /// The events are appended to `events`, even if they would leave the state unchanged. Their order
 /// decides which of several equally short counterexamples the checker finds.
-pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>) {
+pub fn add_possible_events(state: &State, events: &mut Vec<Event>) {
     // List everything that could happen next in the cluster. The model checker tries each event.
     let members = state.all_members();
     for member in members.iter() {
         add_possible_client_writes(state, member, events);
 
         // A write or other message that a peer sent earlier reaches the member.
-        add_possible_write_deliveries(state, rules, member, events);
-        add_possible_delayed_deliveries(state, rules, member, events);
+        add_possible_write_deliveries(state, member, events);
+        add_possible_delayed_deliveries(state, member, events);
 
         // The member hears from a peer now, or asks the peer and gets the answer later.
         for peer in members.iter().filter(|peer| *peer != member) {
-            add_possible_immediate_messages(state, rules, peer, member, events);
-            add_possible_delayed_answer(state, rules, peer, member, events);
+            add_possible_immediate_messages(state, peer, member, events);
+            add_possible_delayed_answer(state, peer, member, events);
         }
 
         // The member acts on its own.
         add_possible_value_expiry(state, member, events);
         add_possible_state_broadcast(state, member, events);
-        add_possible_tombstone_drop(state, rules, member, events);
-        add_possible_deletes_of_expired_value(state, rules, member, events);
+        add_possible_tombstone_drop(state, member, events);
         add_possible_restarts(state, member, events);
         add_possible_snapshot_events(state, member, events);
         add_possible_member_list_updates(state, member, events);
@@ -137,12 +134,7 @@ fn add_possible_client_writes(state: &State, member: usize, events: &mut Vec<Eve
 }
 
 /// Adds a push event to `events` for each write that its author could now deliver to `receiver`.
-fn add_possible_write_deliveries(
-    state: &State,
-    rules: Rules,
-    receiver: usize,
-    events: &mut Vec<Event>,
-) {
+fn add_possible_write_deliveries(state: &State, receiver: usize, events: &mut Vec<Event>) {
     // A push is a message in which the author of a write sends that write to a peer. A test can
     // turn pushes off, so that the model checker has fewer states to explore.
     if !state.bounds().includes_pushes() {
@@ -155,19 +147,14 @@ fn add_possible_write_deliveries(
     for (stamp, write) in state.stamped_writes() {
         let is_own_write = write.author() == receiver;
         let header = MessageHeader::for_write(write);
-        if !is_own_write && header.is_accepted_by(receiver_replica, rules, Payload::Push) {
+        if !is_own_write && header.is_accepted_by(receiver_replica, Payload::Push) {
             events.push(Event::Push { stamp, to: receiver });
         }
     }
 }
 
 /// Appends to `events` each delayed message that could arrive at member `to`.
-fn add_possible_delayed_deliveries(
-    state: &State,
-    rules: Rules,
-    to: usize,
-    events: &mut Vec<Event>,
-) {
+fn add_possible_delayed_deliveries(state: &State, to: usize, events: &mut Vec<Event>) {
     let receiver = &state.replicas[to];
     for (message_index, slot) in state.delayed_messages.iter().enumerate() {
         let Some(message) = slot else { continue };
@@ -179,7 +166,7 @@ fn add_possible_delayed_deliveries(
         // write (push), a full state (sync), or a list of received writes (digest).
         let header = MessageHeader::for_delayed_message(&message.sender_state);
         for payload in [Payload::Push, Payload::Sync, Payload::Digest] {
-            if header.is_accepted_by(receiver, rules, payload) {
+            if header.is_accepted_by(receiver, payload) {
                 events.push(Event::ReceiveDelayed { message: message_index, to, payload });
             }
         }
@@ -188,18 +175,12 @@ fn add_possible_delayed_deliveries(
 
 /// Adds an event to `events` for each message that one member (`from`) could send to another
 /// (`to`). These messages arrive at once.
-fn add_possible_immediate_messages(
-    state: &State,
-    rules: Rules,
-    from: usize,
-    to: usize,
-    events: &mut Vec<Event>,
-) {
+fn add_possible_immediate_messages(state: &State, from: usize, to: usize, events: &mut Vec<Event>) {
     let sender = &state.replicas[from];
     let receiver = &state.replicas[to];
 
     // Exchange: the receiver copies the sender's full state.
-    let can_exchange = can_copy_full_state(state, rules, from, to);
+    let can_exchange = can_copy_full_state(state, from, to);
     if can_exchange {
         events.push(Event::Exchange { from, to });
     }
@@ -211,7 +192,7 @@ fn add_possible_immediate_messages(
 
     // Relay: the sender pushes its latest write to the receiver.
     let header = MessageHeader::for_sender(sender, from);
-    if sender.stored_write().is_some() && header.is_accepted_by(receiver, rules, Payload::Push) {
+    if sender.stored_write().is_some() && header.is_accepted_by(receiver, Payload::Push) {
         events.push(Event::Relay { from, to });
     }
     // Partial exchange: the connection fails halfway through an exchange.
@@ -219,58 +200,43 @@ fn add_possible_immediate_messages(
         events.push(Event::PartialExchange { from, to });
     }
     // Digest: the sender reports which writes it has received.
-    if header.is_accepted_by(receiver, rules, Payload::Digest) {
+    if header.is_accepted_by(receiver, Payload::Digest) {
         events.push(Event::Digest { from, to });
     }
 }
 
-fn can_copy_full_state(state: &State, rules: Rules, server: usize, requester: usize) -> bool {
+fn can_copy_full_state(state: &State, server: usize, requester: usize) -> bool {
     // The copy takes a request and an answer. Each side rejects the other's message unless both use
     // the same version of the member list, and the message's sender is on that list.
-    would_server_answer(state, rules, server, requester)
-        && would_requester_accept_answer(state, rules, server, requester)
+    would_server_answer(state, server, requester)
+        && would_requester_accept_answer(state, server, requester)
 }
 
-fn would_server_answer(state: &State, rules: Rules, server: usize, requester: usize) -> bool {
+fn would_server_answer(state: &State, server: usize, requester: usize) -> bool {
     // The server only answers if the requester is on its member list, and uses the same version
     // (epoch) of that list.
     let requester_epoch = state.replicas[requester].membership_epoch();
-    rules.answers_request(&state.replicas[server], requester, requester_epoch)
+    rule::answers_request(&state.replicas[server], requester, requester_epoch)
 }
 
-fn would_requester_accept_answer(
-    state: &State,
-    rules: Rules,
-    server: usize,
-    requester: usize,
-) -> bool {
+fn would_requester_accept_answer(state: &State, server: usize, requester: usize) -> bool {
     // The server labels its answer with an epoch, which is a version number of the member list. The
     // requester accepts the answer if it is in the same epoch, and has the server on its member
     // list.
-    let answer_epoch = epoch_of_answer(state, rules, server, requester);
-    rules.accepts_answer(&state.replicas[requester], server, answer_epoch)
-}
-
-/// Returns the epoch that the server puts into its answer. An epoch is a version number of the
-/// member list.
-pub(super) fn epoch_of_answer(state: &State, rules: Rules, server: usize, requester: usize) -> u8 {
-    // A correct server labels its answer with its own epoch (its version of the member list). We
-    // also pass the requester's epoch, because a test can inject a bug that echoes it instead.
-    let requester_epoch = state.replicas[requester].membership_epoch();
-    rules.answer_epoch(&state.replicas[server], requester, requester_epoch)
+    let answer_epoch = state.replicas[server].membership_epoch();
+    rule::accepts_sender(&state.replicas[requester], server, EpochSet::single(answer_epoch))
 }
 
 /// Adds an event to `events` in which `server` sends its state to `requester`, and the network
 /// delays the message. Adds nothing if that cannot happen now.
 fn add_possible_delayed_answer(
     state: &State,
-    rules: Rules,
     server: usize,
     requester: usize,
     events: &mut Vec<Event>,
 ) {
     // The model checker may let the requester ask for the server's state, and delay the answer.
-    if would_server_answer(state, rules, server, requester) && state.may_delay_another_message() {
+    if would_server_answer(state, server, requester) && state.may_delay_another_message() {
         events.push(Event::DelayAnswer { from: server, to: requester });
     }
 }
@@ -296,12 +262,7 @@ fn add_possible_state_broadcast(state: &State, member: usize, events: &mut Vec<E
 
 /// Adds an event to `events` in which the member garbage-collects its tombstone, if it may do so
 /// now.
-fn add_possible_tombstone_drop(
-    state: &State,
-    rules: Rules,
-    member: usize,
-    events: &mut Vec<Event>,
-) {
+fn add_possible_tombstone_drop(state: &State, member: usize, events: &mut Vec<Event>) {
     // `events` collects the steps that the model checker will try next. We model a single key, so
     // the member stores at most one write. Without a write, it has nothing to drop.
     let replica = &state.replicas[member];
@@ -310,28 +271,8 @@ fn add_possible_tombstone_drop(
     // The write makes the key live, expired or a tombstone. Only a tombstone may be dropped, and
     // only once no peer can bring the deleted value back.
     let key_state = state.key_state(member, stored_write);
-    if rules.may_drop_tombstone(replica, member, key_state) {
+    if rule::may_drop_tombstone(replica, member, key_state) {
         events.push(Event::DropTombstone { member });
-    }
-}
-
-fn add_possible_deletes_of_expired_value(
-    state: &State,
-    rules: Rules,
-    member: usize,
-    events: &mut Vec<Event>,
-) {
-    // Correct members write nothing when a value expires. Only this injected bug writes a delete.
-    if !rules.has_injected_bug(Mutant::ExpiryWritesDelete) {
-        return;
-    }
-
-    let Some(stored_value) = state.replicas[member].stored_write() else { return };
-    if state.has_expired_on_all_clocks(stored_value) {
-        // Clocks differ, so try every timestamp that the delete could get.
-        for stamp in state.next_stamps(member) {
-            events.push(Event::DeleteExpired { member, stamp });
-        }
     }
 }
 
@@ -428,12 +369,12 @@ impl MessageHeader {
         }
     }
 
-    fn is_accepted_by(&self, receiver: &Replica, rules: Rules, payload: Payload) -> bool {
+    fn is_accepted_by(&self, receiver: &Replica, payload: Payload) -> bool {
         // The sender must be a member, and must use the same member list as the receiver.
-        if !rules.accepts_sender(receiver, self.sender, self.epochs, payload) {
+        if !rule::accepts_sender(receiver, self.sender, self.epochs) {
             return false;
         }
         // The message must not be from before the sender's last known data loss.
-        rules.accepts_message(receiver, self.sender, self.incarnation, payload)
+        rule::accepts_message(receiver, self.sender, self.incarnation, payload)
     }
 }

@@ -17,7 +17,6 @@
 //! | module | content |
 //! |---|---|
 //! | [`rule`] | the rules of the protocol, which the engine implements too |
-//! | [`weakened_rules`] | the same rules, with a deliberate bug in one of them |
 //! | [`types`] | the state of a member, and sets of writes and members |
 //! | [`state`] | the replicas, their writes, and messages in transit |
 //! | [`events`] | the events that can happen |
@@ -32,7 +31,6 @@
 pub mod bounds;
 pub mod effects;
 pub mod events;
-mod late_writes;
 pub mod mutants;
 pub mod properties;
 pub mod rule;
@@ -40,7 +38,6 @@ pub mod state;
 mod symmetry;
 pub mod trace;
 pub mod types;
-pub mod weakened_rules;
 
 use stateright::{Model, Property};
 
@@ -49,9 +46,10 @@ use crate::group::{Invariant, ModelGroup, MutantTest};
 use crate::search::RunMode;
 use bounds::Bounds;
 use events::Event;
-use mutants::Mutant;
+use mutants::{Mutant, Rules};
 use state::State;
-use weakened_rules::Rules;
+
+pub use crate::old_names::collection_modules::*;
 
 /// A model of a small cluster whose members garbage-collect the tombstones of deleted keys.
 ///
@@ -82,12 +80,12 @@ impl Model for TombstoneModel {
     }
 
     fn actions(&self, state: &State, events: &mut Vec<Event>) {
-        events::add_possible_events(state, self.rules, events);
+        self.rules.with_bug(|| events::add_possible_events(state, events));
     }
 
     fn next_state(&self, state: &State, event: Event) -> Option<State> {
         // Skip events that change nothing.
-        let next = effects::state_after_event(state, self.rules, event);
+        let next = self.rules.with_bug(|| effects::state_after_event(state, event));
         if next == *state {
             return None;
         }

@@ -2,137 +2,70 @@
 //!
 //! Each mutant breaks one of the twelve rules in `docs/design/crdt.md`. The model checker must then find a
 //! violated invariant. This proves that the rule is necessary, and that the checker notices such a mistake.
+//!
+//! The file `models/bugs/collection/NAME.bug` describes the mutant NAME and contains its code.
 
+use super::TombstoneModel;
 use super::bounds::{Bounds, OMIT_ALL_BUT_FULL_STATES, OMIT_NOTHING, OMIT_RARE_MESSAGES};
-use crate::group::MutantTest;
+use crate::group::{ModelGroup as _, MutantTest};
+use crate::mutant;
 
 /// A deliberate bug in the rules for dropping tombstones, which the model checker must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[expect(missing_docs, reason = "the bug files describe the bugs")]
 pub enum Mutant {
-    /// Deliberate bug: a member keeps trusting a peer's digest after the peer has lost its data.
-    ///
-    /// A digest is a message that lists the writes that its sender has received.
     OldDigestsKept,
-    /// Deliberate bug: a member helps a peer to rejoin after a data loss, but does not record that
-    /// the peer has lost its data.
     JoinerNotRecorded,
-    /// Deliberate bug: members do not pass on the incarnation numbers of other members.
-    ///
-    /// An incarnation number counts how often a member has lost its data.
     IncarnationsNotShared,
-    /// Deliberate bug: a restarted member garbage-collects a tombstone before it has copied the
-    /// state of every peer. A remaining peer may still hold the deleted value.
     DroppedBeforeAllExchanges,
-    /// Deliberate bug: a member trusts a peer's report of received writes too early, and may
-    /// garbage-collect a tombstone because of it.
-    ///
-    /// A report should count only after the peer has exchanged state with all other members.
     ReportsBeforeAllExchanges,
-    /// Deliberate bug: a member that has lost its data rejoins at once, without copying a peer's data.
     JoinWithoutData,
-    /// Deliberate bug: a member joins the cluster after copying the state of a peer that is still
-    /// joining, and that may therefore lack data.
     JoinWithUnjoined,
-    /// Deliberate bug: a member always waits for a peer that has already joined the cluster. In a
-    /// new cluster, all members then wait for each other forever.
     JoinNeedsJoinedMember,
-    /// Deliberate bug: a member that has lost its data accepts an old answer, and rejoins the
-    /// cluster with the stale state in it.
-    ///
-    /// The member should accept only an answer to a request that it sent after the loss.
     JoinByOldAnswer,
-    /// Deliberate bug: a restarted member accepts every kind of message while it is still rejoining
-    /// the cluster. It should accept only a peer's full state.
     MessagesBeforeJoin,
-    /// Deliberate bug: members accept a stale push (a message that carries one write).
-    ///
-    /// A message is stale if the sender has lost its data since sending it.
     StalePushesAccepted,
-    /// Deliberate bug: members accept a stale sync (a message that carries the sender's full
-    /// state).
-    ///
-    /// A message is stale if the sender has lost its data since sending it.
     StaleSyncsAccepted,
-    /// Deliberate bug: members accept a stale digest (a message that lists the sender's received
-    /// writes).
-    ///
-    /// A message is stale if the sender has lost its data since sending it.
     StaleDigestsAccepted,
-    /// Deliberate bug: members reject a write once they know that the author has lost its data
-    /// since.
-    ///
-    /// Other members may have accepted the same write earlier, so the replicas never converge.
     LateWritesRejected,
-    /// Deliberate bug: a member's report of received writes stops at the first missing write of
-    /// each author. For example, a member with writes 1, 2 and 4 reports only 1 and 2.
     ReportsStopAtGaps,
-    /// Deliberate bug: a member that copies a peer's state marks the peer's writes as received
-    /// before the data has arrived.
     CoverageBeforeEntries,
-    /// Deliberate bug: a duplicate message brings back a write that was already overwritten or deleted.
     ReplacedWritesReturn,
-    /// Deliberate bug: a member keeps a deleted value when the peer that deleted it has already
-    /// garbage-collected the tombstone.
     DeletedEntriesKept,
-    /// Deliberate bug: a member garbage-collects a tombstone although it lacks writes that a peer
-    /// has.
-    ///
-    /// A missing write may be an older put. If that put arrives later, it revives the deleted key.
     DroppedDespiteMissingWrites,
-    /// Deliberate bug: a member drops a tombstone as soon as one peer reports it, instead of all peers.
     DroppedAfterOneReport,
-    /// Deliberate bug: a member drops a tombstone after a timeout, even if peers have not received it.
     DroppedWithoutPeerReports,
-    /// Deliberate bug: a member restarts from an old snapshot and carries on as if it had lost
-    /// nothing. It should announce the data loss, and rejoin the cluster.
     SnapshotRestartHidesDataLoss,
-    /// Deliberate bug: a member restores a snapshot that is too old.
-    ///
-    /// For example, the member takes a snapshot, loses its data, and restores that snapshot in a
-    /// later restart.
     OldSnapshotAccepted,
-    /// Deliberate bug: a member garbage-collects a value as soon as it expires on the member's own
-    /// clock. The member should wait until the value has expired on all clocks.
     DroppedAtDeadline,
-    /// Deliberate bug: when a value expires, a member deletes it with a new write. That delete can
-    /// overwrite a concurrent put.
     ExpiryWritesDelete,
-    /// Deliberate bug: a member concludes that the cluster is new after asking each peer only once
-    /// whether it has joined.
-    ///
-    /// The member must ask again, because a peer can join and accept writes right after its first
-    /// answer.
     JoinAfterOneRound,
-    /// Deliberate bug: members accept a push (a message with one write) from another epoch.
-    ///
-    /// An epoch is a version of the member list. Sender and receiver should use the same one.
     OtherEpochPushes,
-    /// Deliberate bug: members accept a sync (a message with the sender's full state) from another
-    /// epoch.
-    ///
-    /// An epoch is a version of the member list. Sender and receiver should use the same one.
     OtherEpochSyncs,
-    /// Deliberate bug: members accept a digest (a report of received writes) from another epoch.
-    ///
-    /// An epoch is a version of the member list. Sender and receiver should use the same one.
     OtherEpochDigests,
-    /// Deliberate bug: members accept messages from members that were removed from the cluster.
     RemovedSendersAccepted,
-    /// Deliberate bug: members still answer a request for their state after the requester was
-    /// removed from the cluster.
     RemovedRequestersAnswered,
-    /// Deliberate bug: a member that restarts with data loss uses an outdated member list. It
-    /// should keep the list that it had before the restart.
     OldListRestored,
-    /// Deliberate bug: after the member list has changed, a member keeps its peers' earlier reports
-    /// of received writes. It should discard them and wait for new reports.
     ReportsOfOldListKept,
-    /// Deliberate bug: a member that has lost its data rejoins the cluster just because the member
-    /// list has changed. It should first copy the data of a peer that has joined.
     ListChangeLetsMemberJoin,
-    /// Deliberate bug: a member garbage-collects the tombstone of a deleted key without waiting for
-    /// newly added members to receive the delete.
     NewMembersIgnored,
+}
+
+/// Selects the rules for dropping tombstones: the correct ones, or with one deliberate bug.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Rules {
+    /// The deliberate bug, or None for the correct code.
+    pub mutant: Option<Mutant>,
+}
+
+impl Rules {
+    /// The rules without a deliberate bug.
+    pub const CORRECT: Self = Self { mutant: None };
+
+    /// Calls `run` while the selected bug, if any, is active on this thread.
+    pub fn with_bug<T>(self, run: impl FnOnce() -> T) -> T {
+        mutant::with(self.mutant.map(|mutant| TombstoneModel::mutant_test(mutant).name), run)
+    }
 }
 
 /// The mutation tests. Each injects one deliberate bug (a mutant), and names the invariant that the

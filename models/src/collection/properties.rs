@@ -14,9 +14,10 @@ use stateright::Property;
 use super::TombstoneModel;
 use super::bounds::Bounds;
 use super::effects::{adopt_list, drop_tombstone, exchange};
+use super::mutants::Rules;
+use super::rule;
 use super::state::{INITIAL_EPOCH, State};
 use super::types::{Incarnation, Replica, Stamp};
-use super::weakened_rules::Rules;
 use crate::group::Invariant;
 
 // Names of the invariants in the output.
@@ -193,7 +194,7 @@ pub struct Recovery {
     pub are_tombstones_dropped: bool,
 }
 
-/// A cache entry for [`simulate_recovery`]: its two arguments, and the result that it returned.
+/// A cache entry for [`simulate_recovery`]: the rules and the state of a call, and its result.
 struct CachedRecovery {
     rules: Rules,
     state: State,
@@ -213,7 +214,7 @@ fn cached_recovery(rules: Rules, state: &State) -> Recovery {
         {
             return cached.recovery;
         }
-        let recovery = simulate_recovery(rules, state);
+        let recovery = rules.with_bug(|| simulate_recovery(state));
         *cache = Some(CachedRecovery { rules, state: state.clone(), recovery });
         recovery
     })
@@ -222,16 +223,16 @@ fn cached_recovery(rules: Rules, state: &State) -> Recovery {
 /// Tests whether the cluster can recover from the state `start` once all writes and faults stop.
 ///
 /// Works on a copy, in which the members exchange their state until nothing changes any more.
-fn simulate_recovery(rules: Rules, start: &State) -> Recovery {
+fn simulate_recovery(start: &State) -> Recovery {
     let mut cluster = start.clone();
-    adopt_latest_member_list(rules, &mut cluster);
+    adopt_latest_member_list(&mut cluster);
 
     // Exchange state until a round changes nothing.
     let mut is_stable = false;
     for _ in 0..RECOVERY_ROUNDS_MAX {
         let replicas_before = cluster.replicas;
-        exchange_between_all_members(rules, &mut cluster);
-        drop_all_droppable_tombstones(rules, &mut cluster);
+        exchange_between_all_members(&mut cluster);
+        drop_all_droppable_tombstones(&mut cluster);
         if cluster.replicas == replicas_before {
             is_stable = true;
             break;
@@ -254,32 +255,32 @@ fn simulate_recovery(rules: Rules, start: &State) -> Recovery {
 }
 
 /// Switches all members to the latest member list, so that they accept each other's messages.
-fn adopt_latest_member_list(rules: Rules, state: &mut State) {
+fn adopt_latest_member_list(state: &mut State) {
     let latest_list = state.latest_list();
     for member in latest_list.members.iter() {
         if state.replicas[member].list != latest_list {
-            adopt_list(state, rules, member, latest_list);
+            adopt_list(state, member, latest_list);
         }
     }
 }
 
 /// Lets each member copy the full state of each of its peers.
-fn exchange_between_all_members(rules: Rules, state: &mut State) {
+fn exchange_between_all_members(state: &mut State) {
     // Treat the members as a ring. Each distance around the ring gives every member a different peer.
     let members: Vec<_> = state.latest_list().members.iter().collect();
     for distance in 1..members.len() {
         for (position, from) in members.iter().enumerate() {
             let to = members[(position + distance) % members.len()];
-            exchange(state, rules, *from, to);
+            exchange(state, *from, to);
         }
     }
 }
 
-fn drop_all_droppable_tombstones(rules: Rules, state: &mut State) {
+fn drop_all_droppable_tombstones(state: &mut State) {
     for member in state.latest_list().members.iter() {
         let replica = &state.replicas[member];
         let Some(entry) = replica.entry else { continue };
-        if rules.may_drop_tombstone(replica, member, state.key_state(member, entry)) {
+        if rule::may_drop_tombstone(replica, member, state.key_state(member, entry)) {
             drop_tombstone(state, member);
         }
     }

@@ -60,9 +60,6 @@
 //! The model has a single key, and ignores the values. A write is therefore only its [`Stamp`]. All functions
 //! depend only on their arguments.
 //!
-//! Tests weaken one rule at a time by a deliberate bug, which the checker must find. Functions therefore call
-//! other rules through [`Rules`], which contains that bug.
-//!
 //! Rule 12 is stricter than necessary in two details: after a member was added, the others must exchange with
 //! it before they drop tombstones again, and members forget which others they found not joined.
 
@@ -70,7 +67,6 @@ use super::types::{
     EpochSet, Incarnation, KeyState, MEMBERS_MAX, MemberList, MemberSet, Payload, Replica, Request,
     SenderState, Stamp, WriteSet,
 };
-use super::weakened_rules::Rules;
 
 /// Switches a member to a newer version of the member list.
 pub fn set_member_list(replica: &mut Replica, own_index: usize, new_list: MemberList) {
@@ -142,16 +138,11 @@ pub fn record_data_loss_count(replica: &mut Replica, peer: usize, count: Incarna
 
 /// Updates the replica's counts of how often each peer has lost its data, from the counts in an
 /// incoming message.
-pub fn merge_data_loss_counts(
-    rules: Rules,
-    replica: &mut Replica,
-    own_index: usize,
-    sender: &SenderState,
-) {
+pub fn merge_data_loss_counts(replica: &mut Replica, own_index: usize, sender: &SenderState) {
     // The sender tells us how often each member has lost its data. We keep the higher count for
     // each peer, and skip our own count, which we know best.
     for peer in (0..MEMBERS_MAX).filter(|peer| *peer != own_index) {
-        rules.record_data_loss_count(replica, peer, sender.data_loss_count(peer));
+        record_data_loss_count(replica, peer, sender.data_loss_count(peer));
     }
 }
 
@@ -167,7 +158,6 @@ pub fn merge_entry(replica: &mut Replica, write: Stamp) {
 /// The model has a single key, so a full state is one stored write plus the ids of all received
 /// writes.
 pub fn merge_state(
-    rules: Rules,
     replica: &mut Replica,
     peer_stored_write: Option<Stamp>,
     peer_received_writes: WriteSet,
@@ -180,7 +170,7 @@ pub fn merge_state(
         replica.set_stored_write(None);
     } else if let Some(peer_write) = peer_stored_write {
         // Otherwise, the newer write wins.
-        rules.merge_entry(replica, peer_write);
+        merge_entry(replica, peer_write);
     }
 
     // Our state now reflects every write that the peer has received, even the overwritten ones.
@@ -202,19 +192,14 @@ fn has_peer_deleted(
 
 /// Handles an interrupted copy of a peer's state: merges the data that arrived before the
 /// connection failed.
-pub fn merge_partial_state(
-    rules: Rules,
-    replica: &mut Replica,
-    own_index: usize,
-    sender: &SenderState,
-) {
+pub fn merge_partial_state(replica: &mut Replica, own_index: usize, sender: &SenderState) {
     // The connection failed while we were copying the sender's state. The start has arrived, and
     // tells us which members have lost their data.
-    rules.merge_data_loss_counts(replica, own_index, sender);
+    merge_data_loss_counts(replica, own_index, sender);
 
     // Merge the write that arrived. The copy is incomplete, so we mark nothing else as received.
     if let Some(write) = sender.stored_write() {
-        rules.merge_entry(replica, write);
+        merge_entry(replica, write);
     }
 }
 
@@ -223,12 +208,11 @@ pub fn merge_partial_state(
 /// The server calls this before it sends its state to the requester. It then stops assuming that
 /// the requester still has the writes from before a loss.
 pub fn record_requester_data_losses(
-    rules: Rules,
     server: &mut Replica,
     requester: usize,
     data_loss_count: Incarnation,
 ) {
-    rules.record_data_loss_count(server, requester, data_loss_count);
+    record_data_loss_count(server, requester, data_loss_count);
 }
 
 /// Handles a sync, which is a message with a peer's full state. A receiver that is still joining
@@ -237,7 +221,6 @@ pub fn record_requester_data_losses(
 /// `answered_request` is the request by which the receiver asked for this state. Pass None if the
 /// receiver did not ask, or has lost its data since asking.
 pub fn receive_sync(
-    rules: Rules,
     receiver: &mut Replica,
     own_index: usize,
     sender: &SenderState,
@@ -248,26 +231,25 @@ pub fn receive_sync(
     // cluster accepts both.
     if receiver.has_joined {
         let was_requested = answered_request.is_some();
-        receive_state_as_joined_member(rules, receiver, own_index, sender, was_requested);
+        receive_state_as_joined_member(receiver, own_index, sender, was_requested);
         return;
     }
 
     // A receiver that is still joining only accepts answers. An unrequested state may be very old,
     // and joining with it could bring back a deleted value.
     if let Some(request) = answered_request {
-        receive_state_while_joining(rules, receiver, own_index, sender, &request);
+        receive_state_while_joining(receiver, own_index, sender, &request);
     }
 }
 
 fn receive_state_as_joined_member(
-    rules: Rules,
     receiver: &mut Replica,
     own_index: usize,
     sender: &SenderState,
     was_requested: bool,
 ) {
     // Learn which members have lost their data, so that we can reject their stale messages.
-    rules.merge_data_loss_counts(receiver, own_index, sender);
+    merge_data_loss_counts(receiver, own_index, sender);
 
     // An unrequested state may be very old, so it doesn't count as a copy of the sender's state.
     if was_requested {
@@ -278,38 +260,36 @@ fn receive_state_as_joined_member(
     if !sender.has_joined {
         return;
     }
-    merge_senders_writes(rules, receiver, sender);
+    merge_senders_writes(receiver, sender);
 
     // We keep each tombstone until all peers report having it, so record the sender's report.
-    rules.record_reported_writes(receiver, sender);
+    record_reported_writes(receiver, sender);
 }
 
 /// Merges a peer's state into a member that is still joining the cluster. The member finishes
 /// joining if no data can be missing any more.
 fn receive_state_while_joining(
-    rules: Rules,
     replica: &mut Replica,
     own_index: usize,
     sender: &SenderState,
     our_request: &Request,
 ) {
     // We are joining the cluster, and the sender has answered our request for its state. Copy it.
-    rules.merge_data_loss_counts(replica, own_index, sender);
-    merge_senders_writes(rules, replica, sender);
+    merge_data_loss_counts(replica, own_index, sender);
+    merge_senders_writes(replica, sender);
     replica.record_state_copied_from(sender.index());
 
-    join_if_caught_up(rules, replica, own_index, sender, our_request);
+    join_if_caught_up(replica, own_index, sender, our_request);
 
     // We keep each tombstone until all peers report having it, so record the sender's report.
-    rules.record_reported_writes(replica, sender);
+    record_reported_writes(replica, sender);
 }
 
-fn merge_senders_writes(rules: Rules, receiver: &mut Replica, sender: &SenderState) {
-    rules.merge_state(receiver, sender.stored_write(), sender.received_writes());
+fn merge_senders_writes(receiver: &mut Replica, sender: &SenderState) {
+    merge_state(receiver, sender.stored_write(), sender.received_writes());
 }
 
 fn join_if_caught_up(
-    rules: Rules,
     replica: &mut Replica,
     own_index: usize,
     sender: &SenderState,
@@ -321,7 +301,7 @@ fn join_if_caught_up(
     }
 
     // We may join if the sender has joined, or if no peer has joined because the cluster is new.
-    if rules.may_join(replica, own_index, sender) {
+    if may_join(replica, own_index, sender) {
         replica.has_joined = true;
         replica.forget_not_joined_answers();
     }

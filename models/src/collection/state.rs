@@ -72,8 +72,7 @@ pub enum WriteKind {
     Delete,
     /// A delete that a member makes by itself when a value expires.
     ///
-    /// Correct members never do this. A test injects it as a bug, which the model checker must
-    /// find.
+    /// The correct rules never make this write.
     ExpiryDelete,
 }
 

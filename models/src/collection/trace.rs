@@ -17,7 +17,7 @@ use crate::trace_format::{
 /// Letter that marks an expiry delete in a printed counterexample, as in `S2`. The letter is
 /// arbitrary.
 ///
-/// An expiry delete is a write by which a buggy member deletes an expired value.
+/// An expiry delete is a write by which a member deletes an expired value.
 const EXPIRY_DELETE_LETTER: char = 'S';
 
 /// Formats a counterexample for printing: one line for each event, then the violated invariant.
@@ -33,7 +33,7 @@ pub fn describe(
 
     // The model checker renumbers members between steps. Replay the steps to keep numbers stable.
     for (step, recorded_state) in counterexample.iter().enumerate().skip(1) {
-        let (event, next_state) = replay_step(model, &state, recorded_state);
+        let (event, next_state) = model.rules.with_bug(|| replay_step(&state, recorded_state));
         let event_text = formatter.describe_event(&state, event);
 
         // If the event made a write, give it a short name such as "X1" for use in later lines.
@@ -90,15 +90,15 @@ fn describe_initial_state(state: &State) -> &'static str {
 ///
 /// The model checker may have renumbered the members in `target`. The returned state is not
 /// renumbered.
-fn replay_step(model: &TombstoneModel, state: &State, target: &State) -> (Event, State) {
+fn replay_step(state: &State, target: &State) -> (Event, State) {
     let mut events = Vec::new();
-    add_possible_events(state, model.rules, &mut events);
+    add_possible_events(state, &mut events);
 
     // Find the event that leads to `target`. We compare canonical forms, which ignore how the
     // members are numbered.
     let canonical_target = target.canonical();
     for event in events {
-        let next_state = effects::state_after_event(state, model.rules, event);
+        let next_state = effects::state_after_event(state, event);
         if next_state.canonical() == canonical_target {
             return (event, next_state);
         }

@@ -99,9 +99,6 @@ pub struct SenderState {
     /// ones.
     pub coverage: WriteSet,
     /// The writes that the message's sender reports having received.
-    ///
-    /// A correct sender reports exactly the writes that it has received. Tests can inject a bug
-    /// that omits some.
     pub reported_writes: WriteSet,
     /// Each member's incarnation (how often it has lost its data), as far as the message's sender
     /// knows.
@@ -208,13 +205,6 @@ impl Replica {
         self.incarnations[member] = count;
     }
 
-    /// Makes this replica forget that `member` has ever lost its data.
-    ///
-    /// Tests use this to inject a bug, which the model checker must find.
-    pub(super) fn forget_data_losses_of(&mut self, member: usize) {
-        self.set_data_loss_count(member, Incarnation(0));
-    }
-
     /// Restores this replica from a snapshot: the stored write, the ids of all received writes, and
     /// how often each member has lost its data.
     pub(super) fn restore_from(&mut self, snapshot: &Self) {
@@ -300,14 +290,6 @@ impl SenderState {
     /// one key.
     pub(super) fn stored_write(&self) -> Option<Stamp> {
         self.entry
-    }
-
-    /// Removes the given writes from this message, as if its sender had never received them.
-    ///
-    /// Tests use this to inject a bug in which the receiver rejects these writes.
-    pub(super) fn remove_writes(&mut self, writes: WriteSet) {
-        self.entry = self.stored_write().filter(|write| !writes.contains(*write));
-        self.coverage = self.received_writes().difference(writes);
     }
 }
 

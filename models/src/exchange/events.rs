@@ -4,9 +4,8 @@
 //! never, and the answer can arrive at any time. The server does nothing else while an answer is in
 //! transit. This loses no case, because the same events can happen before the answer or after its arrival.
 
-use super::rule::{Answer, Exchange, KEYS};
+use super::rule::{self, Answer, Exchange, KEYS};
 use super::state::{Server, State};
-use super::weakened_rules::Rules;
 use crate::collection::types::{Stamp, WriteSet};
 
 pub use crate::old_names::exchange_events::*;
@@ -42,8 +41,7 @@ pub enum Event {
     ReceiveAnswer,
     /// The replica that copies another replica's state receives an answer to an earlier request.
     ///
-    /// A correct replica ignores such answers, so this event happens only if a test has injected a
-    /// bug.
+    /// The correct rules ignore such answers, and never cause this event.
     ReceiveStaleAnswer,
     /// The replica that copies another replica's state (the requester) restarts from a snapshot. It
     /// must then join the cluster again.
@@ -53,7 +51,7 @@ pub enum Event {
 }
 
 /// Appends all events that can happen next to `events`. Some of the events may have no effect.
-pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>) {
+pub fn add_possible_events(state: &State, events: &mut Vec<Event>) {
     // At any time, the requester can start an exchange, which copies the server's state.
     events.push(Event::StartExchange);
 
@@ -62,7 +60,7 @@ pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>)
     if is_answer_in_transit {
         events.push(Event::ReceiveAnswer);
     } else {
-        add_possible_server_events(state, rules, events);
+        add_possible_server_events(state, events);
     }
 
     // An answer to an abandoned request can arrive too.
@@ -116,7 +114,7 @@ fn add_possible_tombstone_drops_at_requester(state: &State, events: &mut Vec<Eve
 ///
 /// It can answer a request, receive a write, garbage-collect a tombstone, or restart without its
 /// data.
-fn add_possible_server_events(state: &State, rules: Rules, events: &mut Vec<Event>) {
+fn add_possible_server_events(state: &State, events: &mut Vec<Event>) {
     let State { server, history, remaining_budget, .. } = state;
     let requester = state.requester();
 
@@ -124,7 +122,7 @@ fn add_possible_server_events(state: &State, rules: Rules, events: &mut Vec<Even
     // The requester may have a choice of requests, so we add an event for each.
     if let Some(exchange) = &requester.exchange {
         for request in exchange.possible_requests(&requester.map) {
-            let answer = server.answer(rules, history, request);
+            let answer = server.answer(history, request);
             events.push(Event::Answer { answer });
         }
     }
@@ -176,7 +174,7 @@ fn can_requester_drop_tombstone(state: &State, key: usize) -> bool {
 
 /// Returns the next state of the model, after `event` has happened.
 #[must_use]
-pub fn state_after_event(state: &State, rules: Rules, event: Event) -> State {
+pub fn state_after_event(state: &State, event: Event) -> State {
     let mut next = *state;
     let history = &state.history;
     match event {
@@ -186,7 +184,7 @@ pub fn state_after_event(state: &State, rules: Rules, event: Event) -> State {
             } else {
                 WriteSet::default()
             };
-            rules.receive_push(next.requester_mut(), history.key_of(write), write, listed_writes);
+            rule::receive_push(next.requester_mut(), history.key_of(write), write, listed_writes);
         }
         Event::ServerReceivesWrite { write } => next.server.map.merge(history.key_of(write), write),
         Event::ServerDropsTombstone { write } => drop_tombstone_at_server(&mut next, write),
@@ -198,23 +196,23 @@ pub fn state_after_event(state: &State, rules: Rules, event: Event) -> State {
         Event::StartExchange => {
             let requester = next.requester_mut();
             requester.exchange = Some(Exchange::new(&requester.map));
-            remove_answer_from_network(&mut next, rules);
+            remove_answer_from_network(&mut next);
         }
         Event::Answer { answer } => next.answer = Some(answer),
         Event::ReceiveAnswer => {
             let answer = state.answer.expect("an answer is in transit");
-            deliver_answer(&mut next, rules, &answer);
+            deliver_answer(&mut next, &answer);
         }
         Event::ReceiveStaleAnswer => {
             let answer = state.stale_answer.expect("a stale answer is in transit");
-            deliver_answer(&mut next, rules, &answer);
+            deliver_answer(&mut next, &answer);
         }
         Event::RestartRequesterFromSnapshot => {
             let requester = next.requester_mut();
             requester.has_joined = false;
             requester.exchange = None;
             next.remaining_budget.snapshot_restarts -= 1;
-            remove_answer_from_network(&mut next, rules);
+            remove_answer_from_network(&mut next);
         }
         Event::RestartServerWithoutData => {
             next.server =
@@ -228,7 +226,7 @@ pub fn state_after_event(state: &State, rules: Rules, event: Event) -> State {
 /// Delivers the server's answer to the replica that copies the server's state.
 ///
 /// Sets `has_missed_write` if the copy finishes without a write that the server had at the start.
-fn deliver_answer(state: &mut State, rules: Rules, answer: &Answer) {
+fn deliver_answer(state: &mut State, answer: &Answer) {
     // The requester ignores answers unless it is copying the server's state (an exchange).
     let requester = state.requester_mut();
     let Some(exchange) = requester.exchange else { return };
@@ -237,13 +235,13 @@ fn deliver_answer(state: &mut State, rules: Rules, answer: &Answer) {
     let status_in_first_answer = exchange.initial_server_status.unwrap_or(answer.server_status);
     let expected_writes = status_in_first_answer.received_writes();
 
-    rules.receive_answer(requester, answer);
+    rule::receive_answer(requester, answer);
     let has_exchange_ended = requester.exchange.is_none();
     if has_exchange_ended && !requester.map.has_received_all(expected_writes) {
         state.has_missed_write = true;
     }
 
-    remove_answer_from_network(state, rules);
+    remove_answer_from_network(state);
 }
 
 /// Garbage-collects a tombstone at the server, the replica that sends its state.
@@ -270,10 +268,6 @@ fn drop_tombstone_at_server(state: &mut State, tombstone: Stamp) {
 
 /// Removes the server's pending answer from the modelled network, because the replica that asked no
 /// longer waits for it.
-fn remove_answer_from_network(state: &mut State, rules: Rules) {
-    // Deliberate bug: keep the answer as a stale one, so that the requester can accept it later.
-    if rules.accepts_stale_answers() {
-        state.stale_answer = state.stale_answer.or(state.answer);
-    }
+fn remove_answer_from_network(state: &mut State) {
     state.answer = None;
 }

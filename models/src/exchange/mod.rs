@@ -8,7 +8,6 @@
 //! | module | content |
 //! |---|---|
 //! | [`rule`] | the rules of the protocol, which the engine implements too |
-//! | [`weakened_rules`] | the same rules, with a deliberate bug in one of them |
 //! | [`state`] | both replicas, their writes, and the message in transit |
 //! | [`events`] | the events, and their effects |
 //! | [`properties`] | the invariants |
@@ -28,7 +27,6 @@ pub mod properties;
 pub mod rule;
 pub mod state;
 pub mod trace;
-pub mod weakened_rules;
 
 use stateright::{Model, Property};
 
@@ -37,9 +35,10 @@ use crate::group::{Invariant, ModelGroup, MutantTest};
 use crate::search::RunMode;
 use bounds::Bounds;
 use events::Event;
-use mutants::Mutant;
+use mutants::{Mutant, Rules};
 use state::{History, State};
-use weakened_rules::Rules;
+
+pub use crate::old_names::exchange_modules::*;
 
 /// A model of a state transfer: one replica copies the state of another. Both replicas keep
 /// receiving writes meanwhile.
@@ -65,12 +64,12 @@ impl Model for ExchangeModel {
     }
 
     fn actions(&self, state: &State, events: &mut Vec<Event>) {
-        events::add_possible_events(state, self.rules, events);
+        self.rules.with_bug(|| events::add_possible_events(state, events));
     }
 
     fn next_state(&self, state: &State, event: Event) -> Option<State> {
         // Skip events that change nothing.
-        let next = events::state_after_event(state, self.rules, event);
+        let next = self.rules.with_bug(|| events::state_after_event(state, event));
         (next != *state).then_some(next)
     }
 

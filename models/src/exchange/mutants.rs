@@ -2,65 +2,44 @@
 //!
 //! Each mutant breaks one of the rules in `docs/design/crdt.md`. The model checker must then find a
 //! violated invariant.
+//!
+//! The file `models/bugs/exchange/NAME.bug` describes the mutant NAME and contains its code.
 
+use super::ExchangeModel;
 use super::bounds::Bounds;
-use crate::group::MutantTest;
+use crate::group::{ModelGroup as _, MutantTest};
+use crate::mutant;
 
 /// A deliberate bug in the state transfer between two replicas, which the model checker must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[expect(missing_docs, reason = "the bug files describe the bugs")]
 pub enum Mutant {
-    /// Deliberate bug: a replica sends its entries oldest first, instead of in key order. The
-    /// receiver always asks for the entries after the last key, so it misses some.
     ChunksUnordered,
-    /// Deliberate bug: a replica that copies a peer's state accepts late answers to requests that
-    /// it has abandoned.
     StaleAnswersAccepted,
-    /// Deliberate bug: after copying a peer's state, a replica marks all of the peer's current
-    /// writes as received.
-    ///
-    /// It should mark only the writes that the peer had when the copy began. The copy may have
-    /// missed later ones.
     LaterWritesCountAsReceived,
-    /// Deliberate bug: a replica copies a peer's entries, but ignores the peer's coverage (the ids
-    /// of all writes that the peer has received).
-    ///
-    /// As a result, the replica never marks the peer's overwritten writes as received.
     ServerCoverageIgnored,
-    /// Deliberate bug: a replica merges every write that is pushed to it while it copies a peer's
-    /// state.
-    ///
-    /// It should ignore the writes that the peer already had. The peer may have deleted their
-    /// values, and merging them would bring the values back.
     PushesMerged,
-    /// Deliberate bug: a replica that copies a peer's state never asks which of its own keys the
-    /// peer still has. It therefore misses deletes.
     KeysNotCompared,
-    /// Deliberate bug: a replica that copies a peer's state removes a key as soon as it finds that
-    /// the peer has deleted the key.
-    ///
-    /// It should wait until the copy is complete, because only then does it mark the delete as
-    /// received.
     DroppedBeforeEnd,
-    /// Deliberate bug: a replica that copies a peer's state deletes every key that the peer lacks.
-    ///
-    /// It should keep a key if the peer has simply not received (covered) the write yet.
     UncoveredDropped,
-    /// Deliberate bug: a replica that copies a peer's state does not fetch the writes that reach
-    /// the peer during the copy.
     NewWritesNotRequested,
-    /// Deliberate bug: a replica never restarts its copy of a peer's state.
-    ///
-    /// It should start over if the peer garbage-collects a tombstone meanwhile, and it may have
-    /// missed that delete.
     NeverRestarted,
-    /// Deliberate bug: a replica restarts its copy of a peer's state even if the peer
-    /// garbage-collected a tombstone before the copy began.
-    ///
-    /// Every new attempt finds the same reason to restart, so the copy never finishes.
     RestartedForEarlierDrops,
-    /// Deliberate bug: a replica keeps copying a peer's state although the peer has lost its data
-    /// meanwhile, and so has begun a new incarnation.
     OtherIncarnationsAccepted,
+}
+
+/// Selects the rules for copying the state of a replica: the correct ones, or with one deliberate bug.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Rules {
+    /// The deliberate bug, or None for the correct code.
+    pub mutant: Option<Mutant>,
+}
+
+impl Rules {
+    /// Calls `run` while the selected bug, if any, is active on this thread.
+    pub fn with_bug<T>(self, run: impl FnOnce() -> T) -> T {
+        mutant::with(self.mutant.map(|mutant| ExchangeModel::mutant_test(mutant).name), run)
+    }
 }
 
 /// The mutation tests. Each injects one deliberate bug (a mutant), and names the invariant that the

@@ -7,9 +7,8 @@
 use stateright::Property;
 
 use super::ExchangeModel;
-use super::rule::KEYS;
+use super::rule::{self, KEYS};
 use super::state::State;
-use super::weakened_rules::Rules;
 use crate::group::Invariant;
 
 /// The invariants, each with its name and a sentence that explains it.
@@ -53,7 +52,8 @@ pub fn properties() -> Vec<Property<ExchangeModel>> {
             model.run_mode.hide_later_violations(!state.has_missed_write)
         }),
         Property::always(EXCHANGE_TERMINATES, |model: &ExchangeModel, state| {
-            model.run_mode.hide_later_violations(exchange_terminates(model.rules, state))
+            let terminates = model.rules.with_bug(|| exchange_terminates(state));
+            model.run_mode.hide_later_violations(terminates)
         }),
         // These difficult cases must occur in at least one state, or the invariants prove little.
         Property::sometimes(DELETED_KEY_FOUND, |_, state| has_found_deleted_key(state)),
@@ -81,7 +81,7 @@ fn is_newest_write_stored(state: &State) -> bool {
 
 /// Returns true if the current exchange (one replica copying another's state) finishes once all
 /// writes and faults stop.
-fn exchange_terminates(rules: Rules, state: &State) -> bool {
+fn exchange_terminates(state: &State) -> bool {
     // In an exchange, the requester copies the server's state. Play it to the end, without faults.
     let mut requester = *state.requester();
     for _ in 0..REQUESTS_MAX {
@@ -91,8 +91,8 @@ fn exchange_terminates(rules: Rules, state: &State) -> bool {
         // Any possible request will do, because their order does not matter.
         let requests = exchange.possible_requests(&requester.map);
         let request = requests.first().expect("an exchange in progress has a next request");
-        let answer = state.server.answer(rules, &state.history, *request);
-        rules.receive_answer(&mut requester, &answer);
+        let answer = state.server.answer(&state.history, *request);
+        rule::receive_answer(&mut requester, &answer);
     }
 
     // A correct exchange needs fewer than `REQUESTS_MAX` requests, so this one is stuck.

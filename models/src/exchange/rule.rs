@@ -17,11 +17,7 @@
 //!
 //! `src/crdt/exchange.rs` implements this in the engine, function by function. `docs/design/crdt.md`
 //! explains the rules. In the model, a chunk contains one entry, and each comparison concerns one key.
-//!
-//! Tests weaken one rule at a time by a deliberate bug, which the checker must find. Functions therefore call
-//! other rules through [`Rules`], which contains that bug.
 
-use super::weakened_rules::Rules;
 use crate::collection::rule::merged_entry;
 use crate::collection::types::{Incarnation, Stamp, WriteSet};
 
@@ -254,12 +250,12 @@ pub(super) fn entries_to_send(
 
 /// Handles one answer from the peer whose state the requester is copying. The copy (`exchange`)
 /// then continues, starts over, or is complete.
-pub fn receive_answer(rules: Rules, requester: &mut Requester, answer: &Answer) {
+pub fn receive_answer(requester: &mut Requester, answer: &Answer) {
     let Some(mut exchange) = requester.exchange.take() else { return };
-    match process_answer(rules, requester, &mut exchange, answer) {
+    match process_answer(requester, &mut exchange, answer) {
         Progress::Continue => requester.exchange = Some(exchange),
         Progress::Restart => requester.exchange = Some(Exchange::new(&requester.map)),
-        Progress::Complete => rules.complete_exchange(requester, &exchange),
+        Progress::Complete => complete_exchange(requester, &exchange),
     }
 }
 
@@ -267,12 +263,7 @@ pub fn receive_answer(rules: Rules, requester: &mut Requester, answer: &Answer) 
 /// continues, starts over, or is complete.
 ///
 /// The check for dropped tombstones comes last, because the answer may bring the missing write.
-fn process_answer(
-    rules: Rules,
-    requester: &mut Requester,
-    exchange: &mut Exchange,
-    answer: &Answer,
-) -> Progress {
+fn process_answer(requester: &mut Requester, exchange: &mut Exchange, answer: &Answer) -> Progress {
     // The requester is copying the server's state. Start over if the server has lost its data.
     let current_status = &answer.server_status;
     let initial_status = *exchange.initial_server_status.get_or_insert(*current_status);
@@ -281,16 +272,14 @@ fn process_answer(
     }
 
     let progress = match answer.reply {
-        Reply::NextEntry { entry, is_last } => {
-            receive_entry(rules, requester, exchange, entry, is_last)
-        }
+        Reply::NextEntry { entry, is_last } => receive_entry(requester, exchange, entry, is_last),
         Reply::ComparedKey { key, is_missing } => {
-            receive_key_comparison(rules, requester, exchange, current_status, key, is_missing)
+            receive_key_comparison(requester, exchange, current_status, key, is_missing)
         }
     };
 
     // Also start over if the server has meanwhile dropped a tombstone that we may still need.
-    if rules.must_restart(requester, &initial_status, current_status) {
+    if must_restart(requester, &initial_status, current_status) {
         return Progress::Restart;
     }
     progress
@@ -298,7 +287,6 @@ fn process_answer(
 
 /// Stores one entry that the requester has received while it copies the state of another replica.
 fn receive_entry(
-    rules: Rules,
     requester: &mut Requester,
     exchange: &mut Exchange,
     entry: Option<(KeyIndex, Stamp)>,
@@ -319,7 +307,7 @@ fn receive_entry(
     }
 
     // We have all entries. If we may have missed a delete, ask the server which keys still exist.
-    if rules.must_compare_keys(requester, exchange) {
+    if must_compare_keys(requester, exchange) {
         exchange.start_comparing_keys();
         return Progress::Continue;
     }
@@ -345,7 +333,6 @@ pub fn must_compare_keys(requester: &Requester, exchange: &Exchange) -> bool {
 /// The requester asks this for every key, to find deletes that it has missed while copying the
 /// peer's state.
 fn receive_key_comparison(
-    rules: Rules,
     requester: &mut Requester,
     exchange: &mut Exchange,
     current_server_status: &ServerStatus,
@@ -360,10 +347,10 @@ fn receive_key_comparison(
     let was_last_key = remaining_keys.is_empty();
 
     // If the key is missing because the server deleted it, mark our own entry for removal.
-    rules.mark_if_deleted(requester, exchange, key, is_missing_on_server);
+    mark_if_deleted(requester, exchange, key, is_missing_on_server);
 
     if was_last_key {
-        return finish_key_comparison(rules, exchange, current_server_status);
+        return finish_key_comparison(exchange, current_server_status);
     }
     Progress::Continue
 }
@@ -374,13 +361,12 @@ fn receive_key_comparison(
 /// The replica fetches any writes that the server has received meanwhile. Otherwise, its copy is
 /// complete.
 fn finish_key_comparison(
-    rules: Rules,
     exchange: &mut Exchange,
     current_server_status: &ServerStatus,
 ) -> Progress {
     // Comparing keys with the server finds deleted keys, but not keys that were then written again.
     // So we also fetch any writes that the server has received since we began to copy its state.
-    if rules.must_fetch_new_writes(&exchange.server_status_at_start(), current_server_status) {
+    if must_fetch_new_writes(&exchange.server_status_at_start(), current_server_status) {
         exchange.start_requesting_new_writes();
         return Progress::Continue;
     }
@@ -613,13 +599,6 @@ impl Map {
 }
 
 impl ServerStatus {
-    /// Overwrites the set of received writes (`coverage`) in this status.
-    ///
-    /// Tests use this to inject a bug, which the model checker must find.
-    pub(super) fn set_received_writes(&mut self, writes: WriteSet) {
-        self.coverage = writes;
-    }
-
     /// Returns all writes that the server has received, including overwritten ones.
     #[must_use]
     pub fn received_writes(&self) -> WriteSet {

@@ -5,8 +5,7 @@
 //! arrivals.
 
 use super::bounds::Bounds;
-use super::rule::{Answer, KEYS, KeyIndex, Map, Request, Requester, ServerStatus};
-use super::weakened_rules::Rules;
+use super::rule::{self, Answer, KEYS, KeyIndex, Map, Request, Requester, ServerStatus};
 use crate::collection::types::{Incarnation, Stamp, WriteSet};
 
 /// One state of a model in which a replica copies the state of another replica. Holds both
@@ -25,8 +24,7 @@ pub struct State {
     pub answer: Option<Answer>,
     /// An answer to an earlier request for the server's data, which the network may still deliver.
     ///
-    /// A correct replica ignores such answers, so the model keeps one only if a test has injected
-    /// that bug.
+    /// The correct rules ignore such answers, and leave this field empty.
     pub stale_answer: Option<Answer>,
     /// All tombstones that any replica has garbage-collected. Only the model checker's invariants
     /// read this set.
@@ -108,8 +106,8 @@ impl State {
 
 impl Server {
     /// Returns the server's answer to a request.
-    pub(super) fn answer(self, rules: Rules, history: &History, request: Request) -> Answer {
-        Answer { server_status: self.status(history), reply: rules.reply(&self.map, request) }
+    pub(super) fn answer(self, history: &History, request: Request) -> Answer {
+        Answer { server_status: self.status(history), reply: rule::reply(&self.map, request) }
     }
 
     /// Returns a summary of what this replica has received and garbage-collected.

@@ -9,7 +9,7 @@ use plimsoll::clock::UnixMillis;
 
 use super::bounds::Bounds;
 use super::history::Writes;
-use super::operations::{CLOCK_SKEW_MAX_MS, MapImplementation};
+use super::operations::{self, CLOCK_SKEW_MAX_MS};
 use super::state::{CLOCK_TIMES, Replica, Snapshot, State};
 
 pub use crate::old_names::lww_map_events::*;
@@ -94,35 +94,35 @@ fn next_clock_time(state: &State, replica: usize) -> Option<UnixMillis> {
 
 /// Returns the state of all replicas after an event.
 #[must_use]
-pub fn state_after_event(state: &State, map_impl: MapImplementation, event: Event) -> State {
+pub fn state_after_event(state: &State, event: Event) -> State {
     let mut next = state.clone();
     let replica = &state.replicas[event.replica];
 
-    // Apply the event to a copy of the replica's map, using the implementation under test.
+    // Apply the event to a copy of the replica's map.
     let mut map = replica.map().clone();
     let mut received = replica.received_writes();
     match event.kind {
         EventKind::ReceiveWrite { write: write_index } => {
             let write = &state.history.all_writes()[write_index];
-            map_impl.merge(&mut map, &write.entry);
+            operations::merge(&mut map, &write.entry);
             received.insert(write_index);
         }
         EventKind::MergeMap { other: other_index } => {
             let other_replica = &state.replicas[other_index];
-            map_impl.merge_map(&mut map, other_replica.map());
+            operations::merge_map(&mut map, other_replica.map());
             received = received.union(other_replica.received_writes());
         }
         // The replica's clock is part of its map.
-        EventKind::AdvanceClock { now } => map_impl.advance(&mut map, now),
+        EventKind::AdvanceClock { now } => operations::advance(&mut map, now),
         // Taking a snapshot leaves the replica unchanged.
         EventKind::TakeSnapshot => {
-            next.snapshot = Some(Snapshot { entries: map_impl.save(&map), received });
+            next.snapshot = Some(Snapshot { entries: operations::save(&map), received });
             return next;
         }
         // Both kinds of restart replace the replica's data, but its clock keeps its time.
         EventKind::RestartFromSnapshot => {
             let snapshot = state.snapshot.as_ref().expect("a snapshot was taken");
-            map = map_impl.restore(
+            map = operations::restore(
                 &snapshot.entries,
                 &state.write_ids(snapshot.received),
                 replica.now(),
@@ -130,7 +130,7 @@ pub fn state_after_event(state: &State, map_impl: MapImplementation, event: Even
             received = snapshot.received;
         }
         EventKind::RestartEmpty => {
-            map = map_impl.new_map(replica.now());
+            map = operations::new_map(replica.now());
             received = Writes::default();
         }
     }

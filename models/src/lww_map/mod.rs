@@ -33,8 +33,7 @@ use crate::search::RunMode;
 use bounds::Bounds;
 use events::Event;
 use history::History;
-use mutants::Mutant;
-use operations::MapImplementation;
+use mutants::{MapImplementation, Mutant};
 use state::{ReplicaCache, State};
 
 /// A model of a few replicas, each of which runs Plimsoll's real last-writer-wins map.
@@ -42,7 +41,7 @@ use state::{ReplicaCache, State};
 /// The model checker visits every state that the replicas can reach, and checks the invariants in each of them.
 #[derive(Clone, Debug)]
 pub struct LwwMapModel {
-    /// The implementation of the map, into which a test can inject one deliberate bug.
+    /// The operations of the map, with at most one deliberate bug.
     pub map_impl: MapImplementation,
     /// The size of this model check: how many replicas there are, and how many puts and deletes
     /// clients make.
@@ -58,7 +57,8 @@ impl Model for LwwMapModel {
     fn init_states(&self) -> Vec<State> {
         // Each possible sequence of writes is a separate initial state.
         let histories = History::all(&self.bounds).into_iter();
-        histories.map(|history| State::new(history, self.map_impl, &self.bounds)).collect()
+        let states = histories.map(|history| State::with_empty_maps(history, &self.bounds));
+        self.map_impl.with_bug(|| states.collect())
     }
 
     fn actions(&self, state: &State, events: &mut Vec<Event>) {
@@ -66,7 +66,7 @@ impl Model for LwwMapModel {
     }
 
     fn next_state(&self, state: &State, event: Event) -> Option<State> {
-        let mut next = events::state_after_event(state, self.map_impl, event);
+        let mut next = self.map_impl.with_bug(|| events::state_after_event(state, event));
         self.replica_cache.intern(&mut next.replicas);
 
         // Skip events that change nothing.

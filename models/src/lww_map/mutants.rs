@@ -1,37 +1,40 @@
 //! Deliberate bugs in the last-writer-wins map, called *mutants*. The checker must find a violation for each.
+//!
+//! The file `models/bugs/lww_map/NAME.bug` describes the mutant NAME and contains its code.
 
+use super::LwwMapModel;
 use super::bounds::Bounds;
-use crate::group::MutantTest;
+use crate::group::{ModelGroup as _, MutantTest};
+use crate::mutant;
 
 /// A deliberate bug in the last-writer-wins map, which the model checker must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[expect(missing_docs, reason = "the bug files describe the bugs")]
 pub enum Mutant {
-    /// Deliberate bug: the write that arrives last wins, not the newest one.
     LastArrivalWins,
-    /// Deliberate bug: if two writes have the same time, the one that arrives last wins.
     TiesByArrival,
-    /// Deliberate bug: a delete leaves no tombstone in the map.
     DeletesNotStored,
-    /// Deliberate bug: an expired value leaves no tombstone. If an older write to the key arrives
-    /// later, nothing rejects it, and its value comes back.
     ExpiredValuesForgotten,
-    /// Deliberate bug: a replica frees a value's memory right at the expiry deadline. It should
-    /// wait, because peers with slower clocks still need the value.
     FreedAtDeadline,
-    /// Deliberate bug: replicas do not send the deadline of a value.
     DeadlineNotSent,
-    /// Deliberate bug, which the model checker must find: a merge treats two writes as equal
-    /// although their expiry deadlines differ.
     DeadlineNotCompared,
-    /// Deliberate bug: two replicas with the same writes compare as unequal if only one has freed
-    /// the memory of an expired value.
-    ///
-    /// Each replica frees memory by its own clock, so the comparison should ignore this.
     FreedValuesCompared,
-    /// Deliberate bug: when a replica merges a peer's map, its own write wins every timestamp tie.
     TiesKeepOwnWrite,
-    /// Deliberate bug: a snapshot does not contain deletes.
     DeletesNotSaved,
+}
+
+/// Selects the operations of the map: the correct ones, or with one deliberate bug.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MapImplementation {
+    /// The deliberate bug, or None for the correct code.
+    pub mutant: Option<Mutant>,
+}
+
+impl MapImplementation {
+    /// Calls `run` while the selected bug, if any, is active on this thread.
+    pub fn with_bug<T>(self, run: impl FnOnce() -> T) -> T {
+        mutant::with(self.mutant.map(|mutant| LwwMapModel::mutant_test(mutant).name), run)
+    }
 }
 
 /// The mutation tests. Each injects one deliberate bug (a mutant), and names the invariant that the

@@ -9,7 +9,7 @@ use stateright::Property;
 use super::LwwMapModel;
 use super::bounds::Bounds;
 use super::history::{KEYS, WriteKind, Writes};
-use super::operations::{MapImplementation, has_value};
+use super::operations::{self, has_value};
 use super::state::{Replica, Snapshot, State};
 use crate::group::Invariant;
 
@@ -78,13 +78,16 @@ fn invariants() -> Vec<Property<LwwMapModel>> {
             model.run_mode.hide_later_violations(holds)
         }),
         Property::always(SAME_WRITES_GIVE_SAME_MAP, |model: &LwwMapModel, state| {
-            model.run_mode.hide_later_violations(same_writes_give_same_map(model.map_impl, state))
+            let holds = model.map_impl.with_bug(|| same_writes_give_same_map(state));
+            model.run_mode.hide_later_violations(holds)
         }),
         Property::always(MERGE_LAWS_HOLD, |model: &LwwMapModel, state| {
-            model.run_mode.hide_later_violations(merge_laws_hold(model.map_impl, state))
+            let holds = model.map_impl.with_bug(|| merge_laws_hold(state));
+            model.run_mode.hide_later_violations(holds)
         }),
         Property::always(SNAPSHOTS_ROUND_TRIP, |model: &LwwMapModel, state| {
-            model.run_mode.hide_later_violations(snapshots_round_trip(model.map_impl, state))
+            let holds = model.map_impl.with_bug(|| snapshots_round_trip(state));
+            model.run_mode.hide_later_violations(holds)
         }),
     ]
 }
@@ -158,12 +161,12 @@ fn stored_entry_is_newest_write(state: &State, replica: &Replica, key: usize) ->
 }
 
 /// Returns true if all replicas that have received the same writes have equal maps.
-fn same_writes_give_same_map(map_impl: MapImplementation, state: &State) -> bool {
+fn same_writes_give_same_map(state: &State) -> bool {
     // Compare each map with all maps before it.
-    let maps = replica_and_snapshot_maps(map_impl, state);
+    let maps = replica_and_snapshot_maps(state);
     for (index, (map, received_writes)) in maps.iter().enumerate() {
         for (other_map, other_received_writes) in &maps[..index] {
-            if received_writes == other_received_writes && !map_impl.is_equal(map, other_map) {
+            if received_writes == other_received_writes && !operations::is_equal(map, other_map) {
                 return false;
             }
         }
@@ -172,7 +175,7 @@ fn same_writes_give_same_map(map_impl: MapImplementation, state: &State) -> bool
 }
 
 /// Returns true if merging is commutative, associative and idempotent for the maps in this state.
-fn merge_laws_hold(map_impl: MapImplementation, state: &State) -> bool {
+fn merge_laws_hold(state: &State) -> bool {
     // The model checker also visits this state with the same replicas in every other order. To
     // save time, we check just the sorted order, and let the other orders pass.
     let are_replicas_sorted = state.replicas.is_sorted_by_key(|replica| replica.received_writes());
@@ -180,17 +183,14 @@ fn merge_laws_hold(map_impl: MapImplementation, state: &State) -> bool {
         return true;
     }
 
-    let all_maps = replica_and_snapshot_maps(map_impl, state);
+    let all_maps = replica_and_snapshot_maps(state);
     let maps: Vec<_> = all_maps.into_iter().map(|(map, _received_writes)| map).collect();
-    is_merge_idempotent_commutative_and_associative(map_impl, &maps)
+    is_merge_idempotent_commutative_and_associative(&maps)
 }
 
-fn is_merge_idempotent_commutative_and_associative(
-    map_impl: MapImplementation,
-    maps: &[LwwMap],
-) -> bool {
-    let merge = |left: &LwwMap, right: &LwwMap| merged_map(map_impl, left, right);
-    let is_equal = |left: &LwwMap, right: &LwwMap| map_impl.is_equal(left, right);
+fn is_merge_idempotent_commutative_and_associative(maps: &[LwwMap]) -> bool {
+    let merge = |left: &LwwMap, right: &LwwMap| merged_map(left, right);
+    let is_equal = |left: &LwwMap, right: &LwwMap| operations::is_equal(left, right);
 
     // Check each map, each pair and each triple. To save time, we check a triple in only one order:
     // `b` comes before `a` in `maps`, and `c` comes before `b`.
@@ -213,18 +213,18 @@ fn is_merge_idempotent_commutative_and_associative(
     true
 }
 
-fn merged_map(map_impl: MapImplementation, left: &LwwMap, right: &LwwMap) -> LwwMap {
+fn merged_map(left: &LwwMap, right: &LwwMap) -> LwwMap {
     let mut merged = left.clone();
-    map_impl.merge_map(&mut merged, right);
+    operations::merge_map(&mut merged, right);
 
     // Move to the later of the two clocks. The same values then expire in either order of the merge.
-    map_impl.advance(&mut merged, right.expiry_clock());
+    operations::advance(&mut merged, right.expiry_clock());
     merged
 }
 
 /// Returns the map of each replica, plus the map in the snapshot if there is one. Each map is
 /// paired with the writes that went into it.
-fn replica_and_snapshot_maps(map_impl: MapImplementation, state: &State) -> Vec<(LwwMap, Writes)> {
+fn replica_and_snapshot_maps(state: &State) -> Vec<(LwwMap, Writes)> {
     let mut maps = Vec::new();
     for replica in &state.replicas {
         maps.push((replica.map().clone(), replica.received_writes()));
@@ -233,7 +233,7 @@ fn replica_and_snapshot_maps(map_impl: MapImplementation, state: &State) -> Vec<
     // Decode the snapshot's map, as if the first replica were restarting from it.
     if let Some(snapshot) = &state.snapshot {
         let now = state.replicas[0].now();
-        let restored_map = state.restore(map_impl, snapshot, now);
+        let restored_map = state.restore_map(snapshot, now);
         let received_writes = snapshot.received;
         maps.push((restored_map, received_writes));
     }
@@ -241,11 +241,11 @@ fn replica_and_snapshot_maps(map_impl: MapImplementation, state: &State) -> Vec<
 }
 
 /// Returns true if saving and restoring a snapshot leaves each replica unchanged.
-fn snapshots_round_trip(map_impl: MapImplementation, state: &State) -> bool {
+fn snapshots_round_trip(state: &State) -> bool {
     state.replicas.iter().all(|replica| {
         let received = replica.received_writes();
-        let snapshot = Snapshot { entries: map_impl.save(replica.map()), received };
-        let restored_map = state.restore(map_impl, &snapshot, replica.now());
+        let snapshot = Snapshot { entries: operations::save(replica.map()), received };
+        let restored_map = state.restore_map(&snapshot, replica.now());
         Replica::new(restored_map, received) == **replica
     })
 }

@@ -10,7 +10,7 @@ use plimsoll::crdt::{LwwMap, WriteIdSet};
 
 use super::bounds::Bounds;
 use super::history::{History, KEYS, Writes};
-use super::operations::{MapImplementation, has_value};
+use super::operations::{self, has_value};
 
 /// One state of a modelled cluster whose replicas each store a last-writer-wins map.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -72,8 +72,8 @@ struct Fingerprint {
 impl State {
     /// Creates replicas with empty maps.
     #[must_use]
-    pub fn new(history: History, map_impl: MapImplementation, bounds: &Bounds) -> Self {
-        let map = map_impl.new_map(BEFORE_DEADLINE);
+    pub fn with_empty_maps(history: History, bounds: &Bounds) -> Self {
+        let map = operations::new_map(BEFORE_DEADLINE);
         let replica = Arc::new(Replica::new(map, Writes::default()));
         Self { history, replicas: vec![replica; bounds.replicas.into()], snapshot: None }
     }
@@ -81,13 +81,8 @@ impl State {
     /// Rebuilds a last-writer-wins map from a snapshot, for a replica that restarts at the time
     /// `now`.
     #[must_use]
-    pub fn restore(
-        &self,
-        map_impl: MapImplementation,
-        snapshot: &Snapshot,
-        now: UnixMillis,
-    ) -> LwwMap {
-        map_impl.restore(&snapshot.entries, &self.write_ids(snapshot.received), now)
+    pub fn restore_map(&self, snapshot: &Snapshot, now: UnixMillis) -> LwwMap {
+        operations::restore(&snapshot.entries, &self.write_ids(snapshot.received), now)
     }
 
     /// Converts a set of writes from the model's compact form into the write ids that the real

@@ -114,7 +114,7 @@ fn index_of_write(history: &History, entry: &Entry) -> usize {
     let writes = history.all_writes();
     let exact_match = writes.iter().position(|write| write.entry.register() == entry.register());
 
-    // Fall back to the stamp alone, because an injected bug may have removed the entry's deadline.
+    // Fall back to the stamp alone, because a faulty merge may have lost the entry's deadline.
     let stamp_match = writes.iter().position(|write| write.entry.stamp() == entry.stamp());
     exact_match.or(stamp_match).expect("each entry comes from a write in the history")
 }

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, dead_code)]
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::str::FromStr;
 
 use plimsoll_models::group::{ModelGroup, MutantTest};
@@ -47,6 +48,13 @@ pub fn assert_mutant_list_is_consistent<G: ModelGroup>() {
     }
     let violated: BTreeSet<_> = G::MUTANTS.iter().map(|test| test.violates).collect();
     assert_eq!(violated, G::INVARIANTS.iter().map(|invariant| invariant.name).collect());
+}
+
+/// Asserts that `models/bugs/<folder>` contains exactly one file for each deliberate bug.
+pub fn assert_bug_files_match_the_list<G: ModelGroup>(folder: &str) {
+    let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("bugs").join(folder).read_dir().unwrap();
+    let files: BTreeSet<_> = files.map(|file| file.unwrap().file_name()).collect();
+    assert_eq!(files, G::MUTANTS.iter().map(|test| format!("{}.bug", test.name).into()).collect());
 }
 
 pub fn assert_bounds_are_rejected<B: FromStr<Err = String>>(texts: &[&str]) {
