@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use crate::support::nodes::{Nodes, PATIENCE, eventually, free_address};
 use plimsoll::client::{Client, ClientOptions};
@@ -146,7 +145,7 @@ fn mutants_that_respond_too_early_are_caught() {
     for mutant in mutant::THREADS {
         let begun = std::time::Instant::now();
         while !has_stale_read(|| mutant::set(Some(mutant)), 4_000) {
-            assert!(begun.elapsed() < Duration::from_secs(120), "not caught: {mutant}");
+            assert!(begun.elapsed() < std::time::Duration::from_secs(120), "not caught: {mutant}");
         }
         println!("{mutant}: caught after {:?}", begun.elapsed());
     }
