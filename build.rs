@@ -15,7 +15,6 @@ const COPY_PROGRAM: &str = "bugs/copy_engine.rs";
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    println!("cargo::rustc-check-cfg=cfg(feature, values(\"mutants\"))");
     if Path::new(COPY_PROGRAM).exists()
         && let Err(error) = add_bugs_if_requested()
     {
@@ -52,7 +51,6 @@ fn add_bugs_if_requested() -> Result<(), String> {
         _ => {}
     }
     println!("cargo::rustc-cfg=deliberate_bugs");
-    println!("cargo::rustc-cfg=feature=\"mutants\"");
     println!("cargo::rerun-if-changed=src");
     println!("cargo::rerun-if-changed=bugs");
     println!("cargo::rerun-if-changed=sim/src/cli/own_bug");

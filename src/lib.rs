@@ -41,7 +41,7 @@
 
 // The groups follow the layers of the architecture. A module imports only from lower layers.
 cfg_if::cfg_if! {
-    if #[cfg(feature = "mutants")] {
+    if #[cfg(deliberate_bugs)] {
         // The same modules, from a copy with the deliberate bugs of `bugs/`.
         include!(concat!(env!("OUT_DIR"), "/src/modules.rs"));
     } else {

@@ -58,7 +58,7 @@ fn leader_changes_membership_as_the_tables_specify() {
     assert_eq!(failed_cases(), Vec::<String>::new());
 }
 
-#[cfg(feature = "mutants")]
+#[cfg(deliberate_bugs)]
 #[test]
 fn every_mutant_of_the_rules_is_caught() {
     use crate::mutant;

@@ -146,7 +146,7 @@ fn expected_nodes_create_one_cluster_despite_lost_messages() {
     }
 }
 
-#[cfg(feature = "mutants")]
+#[cfg(deliberate_bugs)]
 #[test]
 fn every_mutant_is_caught() {
     for mutant in crate::mutant::BOOTSTRAP {

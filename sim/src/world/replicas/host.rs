@@ -36,11 +36,6 @@ pub(crate) struct Replicas {
     pub disk: ReplicaFolder,
     /// Client writes that are waiting for a disk sync, keyed by operation number.
     pub(super) pending_writes: BTreeMap<u64, AcceptedWrite>,
-    /// Member list with which the node first started.
-    ///
-    /// To test the simulator, a special build has a deliberate bug that restores this list on
-    /// restart.
-    pub(super) first_member_list: Option<MemberList>,
     /// Latest time that the wall clock has shown.
     pub(super) highest_clock_reading: UnixMillis,
     /// For each replica, the highest wall clock reading since the replica was last idle.
@@ -199,7 +194,6 @@ impl Host {
         self.take_next_id();
         // The new member must never be restored from the data of its predecessor.
         self.replicas.disk.backup = None;
-        self.replicas.first_member_list = None;
     }
 
     /// Describes each running replica for failure reports, on a new line.
