@@ -14,8 +14,9 @@ use plimsoll::raft::{Node, RaftId};
 
 use super::{Promise, Violation};
 use crate::names::member_names;
+use equal_configurations::Configuration;
 
-/// Checks that all nodes agree on the voters, and that each change of the voters is safe.
+/// Checks that all nodes agree on the members, and that each change of the voters is safe.
 #[derive(Debug, Default)]
 pub(crate) struct MembershipChecker {
     /// Most recent set of voters, and the log index at which the simulator first observed that set.
@@ -32,13 +33,6 @@ struct Voters {
     old: BTreeSet<RaftId>,
 }
 
-impl Voters {
-    fn from_node(node: &Node) -> Self {
-        let status = node.status();
-        Self { current: status.voters, old: status.outgoing }
-    }
-}
-
 impl fmt::Display for Voters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = |voters: &BTreeSet<RaftId>| member_names(voters.iter().map(|id| id.0));
@@ -51,17 +45,20 @@ impl fmt::Display for Voters {
 }
 
 impl MembershipChecker {
-    /// Checks a node's voters. Returns true if the cluster has just entered a joint configuration.
+    /// Checks a node's configuration. Returns true if the cluster has just entered a joint one.
     pub fn check_voters_and_detect_joint(
         &mut self,
         node: &Node,
         applied_change_indexes: &[u64],
     ) -> Result<bool, Violation> {
-        let voters = Voters::from_node(node);
+        let status = node.status();
+        let voters = Voters { current: status.voters, old: status.outgoing };
+        let configuration = Configuration { voters, learners: status.learners };
         let applied_index = node.applied();
-        self.configurations.record(applied_change_indexes, &voters);
-        self.configurations.check(node.status().id, applied_index, &voters)?;
+        self.configurations.record(applied_change_indexes, &configuration);
+        self.configurations.check(status.id, applied_index, &configuration)?;
 
+        let voters = configuration.voters;
         if !self.are_voters_new(applied_index, &voters) {
             return Ok(false);
         }
