@@ -32,8 +32,7 @@ impl World {
 
         match self.inject(fault)? {
             Injection::Done => {
-                // The cluster counts as unstable while the fault lasts, so reads may fail.
-                self.raft.stability.mark_unstable_until(self.run.now_us + fault.duration_us());
+                self.raft.stability.record_fault(fault, self.run.now_us);
                 self.run.coverage.count_fault(fault.kind);
                 self.trace_injected_fault(fault);
             }

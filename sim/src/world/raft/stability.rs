@@ -8,6 +8,7 @@ use plimsoll::raft::{Failure, FailureReason, Node, Request};
 
 use super::SentRequest;
 use super::member::OpenRequest;
+use crate::faults::{Fault, FaultKind};
 use crate::names::NodeName;
 use crate::promises::{READS_SERVED, Violation};
 use crate::world::{Host, HostIndex, World};
@@ -34,8 +35,15 @@ pub(crate) struct Stability {
 }
 
 impl Stability {
+    /// Records that reads may fail while a fault lasts, unless the fault affects only gossip.
+    pub fn record_fault(&mut self, fault: Fault, now_us: u64) {
+        if fault.kind != FaultKind::Straggle {
+            self.mark_unstable_until(now_us + fault.duration_us());
+        }
+    }
+
     /// Records that reads may fail until the given time, for example because of an election.
-    pub fn mark_unstable_until(&mut self, until_us: u64) {
+    fn mark_unstable_until(&mut self, until_us: u64) {
         self.unstable_until_us = self.unstable_until_us.max(until_us);
     }
 
@@ -116,5 +124,21 @@ impl World {
             NodeName(index),
             request.id.0
         )))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn held_gossip_excuses_no_failed_read() {
+        let now_us = 1_000;
+        let mut stability = Stability::default();
+        stability.record_fault(Fault::new(FaultKind::Straggle).lasting(500), now_us);
+        assert!(!stability.has_been_unstable_since(now_us));
+
+        stability.record_fault(Fault::new(FaultKind::Pause).lasting(500), now_us);
+        assert!(stability.has_been_unstable_since(now_us));
     }
 }
