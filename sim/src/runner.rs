@@ -17,7 +17,8 @@ use crate::coverage::Coverage;
 #[allow(deprecated)]
 pub use crate::old_names::Manner;
 pub use crate::panics::quiet_panics;
-use crate::promises::{Promise, Violation};
+pub(crate) use crate::promises::REPEATABLE;
+use crate::promises::Violation;
 use crate::report::Failure;
 use crate::report::text::Replacements;
 use crate::rng::Rng;
@@ -30,12 +31,6 @@ const FAULT_RATES_SALT: u64 = 0x7261_7465;
 /// Stack size of the thread that runs a simulation, in bytes.
 const STACK_BYTES: usize = 8 << 20;
 const IS_WEBASSEMBLY: bool = cfg!(target_family = "wasm");
-
-/// Invariant: the simulator is deterministic. (`Promise` is the type of all invariants.)
-pub(crate) const REPEATABLE: Promise = Promise {
-    name: "repeatable",
-    sentence: "two runs of the same seed have exactly the same effects",
-};
 
 /// One simulation to run.
 #[derive(Clone, Debug)]

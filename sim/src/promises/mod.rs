@@ -3,15 +3,18 @@
 //! A [`Promise`] has a name and one sentence; [`PROMISES`] lists them. A promise's name in a
 //! failure report is the name of its file: "one leader" is `raft/one_leader.rs`. The file holds the
 //! promise, its check and the state that only this check needs. Each folder's `mod.rs` holds the
-//! shared state and the order of the checks. Promises that other parts of the simulator check are
-//! in the files `checked_elsewhere.rs`.
+//! shared state and the order of the checks. If a check needs the state of the world or of the
+//! clients, the promise's file names the place of the check.
 //!
 //! - `raft`: terms, logs and elections.
 //! - `membership`: changes of the voters.
 //! - `bootstrap`: the first start of a cluster.
 //! - `durability`: state that must survive a crash.
 //! - `machine`, `expiry`: the replicated state machine and the expiry of its entries.
+//! - `node`: panics, stops and unanswered requests.
+//! - `healing`: the recovery of Raft after all faults are repaired.
 //! - `replicas`: CRDT replicas.
+//! - `linearizable`, `repeatable`: the run as a whole.
 //!
 //! After each step, the simulator reports to the `Checker` what the step changed: a node wrote an
 //! entry, applied a command or sent a message. The checker examines only these changes, so checking
@@ -21,14 +24,17 @@
 //! Programs that use the simulator as a library can add invariants; see [`Invariant`].
 
 mod bootstrap;
-mod checked_elsewhere;
 mod checker;
 mod durability;
 mod expiry;
 mod first_seen;
+mod healing;
+mod linearizable;
 mod machine;
 mod membership;
+mod node;
 mod raft;
+mod repeatable;
 mod replicas;
 
 use std::fmt;
@@ -36,7 +42,6 @@ use std::panic::Location;
 
 use crate::world::World;
 
-pub(crate) use checked_elsewhere::*;
 pub(crate) use checker::Checker;
 pub(crate) use durability::DurableState;
 pub(crate) use durability::damage_is_refused::undetected_damage;
@@ -45,15 +50,32 @@ pub(crate) use durability::nothing_forgotten::term_was_forgotten;
 pub(crate) use durability::storage_opens::{disk_does_not_open, start_violation};
 pub(crate) use expiry::ExpiryConditions;
 pub(crate) use expiry::exact_deadline::check_deadline;
+pub(crate) use healing::converged_after_healing::{CONVERGED_AFTER_HEALING, check_matches_leader};
+pub(crate) use healing::founded_after_healing::FOUNDED_AFTER_HEALING;
+pub(crate) use healing::leader_after_healing::LEADER_AFTER_HEALING;
+pub(crate) use healing::removed_node_knows::{REMOVED_NODE_IS_NO_VOTER, check_removed_node};
+pub(crate) use healing::resolved_after_healing::{
+    RESOLVED_AFTER_HEALING, check_operations_resolved,
+};
+pub(crate) use linearizable::LINEARIZABLE;
 pub(crate) use machine::equal_digests::SAME_STATE_ON_ALL_NODES;
 pub(crate) use machine::recomputed_digests::check_recomputed;
+pub(crate) use node::no_panic::NO_PANIC;
+pub(crate) use node::node_lives::{NO_UNEXPECTED_STOP, STORAGE_FAILED, check_node_lives};
+pub(crate) use node::operation_ends::OPERATION_ENDS;
+pub(crate) use node::reads_are_answered::READS_SERVED;
 pub(crate) use raft::LastCheck;
 pub(crate) use raft::elections_have_a_cause::{CampaignMonitor, ELECTIONS_HAVE_A_CAUSE};
 pub(crate) use raft::log_matching::EntryFingerprint;
-pub(crate) use replicas::checked_elsewhere::*;
+pub(crate) use repeatable::REPEATABLE;
+pub(crate) use replicas::clocks_reject_for_a_reason::REJECTION_IS_JUSTIFIED;
+pub(crate) use replicas::no_alarm::{NO_INTERNAL_ERRORS, check_error_counters};
+pub(crate) use replicas::one_clock_expires_nothing::NO_EARLY_CRDT_EXPIRY;
 pub(crate) use replicas::reads_the_newest::ClockReadings;
 pub(crate) use replicas::reads_what_was_written::READS_WHAT_WAS_WRITTEN;
+pub(crate) use replicas::seen_after_healing::{SEEN_AFTER_HEALING, check_sees_members};
 pub(crate) use replicas::serves_after_healing::AVAILABLE_AFTER_HEALING;
+pub(crate) use replicas::unjoined_replica_ignores_pushes::UNJOINED_REPLICA_IGNORES_PUSHES;
 pub(crate) use replicas::{MembersAndClocks, ReplicaChanges, WriteLog};
 
 /// A promise that the system must always keep (an invariant), with its name and description.
@@ -127,8 +149,7 @@ pub trait Invariant {
     }
 }
 
-/// All promises about the engine that `cargo sim` checks by default. To check more, implement the [`Invariant`]
-/// trait.
+/// All promises that `cargo sim` checks by default. To check more, implement [`Invariant`].
 pub const PROMISES: &[Promise] = &[
     raft::one_leader::ONE_LEADER,
     raft::log_matching::LOG_MATCHING,
@@ -184,6 +205,7 @@ pub const PROMISES: &[Promise] = &[
     replicas::collected_after_healing::TOMBSTONES_DROPPED_AFTER_HEALING,
     replicas::replicas_converge::REPLICAS_CONVERGE,
     NO_PANIC,
+    REPEATABLE,
 ];
 
 #[cfg(test)]

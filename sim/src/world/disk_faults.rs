@@ -5,6 +5,7 @@
 
 use plimsoll::storage::{Disk, MemDisk, SECTOR_BYTES, Storage, StorageOptions, UnsyncedChange};
 
+use super::Host;
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::Rng;
 
@@ -13,6 +14,8 @@ use crate::rng::Rng;
 /// With any other seed, the power fails too. We chose digits that the power failures recorded in
 /// `sim/corpus` do not use, so those recordings stay valid.
 const PROCESS_ONLY_CRASH_DIGITS: [u64; 3] = [0x3, 0x6, 0xf];
+/// Crash seed that causes a power failure.
+pub(crate) const POWER_FAILURE_SEED: u64 = 0;
 /// Probabilities that an unsynced change survives a power failure, in parts per million.
 ///
 /// The simulator picks one of these probabilities for each power failure.
@@ -32,6 +35,16 @@ const DOWN_MAX_MS: u64 = 3_000;
 
 /// Flag that says whether an unsynced change is still on the disk after a power failure.
 type Survives = bool;
+
+/// Effect of a crash on the disk of a host.
+pub(crate) struct DiskCrash {
+    /// Seed that decides which unsynced changes survive a power failure.
+    pub seed: u64,
+    /// True if the power failed. Otherwise only the process ended.
+    pub is_power_lost: bool,
+    /// Copy of the Raft folder from before the crash, to report the lost changes.
+    pub raft_folder_before: MemDisk,
+}
 
 /// Decides at random whether a disk operation fails. Returns the fault, or None for no failure.
 pub(super) fn draw_sync_error_or_power_failure(
@@ -79,20 +92,55 @@ pub(super) fn is_power_failure(disk_fault: Option<Fault>) -> bool {
     disk_fault.is_some_and(|fault| fault.kind == FaultKind::CrashInWrite)
 }
 
-/// Simulates a process crash on one folder. Returns true if the power fails too.
-///
-/// If the power stays on, no data is lost. Unsynced writes remain in the page cache.
-pub(crate) fn crash_and_maybe_lose_power(disk: &mut MemDisk, crash_seed: u64) -> bool {
-    // After a failed folder sync, a real file system is read-only until the computer reboots.
-    let must_reboot = disk.has_folder_sync_failed();
-    let is_power_lost = must_reboot || seed_chooses_power_failure(crash_seed);
-    if is_power_lost {
-        cut_power(disk, crash_seed);
-    } else {
-        // Only the process dies, so no data is lost. Its injected disk faults end with it.
-        disk.end_faults();
+impl Host {
+    /// Closes both folders without a sync, and applies a crash to them.
+    ///
+    /// The folders are on one disk, so a power failure hits both, even if their part is down.
+    pub(super) fn crash_disk(&mut self, crash_seed: u64) -> DiskCrash {
+        // A write to a wrong file offset always ends in a power failure. The write is then either
+        // on the disk for good, or gone.
+        let has_misdirected_write = self.raft.damage.has_misdirected_write;
+        let raft_folder = self.raft.close_folder();
+        let raft_folder_before = raft_folder.clone();
+        let folders = [raft_folder, self.replicas.disk.close()];
+
+        let is_power_lost =
+            has_misdirected_write || folders.iter().any(|folder| loses_power(folder, crash_seed));
+        for folder in folders {
+            crash_folder(folder, crash_seed, is_power_lost);
+        }
+        DiskCrash { seed: crash_seed, is_power_lost, raft_folder_before }
     }
+
+    /// Cancels each power failure that is armed in an open folder, and has not struck yet.
+    pub(super) fn cancel_power_failures(&mut self) {
+        for storage in self.open_storages() {
+            cancel_power_failure(storage.disk_mut());
+        }
+    }
+}
+
+/// Simulates a process crash on a disk with one folder. Returns true if the power fails too.
+#[cfg(madsim)]
+pub(crate) fn crash_and_maybe_lose_power(disk: &mut MemDisk, crash_seed: u64) -> bool {
+    let is_power_lost = loses_power(disk, crash_seed);
+    crash_folder(disk, crash_seed, is_power_lost);
     is_power_lost
+}
+
+fn crash_folder(folder: &mut MemDisk, crash_seed: u64, is_power_lost: bool) {
+    if is_power_lost {
+        cut_power(folder, crash_seed);
+    } else {
+        // Unsynced writes remain in the page cache. The injected faults end with the process.
+        folder.end_faults();
+    }
+}
+
+fn loses_power(folder: &MemDisk, crash_seed: u64) -> bool {
+    // After a failed folder sync, a real file system is read-only until the computer reboots.
+    let must_reboot = folder.has_folder_sync_failed();
+    must_reboot || seed_chooses_power_failure(crash_seed)
 }
 
 /// Returns true if a crash with this seed is a power failure, and false if only the process ends.
@@ -103,17 +151,11 @@ fn seed_chooses_power_failure(crash_seed: u64) -> bool {
     !PROCESS_ONLY_CRASH_DIGITS.contains(&first_hex_digit)
 }
 
-/// Returns the folder that a process leaves behind if it crashes while it opens its storage.
+/// Returns a folder with the partial writes of a failed attempt to open its storage.
 ///
 /// `disk` must already contain the injected fault that will interrupt the opening.
-pub(crate) fn disk_after_failed_open(
-    mut disk: MemDisk,
-    options: StorageOptions,
-    crash_seed: u64,
-) -> MemDisk {
-    // Run the open until the injected fault interrupts it, to get its partial writes on the disk.
+pub(crate) fn disk_after_failed_open(mut disk: MemDisk, options: StorageOptions) -> MemDisk {
     let _ = Storage::open(&mut disk, options);
-    crash_and_maybe_lose_power(&mut disk, crash_seed);
     disk
 }
 
@@ -178,4 +220,24 @@ pub(super) fn written_log_sectors(disk: &MemDisk) -> Vec<(String, usize)> {
         }
     }
     written
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The replicas rely on this, and do not cancel a power failure after their start.
+    #[test]
+    fn power_failure_strikes_before_the_shortest_start_of_replicas_ends() {
+        let start = |disk: &mut MemDisk| {
+            Storage::open(disk, StorageOptions::default())?.0.save_identity(b"metadata")
+        };
+        let mut disk = MemDisk::new();
+        start(&mut disk).unwrap();
+
+        let operations_before = disk.operations();
+        start(&mut disk).unwrap();
+        let operations = disk.operations() - operations_before;
+        assert!(operations >= POWER_FAILURE_WINDOW_OPERATIONS, "{operations} operations");
+    }
 }

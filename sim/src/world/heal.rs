@@ -2,6 +2,9 @@
 //!
 //! The repair ends partitions, pauses and disk faults, starts all stopped members, and sets all
 //! clocks to the correct rate. Raft and the replicas then each check their own recovery.
+//!
+//! Raft must recover with clocks that show a wrong time. The replicas need their clocks set, which
+//! would excuse early and late expiry in Raft. The clocks are therefore set after Raft's last check.
 
 use super::{HostIndex, SHORTEST_DELAY_US, World};
 use crate::promises::Violation;
@@ -17,19 +20,17 @@ impl World {
         released_packets.extend(self.replicas.held_messages.release_all());
         self.release_packets(released_packets);
 
-        // Raft has to cope with clocks that show a wrong time, but replicas would only wait.
-        if self.run.plan.has_replicas() {
-            self.synchronize_clocks();
-        }
         for index in self.hosts.indexes() {
             self.heal_host(index)?;
         }
 
+        if self.run.plan.has_replicas() {
+            self.expect_members_to_see_each_other();
+        }
         if self.run.plan.has_raft() {
             self.expect_raft_to_recover();
-        }
-        if self.run.plan.has_replicas() {
-            self.expect_replicas_to_recover();
+        } else {
+            self.set_clocks_and_expect_writes();
         }
         Ok(())
     }
@@ -38,6 +39,7 @@ impl World {
     fn heal_host(&mut self, index: HostIndex) -> Result<(), Violation> {
         let host = &mut self.hosts[index];
         host.set_disk_full(false);
+        host.cancel_power_failures();
         host.disk_faults.delay_us = 0;
         host.clock.set_drift(self.run.now_us, 0);
         self.resume(index)?;

@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use std::ops::{Deref, Index, IndexMut, Range};
 
 use plimsoll::raft::{Node, Now, RaftId, Role};
+use plimsoll::storage::{MemDisk, Storage};
 
 use super::clock::HostClock;
 use super::events::{Event, HostIndex, ProcessId};
@@ -51,6 +52,8 @@ pub(super) struct Pause {
     pub postponed_events: VecDeque<Event>,
     /// True if the node was the leader when the pause began.
     pub was_leader: bool,
+    /// True if a tick of the Raft member was due during the pause.
+    pub has_missed_raft_tick: bool,
 }
 
 /// Injected faults that currently affect a whole disk.
@@ -150,11 +153,14 @@ impl Host {
     /// Makes the disk reject all writes that need room, or ends that fault.
     pub(super) fn set_disk_full(&mut self, is_full: bool) {
         self.disk_faults.is_full = is_full;
-        for storage in
-            [&mut self.raft.storage, &mut self.replicas.disk.storage].into_iter().flatten()
-        {
-            storage.disk_mut().set_capacity(self.disk_faults.capacity());
+        let capacity = self.disk_faults.capacity();
+        for storage in self.open_storages() {
+            storage.disk_mut().set_capacity(capacity);
         }
+    }
+
+    pub(super) fn open_storages(&mut self) -> impl Iterator<Item = &mut Storage<MemDisk>> {
+        [&mut self.raft.storage, &mut self.replicas.disk.storage].into_iter().flatten()
     }
 
     /// Gives the host the id of its next member. The caller must erase the disk.

@@ -32,6 +32,8 @@ mod process;
 mod raft;
 pub(crate) mod replicas;
 mod run;
+#[cfg(test)]
+mod tests;
 mod trace_events;
 mod workload;
 
@@ -39,9 +41,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 pub use crate::faults::links::{link, links_between};
 pub use clock::{HostClock, WALL_START_MS};
-pub(crate) use disk_faults::crash_and_maybe_lose_power;
 #[cfg(madsim)]
-pub(crate) use disk_faults::cut_power;
+pub(crate) use disk_faults::{crash_and_maybe_lose_power, cut_power};
 pub use host::{Host, host_of, raft_id};
 #[cfg(madsim)]
 pub(crate) use raft::status_text;
@@ -57,7 +58,8 @@ use crate::promises::{Invariant, Violation};
 use crate::scenario::Plan;
 use crate::trace::Filter;
 use disk_faults::{
-    DOWN_MIN_MS, RARE_OPERATION_FAULT_FACTOR, arm_disk_fault, disk_after_failed_open,
+    DOWN_MIN_MS, DiskCrash, POWER_FAILURE_SEED, RARE_OPERATION_FAULT_FACTOR, arm_disk_fault,
+    disk_after_failed_open,
 };
 use events::{Event, HostIndex, ProcessEvent, Queue};
 use host::Hosts;
@@ -144,6 +146,8 @@ impl World {
 
     /// Runs the simulation to its end, and returns the counts of the client operations.
     ///
+    /// If most outcomes of Raft or of the replicas are unknown, only that part is counted.
+    ///
     /// # Errors
     /// Returns the first violated invariant.
     pub fn run(&mut self) -> Result<Summary, Violation> {
@@ -209,11 +213,7 @@ impl World {
         if !self.run.plan.has_raft() {
             return Ok(replicas);
         }
-        let raft = self.raft.workload.finish()?;
-        Ok(Summary {
-            operations: raft.operations + replicas.operations,
-            definite: raft.definite + replicas.definite,
-        })
+        Ok(self.raft.workload.finish()?.combine(replicas))
     }
 
     fn schedule_after(&mut self, delay_us: u64, event: impl Into<Event>) {

@@ -9,7 +9,7 @@ use plimsoll::gossip;
 
 use super::events::ProcessId;
 use super::host::Pause;
-use super::{Event, HostIndex, ProcessEvent, World};
+use super::{Event, HostIndex, POWER_FAILURE_SEED, ProcessEvent, World};
 use crate::promises::Violation;
 
 impl World {
@@ -77,8 +77,11 @@ impl World {
     /// Pauses a node, as if the operating system had suspended its process.
     pub(super) fn pause(&mut self, index: HostIndex, duration_us: u64) {
         let host = &mut self.hosts[index];
-        host.pause =
-            Some(Pause { postponed_events: VecDeque::new(), was_leader: host.is_leader() });
+        host.pause = Some(Pause {
+            postponed_events: VecDeque::new(),
+            was_leader: host.is_leader(),
+            has_missed_raft_tick: false,
+        });
         host.last_crash_or_pause_us = self.run.now_us;
         self.schedule_for_process(index, duration_us, ProcessEvent::Resume);
     }
@@ -100,12 +103,13 @@ impl World {
             self.handle_event(event)?;
         }
 
-        // Each tick schedules the next one, and the pause has broken that chain. So we tick once to
-        // get it going again, unless one of the postponed events has crashed the process.
+        // One of the postponed events may have crashed the process.
         if self.hosts[index].current_process() != resumed_process {
             return Ok(());
         }
-        if self.run.plan.has_raft() {
+
+        // Each tick schedules the next one. After a short pause, that tick is still scheduled.
+        if pause.has_missed_raft_tick {
             self.tick(index)?;
         }
         self.call_replicas(index, gossip::Node::tick)
@@ -123,9 +127,8 @@ impl World {
 
     /// Crashes a node with a power failure, and schedules no restart.
     pub(super) fn stop_node(&mut self, index: HostIndex) -> Result<(), Violation> {
-        let crash_seed = 0;
         let restart_delay_us = None;
-        self.crash(index, crash_seed, restart_delay_us)
+        self.crash(index, POWER_FAILURE_SEED, restart_delay_us)
     }
 
     /// Crashes a node. Ignores a node that is down.
@@ -150,7 +153,8 @@ impl World {
             self.schedule_start(index, delay_us);
         }
 
-        self.crash_replicas(index, crash_seed);
-        self.crash_raft(index, crash_seed, restart_delay_us)
+        let crash = self.hosts[index].crash_disk(crash_seed);
+        self.crash_replicas(index, &crash);
+        self.crash_raft(index, crash, restart_delay_us)
     }
 }

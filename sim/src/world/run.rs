@@ -47,7 +47,7 @@ pub(crate) struct Run {
     /// True once the simulator has ended all faults, so that the cluster can recover.
     pub is_healed: bool,
     /// Number of parts (Raft, replicas) that have not reached their last check.
-    unfinished_parts: u8,
+    pub(super) unfinished_parts: u8,
 }
 
 impl Run {

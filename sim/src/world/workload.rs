@@ -9,6 +9,7 @@ use plimsoll::kv::StateMachine;
 use plimsoll::raft::{AppliedCommand, Node, Request, RequestId, Response, StateChange};
 
 use super::host::Host;
+use super::raft::raft_rng_for;
 use crate::choices::{Choices, Subject};
 use crate::coverage::Coverage;
 use crate::promises::Violation;
@@ -114,6 +115,19 @@ pub struct Summary {
     pub definite: u64,
 }
 
+impl Summary {
+    /// Adds the counts of two parts of a run, or returns only those of a weak part.
+    ///
+    /// A part is weak if most of its outcomes are unknown. A sum could hide that.
+    pub(super) fn combine(self, other: Self) -> Self {
+        let weak_part = [self, other].into_iter().find(|part| part.definite * 2 < part.operations);
+        weak_part.unwrap_or(Self {
+            operations: self.operations + other.operations,
+            definite: self.definite + other.definite,
+        })
+    }
+}
+
 /// Read-only view of the nodes, for the simulated clients.
 pub trait Nodes {
     /// Returns the nodes whose addresses the clients know. Some of these nodes may be down.
@@ -211,6 +225,6 @@ impl Context<'_> {
     ///
     /// The generator depends only on the subject and on the seed of the simulation.
     pub(crate) fn rng_for(&self, subject: Subject) -> Rng {
-        self.choices.rng_for(subject)
+        raft_rng_for(subject, self.choices, self.plan)
     }
 }

@@ -5,9 +5,10 @@ pub(super) mod durable_before_sent;
 pub(super) mod nothing_forgotten;
 pub(super) mod storage_opens;
 
+use std::collections::BTreeMap;
 use std::fmt;
 
-use plimsoll::storage::{Batch, Recovered, SnapshotMeta};
+use plimsoll::storage::{Batch, Recovered, SnapshotMeta, StoredEntry};
 
 use super::{Promise, Violation};
 use crate::names::MemberName;
@@ -15,7 +16,7 @@ use crate::names::MemberName;
 const NO_VOTE: u64 = 0;
 
 /// Durable Raft state of a node, as observed by the simulator.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DurableState {
     pub term: u64,
     /// Candidate that received this term's vote, or 0.
@@ -23,17 +24,24 @@ pub(crate) struct DurableState {
     pub last_index: u64,
     /// Index of the latest snapshot, or 0.
     pub snapshot_index: u64,
+    /// Term of the last entry in the latest snapshot, or 0.
+    snapshot_term: u64,
+    /// Terms of the log entries. The key is the index of the first entry with that term.
+    entry_terms: BTreeMap<u64, u64>,
 }
 
 impl DurableState {
     pub fn from_recovered(recovered: &Recovered) -> Self {
-        let snapshot_index = recovered.snapshot.as_ref().map_or(0, |(meta, _)| meta.index);
-        Self {
+        let snapshot = recovered.snapshot.as_ref().map(|(meta, _)| *meta).unwrap_or_default();
+        let mut state = Self {
             term: recovered.hard_state.term,
             vote: recovered.hard_state.vote,
-            last_index: recovered.entries.last().map_or(snapshot_index, |entry| entry.index),
-            snapshot_index,
-        }
+            last_index: snapshot.index,
+            ..Self::default()
+        };
+        state.record_snapshot(snapshot);
+        state.record_entries(&recovered.entries);
+        state
     }
 
     /// Updates this state with a batch of Raft writes that the node has synced to disk.
@@ -45,27 +53,44 @@ impl DurableState {
 
         if let Some((snapshot_index, _snapshot_term)) = batch.reset {
             self.last_index = snapshot_index;
+            self.entry_terms.clear();
         }
+        self.record_entries(&batch.entries);
+    }
 
+    fn record_entries(&mut self, entries: &[StoredEntry]) {
         // New entries replace all later ones, so the log can become shorter.
-        if let Some(last_entry) = batch.entries.last() {
-            self.last_index = last_entry.index;
+        let Some(first) = entries.first() else { return };
+        self.entry_terms.retain(|index, _| *index < first.index);
+        for entry in entries {
+            if self.term_at(entry.index) != Some(entry.term) {
+                self.entry_terms.insert(entry.index, entry.term);
+            }
+            self.last_index = entry.index;
         }
+    }
+
+    /// Returns the term of the last recorded entry at or before `index`.
+    fn term_at(&self, index: u64) -> Option<u64> {
+        self.entry_terms.range(..=index).next_back().map(|(_, term)| *term)
     }
 
     pub fn record_snapshot(&mut self, meta: SnapshotMeta) {
-        self.snapshot_index = self.snapshot_index.max(meta.index);
+        if meta.index >= self.snapshot_index {
+            self.snapshot_index = meta.index;
+            self.snapshot_term = meta.term;
+        }
     }
 
-    pub fn without_entries_after(self, last_index: Option<u64>) -> Self {
+    pub fn without_entries_after(&self, last_index: Option<u64>) -> Self {
         let last_index = last_index.map_or(self.last_index, |index| self.last_index.min(index));
-        Self { last_index, ..self }
+        Self { last_index, ..self.clone() }
     }
 }
 
 impl fmt::Display for DurableState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { term, vote, last_index, snapshot_index } = self;
+        let Self { term, vote, last_index, snapshot_index, .. } = self;
         write!(f, "term {term}")?;
         if *vote != NO_VOTE {
             write!(f, " with a vote for {}", MemberName(*vote))?;

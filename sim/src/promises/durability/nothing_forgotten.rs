@@ -43,12 +43,39 @@ impl DurableState {
 
         let log_survived = entries_survived && log_reaches_snapshot;
         if term_survived && vote_survived && snapshot_survived && log_survived {
-            return Ok(());
+            return synced.check_terms(node, recovered, required_index);
         }
         Err(NOTHING_FORGOTTEN.broken(format!(
             "{} had synced {synced}; after the crash its disk has {after_crash}",
             NodeName(node)
         )))
+    }
+
+    /// Checks the terms of the recovered snapshot, and of the entries up to `required_index`.
+    ///
+    /// A log of the right length may still contain old entries that a synced write had replaced.
+    fn check_terms(
+        &self,
+        node: u8,
+        recovered: &Recovered,
+        required_index: u64,
+    ) -> Result<(), Violation> {
+        let check = |index: u64, synced_term: Option<u64>, term: u64| match synced_term {
+            Some(synced_term) if synced_term != term => Err(NOTHING_FORGOTTEN.broken(format!(
+                "{} had synced index {index} with term {synced_term}; after the crash its disk has \
+                 term {term} there",
+                NodeName(node)
+            ))),
+            _ => Ok(()),
+        };
+        if let Some((snapshot, _)) = &recovered.snapshot
+            && snapshot.index == self.snapshot_index
+        {
+            check(snapshot.index, Some(self.snapshot_term), snapshot.term)?;
+        }
+        let mut entries =
+            recovered.entries.iter().take_while(|entry| entry.index <= required_index);
+        entries.try_for_each(|entry| check(entry.index, self.term_at(entry.index), entry.term))
     }
 }
 
@@ -57,4 +84,39 @@ pub(crate) fn term_was_forgotten(durable: u64, recovered: u64) -> Violation {
     NOTHING_FORGOTTEN.broken(format!(
         "the survivor had synced term {durable}, but the recovered cluster starts in term {recovered}"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use plimsoll::storage::{Batch, StoredEntry};
+
+    use super::*;
+
+    fn entries(first_index: u64, terms: &[u64]) -> Vec<StoredEntry> {
+        let entry = |(index, term): (u64, &u64)| StoredEntry {
+            index,
+            term: *term,
+            ..StoredEntry::default()
+        };
+        (first_index..).zip(terms).map(entry).collect()
+    }
+
+    #[test]
+    fn replaced_entry_must_not_return() {
+        let mut synced = DurableState::default();
+        synced.record_batch(&Batch { entries: entries(1, &[1, 1, 2]), ..Batch::default() });
+        synced.record_batch(&Batch { entries: entries(2, &[3, 3]), ..Batch::default() });
+        let accepts = |terms: &[u64], overwritten_after_index| {
+            let recovered = Recovered { entries: entries(1, terms), ..Recovered::default() };
+            synced.check_recovered(0, &recovered, overwritten_after_index).is_ok()
+        };
+
+        assert!(accepts(&[1, 3, 3], None));
+        assert!(!accepts(&[1, 1, 2], None));
+        assert!(!accepts(&[1, 1, 3], None));
+
+        // An unsynced batch was replacing the last entry.
+        assert!(accepts(&[1, 3, 4], Some(2)));
+        assert!(!accepts(&[1, 1, 4], Some(2)));
+    }
 }

@@ -23,19 +23,23 @@
 
 pub(super) mod acknowledged_is_kept;
 pub(super) mod assumed_coverage_is_right;
-pub(super) mod checked_elsewhere;
+pub(super) mod clocks_reject_for_a_reason;
 pub(super) mod collected_after_healing;
 pub(super) mod covered_write_is_kept;
 pub(super) mod deletes_are_known;
 pub(super) mod equal_coverage;
+pub(super) mod no_alarm;
 pub(super) mod nothing_comes_back;
 pub(super) mod nothing_from_the_future;
+pub(super) mod one_clock_expires_nothing;
 pub(super) mod reads_own_writes;
 pub(super) mod reads_the_newest;
 pub(super) mod reads_what_was_written;
 pub(super) mod replicas_converge;
+pub(super) mod seen_after_healing;
 pub(super) mod serves_after_healing;
 pub(super) mod stamps_grow;
+pub(super) mod unjoined_replica_ignores_pushes;
 
 mod observed;
 #[cfg(madsim)]

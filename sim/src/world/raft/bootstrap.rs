@@ -22,7 +22,7 @@ use crate::coverage::Situation;
 use crate::names::NodeName;
 use crate::promises::{FOUNDED_AFTER_HEALING, Violation, disk_does_not_open};
 use crate::rng::mix;
-use crate::world::disk_faults::{crash_and_maybe_lose_power, is_power_failure};
+use crate::world::disk_faults::{DiskCrash, is_power_failure};
 use crate::world::{Host, HostIndex, Packet, SHORTEST_DELAY_US, World};
 
 /// Time after which a bootstrapping node considers a silent peer gone, in milliseconds.
@@ -219,7 +219,7 @@ impl World {
     fn restart_as_member(&mut self, index: HostIndex) -> Result<(), Violation> {
         let host = &mut self.hosts[index];
         host.raft.bootstrap_node = None;
-        host.raft.disk = Some(host.close_storage());
+        host.raft.close_folder();
         self.start_raft(index)
     }
 
@@ -227,27 +227,24 @@ impl World {
     pub(super) fn crash_bootstrap_node(
         &mut self,
         index: HostIndex,
-        crash_seed: u64,
+        crash: &DiskCrash,
     ) -> Result<(), Violation> {
         let host = &mut self.hosts[index];
         host.raft.bootstrap_node = None;
 
-        // The seed decides whether the power fails too.
-        let mut disk = host.close_storage();
-        let is_power_lost = crash_and_maybe_lose_power(&mut disk, crash_seed);
-        let disk_copy = disk.clone(); // Reading a disk may repair it, so we read a copy.
-        host.raft.disk = Some(disk);
+        // Reading a folder may repair it, so we read a copy.
+        let disk_copy = host.raft.close_folder().clone();
 
         // The node may have saved a pledge (its promise to start a cluster). Only a power failure
         // can lose data, so only then do we check the pledge.
         let identity_on_disk = self.read_identity_from_disk(index, disk_copy)?;
-        if is_power_lost {
+        if crash.is_power_lost {
             self.check_pledge_survived(&identity_on_disk)?;
         }
 
         self.run.coverage.count_crash_during_bootstrap();
         self.mark_cluster_unstable();
-        self.trace_bootstrap_node_crash(index, &identity_on_disk, is_power_lost, crash_seed);
+        self.trace_bootstrap_node_crash(index, &identity_on_disk, crash.is_power_lost, crash.seed);
         Ok(())
     }
 

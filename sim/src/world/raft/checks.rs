@@ -1,13 +1,12 @@
 //! Checks the invariants that a change in a node can affect, and notes rare cases for the coverage
 //! report.
 
-use super::disk::STORAGE_FAILED;
 use super::is_membership_change;
 use crate::choices::Subject;
 use crate::coverage::Situation;
 use crate::faults::random::draw_crash_during_membership_change;
 use crate::names::NodeName;
-use crate::promises::{NO_UNEXPECTED_STOP, SAME_STATE_ON_ALL_NODES, Violation};
+use crate::promises::{SAME_STATE_ON_ALL_NODES, Violation, check_node_lives};
 use crate::report::command::{command_at, last_change};
 use crate::world::{Host, HostIndex, ProcessEvent, World};
 
@@ -17,12 +16,7 @@ impl World {
         // A node may stop by itself only after a storage failure.
         let host = &mut self.hosts[host_index];
         let Some(node) = host.raft.node.as_ref() else { return Ok(()) };
-        if let Some(reason) = node.stopped()
-            && reason != STORAGE_FAILED
-        {
-            let name = NodeName(host_index);
-            return Err(NO_UNEXPECTED_STOP.broken(format!("{name} stopped: {reason}")));
-        }
+        check_node_lives(host_index, node)?;
 
         // A node must not start a needless election, for example while it hears from a leader.
         host.raft.campaign_monitor.check_campaign_has_reason(node, self.run.plan.election_ticks)?;
@@ -97,7 +91,7 @@ impl World {
             return Ok(());
         }
 
-        // Check that the node agrees with the other nodes about the voters.
+        // Check that the node agrees with the other nodes about the voters and learners.
         let has_joint_consensus_begun = self
             .raft
             .checker

@@ -11,7 +11,7 @@ use crate::coverage::Situation;
 use crate::promises::{DurableState, ReceivedEntries, Violation, disk_does_not_open};
 use crate::rng::Rng;
 use crate::trace::{Crash, EventKind};
-use crate::world::disk_faults::{crash_and_maybe_lose_power, cut_power, cut_power_and_report};
+use crate::world::disk_faults::{DiskCrash, cut_power_and_report};
 use crate::world::{HostIndex, ProcessEvent, World};
 
 /// Maximum number of unsynced disk changes that a failure report lists after a power failure.
@@ -61,12 +61,12 @@ impl World {
     pub(crate) fn crash_raft(
         &mut self,
         host_index: HostIndex,
-        crash_seed: u64,
+        crash: DiskCrash,
         restart_delay_us: Option<u64>,
     ) -> Result<(), Violation> {
         let host = &mut self.hosts[host_index];
         if host.is_bootstrapping() {
-            return self.crash_bootstrap_node(host_index, crash_seed);
+            return self.crash_bootstrap_node(host_index, &crash);
         }
         let Some(node) = host.raft.node.take() else { return Ok(()) };
         if self.raft.checker.membership.is_joint() {
@@ -81,8 +81,8 @@ impl World {
         host.raft.last_local_request_id = 0;
 
         // The next start must find all data that the node had synced.
-        let disk_before = host.close_storage();
-        let disk_after = self.crash_host_disk(host_index, disk_before.clone(), crash_seed);
+        let DiskCrash { seed: crash_seed, is_power_lost, raft_folder_before: disk_before } = crash;
+        let disk_after = self.read_crashed_folder(host_index, is_power_lost);
         self.trace_crash(host_index, node.log().last_index(), &disk_after);
         if self.hosts[host_index].raft.damage.has_misdirected_write {
             self.hosts[host_index].raft.damage.has_misdirected_write = false;
@@ -103,27 +103,16 @@ impl World {
         Ok(())
     }
 
-    /// Applies a crash to the Raft folder, and returns the data that has survived.
-    fn crash_host_disk(
+    /// Returns the data that has survived a crash in the Raft folder.
+    fn read_crashed_folder(
         &mut self,
         host_index: HostIndex,
-        mut disk: MemDisk,
-        crash_seed: u64,
+        is_power_lost: bool,
     ) -> DiskAfterCrash {
-        // The seed decides whether the power fails too.
-        let mut is_power_lost = crash_and_maybe_lose_power(&mut disk, crash_seed);
-
-        // After a write to a wrong file offset, always cut the power. The write is then either on
-        // the disk for good, or gone.
-        let host = &mut self.hosts[host_index];
-        if host.raft.damage.has_misdirected_write && !is_power_lost {
-            cut_power(&mut disk, crash_seed);
-            is_power_lost = true;
-        }
-
         // See what the next start will find. We open a copy, because opening may change the disk.
-        let opened = Storage::open(disk.clone(), self.run.plan.storage_options());
-        host.raft.disk = Some(disk);
+        let host = &mut self.hosts[host_index];
+        let folder = host.raft.close_folder().clone();
+        let opened = Storage::open(folder, self.run.plan.storage_options());
 
         // Empty the disk queue. We keep only the batch that was written but not yet synced.
         let disk_queue = std::mem::take(&mut host.raft.disk_queue);
@@ -145,7 +134,7 @@ impl World {
         };
 
         // Record where the log ended in memory, in the written data, and in the surviving data.
-        let synced_state = self.hosts[host_index].raft.durable;
+        let synced_state = &self.hosts[host_index].raft.durable;
         let crash = Crash {
             is_power_lost: disk.is_power_lost,
             in_memory: last_index_in_memory,
@@ -202,7 +191,7 @@ impl World {
         let overwritten_after_index =
             disk.unsynced_batch.as_ref().and_then(last_index_left_intact_by);
         let host = &mut self.hosts[host_index];
-        let durable_before = host.raft.durable;
+        let durable_before = host.raft.durable.clone();
         durable_before.check_recovered(host_index, recovered, overwritten_after_index)?;
 
         // After a power failure, all surviving data is durable. Without one, the overwritten
@@ -212,18 +201,18 @@ impl World {
         } else {
             durable_before.without_entries_after(overwritten_after_index)
         };
-        host.raft.durable = durable_now;
+        host.raft.durable = durable_now.clone();
         host.raft.received_entries = ReceivedEntries::default();
 
-        self.count_unsynced_batch_for_coverage(disk, durable_before, durable_now);
+        self.count_unsynced_batch_for_coverage(disk, &durable_before, &durable_now);
         Ok(())
     }
 
     fn count_unsynced_batch_for_coverage(
         &mut self,
         disk: &DiskAfterCrash,
-        before_crash: DurableState,
-        after_crash: DurableState,
+        before_crash: &DurableState,
+        after_crash: &DurableState,
     ) {
         // Count what the crash did to a batch that was written but not yet synced.
         let Some(batch) = &disk.unsynced_batch else { return };
@@ -240,8 +229,8 @@ impl World {
 }
 
 /// Returns the last log index that a crashed node had written. Unsynced entries count too.
-fn last_written_index(synced_state: DurableState, unsynced_batch: Option<&Batch>) -> u64 {
-    let mut written_state = synced_state;
+fn last_written_index(synced_state: &DurableState, unsynced_batch: Option<&Batch>) -> u64 {
+    let mut written_state = synced_state.clone();
     if let Some(batch) = unsynced_batch {
         written_state.record_batch(batch);
     }
@@ -251,10 +240,10 @@ fn last_written_index(synced_state: DurableState, unsynced_batch: Option<&Batch>
 /// Returns true if an unsynced batch is still on the disk after a power failure.
 fn has_batch_survived(
     batch: &Batch,
-    before_crash: DurableState,
-    after_crash: DurableState,
+    before_crash: &DurableState,
+    after_crash: &DurableState,
 ) -> bool {
-    let mut with_batch = before_crash;
+    let mut with_batch = before_crash.clone();
     with_batch.record_batch(batch);
     after_crash.last_index == with_batch.last_index && after_crash.term == with_batch.term
 }

@@ -13,12 +13,10 @@ use super::RaftProcessEvent;
 use super::member::UnsyncedBatch;
 use crate::coverage::Situation;
 use crate::faults::Fault;
-use crate::promises::Violation;
+use crate::promises::{STORAGE_FAILED, Violation};
 use crate::world::disk_faults::{DOWN_MIN_MS, RARE_OPERATION_FAULT_FACTOR, is_power_failure};
 use crate::world::{Host, HostIndex, World};
 
-/// Reason that a node reports when it stops after a storage failure.
-pub(super) const STORAGE_FAILED: &str = "storage failed";
 /// Factor that makes disk faults more likely in a node's first write after it starts.
 ///
 /// A starting node must sync the data that it reads from disk. If the node forgets this, an early

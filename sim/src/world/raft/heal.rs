@@ -10,15 +10,13 @@ use plimsoll::raft::{Node, RaftId, Status};
 use super::RaftEvent;
 use crate::names::{MemberName, NodeName, member_names};
 use crate::promises::{
-    CONVERGED_AFTER_HEALING, LEADER_AFTER_HEALING, REMOVED_NODE_IS_NO_VOTER,
-    RESOLVED_AFTER_HEALING, Violation, check_recomputed,
+    CONVERGED_AFTER_HEALING, LEADER_AFTER_HEALING, Violation, check_matches_leader,
+    check_operations_resolved, check_recomputed, check_removed_node,
 };
 use crate::scenario::Plan;
 use crate::trace::Seconds;
 use crate::world::{Host, HostIndex, World};
 
-/// Maximum number of unfinished operations that a failure report lists.
-const LISTED_OPERATIONS_MAX: usize = 5;
 /// Number of election timeouts within which the cluster must elect a leader.
 const ELECTION_TIMEOUTS_MAX: u64 = 10;
 /// Number of attempts that the simulator allows for one client write after all faults end.
@@ -69,18 +67,9 @@ impl World {
 
     /// Checks that all client operations have ended, and schedules the last check of Raft.
     pub(super) fn check_operations_and_schedule_end(&mut self) -> Result<(), Violation> {
-        let pending_count = self.raft.workload.pending();
-        if pending_count == 0 {
-            self.schedule_end_of_run();
-            return Ok(());
-        }
-
-        // Unfinished operations violate the invariant that all operations end once the faults do.
-        let mut details = format!("{pending_count} operations have no outcome");
-        for operation in self.raft.workload.describe_pending().iter().take(LISTED_OPERATIONS_MAX) {
-            details += &format!("\n  {operation}");
-        }
-        Err(RESOLVED_AFTER_HEALING.broken(details))
+        check_operations_resolved(self.raft.workload.as_ref())?;
+        self.schedule_end_of_run();
+        Ok(())
     }
 
     /// Schedules the last check, late enough for all keys with a time to live to expire.
@@ -111,6 +100,11 @@ impl World {
 
         let last_applied_index = leader_node.applied();
         self.trace_end_of_run(last_applied_index);
+
+        // A jump of the clocks can no longer relax a check of Raft.
+        if self.run.plan.has_replicas() {
+            self.set_clocks_and_expect_writes();
+        }
         Ok(())
     }
 
@@ -136,21 +130,9 @@ impl World {
         leader: HostIndex,
         leader_node: &Node,
     ) -> Result<(), Violation> {
-        let leader_applied = leader_node.applied();
-        let leader_digest = leader_node.machine().digest();
         for id in leader_node.members().keys() {
             let Some(node) = self.hosts.with_id(*id).and_then(Host::node) else { continue };
-            let applied = node.applied();
-            let digest = node.machine().digest();
-            if applied != leader_applied || digest != leader_digest {
-                return Err(CONVERGED_AFTER_HEALING.broken(format!(
-                    "the leader {} has applied index {leader_applied} and has the digest \
-                     {leader_digest}, but {} has applied index {applied} and has the digest \
-                     {digest}",
-                    NodeName(leader),
-                    MemberName(id.0),
-                )));
-            }
+            check_matches_leader(node, leader, leader_node)?;
             // Nodes update the digest incrementally, so also compare it with the actual state.
             check_recomputed(node)?;
         }
@@ -158,18 +140,10 @@ impl World {
     }
 
     fn check_removed_nodes_are_not_voters(&self) -> Result<(), Violation> {
-        // A removed node may still list itself as a voter, if it missed the log entry that removes
-        // it. That is harmless only if the node knows of its removal.
         let removed_hosts = self.hosts.iter().filter(|host| host.raft.removal_decided_us.is_some());
         for host in removed_hosts {
-            let Some(status) = host.node().map(Node::status) else { continue };
-            let knows_of_its_removal = status.is_removed;
-            let counts_itself_as_voter = status.voters.contains(&status.id);
-            if counts_itself_as_voter && !knows_of_its_removal {
-                let name = NodeName(host.index);
-                let details = format!("{name} was removed, but counts itself as a voter");
-                return Err(REMOVED_NODE_IS_NO_VOTER.broken(details));
-            }
+            let Some(node) = host.node() else { continue };
+            check_removed_node(host.index, node)?;
         }
         Ok(())
     }

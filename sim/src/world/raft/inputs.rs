@@ -39,7 +39,8 @@ impl World {
     /// Advances a Raft member by one tick, and schedules the next tick.
     pub(crate) fn tick(&mut self, index: HostIndex) -> Result<(), Violation> {
         // A paused node has no ticks. `resume` restarts the timer when the pause ends.
-        if self.hosts[index].is_paused() {
+        if let Some(pause) = &mut self.hosts[index].pause {
+            pause.has_missed_raft_tick = true;
             return Ok(());
         }
         self.schedule_next_tick(index);

@@ -34,7 +34,7 @@ pub(crate) struct RaftMember {
     pub storage: Option<Storage<MemDisk>>,
     /// Raft folder while the process is down, or None while `storage` owns it.
     pub(super) disk: Option<MemDisk>,
-    pub(super) damage: Damage,
+    pub damage: Damage,
     pub(super) disk_queue: DiskQueue,
 
     /// Raft state that the node has synced and must not lose.
@@ -62,6 +62,14 @@ impl RaftMember {
     /// Creates a member with an empty folder, which has never run.
     pub fn new() -> Self {
         Self { disk: Some(MemDisk::new()), ..Self::default() }
+    }
+
+    /// Closes the storage without a sync if it is open, and returns the Raft folder.
+    pub fn close_folder(&mut self) -> &mut MemDisk {
+        if let Some(storage) = self.storage.take() {
+            self.disk = Some(storage.into_disk());
+        }
+        self.disk.as_mut().expect("a host has a Raft folder")
     }
 }
 
@@ -229,11 +237,6 @@ impl Host {
 
     pub(super) const fn storage_mut(&mut self) -> &mut Storage<MemDisk> {
         self.raft.storage.as_mut().expect("a running process has a storage")
-    }
-
-    /// Closes the storage without a sync, and returns the Raft folder.
-    pub(super) fn close_storage(&mut self) -> MemDisk {
-        self.raft.storage.take().expect("a running process has a storage").into_disk()
     }
 
     /// Makes one of the Raft member's next disk operations fail, if a fault is given.

@@ -47,10 +47,11 @@ pub(crate) use heal::status_text;
 pub(super) use member::RaftMember;
 
 use super::{ClientAction, Context, Host, START_INTERVAL_US, WALL_START_MS, Workload, World};
+use crate::choices::{Choices, Subject};
 use crate::faults::Fault;
 use crate::promises::Checker;
 use crate::report::command::command_at;
-use crate::rng::mix;
+use crate::rng::{Rng, mix};
 use crate::scenario::Plan;
 use crate::trace::Payload;
 use expiry::ClockErrors;
@@ -59,6 +60,8 @@ use stability::Stability;
 
 /// Time that a request needs from a client to its node, in microseconds.
 const CLIENT_DELAY_US: u64 = 50;
+/// Salt that separates the random choices of Raft from those of the replicas.
+const RAFT_SALT: u64 = 0x7261_6674;
 
 /// State of the Raft part that belongs to no single host.
 pub(super) struct RaftCluster {
@@ -206,6 +209,15 @@ impl World {
             }
         }
     }
+}
+
+/// Returns the random number generator for a choice of a Raft member or client.
+///
+/// The replicas use the same subjects, such as the first start of a node. In a run with both parts,
+/// a salt keeps their choices independent.
+pub(super) fn raft_rng_for(subject: Subject, choices: &Choices, plan: &Plan) -> Rng {
+    let mut rng = choices.rng_for(subject);
+    if plan.has_replicas() { Rng::for_purpose(rng.next(), RAFT_SALT) } else { rng }
 }
 
 /// Returns a random-looking cluster id that depends only on the seed in the simulation's settings.

@@ -6,6 +6,7 @@
 use plimsoll::raft::{Identity, Node};
 use plimsoll::storage::{MemDisk, Recovered, Storage, StorageError};
 
+use super::raft_rng_for;
 use crate::choices::Subject;
 use crate::coverage::Situation;
 use crate::faults::Fault;
@@ -80,8 +81,8 @@ impl World {
         let host = &mut self.hosts[host_index];
         if let Some(fault) = injected_fault {
             let options = self.run.plan.storage_options();
-            host.raft.disk =
-                Some(disk_after_failed_open(disk_before_open, options, fault.crash_seed()));
+            host.raft.disk = Some(disk_after_failed_open(disk_before_open, options));
+            host.crash_disk(fault.crash_seed());
             self.retry_start(host_index);
             return Ok(());
         }
@@ -200,9 +201,7 @@ impl World {
 
     /// Returns a random number generator for a node's process. Each restart gets different numbers.
     pub(super) fn rng_for_node_start(&self, host_index: HostIndex) -> Rng {
-        self.run.rng_for(Subject::Start {
-            node: host_index,
-            n: self.hosts[host_index].raft.start_count,
-        })
+        let start = Subject::Start { node: host_index, n: self.hosts[host_index].raft.start_count };
+        raft_rng_for(start, &self.run.choices, &self.run.plan)
     }
 }

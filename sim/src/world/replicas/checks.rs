@@ -2,12 +2,11 @@
 //!
 //! This module collects the facts. The rules themselves are in [`crate::promises`].
 
-use plimsoll::crdt::{Replica, Status};
-use plimsoll::gossip::{Node, ReplicaKind};
+use plimsoll::crdt::Replica;
+use plimsoll::gossip::ReplicaKind;
 
 use super::REPLICA_KINDS;
-use crate::names::NodeName;
-use crate::promises::{MembersAndClocks, NO_INTERNAL_ERRORS, ReplicaChanges, Violation};
+use crate::promises::{MembersAndClocks, ReplicaChanges, Violation, check_error_counters};
 use crate::rng::mix;
 use crate::world::World;
 
@@ -99,28 +98,6 @@ impl World {
         let write_checker = &self.replicas.write_checkers[replica_kind];
         write_checker.check_assumed_replication(host_index, replica, &self.replicas.member_hosts)
     }
-}
-
-/// Checks that a node reports no inconsistent data and no malformed messages.
-fn check_error_counters(
-    host_index: u8,
-    node: &Node,
-    replica_kind: ReplicaKind,
-    status: &Status,
-) -> Result<(), Violation> {
-    // `faults` counts different values with the same timestamp. `divergences` counts how often a
-    // peer had received the same writes, but stored different values.
-    let Status { faults, divergences, .. } = *status;
-    let malformed_count = node.malformed();
-    if faults == 0 && divergences == 0 && malformed_count == 0 {
-        return Ok(());
-    }
-    Err(NO_INTERNAL_ERRORS.broken(format!(
-        "the {} replica of {} reports {faults} faults and {divergences} divergences, and the node \
-         {malformed_count} malformed messages",
-        replica_kind.as_str(),
-        NodeName(host_index),
-    )))
 }
 
 /// Returns a 64-bit hash of the entries of a replica.

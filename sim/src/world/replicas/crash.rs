@@ -9,21 +9,17 @@ use plimsoll::storage::Storage;
 use super::host::DiskQueue;
 use crate::coverage::Situation;
 use crate::trace::{Crash, EventKind};
-use crate::world::World;
+use crate::world::{DiskCrash, World};
 
 impl World {
     /// Ends the replicas of a crashed process, if it had any.
-    ///
-    /// `crash_seed` decides whether the power fails too, and which unsynced data then survives.
-    pub(crate) fn crash_replicas(&mut self, host_index: u8, crash_seed: u64) {
+    pub(crate) fn crash_replicas(&mut self, host_index: u8, crash: &DiskCrash) {
         let host = &mut self.hosts[host_index];
         if !host.runs_replicas() {
             return;
         }
 
         host.replicas.node = None;
-
-        let is_power_lost = host.replicas.disk.crash(crash_seed);
 
         // Clients that wait for the disk get no response.
         for operation_number in std::mem::take(&mut host.replicas.pending_writes).into_keys() {
@@ -36,8 +32,8 @@ impl World {
         self.record_data_loss(host_index, ReplicaKind::Volatile);
 
         // Record the crash, both for the check that reruns are identical and for failure reports.
-        self.run.add_to_hash(crash_seed);
-        self.trace_replica_crash(host_index, is_power_lost);
+        self.run.add_to_hash(crash.seed);
+        self.trace_replica_crash(host_index, crash.is_power_lost);
 
         // The process never finishes its queued disk operations.
         self.hosts[host_index].replicas.disk.queue = DiskQueue::default();

@@ -19,6 +19,8 @@ pub(crate) enum ReplicaEvent {
     StopRemovedMember { host_index: u8 },
     /// A wall clock that has jumped is corrected by `by_ms` milliseconds.
     CorrectClock { host_index: u8, by_ms: i64 },
+    /// The simulator checks that all members see each other as alive.
+    ExpectMembersAlive,
     /// The simulator checks that all members accept writes again.
     ExpectWrites,
     /// The simulator checks that all members have the same data.
@@ -55,6 +57,7 @@ impl World {
             ReplicaEvent::CorrectClock { host_index, by_ms } => {
                 self.correct_clock(host_index, by_ms)
             }
+            ReplicaEvent::ExpectMembersAlive => self.check_members_see_each_other()?,
             ReplicaEvent::ExpectWrites => self.check_recovery_and_schedule_end()?,
             ReplicaEvent::ExpectConvergence => self.check_replicas_converged()?,
         }

@@ -15,7 +15,7 @@ use super::requests::{self, Change, Operation};
 use super::writes::WriteDecision;
 use crate::names::{MemberName, NodeName};
 use crate::promises::{
-    AVAILABLE_AFTER_HEALING, NO_INTERNAL_ERRORS, OPERATION_ENDS, SEEN_AFTER_HEALING, Violation,
+    AVAILABLE_AFTER_HEALING, NO_INTERNAL_ERRORS, OPERATION_ENDS, Violation, check_sees_members,
 };
 use crate::world::World;
 
@@ -46,13 +46,19 @@ impl World {
         Ok(())
     }
 
-    /// Gives the replicas a deadline for accepting writes again.
-    pub(crate) fn expect_replicas_to_recover(&mut self) {
+    /// Gives the failure detectors a deadline for reporting all members as alive.
+    pub(crate) fn expect_members_to_see_each_other(&mut self) {
+        self.schedule_after(RECOVERY_TIME_US, ReplicaEvent::ExpectMembersAlive);
+    }
+
+    /// Synchronizes the clocks, and gives the replicas a deadline for accepting writes again.
+    pub(crate) fn set_clocks_and_expect_writes(&mut self) {
+        self.synchronize_clocks();
         self.schedule_after(RECOVERY_TIME_US, ReplicaEvent::ExpectWrites);
     }
 
     /// Sets all clocks to one time, at or after every timestamp and deadline of the replicas.
-    pub(crate) fn synchronize_clocks(&mut self) {
+    fn synchronize_clocks(&mut self) {
         // Fast clocks may have produced timestamps in the future. Instead of waiting for them, skip
         // ahead past every reserved timestamp, write timestamp and expiry deadline.
         let mut target_time = self.true_wall_time().max(self.replicas.highest_timestamp_limit);
@@ -96,14 +102,10 @@ impl World {
         Ok(())
     }
 
-    /// Checks that a member runs, sees all other members alive, and has fetched their data.
+    /// Checks that a member runs, and has fetched the data of the other members.
     fn check_member_is_ready(&self, host_index: u8) -> Result<(), Violation> {
-        // All faults ended a while ago, so the member must be up and see all other members alive.
         let host = &self.hosts[host_index];
-        let Some(node) = &host.replicas.node else {
-            return Err(recovery_violation(host.describe(self.run.now_us)));
-        };
-        self.check_sees_other_members(host_index, node)?;
+        let node = self.require_running_member(host_index)?;
 
         // Both of its replicas must have joined the cluster, since only then do they serve clients.
         for replica_kind in REPLICA_KINDS {
@@ -115,20 +117,20 @@ impl World {
         Ok(())
     }
 
-    /// Checks that the failure detector of a node reports all other members as alive.
-    fn check_sees_other_members(&self, host_index: u8, node: &Node) -> Result<(), Violation> {
-        for other_host in self.replicas.member_hosts.iter().filter(|other| **other != host_index) {
-            let member = self.hosts[*other_host].member_id();
-            let is_alive = node.peers().any(|status| status.is_up && status.peer.id == member);
-            if !is_alive {
-                return Err(SEEN_AFTER_HEALING.broken(format!(
-                    "{} does not see {} as alive",
-                    NodeName(host_index),
-                    MemberName(member.0)
-                )));
-            }
+    /// Checks that each member runs, and that its failure detector reports all others as alive.
+    pub(super) fn check_members_see_each_other(&self) -> Result<(), Violation> {
+        for host_index in &self.replicas.member_hosts {
+            let node = self.require_running_member(*host_index)?;
+            check_sees_members(*host_index, node, &self.replicas.member_list)?;
         }
         Ok(())
+    }
+
+    /// Returns the gossip node of a member, or a violation if the member is down.
+    fn require_running_member(&self, host_index: u8) -> Result<&Node, Violation> {
+        let host = &self.hosts[host_index];
+        let node = host.replicas.node.as_ref();
+        node.ok_or_else(|| recovery_violation(host.describe(self.run.now_us)))
     }
 
     fn check_accepts_write(

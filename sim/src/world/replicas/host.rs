@@ -23,7 +23,7 @@ use super::situations::ReplicaCounters;
 use super::writes::AcceptedWrite;
 use crate::faults::Fault;
 use crate::names::member_names;
-use crate::world::{Host, arm_disk_fault, crash_and_maybe_lose_power};
+use crate::world::{Host, arm_disk_fault};
 
 /// The two replicas on a simulated computer.
 #[derive(Debug, Default)]
@@ -245,18 +245,12 @@ impl ReplicaFolder {
         }
     }
 
-    /// Simulates a crash, which closes the storage without a sync.
-    ///
-    /// `crash_seed` decides whether the crash is a power failure. Returns true if it is.
-    pub fn crash(&mut self, crash_seed: u64) -> bool {
-        // An open storage owns the simulated files, so we take them back first.
+    /// Closes the storage without a sync if it is open, and returns the files.
+    pub fn close(&mut self) -> &mut MemDisk {
         if let Some(storage) = self.storage.take() {
             self.files = Some(storage.into_disk());
         }
-        match &mut self.files {
-            Some(files) => crash_and_maybe_lose_power(files, crash_seed),
-            None => false,
-        }
+        self.files.as_mut().expect("a host has a folder for its replicas")
     }
 
     /// Converts the replica's own number for a change (record) to that change's index in the log.

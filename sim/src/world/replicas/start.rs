@@ -23,7 +23,9 @@ use crate::coverage::Situation;
 use crate::faults::Fault;
 use crate::names::NodeName;
 use crate::promises::{Violation, disk_does_not_open, start_violation};
-use crate::world::{RARE_OPERATION_FAULT_FACTOR, World, arm_disk_fault, disk_after_failed_open};
+use crate::world::{
+    POWER_FAILURE_SEED, RARE_OPERATION_FAULT_FACTOR, World, arm_disk_fault, disk_after_failed_open,
+};
 
 /// Multiplier for the chance of an injected disk fault while a node is starting.
 ///
@@ -124,21 +126,18 @@ impl World {
             return Err(disk_does_not_open(host_index, error));
         }
 
-        // Retry later, with any partial writes that the failed open has left behind.
-        let files = self.files_after_failed_open(files_before_open, injected_fault);
-        self.retry_replica_start(host_index, files)
+        // The failed open has consumed the files. Repeat it on the copy to get its partial writes.
+        let files = disk_after_failed_open(files_before_open, self.run.plan.storage_options());
+        self.retry_replica_start(host_index, files, crash_seed_of(injected_fault))
     }
 
-    fn files_after_failed_open(&self, copy_before_open: MemDisk, fault: Option<Fault>) -> MemDisk {
-        // A failed open consumes the files, so we can't see what it has written. We reproduce its
-        // writes by letting the open fail again on a copy. The process then crashes, and the
-        // fault's crash seed decides which of these writes survive.
-        let options = self.run.plan.storage_options();
-        disk_after_failed_open(copy_before_open, options, crash_seed_of(fault))
-    }
-
-    /// Stops a node whose disk has failed or was full, and schedules another start.
-    fn retry_replica_start(&mut self, host_index: u8, files: MemDisk) -> Result<(), Violation> {
+    /// Crashes a node whose disk has failed or was full, and schedules another start.
+    fn retry_replica_start(
+        &mut self,
+        host_index: u8,
+        files: MemDisk,
+        crash_seed: u64,
+    ) -> Result<(), Violation> {
         let host = &mut self.hosts[host_index];
         host.replicas.disk.files = Some(files);
 
@@ -150,7 +149,12 @@ impl World {
         self.trace_failed_start(host_index);
 
         // A process does not run without its replicas, so a Raft member ends too.
-        self.stop_node(host_index)?;
+        if self.hosts[host_index].is_running() {
+            let restart_delay_us = None;
+            self.crash(host_index, crash_seed, restart_delay_us)?;
+        } else {
+            self.hosts[host_index].crash_disk(crash_seed);
+        }
         // Cancel any start that is already scheduled, so that only our retry runs.
         self.hosts[host_index].cancel_scheduled_events();
         self.schedule_start(host_index, START_RETRY_US);
@@ -177,7 +181,7 @@ impl World {
         {
             let mut files = storage.into_disk();
             files.lose_unsynced();
-            return self.retry_replica_start(host_index, files);
+            return self.retry_replica_start(host_index, files, POWER_FAILURE_SEED);
         }
         self.record_data_source(host_index, source);
 

@@ -1,0 +1,113 @@
+//! Tests of hosts that run both a Raft member and replicas.
+
+use std::ops::Range;
+
+use plimsoll::storage::{Disk, MemDisk};
+
+use super::raft::raft_rng_for;
+use super::*;
+use crate::choices::Subject;
+use crate::clients::Clients;
+use crate::faults::{Fault, FaultKind, Rates};
+use crate::scenario::Scenario;
+
+const SECOND_US: u64 = 1_000_000;
+/// Crash seeds that end only the process, unless the state of the disk requires a reboot.
+const PROCESS_CRASH_SEEDS: Range<u64> = u64::MAX - 20..u64::MAX;
+
+/// Returns three nodes without random faults, one second after their start.
+fn running_world() -> World {
+    let mut plan = Scenario::named("whole-node").unwrap().plan(1, Some(3));
+    plan.founding = 0;
+    plan.duration_ms = 4_000;
+    let clients = Box::new(Clients::new(&plan));
+    let mut world = World::new(plan, FaultSource::Drawn(1, Rates::none()), clients, None).unwrap();
+    run_for(&mut world, SECOND_US);
+    world
+}
+
+fn run_for(world: &mut World, duration_us: u64) {
+    let end_us = world.now_us() + duration_us;
+    while world.now_us() < end_us && world.step().unwrap() {}
+}
+
+/// Returns the Raft folder and the replicas' folder of a host, and closes their storages.
+fn folders(host: &mut Host) -> [&mut MemDisk; 2] {
+    [host.raft.close_folder(), host.replicas.disk.close()]
+}
+
+#[test]
+fn clocks_jump_only_after_the_last_check_of_raft() {
+    let mut world = running_world();
+    let is_raft_finished = |world: &World| world.run.unfinished_parts < 2;
+    while !is_raft_finished(&world) {
+        assert!(world.hosts.iter().all(|host| host.clock.error_ms(world.now_us()) == 0));
+        world.step().unwrap();
+    }
+    assert!(world.hosts.iter().all(|host| host.clock.error_ms(world.now_us()) > 0));
+    world.run().unwrap();
+}
+
+/// Crashes a host, and returns true if the unsynced file in one of its folders survives.
+fn keeps_unsynced_file(host: &mut Host, folder: usize, crash_seed: u64) -> bool {
+    folders(host)[folder].write("unsynced", 0, b"data").unwrap();
+    host.crash_disk(crash_seed);
+    folders(host)[folder].read("unsynced").is_ok()
+}
+
+#[test]
+fn reboot_for_one_folder_cuts_the_power_of_the_other() {
+    for (failed, other) in [(0, 1), (1, 0)] {
+        let survives = |crash_seed, must_reboot| {
+            let host = &mut Hosts::new(1)[0];
+            if must_reboot {
+                folders(host)[failed].fail_next_sync();
+                folders(host)[failed].sync_names().unwrap_err();
+            }
+            keeps_unsynced_file(host, other, crash_seed)
+        };
+        assert!(PROCESS_CRASH_SEEDS.into_iter().all(|seed| survives(seed, false)));
+        assert!(!PROCESS_CRASH_SEEDS.into_iter().all(|seed| survives(seed, true)));
+    }
+}
+
+#[test]
+fn armed_power_failure_ends_with_all_other_faults() {
+    let mut world = running_world();
+    for storage in world.hosts[0].open_storages() {
+        arm_disk_fault(storage.disk_mut(), Fault::new(FaultKind::CrashInWrite));
+    }
+    let process = world.hosts[0].current_process();
+    world.heal().unwrap();
+    run_for(&mut world, SECOND_US);
+    assert_eq!(world.hosts[0].current_process(), process);
+}
+
+#[test]
+fn pause_of_any_length_leaves_one_raft_tick_scheduled() {
+    for pause_us in [1, SECOND_US] {
+        let mut world = running_world();
+        world.pause(0, pause_us);
+        run_for(&mut world, 2 * SECOND_US);
+
+        let process = world.hosts[0].current_process();
+        let is_tick = |(_, event): &(u64, Event)| matches!(event, Event::Process(id, ProcessEvent::Raft(raft::RaftProcessEvent::Tick)) if *id == process);
+        assert_eq!(std::iter::from_fn(|| world.queue.pop()).filter(is_tick).count(), 1);
+    }
+}
+
+#[test]
+fn raft_and_replicas_draw_different_numbers() {
+    let run = running_world().run;
+    let start = Subject::Start { node: 0, n: 1 };
+    assert_ne!(raft_rng_for(start, &run.choices, &run.plan), run.rng_for(start));
+}
+
+#[test]
+fn weak_part_is_not_hidden_by_the_other() {
+    let weak = Summary { operations: 10, definite: 4 };
+    let strong = Summary { operations: 100, definite: 100 };
+    assert_eq!(weak.combine(strong), weak);
+    assert_eq!(strong.combine(weak), weak);
+    assert_eq!(strong.combine(strong), Summary { operations: 200, definite: 200 });
+}
