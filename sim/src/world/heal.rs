@@ -4,7 +4,7 @@
 //! clocks to the correct rate. Raft and the replicas then each check their own recovery.
 //!
 //! Raft must recover with clocks that show a wrong time. The replicas need their clocks set, which
-//! would excuse early and late expiry in Raft. The clocks are therefore set after Raft's last check.
+//! would excuse early and late expiry in Raft. We therefore set them after Raft's last check.
 
 use super::{HostIndex, SHORTEST_DELAY_US, World};
 use crate::promises::Violation;

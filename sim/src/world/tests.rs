@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use plimsoll::storage::{Disk, MemDisk};
 
-use super::raft::raft_rng_for;
+use super::raft::{RaftProcessEvent, raft_rng_for};
 use super::*;
 use crate::choices::Subject;
 use crate::clients::Clients;
@@ -91,7 +91,10 @@ fn pause_of_any_length_leaves_one_raft_tick_scheduled() {
         run_for(&mut world, 2 * SECOND_US);
 
         let process = world.hosts[0].current_process();
-        let is_tick = |(_, event): &(u64, Event)| matches!(event, Event::Process(id, ProcessEvent::Raft(raft::RaftProcessEvent::Tick)) if *id == process);
+        let is_tick = |(_, event): &(u64, Event)| match event {
+            Event::Process(id, ProcessEvent::Raft(RaftProcessEvent::Tick)) => *id == process,
+            _ => false,
+        };
         assert_eq!(std::iter::from_fn(|| world.queue.pop()).filter(is_tick).count(), 1);
     }
 }
