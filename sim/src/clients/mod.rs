@@ -25,6 +25,7 @@ mod operation;
 #[cfg(madsim)]
 pub(crate) mod outside;
 mod recording;
+pub(crate) mod replicas;
 mod responses;
 pub mod table;
 mod watch;

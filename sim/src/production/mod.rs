@@ -14,7 +14,8 @@
 //! - `proxy` forwards the connections between hosts and from clients to hosts.
 //! - `faults` lists the kinds of faults and their rates.
 //! - `remote_clients` and `remote_watches` use the shipped client.
-//! - `replica_clients` makes `replica_calls` to the CRDT replicas, which `replica_checker` checks.
+//! - `replica_clients` and `replica_calls` carry the operations of [`crate::clients::replicas`] to
+//!   the CRDT replicas, which `replica_checker` observes.
 //! - `cli` is the command line.
 //!
 //! Each source of randomness mixes a *salt* of its own into the seed, so that its choices do not

@@ -7,12 +7,10 @@ use std::time::Duration;
 
 use madsim::time::sleep;
 use plimsoll::cluster::{ClusterAccess, Replicas};
-use plimsoll::crdt::VisibleValue;
-use plimsoll::entry::{ListQuery, Ttl};
+use plimsoll::entry::ListQuery;
 use plimsoll::error::{Error, ErrorKind, Outcome};
-use plimsoll::gossip::ReplicaKind;
 use plimsoll::keyspace::Keyspace;
-use plimsoll::kv::{KeyPage, QualifiedKey};
+use plimsoll::kv::QualifiedKey;
 use plimsoll::protocol::ReplicaWriteResult;
 use plimsoll::value::Encoded;
 use tokio::sync::oneshot;
@@ -21,22 +19,18 @@ use super::deadlines::DeadlineId;
 use super::event_log::EventKind;
 use super::proxy::{Endpoint, Proxy};
 use super::remote_clients::{VALID_RESPONSE, is_temporary};
-use super::replica_checker::{ReadSource, ReplicaSession};
 use super::state::{REFUSAL_DELAY, SharedState, spawn_in};
-use crate::world::replicas::requests::ReplicaRequest;
+use crate::clients::replicas::ReadSource;
+use crate::clients::replicas::requests::{Change, Operation, ReplicaRequest};
 
 const NO_KEY_FILTER: Option<fn(&str) -> bool> = None;
 
 /// One put, delete, get or list that a simulated client performs on a CRDT replica.
 pub(super) struct ReplicaCall {
     pub shared: SharedState,
-    pub client: u8,
+    pub operation: Operation,
     pub route: Route,
-    pub replica_kind: ReplicaKind,
     pub request: ReplicaRequest,
-    /// All keys that can exist in the replica. The result of a list request is checked against
-    /// them.
-    pub keys: Vec<QualifiedKey>,
     /// Largest number of keys on a page of a list operation.
     pub page_size: usize,
     pub timeout: Duration,
@@ -99,42 +93,29 @@ impl ReplicaCall {
 
     /// Sends this put, delete, get or list to a CRDT replica, and checks the response.
     async fn execute(self, cluster: ClusterAccess) -> CallStatus {
-        // All keys of a call belong to one keyspace.
-        let keyspace =
-            Keyspace::new(self.keys[0].keyspace()).expect("generated keys have a valid keyspace");
-        let replicas = Replicas::new(cluster, self.replica_kind, keyspace);
+        let replica_kind = self.operation.replica_kind;
+        let any_key = self.shared.lock().replica_workload.keys(replica_kind)[0].clone();
+        let keyspace = Keyspace::new(any_key.keyspace()).expect("the keyspace name is valid");
+        let replicas = Replicas::new(cluster, replica_kind, keyspace);
         match &self.request {
-            ReplicaRequest::Put { key, value, ttl } => self.put(&replicas, key, value, *ttl).await,
-            ReplicaRequest::Delete { key } => self.delete(&replicas, key).await,
+            ReplicaRequest::Write { key, change } => self.write(&replicas, key, change).await,
             ReplicaRequest::Get { key } => self.get(&replicas, key).await,
             ReplicaRequest::List => self.list(&replicas).await,
         }
     }
 
-    async fn put(
-        &self,
-        replicas: &Replicas,
-        key: &QualifiedKey,
-        value: &Encoded,
-        ttl: Option<Ttl>,
-    ) -> CallStatus {
-        // Remember which TTL we asked for, so that the put's expiry time can be checked later. Each
-        // put writes a unique value, so the value identifies the put.
-        self.shared.lock().record_requested_ttl(value, ttl);
-
-        let request = replicas.put(key.clone(), value.clone(), ttl, self.timeout);
+    async fn write(&self, replicas: &Replicas, key: &QualifiedKey, change: &Change) -> CallStatus {
+        let request = async {
+            match change.clone() {
+                Change::Put { value, ttl } => {
+                    replicas.put(key.clone(), value, ttl, self.timeout).await
+                }
+                Change::Delete => replicas.delete(key.clone(), self.timeout).await,
+            }
+        };
         match self.await_and_check_timing(request).await {
-            Ok(response) => self.check_successful_write(key, Some(value), response),
-            Err(error) => self.check_write_error(key, Some(value), &error),
-        }
-    }
-
-    async fn delete(&self, replicas: &Replicas, key: &QualifiedKey) -> CallStatus {
-        let no_value = None;
-        let request = replicas.delete(key.clone(), self.timeout);
-        match self.await_and_check_timing(request).await {
-            Ok(response) => self.check_successful_write(key, no_value, response),
-            Err(error) => self.check_write_error(key, no_value, &error),
+            Ok(response) => self.check_successful_write(key, change.value(), response),
+            Err(error) => self.check_write_error(key, change.value(), &error),
         }
     }
 
@@ -146,8 +127,8 @@ impl ReplicaCall {
         };
 
         // Check that the value is no older than what this client has seen on the same replica.
-        if let Some(session) = self.session_if_replica_is_known() {
-            self.shared.lock().check_read_response(session, key, value.as_ref());
+        if let Some(source) = self.responding_replica() {
+            self.shared.lock().check_replica_read(self.operation, source, key, value.as_ref());
         }
         CallStatus::Succeeded
     }
@@ -165,37 +146,22 @@ impl ReplicaCall {
 
             // We list the keys only to check them, which requires knowing the replica that
             // responded. If we don't know it, we stop early.
-            let Some(session) = self.session_if_replica_is_known() else {
-                return CallStatus::Succeeded;
-            };
-            self.check_page(session, &start_after, &page);
+            let Some(source) = self.responding_replica() else { return CallStatus::Succeeded };
+            let mut state = self.shared.lock();
+            match state.replica_workload.split_page_into_reads(self.operation, &start_after, &page)
+            {
+                Ok(reads) => {
+                    for (key, value) in reads {
+                        state.check_replica_read(self.operation, source, &key, value);
+                    }
+                }
+                Err(violation) => state.record_violation(violation),
+            }
 
             // The next page, if there is one, starts after the last key of this page.
             match page.items.last() {
                 Some((last_key, _)) if page.has_more => start_after = last_key.key().to_owned(),
                 _ => return CallStatus::Succeeded,
-            }
-        }
-    }
-
-    /// Checks one page of a key listing. The keys must be sorted, and each key in the page's range
-    /// must be listed or omitted as a read of that key would allow.
-    fn check_page(&self, session: ReplicaSession, start_after: &str, page: &KeyPage<VisibleValue>) {
-        // The keys of a page must be in strictly ascending order.
-        let mut state = self.shared.lock();
-        let is_sorted = page.items.is_sorted_by(|(key, _), (next_key, _)| key < next_key);
-        if !is_sorted {
-            let details = format!("replica client {} received a page without order", self.client);
-            state.record_violation(VALID_RESPONSE.broken(details));
-        }
-
-        // A page is like a read of every key in its range. It has either listed the key's value,
-        // or has reported the key as absent by leaving it out. Check each of these reads.
-        for key in &self.keys {
-            if is_in_page_range(key.key(), start_after, page) {
-                let item = page.items.iter().find(|(listed_key, _)| listed_key == key);
-                let listed_value = item.map(|(_, value)| value);
-                state.check_read_response(session, key, listed_value);
             }
         }
     }
@@ -209,12 +175,15 @@ impl ReplicaCall {
         value: Option<&Encoded>,
         response: ReplicaWriteResult,
     ) -> CallStatus {
-        if let Some(session) = self.session_if_replica_is_known() {
+        if let Some(source) = self.responding_replica() {
+            let ReplicaWriteResult { stamp, deadline, .. } = response;
             let mut state = self.shared.lock();
-            state.check_write_response(session.replica_kind, key, value, response);
+            let write_log = state.replica_checker.write_log_mut(self.operation.replica_kind);
+            let result = write_log.check_acknowledgement(key, value, (stamp, deadline));
+            state.record_any_violation(result);
 
             // This client's later reads from the same replica must return nothing older.
-            state.record_seen_write(session, key, response.stamp);
+            state.replica_workload.record_seen_write(self.operation, source, key, stamp);
         }
         CallStatus::Succeeded
     }
@@ -234,11 +203,15 @@ impl ReplicaCall {
             return self.check_error(error);
         };
 
-        // Remember the value of a put that had no effect, to check later that no replica has it.
-        if had_no_effect(outcome)
-            && let Some(value) = value
-        {
-            self.shared.lock().record_rejected_write(self.client, self.replica_kind, key, value);
+        // No replica may accept a put whose error reports that it had no effect.
+        if let (Outcome::None, Some(value)) = (outcome, value) {
+            let Operation { client_index, replica_kind, .. } = self.operation;
+            let state = &mut *self.shared.lock();
+            let write_log = state.replica_checker.write_log(replica_kind);
+            let time = state.event_log.next_time();
+            let put_results = &mut state.replica_workload.put_results;
+            let result = put_results.check_rejected(write_log, key, value, client_index, time);
+            state.record_any_violation(result);
         }
         self.check_error(error)
     }
@@ -246,7 +219,7 @@ impl ReplicaCall {
     /// Logs the error of a failed request. Fails the simulation unless the error is temporary.
     fn check_error(&self, error: &Error) -> CallStatus {
         let mut state = self.shared.lock();
-        let text = format_args!("replica client {} receives: {error}", self.client);
+        let text = format_args!("replica client {} receives: {error}", self.operation.client_index);
         state.event_log.add_client_event(EventKind::Normal, text);
 
         // The faults that we inject can cause temporary errors, such as a timeout. Any other error
@@ -265,30 +238,23 @@ impl ReplicaCall {
 
     /// Describes this request and its client, for example "put volatile/k3 of replica client 2".
     fn describe(&self) -> String {
-        format!("{} of replica client {}", self.request.text(self.replica_kind), self.client)
+        let Operation { client_index, replica_kind, .. } = self.operation;
+        format!("{} of replica client {client_index}", self.request.text(replica_kind))
     }
 
-    /// Returns the client's current session, which lasts as long as the client uses the same
-    /// replica.
-    ///
-    /// Returns None if the simulator does not know which replica sent the latest response.
-    fn session_if_replica_is_known(&self) -> Option<ReplicaSession> {
-        // A session lasts for as long as a client keeps using the same replica. So we have to
-        // identify the replica that the client uses now, and return None if we can't.
-        let source = match &self.route {
-            // A local client uses the replica of its host. If that replica loses its data, it gets
-            // a new id, and so counts as another replica.
+    /// Returns the replica that sent the latest response, or None if it is unknown.
+    fn responding_replica(&self) -> Option<ReadSource> {
+        match &self.route {
             Route::Local { host_index } => {
-                let replica_id = self.shared.lock().replica_id(*host_index, self.replica_kind)?;
-                ReadSource::Replica(replica_id)
+                let state = self.shared.lock();
+                let write_log = state.replica_checker.write_log(self.operation.replica_kind);
+                write_log.author_at(*host_index).map(ReadSource::Replica)
             }
-            // A remote client chooses a replica by itself, but one connection always leads to the
-            // same replica. So the client's latest connection stands in for the replica.
+            // A remote client chooses its node by itself, so only its connection is known.
             Route::Remote { endpoint, proxy, .. } => {
-                ReadSource::Connection(proxy.last_connection(*endpoint)?)
+                proxy.last_connection(*endpoint).map(ReadSource::Connection)
             }
-        };
-        Some(ReplicaSession { client: self.client, replica_kind: self.replica_kind, source })
+        }
     }
 
     /// Awaits a request, and checks that it respects its timeout.
@@ -321,20 +287,4 @@ impl ReplicaCall {
             Route::Remote { .. } => state.track_call_deadline(self.describe(), timeout),
         }
     }
-}
-
-/// Returns true if `key` lies in the key range that one page of a listing covers.
-fn is_in_page_range(key: &str, start_after: &str, page: &KeyPage<VisibleValue>) -> bool {
-    if key <= start_after {
-        return false;
-    }
-
-    // The final page covers all remaining keys. Any other page ends at its last item.
-    let is_final_page = !page.has_more;
-    is_final_page || page.items.last().is_some_and(|(last_key, _)| key <= last_key.key())
-}
-
-/// Returns true if the outcome of a failed write says that the write certainly had no effect.
-const fn had_no_effect(outcome: Outcome) -> bool {
-    matches!(outcome, Outcome::None)
 }

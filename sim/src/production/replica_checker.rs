@@ -1,45 +1,30 @@
 //! Checks the CRDT replicas of all hosts, with the invariants of `cargo sim`.
 //!
 //! Each host has a volatile and a durable replica. Nodes report each write when they accept it, and
-//! the state of their replicas after every step. Clients report the responses that they receive. A
-//! [`WriteLog`] for each kind of replica records all writes, and compares the replicas with them.
-//!
-//! A *stamp* is the timestamp of a write; the write with the greater stamp wins. An [`Author`]
-//! identifies a replica until the replica loses its data. Each value is written only once in a run,
-//! so a value identifies its write.
+//! the state of their replicas after every step. A [`WriteLog`] for each kind of replica records
+//! all writes, and compares the replicas with them.
 //!
 //! The current members are those of the newest member list that one of its own members uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::names::NodeName;
-use crate::trace::SimTime;
 use plimsoll::clock::UnixMillis;
-use plimsoll::crdt::{Author, MemberId, MemberList, Replica, Stamp, VisibleValue, WriteResult};
-use plimsoll::entry::Ttl;
+use plimsoll::crdt::{MemberId, MemberList, Replica, VisibleValue, WriteResult};
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::QualifiedKey;
-use plimsoll::protocol::ReplicaWriteResult;
 use plimsoll::value::Encoded;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::event_log::EventKind;
 use super::hosts::Host;
 use super::state::RunState;
-use crate::promises::{
-    MembersAndClocks, NO_INTERNAL_ERRORS, Promise, Violation, WriteLog, check_deadline,
-};
-use crate::world::replicas::requests::{SeenStamps, record_seen_stamp};
+use crate::clients::replicas::ReadSource;
+use crate::clients::replicas::requests::Operation;
+use crate::names::NodeName;
+use crate::promises::{MembersAndClocks, NO_INTERNAL_ERRORS, Violation, WriteLog};
 use crate::world::replicas::{REPLICA_KINDS, replica_kind_index};
 
-const REJECTED_HAS_NO_EFFECT: Promise = Promise {
-    name: "rejected write has no effect",
-    sentence: "a write that did not happen, according to its response, has no effect later",
-};
-
-/// Records all writes to the CRDT replicas, and checks replica contents and client responses
-/// against that record.
+/// Records all writes to the CRDT replicas, and checks the replicas against that record.
 pub(super) struct ReplicaChecker {
     /// Logs of all accepted writes: one log for the in-memory replicas, and one for the on-disk
     /// ones.
@@ -50,49 +35,7 @@ pub(super) struct ReplicaChecker {
     member_list_version: u64,
     /// Hosts of the current cluster members, according to the newest member list.
     current_member_hosts: BTreeSet<u8>,
-    /// Timestamps of the newest writes that each client has seen in each kind of replica.
-    ///
-    /// As long as a client uses the same replica, its reads must not return older writes.
-    seen_stamps: BTreeMap<(u8, ReplicaKind), SeenStamps<ReadSource>>,
-    /// Time to live that the client requested for each put. The map key is the hash of the put's
-    /// value.
-    requested_ttls: BTreeMap<u64, Option<Ttl>>,
-    /// Writes that a node has rejected. No replica may ever contain their values.
-    rejected_writes: Vec<RejectedWrite>,
     pub counts: ReplicaCounts,
-}
-
-/// Session of a client with one CRDT replica.
-///
-/// Within a session, the client must see its own writes, and its reads must never go back in time.
-#[derive(Clone, Copy)]
-pub(super) struct ReplicaSession {
-    pub client: u8,
-    pub replica_kind: ReplicaKind,
-    /// Replica from which the client reads. A session ends when the client switches to another
-    /// replica.
-    pub source: ReadSource,
-}
-
-/// Identifies the replica from which a client reads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ReadSource {
-    /// The client calls a replica directly. `Author` is the id with which that replica marks its
-    /// writes, and it changes when the replica loses its data.
-    Replica(Author),
-    /// The client reaches a replica over the network connection with this id. The id identifies the
-    /// replica too, because a connection always leads to the same replica.
-    Connection(u64),
-}
-
-/// Write that a node has rejected, with the promise to the client that it had no effect.
-struct RejectedWrite {
-    client: u8,
-    /// Time of the response, which is logged right after this record is made.
-    time: SimTime,
-    replica_kind: ReplicaKind,
-    key: QualifiedKey,
-    value: Encoded,
 }
 
 /// Counts of what happened to the CRDT replicas during a simulation, used to judge test coverage.
@@ -167,9 +110,6 @@ impl ReplicaChecker {
             host_by_member: BTreeMap::new(),
             member_list_version: 0,
             current_member_hosts: BTreeSet::new(),
-            seen_stamps: BTreeMap::new(),
-            requested_ttls: BTreeMap::new(),
-            rejected_writes: Vec::new(),
             counts: ReplicaCounts::default(),
         }
     }
@@ -177,38 +117,6 @@ impl ReplicaChecker {
     /// Returns the maximum of the timestamps and expiry times of all recorded writes.
     pub fn latest_time_in_writes(&self) -> UnixMillis {
         self.write_logs.iter().map(WriteLog::latest_instant).max().unwrap_or(UnixMillis(0))
-    }
-
-    /// Checks at the end of a simulation that all CRDT replicas of one kind have the expected
-    /// contents.
-    pub fn check_converged(
-        &self,
-        replica_kind: ReplicaKind,
-        replicas: &[(u8, &Replica)],
-    ) -> Result<(), Violation> {
-        self.write_log(replica_kind).check_converged(replicas)
-    }
-
-    /// Checks at the end of a run that no rejected write has taken effect.
-    pub fn check_rejected_writes(&self) -> Result<(), Violation> {
-        // If a node has reported a write as not executed, no replica may have accepted the write.
-        for rejected in &self.rejected_writes {
-            if let Some(write) = self.find_among_accepted_writes(rejected) {
-                let RejectedWrite { client, time, .. } = rejected;
-                return Err(REJECTED_HAS_NO_EFFECT.broken(format!(
-                    "replica client {client} learned at {time} that this write had failed, but it \
-                     happened: {write}"
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    /// Searches the accepted writes for a write that was reported as rejected. A match is a bug,
-    /// and the result describes the match.
-    fn find_among_accepted_writes(&self, rejected: &RejectedWrite) -> Option<String> {
-        // No two writes have the same value, so the key and the value identify the write.
-        self.write_log(rejected.replica_kind).describe_write(&rejected.key, &rejected.value)
     }
 
     /// Updates the statistic of how many writes the replicas have merged from their peers.
@@ -231,11 +139,11 @@ impl ReplicaChecker {
         }
     }
 
-    fn write_log(&self, replica_kind: ReplicaKind) -> &WriteLog {
+    pub fn write_log(&self, replica_kind: ReplicaKind) -> &WriteLog {
         &self.write_logs[replica_kind_index(replica_kind)]
     }
 
-    fn write_log_mut(&mut self, replica_kind: ReplicaKind) -> &mut WriteLog {
+    pub fn write_log_mut(&mut self, replica_kind: ReplicaKind) -> &mut WriteLog {
         &mut self.write_logs[replica_kind_index(replica_kind)]
     }
 
@@ -280,43 +188,23 @@ impl RunState {
         let check_result = write_log.record_write(host_index, key, value.cloned(), write, now);
         self.record_any_violation(check_result);
 
-        if let Some(value) = value {
-            self.check_expiry_time(host_index, key, value, write);
-        }
-    }
+        let Some(value) = value else { return };
+        let write_log = self.replica_checker.write_log(replica_kind);
+        let check_result = self.replica_workload.put_results.check_accepted(write_log, key, value);
+        self.record_any_violation(check_result);
 
-    /// Checks that the expiry time of an accepted put matches the TTL that the client has set.
-    fn check_expiry_time(
-        &mut self,
-        host_index: u8,
-        key: &QualifiedKey,
-        value: &Encoded,
-        write: &WriteResult,
-    ) {
-        // No two puts have the same value, so the value tells us which TTL the client asked for.
-        let Some(&ttl) = self.replica_checker.requested_ttls.get(&value_hash(value)) else {
-            return;
-        };
-
-        // If a fault has changed the host's clock, we can't tell at what time the write was made.
+        // If a fault has changed the host's clock, the time of the write is unknown.
         let host = self.host(host_index);
         if host.has_changed_clock {
             return;
         }
 
-        // The write's deadline (its expiry time) must be the time of the write plus the TTL. The
-        // node read its clock an instant before we do, and the clock may have ticked over to the
-        // next millisecond in between. So we accept the previous millisecond too.
+        // The node read its clock an instant ago, possibly in the previous millisecond.
         let now = host.wall_time();
-        let previous_ms = UnixMillis(now.0 - 1);
-        let check_written_at = |time| check_deadline(key, write.deadline, ttl, time);
-        let result = check_written_at(now).or_else(|_| check_written_at(previous_ms));
-        self.record_any_violation(result);
-    }
-
-    /// Remembers the time to live that a client requests for a put, to check the expiry time later.
-    pub fn record_requested_ttl(&mut self, value: &Encoded, ttl: Option<Ttl>) {
-        self.replica_checker.requested_ttls.insert(value_hash(value), ttl);
+        let check_at =
+            |time| self.replica_workload.check_put_deadline(key, value, write.deadline, time);
+        let check_result = check_at(now).or_else(|_| check_at(UnixMillis(now.0 - 1)));
+        self.record_any_violation(check_result);
     }
 
     /// Checks that a node's CRDT replicas are consistent with the recorded writes. The node calls
@@ -431,89 +319,19 @@ impl RunState {
         counts.known_outcomes += u64::from(is_outcome_known);
     }
 
-    /// Returns the id with which a node's CRDT replica marks its writes, or None if it is not known
-    /// yet.
-    ///
-    /// A replica that loses its data gets a new id.
-    pub fn replica_id(&self, host_index: u8, replica_kind: ReplicaKind) -> Option<Author> {
-        self.replica_checker.write_log(replica_kind).author_at(host_index)
-    }
-
-    /// Checks that the response to a successful write matches what the replica has stored.
-    ///
-    /// A delete has no `value`.
-    pub fn check_write_response(
+    /// Checks the result of a read: a value, or None if the read found no value.
+    pub fn check_replica_read(
         &mut self,
-        replica_kind: ReplicaKind,
-        key: &QualifiedKey,
-        value: Option<&Encoded>,
-        response: ReplicaWriteResult,
-    ) {
-        // Look up the write in our log of all accepted writes. The response must report the same
-        // timestamp and expiry time as the logged write.
-        let ReplicaWriteResult { stamp: timestamp, deadline: expiry_time, .. } = response;
-        let accepted_writes = self.replica_checker.write_log_mut(replica_kind);
-        let result = accepted_writes.check_acknowledgement(key, value, (timestamp, expiry_time));
-        self.record_any_violation(result);
-    }
-
-    /// Records that a client has seen a write, as its writer or as a reader. `stamp` is the write's
-    /// timestamp.
-    pub fn record_seen_write(&mut self, session: ReplicaSession, key: &QualifiedKey, stamp: Stamp) {
-        record_seen_stamp(self.seen_stamps(session), key, stamp);
-    }
-
-    /// Remembers a write that a node has rejected, to check later that no replica has stored it.
-    pub fn record_rejected_write(
-        &mut self,
-        client: u8,
-        replica_kind: ReplicaKind,
-        key: &QualifiedKey,
-        value: &Encoded,
-    ) {
-        let time = self.event_log.next_time();
-        self.replica_checker.rejected_writes.push(RejectedWrite {
-            client,
-            time,
-            replica_kind,
-            key: key.clone(),
-            value: value.clone(),
-        });
-    }
-
-    /// Checks that a read has returned nothing older than what the client has seen before.
-    ///
-    /// A read of a missing key has no `value`.
-    pub fn check_read_response(
-        &mut self,
-        session: ReplicaSession,
+        operation: Operation,
+        source: ReadSource,
         key: &QualifiedKey,
         value: Option<&VisibleValue>,
     ) {
-        // Look up the timestamp of the newest write that the client has seen, and then update it.
-        let last_seen_stamp = self.seen_stamps(session).get(key).copied();
-        if let Some(value) = value {
-            self.record_seen_write(session, key, value.stamp);
-        }
-
-        // The read must return nothing older. A value may have expired on any node, so the check
-        // needs the highest time that any clock has shown.
-        let highest_clock_reading = self.highest_clock_reading();
-        let write_log = self.replica_checker.write_log(session.replica_kind);
-        let result = write_log.check_read(key, value, last_seen_stamp, highest_clock_reading);
+        let highest_time = self.highest_clock_reading();
+        let write_log = self.replica_checker.write_log(operation.replica_kind);
+        let workload = &mut self.replica_workload;
+        let result = workload.check_read(write_log, operation, source, key, value, highest_time);
         self.record_any_violation(result);
-    }
-
-    /// Returns the map from each key to the newest write timestamp that a client session has seen.
-    ///
-    /// The caller updates the map when the client sees a newer write.
-    fn seen_stamps(&mut self, session: ReplicaSession) -> &mut BTreeMap<QualifiedKey, Stamp> {
-        let ReplicaSession { client, replica_kind, source } = session;
-        self.replica_checker
-            .seen_stamps
-            .entry((client, replica_kind))
-            .or_default()
-            .for_source(source)
     }
 
     /// Returns the highest time that the clock of any host has ever shown.
@@ -522,7 +340,7 @@ impl RunState {
     }
 
     /// Records the violation if a check has failed.
-    fn record_any_violation(&mut self, result: Result<(), Violation>) {
+    pub fn record_any_violation(&mut self, result: Result<(), Violation>) {
         if let Err(violation) = result {
             self.record_violation(violation);
         }
@@ -562,8 +380,4 @@ pub(super) fn has_inconsistency(replica: &Replica) -> bool {
 pub(super) fn describe_inconsistencies(replica: &Replica) -> String {
     let status = replica.status();
     format!("{} faults and {} divergences", status.faults, status.divergences)
-}
-
-fn value_hash(value: &Encoded) -> u64 {
-    xxh3_64(value.as_bytes())
 }

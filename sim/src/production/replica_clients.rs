@@ -1,10 +1,9 @@
-//! Simulated clients of the CRDT replicas. They put, delete, read and list a few keys in the
-//! volatile and in the durable replicas, one call at a time.
+//! Runs the clients of the CRDT replicas. Each client performs the operations of
+//! [`crate::clients::replicas`], one call at a time.
 //!
 //! *Local* clients call the node of a host from within its process, and now and then switch to
 //! another host. *Remote* clients use the library's [`Client`] in processes of their own, and stay
-//! with a node as long as their connection lasts. The operations are generated as in `cargo sim`;
-//! `replica_calls` performs and checks them.
+//! with a node as long as their connection lasts.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -14,7 +13,6 @@ use madsim::time::sleep;
 use plimsoll::client::Client;
 use plimsoll::cluster::ClusterAccess;
 use plimsoll::gossip::ReplicaKind;
-use plimsoll::kv::QualifiedKey;
 
 use super::event_log::EventKind;
 use super::hosts::HostRole;
@@ -23,11 +21,9 @@ use super::proxy::{
 };
 use super::remote_clients::{CLIENT_START_MS, TIMEOUT_MIN_MS, client_options, draw_burst_pause};
 use super::replica_calls::{CallStatus, ReplicaCall, Route};
-use super::state::{SharedState, create_process, spawn_in};
+use super::state::{SharedState, create_process, now_us, spawn_in};
+use crate::clients::replicas::requests::{Change, Operation, ReplicaRequest, unique_value};
 use crate::rng::Rng;
-use crate::scenario::Plan;
-use crate::world::replicas::requests::{ReplicaRequest, keys_by_replica_kind, unique_value};
-use crate::world::replicas::{REPLICA_KINDS, replica_kind_index};
 
 /// Number of simulated CRDT clients that connect to the nodes over the network.
 const REMOTE_REPLICA_CLIENTS: u8 = 2;
@@ -55,9 +51,6 @@ struct ReplicaClient {
     shared: SharedState,
     index: u8,
     route: Route,
-    /// Keys that the client uses: first the keys of the in-memory replica, then of the on-disk
-    /// replica.
-    keys: [Vec<QualifiedKey>; 2],
     rng: Rng,
 }
 
@@ -65,10 +58,8 @@ impl SharedState {
     /// Starts the local and the remote clients of the CRDT replicas.
     pub fn start_replica_clients(&self, proxy: &Proxy, seed: u64) {
         let start_client = |index: u8, process: ProcessId, route: Route| {
-            // A client uses separate keys for the volatile and the durable replicas.
-            let keys = keys_by_replica_kind(&self.lock().plan);
             let rng = rng_for_client(seed, index);
-            let client = ReplicaClient { shared: self.clone(), index, route, keys, rng };
+            let client = ReplicaClient { shared: self.clone(), index, route, rng };
             spawn_in(process, client.run());
         };
         let host_count = self.lock().host_count();
@@ -94,19 +85,14 @@ impl SharedState {
     /// accepts the write.
     pub async fn try_replica_write(&self, host_index: u8, replica_kind: ReplicaKind) -> bool {
         // Put a unique value under any of the replica's keys.
-        let keys = replica_keys(&self.lock().plan, replica_kind);
-        let key = keys[0].clone();
-        let call_number = self.lock().begin_replica_call();
-        let value = unique_value(call_number, TEST_WRITE_PADDING_BYTES);
-        let request = ReplicaRequest::Put { key, value, ttl: None };
-
+        let key = self.lock().replica_workload.keys(replica_kind)[0].clone();
+        let number = self.lock().begin_replica_call();
+        let value = unique_value(number, TEST_WRITE_PADDING_BYTES);
         let call = ReplicaCall {
             shared: self.clone(),
-            client: TEST_WRITE_CLIENT,
+            operation: Operation { number, client_index: TEST_WRITE_CLIENT, replica_kind },
             route: Route::Local { host_index },
-            replica_kind,
-            request,
-            keys,
+            request: ReplicaRequest::Write { key, change: Change::Put { value, ttl: None } },
             page_size: 1, // Only a list request uses this.
             timeout: TEST_WRITE_TIMEOUT,
         };
@@ -155,19 +141,10 @@ impl ReplicaClient {
 
     /// Generates a random put, delete, get or list, and adds it to the trace.
     fn generate_call(&mut self) -> ReplicaCall {
-        // Each node has two replicas, a volatile and a durable one, with separate keys. Choose a
-        // replica and one of its keys.
-        let replica_kind = self.rng.pick(&REPLICA_KINDS);
-        let keys = self.keys[replica_kind_index(replica_kind)].clone();
-        let key_count = keys.len() as u64;
-        let key_index = usize::try_from(self.rng.below(key_count)).expect("a run has few keys");
-        let key = keys[key_index].clone();
-
-        // Choose a random put, delete, get or list request, and log it. A put builds its value from
-        // the call's number, which makes the value unique.
-        let mut state = self.shared.lock();
-        let call_number = state.begin_replica_call();
-        let request = ReplicaRequest::random(&state.plan, key, call_number, &mut self.rng);
+        let state = &mut *self.shared.lock();
+        let number = state.begin_replica_call();
+        let (replica_kind, request) =
+            state.replica_workload.draw_request(&state.plan, now_us(), number, &mut self.rng);
         let description = request.text(replica_kind);
         let text = format_args!("replica client {} calls {description}", self.index);
         state.event_log.add_client_event(EventKind::Normal, text);
@@ -176,14 +153,12 @@ impl ReplicaClient {
         let timeout_ms = state.client_timeout_ms() * self.rng.between(1, 4) / 4;
 
         // In case the request is a list, choose how many keys it fetches per page.
-        let page_size = self.rng.between(1, key_count);
+        let page_size = self.rng.between(1, state.plan.keys);
         ReplicaCall {
             shared: self.shared.clone(),
-            client: self.index,
+            operation: Operation { number, client_index: self.index, replica_kind },
             route: self.route.clone(),
-            replica_kind,
             request,
-            keys,
             page_size: usize::try_from(page_size).expect("a run has few keys"),
             timeout: Duration::from_millis(timeout_ms.max(TIMEOUT_MIN_MS)),
         }
@@ -193,9 +168,4 @@ impl ReplicaClient {
 /// Returns a random number generator that differs for each client.
 fn rng_for_client(run_seed: u64, client_index: u8) -> Rng {
     Rng::for_purpose(run_seed ^ SEED_SALT, u64::from(client_index))
-}
-
-/// Returns all keys that the simulated clients use with the in-memory or the on-disk replicas.
-fn replica_keys(plan: &Plan, replica_kind: ReplicaKind) -> Vec<QualifiedKey> {
-    keys_by_replica_kind(plan)[replica_kind_index(replica_kind)].clone()
 }

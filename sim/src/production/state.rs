@@ -39,6 +39,7 @@ use super::replica_checker::ReplicaChecker;
 use super::run::MembershipRules;
 use crate::choices::Choices;
 use crate::clients::Clients;
+use crate::clients::replicas::ReplicaWorkload;
 use crate::coverage::Coverage;
 use crate::names::NodeName;
 use crate::promises::{Promise, Violation};
@@ -63,6 +64,7 @@ pub(super) struct RunState {
     pub plan: Plan,
     pub hosts: Vec<Host>,
     pub clients: Clients,
+    pub replica_workload: ReplicaWorkload,
     /// Index of the machine on which the current leader runs, or None.
     pub leader: Option<u8>,
     /// Number of injected faults of each kind.
@@ -117,6 +119,7 @@ impl SharedState {
         Self(Arc::new(Mutex::new(RunState {
             // The clients.
             clients: Clients::new(&plan),
+            replica_workload: ReplicaWorkload::new(&plan),
             random_choices: random_client_choices(&plan),
             client_process,
             remote_clients: Vec::new(),
@@ -371,6 +374,7 @@ impl RunState {
     /// dropped.
     pub fn free_large_buffers(&mut self) {
         self.clients = Clients::new(&self.plan);
+        self.replica_workload = ReplicaWorkload::new(&self.plan);
         self.applied_commands.clear();
         self.event_log.clear();
     }

@@ -53,6 +53,7 @@ pub(crate) use raft::log_matching::EntryFingerprint;
 pub(crate) use replicas::checked_elsewhere::*;
 pub(crate) use replicas::reads_the_newest::ClockReadings;
 pub(crate) use replicas::reads_what_was_written::READS_WHAT_WAS_WRITTEN;
+pub(crate) use replicas::rejected_write_has_no_effect::{PutResults, ValueId};
 pub(crate) use replicas::serves_after_healing::AVAILABLE_AFTER_HEALING;
 pub(crate) use replicas::{MembersAndClocks, ReplicaChanges, WriteLog};
 

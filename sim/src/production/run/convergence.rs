@@ -55,8 +55,7 @@ impl Run {
         Ok(())
     }
 
-    /// Checks that all client calls to the CRDT replicas have ended, and that no rejected write
-    /// took effect.
+    /// Checks that all client calls to the CRDT replicas have ended.
     pub(super) fn check_replica_calls(&self) -> Result<(), Violation> {
         let state = self.shared.lock();
         let pending_calls = state.replica_checker.counts.pending;
@@ -64,7 +63,7 @@ impl Run {
             let details = format!("{pending_calls} calls of replica clients have no outcome");
             return Err(promises::OPERATION_ENDS.broken(details));
         }
-        state.replica_checker.check_rejected_writes()
+        Ok(())
     }
 
     /// Waits until the replicas of all members are equal and have the expected contents.
@@ -146,7 +145,7 @@ impl Run {
             let index = replica_kind_index(replica_kind);
             let replicas = nodes.iter().map(|node| (node.host_index, &node.replicas[index]));
             let replicas: Vec<_> = replicas.collect();
-            state.replica_checker.check_converged(replica_kind, &replicas)?;
+            state.replica_checker.write_log(replica_kind).check_converged(&replicas)?;
         }
         Ok(())
     }

@@ -33,6 +33,7 @@ pub(super) mod nothing_from_the_future;
 pub(super) mod reads_own_writes;
 pub(super) mod reads_the_newest;
 pub(super) mod reads_what_was_written;
+pub(super) mod rejected_write_has_no_effect;
 pub(super) mod replicas_converge;
 pub(super) mod serves_after_healing;
 pub(super) mod stamps_grow;

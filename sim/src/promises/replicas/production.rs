@@ -2,19 +2,10 @@
 //! needs.
 
 use plimsoll::crdt::{Author, WriteId};
-use plimsoll::kv::QualifiedKey;
-use plimsoll::value::Encoded;
 
 use super::WriteLog;
 
 impl WriteLog {
-    /// Describes the write that set `key` to `value`, if a replica has accepted one.
-    pub fn describe_write(&self, key: &QualifiedKey, value: &Encoded) -> Option<String> {
-        let mut ids = self.writes_by_key.get(key)?.values();
-        let id = ids.find(|id| self.writes[*id].value.as_ref() == Some(value))?;
-        Some(self.describe_write_id(*id))
-    }
-
     /// Returns the author of a replica's writes, or None before the first observation.
     pub fn author_at(&self, node: u8) -> Option<Author> {
         self.observed_replicas[usize::from(node)].author

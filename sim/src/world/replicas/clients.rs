@@ -1,26 +1,23 @@
-//! Simulated clients of the replicas. They write, delete, read and list a few keys in the volatile
-//! and the durable replicas.
+//! Sends the operations of [`ReplicaWorkload`] to the simulated nodes, and times them out.
 //!
 //! A client sends a *burst* of several operations at once, and then waits for a random time. It
-//! uses one node and sometimes changes to another. It remembers the newest stamp of each key that
-//! it has seen at its current replica, and so detects reads that return older values.
+//! uses one node and sometimes changes to another.
 //!
 //! The random numbers of an operation depend only on its client and on a *stream number*:
 //! operations count from 1, and bursts and changes of the node have numbers far above these.
 
 use std::collections::BTreeMap;
 
-use plimsoll::crdt::{Author, ReplicaRejection, Stamp};
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::QualifiedKey;
 
 use super::ReplicaEvent;
-use super::requests::{self, Change, Operation, ReplicaRequest, SeenStamps};
-use super::{PerReplica, REPLICA_KINDS, replica_kind_index};
 use crate::choices::Subject;
+use crate::clients::replicas::ReplicaWorkload;
+use crate::clients::replicas::requests::Operation;
 use crate::coverage::Situation;
 use crate::names::NodeName;
-use crate::promises::{OPERATION_ENDS, REJECTION_IS_JUSTIFIED, Violation};
+use crate::promises::{OPERATION_ENDS, Violation};
 use crate::rng::Rng;
 use crate::scenario::Plan;
 use crate::trace::{Payload, Seconds};
@@ -44,11 +41,10 @@ const TIMEOUT_GRACE_MS: u64 = 600;
 /// Simulated clients of the replicas, with their unanswered operations.
 #[derive(Debug)]
 pub(crate) struct Clients {
+    pub workload: ReplicaWorkload,
     clients: Vec<Client>,
     /// Operations without a response, by their number.
     pending: BTreeMap<u64, PendingOperation>,
-    /// Keys that the clients use: one list for each kind of replica.
-    keys: [Vec<QualifiedKey>; 2],
     /// Text of each operation by its number, for example `put volatile/k3 (client 2)`.
     operation_descriptions: BTreeMap<u64, String>,
     operation_count: u64,
@@ -63,16 +59,11 @@ struct PendingOperation {
     sent_us: u64,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Client {
     /// Index of the node to which the client sends its operations.
     host_index: u8,
     sent_count: u32,
-    /// For each key, the newest timestamp that this client has seen at its current replica.
-    ///
-    /// A later read must not return an older timestamp. `(u8, Author)` is the replica's host index
-    /// and id.
-    seen_stamps: PerReplica<SeenStamps<(u8, Author)>>,
 }
 
 impl Clients {
@@ -81,11 +72,11 @@ impl Clients {
         let client_count = u8::try_from(plan.clients).expect("at most 255 clients");
 
         // Assign the clients to the nodes round-robin.
-        let new_client = |index| Client { host_index: index % node_count, ..Client::default() };
+        let new_client = |index| Client { host_index: index % node_count, sent_count: 0 };
         Self {
+            workload: ReplicaWorkload::new(plan),
             clients: (0..client_count).map(new_client).collect(),
             pending: BTreeMap::new(),
-            keys: requests::keys_by_replica_kind(plan),
             operation_descriptions: BTreeMap::new(),
             operation_count: 0,
             known_outcome_count: 0,
@@ -102,7 +93,7 @@ impl Clients {
 
     /// Returns all keys that the clients use in one kind of replica.
     pub fn keys(&self, replica_kind: ReplicaKind) -> &[QualifiedKey] {
-        &self.keys[replica_kind_index(replica_kind)]
+        self.workload.keys(replica_kind)
     }
 
     /// Ends an operation with a known outcome. Does nothing if the client has already timed out.
@@ -120,17 +111,6 @@ impl Clients {
     /// Returns the number of operations without a response.
     pub fn pending_count(&self) -> usize {
         self.pending.len()
-    }
-
-    /// Returns the newest timestamp of each key that a client has seen at a replica.
-    pub fn seen_stamps_mut(
-        &mut self,
-        operation: Operation,
-        host_index: u8,
-        replica_id: Author,
-    ) -> &mut BTreeMap<QualifiedKey, Stamp> {
-        let client = self.client_mut(operation.client_index);
-        client.seen_stamps[operation.replica_kind].for_source((host_index, replica_id))
     }
 
     /// Returns how many operations the clients have sent, and how many have a known outcome.
@@ -233,9 +213,9 @@ impl World {
         let number = self.begin_operation(host_index);
 
         // Make up a request, and describe it for failure reports.
-        let replica_kind = rng.pick(&REPLICA_KINDS);
-        let key = self.pick_key(replica_kind, &mut rng);
-        let request = Box::new(ReplicaRequest::random(&self.run.plan, key, number, &mut rng));
+        let workload = &mut self.replicas.clients.workload;
+        let (replica_kind, request) =
+            workload.draw_request(&self.run.plan, self.run.now_us, number, &mut rng);
         let description = format!("{} (client {client_index})", request.text(replica_kind));
         self.replicas.clients.operation_descriptions.insert(number, description);
 
@@ -243,7 +223,7 @@ impl World {
         let operation = Operation { number, client_index, replica_kind };
         self.schedule_after(
             REQUEST_DELAY_US,
-            ReplicaEvent::ReceiveRequest { host_index, operation, request },
+            ReplicaEvent::ReceiveRequest { host_index, operation, request: Box::new(request) },
         );
         let timeout_ms = self.operation_timeout_ms() + TIMEOUT_GRACE_MS;
         self.schedule_after(
@@ -255,18 +235,6 @@ impl World {
     /// Returns the time within which a node must finish an operation, in milliseconds.
     pub(super) const fn operation_timeout_ms(&self) -> u64 {
         self.run.plan.patience_ms
-    }
-
-    /// Picks one of the few keys that all clients currently use.
-    fn pick_key(&self, replica_kind: ReplicaKind, rng: &mut Rng) -> QualifiedKey {
-        // The clients move on to the next group of keys after each `key_life_ms`, unless that is 0.
-        let Plan { keys: keys_per_group, key_life_ms, .. } = self.run.plan;
-        let now_ms = self.run.now_us / 1_000;
-        let current_group = now_ms.checked_div(key_life_ms).unwrap_or(0);
-
-        let position = current_group * keys_per_group + rng.below(keys_per_group);
-        let position = usize::try_from(position).expect("fits in usize");
-        self.replicas.clients.keys(replica_kind)[position].clone()
     }
 
     /// Ends an operation whose client has stopped waiting.
@@ -294,86 +262,13 @@ impl World {
         )))
     }
 
-    /// Executes a client request that has arrived at a simulated node.
-    pub(super) fn receive_replica_request(
-        &mut self,
-        host_index: u8,
-        operation: Operation,
-        request: Box<ReplicaRequest>,
-    ) -> Result<(), Violation> {
-        // The request fails if the node is down, and waits if the node is paused.
-        let host = &mut self.hosts[host_index];
-        if !host.runs_replicas() {
-            self.handle_failed_connection(operation);
-            return Ok(());
-        }
-        if host.is_paused() {
-            host.postpone(ReplicaEvent::ReceiveRequest { host_index, operation, request }.into());
-            return Ok(());
-        }
-        self.trace_replica_request(host_index, operation);
-
-        // If a disk failure has stopped the requested replica, there is nothing to execute.
-        if self.hosts[host_index].replica(operation.replica_kind).is_none() {
-            self.replicas.clients.finish(operation.number);
-            return Ok(());
-        }
-
-        match *request {
-            ReplicaRequest::Put { key, value, ttl } => {
-                self.write(host_index, operation, &key, Change::Put { value, ttl })?;
-            }
-            ReplicaRequest::Delete { key } => {
-                self.write(host_index, operation, &key, Change::Delete)?;
-            }
-            ReplicaRequest::Get { key } => self.get_and_check(host_index, operation, &key)?,
-            ReplicaRequest::List => self.list_and_check(host_index, operation)?,
-        }
-        Ok(())
-    }
-
     /// Handles a client request that cannot reach its node because the node is down.
     ///
     /// The request fails, and the client reconnects to a random member.
-    fn handle_failed_connection(&mut self, operation: Operation) {
+    pub(super) fn handle_failed_connection(&mut self, operation: Operation) {
         self.replicas.clients.finish(operation.number);
         let client_seed = self.client_rng(operation.client_index, RECONNECT_RNG_STREAM).next();
         let mut rng = Rng::for_purpose(client_seed, operation.number);
         self.connect_to_random_member(operation.client_index, &mut rng);
-    }
-
-    /// Ends an operation that a replica has rejected, and checks that the rejection is justified.
-    pub(super) fn handle_rejection(
-        &mut self,
-        host_index: u8,
-        operation: Operation,
-        rejection: ReplicaRejection,
-    ) -> Result<(), Violation> {
-        self.trace_rejection(host_index, operation);
-        self.replicas.clients.finish(operation.number);
-
-        // Most rejections are legitimate, and we only count them for the coverage report.
-        let situation = match rejection {
-            ReplicaRejection::Removed => Situation::RefusedRemoved,
-            ReplicaRejection::NotJoined => Situation::RefusedNotJoined,
-            // The replica has reached its limit on the number of tombstones.
-            ReplicaRejection::Tombstones => Situation::RefusedByTombstones,
-            // The replica could not timestamp a write. We check that it had a good reason.
-            ReplicaRejection::Clock(reason) => {
-                self.check_clock_rejection(host_index, operation.replica_kind, reason)?;
-                Situation::RefusedByClock
-            }
-            // The replica believes that a second process is running with the same member id. The
-            // simulator never starts such a process, so this rejection is a bug.
-            ReplicaRejection::Superseded(newer_incarnation) => {
-                return Err(REJECTION_IS_JUSTIFIED.broken(format!(
-                    "{} rejects a write because its member seems to run elsewhere with incarnation {}",
-                    NodeName(host_index),
-                    newer_incarnation.0
-                )));
-            }
-        };
-        self.run.coverage.count_situation(situation);
-        Ok(())
     }
 }

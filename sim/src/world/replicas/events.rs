@@ -1,6 +1,6 @@
 //! Events of the CRDT replicas and their clients, and the function that handles each.
 
-use super::requests::{Operation, ReplicaRequest};
+use crate::clients::replicas::requests::{Operation, ReplicaRequest};
 use crate::promises::Violation;
 use crate::world::{Event, ProcessEvent, World};
 

@@ -11,8 +11,8 @@ use plimsoll::gossip::{Node, ReplicaKind};
 
 use super::REPLICA_KINDS;
 use super::ReplicaEvent;
-use super::requests::{self, Change, Operation};
 use super::writes::WriteDecision;
+use crate::clients::replicas::requests::{self, Change, Operation};
 use crate::names::{MemberName, NodeName};
 use crate::promises::{
     AVAILABLE_AFTER_HEALING, NO_INTERNAL_ERRORS, OPERATION_ENDS, SEEN_AFTER_HEALING, Violation,

@@ -40,7 +40,7 @@ mod node_set;
 mod packet;
 mod random_faults;
 mod reads;
-pub(crate) mod requests;
+mod requests;
 mod rounds;
 mod scripted_faults;
 mod shifting_partitions;

@@ -3,17 +3,16 @@
 //! A read must return the newest write that the replica has received, unless the value has expired.
 //! A replica may reject reads, for example until it has joined.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use plimsoll::crdt::{Entry, VisibleValue};
 use plimsoll::gossip::ReplicaKind;
-use plimsoll::kv::QualifiedKey;
+use plimsoll::kv::{KeyPage, QualifiedKey};
 
-use super::requests::{Operation, record_seen_stamp};
+use crate::clients::replicas::ReadSource;
+use crate::clients::replicas::requests::Operation;
 use crate::coverage::Situation;
-use crate::names::NodeName;
-use crate::promises::{ClockReadings, READS_WHAT_WAS_WRITTEN, Violation};
+use crate::promises::{ClockReadings, Violation};
 use crate::world::World;
 
 impl World {
@@ -27,12 +26,12 @@ impl World {
         // The replica may reject the read, for example while it is joining the cluster.
         let now = self.read_clock(host_index);
         let replica = self.hosts[host_index].running_replica(operation.replica_kind);
-        let entry = match replica.get(key, now.wall) {
-            Ok(entry) => entry.cloned(),
+        let value = match replica.get(key, now.wall) {
+            Ok(entry) => entry.map(visible_value),
             Err(rejection) => return self.handle_rejection(host_index, operation, rejection),
         };
         self.acknowledge_read(host_index, operation);
-        self.check_read(host_index, operation, key, entry.as_ref())
+        self.check_read(host_index, operation, key, value.as_ref())
     }
 
     /// Lists all keys for a client, and checks the result against the writes that clients have
@@ -45,21 +44,18 @@ impl World {
         // List all entries that have not expired.
         let now = self.read_clock(host_index);
         let replica = self.hosts[host_index].running_replica(operation.replica_kind);
-        let start_key = Bound::Unbounded;
-        let result = replica.range(start_key, now.wall);
-        let entries = match result.map(|entries| entries.cloned().collect::<Vec<_>>()) {
-            Ok(entries) => entries,
+        let to_item = |entry: &Entry| (entry.key(), visible_value(entry));
+        let result = replica.range(Bound::Unbounded, now.wall);
+        let page = match result.map(|entries| entries.map(to_item).collect()) {
+            Ok(items) => KeyPage { items, has_more: false },
             Err(rejection) => return self.handle_rejection(host_index, operation, rejection),
         };
-        check_sorted_by_key(host_index, &entries)?;
         self.acknowledge_read(host_index, operation);
 
-        // Check the result like a separate read of each key, including the keys that are missing.
-        let entries_by_key: BTreeMap<_, _> =
-            entries.into_iter().map(|entry| (entry.key(), entry)).collect();
-        let all_keys = self.replicas.clients.keys(operation.replica_kind).to_vec();
-        for key in &all_keys {
-            self.check_read(host_index, operation, key, entries_by_key.get(key))?;
+        let start_after = "";
+        let workload = &self.replicas.clients.workload;
+        for (key, value) in workload.split_page_into_reads(operation, start_after, &page)? {
+            self.check_read(host_index, operation, &key, value)?;
         }
         Ok(())
     }
@@ -70,41 +66,22 @@ impl World {
         self.replicas.clients.finish(operation.number);
     }
 
-    /// Checks that a client's read has returned the right result.
-    ///
-    /// `entry` holds the result, or None if the read found no value.
+    /// Checks the result of a read: a value, or None if the read found no value.
     fn check_read(
         &mut self,
         host_index: u8,
         operation: Operation,
         key: &QualifiedKey,
-        entry: Option<&Entry>,
+        value: Option<&VisibleValue>,
     ) -> Result<(), Violation> {
-        let value = entry.map(visible_value);
-        self.check_value_is_newest_on_replica(
-            host_index,
-            operation.replica_kind,
-            key,
-            value.as_ref(),
-        )?;
+        let replica_kind = operation.replica_kind;
+        self.check_value_is_newest_on_replica(host_index, replica_kind, key, value)?;
 
-        // Track the newest timestamp that this client has seen for the key at this replica.
-        let replica_id = self.hosts[host_index].running_replica_id(operation.replica_kind);
-        let seen_stamps = self.replicas.clients.seen_stamps_mut(operation, host_index, replica_id);
-        let previously_seen = seen_stamps.get(key).copied();
-        if let Some(entry) = entry {
-            record_seen_stamp(seen_stamps, key, entry.stamp());
-        }
-
-        // The client must never read an older write than before. The highest clock reading in the
-        // cluster shows whether a missing value may have expired.
-        let write_checker = &self.replicas.write_checkers[operation.replica_kind];
-        write_checker.check_read(
-            key,
-            value.as_ref(),
-            previously_seen,
-            self.replicas.highest_clock_reading,
-        )
+        let source = ReadSource::Replica(self.hosts[host_index].running_replica_id(replica_kind));
+        let write_log = &self.replicas.write_checkers[replica_kind];
+        let highest_time = self.replicas.highest_clock_reading;
+        let workload = &mut self.replicas.clients.workload;
+        workload.check_read(write_log, operation, source, key, value, highest_time)
     }
 
     fn check_value_is_newest_on_replica(
@@ -166,16 +143,4 @@ fn visible_value(entry: &Entry) -> VisibleValue {
         stamp: entry.stamp(),
         deadline: entry.deadline(),
     }
-}
-
-fn check_sorted_by_key(host_index: u8, entries: &[Entry]) -> Result<(), Violation> {
-    if entries.is_sorted_by(|first, second| first.key_bytes() < second.key_bytes()) {
-        return Ok(());
-    }
-
-    // A list in the wrong order breaks the invariant that reads return what was written.
-    Err(READS_WHAT_WAS_WRITTEN.broken(format!(
-        "{} returned a list that is not in the order of its keys",
-        NodeName(host_index)
-    )))
 }

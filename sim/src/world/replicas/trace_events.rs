@@ -6,7 +6,7 @@ use plimsoll::gossip::ReplicaKind;
 
 use super::checks::contents_hash;
 use super::metadata::ReplicaMetadata;
-use super::requests::Operation;
+use crate::clients::replicas::requests::Operation;
 use crate::faults::Fault;
 use crate::rng::mix;
 use crate::trace::{CrdtMessage, EventKind};

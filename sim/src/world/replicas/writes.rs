@@ -4,12 +4,15 @@
 //! to the volatile replica is acknowledged at once. A write to the durable replica is acknowledged
 //! once its record is synced, because only then can a crash no longer undo it.
 
-use plimsoll::crdt::{ReplicaRejection, Stamp, WriteId, WriteResult};
+use plimsoll::clock::UnixMillis;
+use plimsoll::crdt::{ReplicaRejection, WriteResult};
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::QualifiedKey;
+use plimsoll::value::Encoded;
 
-use super::requests::{Change, Operation, record_seen_stamp};
-use crate::promises::{Violation, check_deadline};
+use crate::clients::replicas::ReadSource;
+use crate::clients::replicas::requests::{Change, Operation};
+use crate::promises::Violation;
 use crate::world::World;
 
 /// Whether a replica has accepted or rejected a client's write.
@@ -23,32 +26,9 @@ pub(super) enum WriteDecision {
 pub(super) struct AcceptedWrite {
     operation: Operation,
     key: QualifiedKey,
-    timestamp: Stamp,
-    id: WriteId,
-    /// Id of the log record that must be synced before we acknowledge the write.
-    ///
-    /// None if the write is never saved to disk.
-    log_record_number: Option<u64>,
+    result: WriteResult,
     /// Time on the node's monotonic clock at which the write times out, in milliseconds.
     timeout_at_ms: u64,
-}
-
-impl AcceptedWrite {
-    fn new(
-        operation: Operation,
-        key: &QualifiedKey,
-        write_result: &WriteResult,
-        timeout_at_ms: u64,
-    ) -> Self {
-        Self {
-            operation,
-            key: key.clone(),
-            timestamp: write_result.stamp,
-            id: write_result.dot,
-            log_record_number: write_result.record,
-            timeout_at_ms,
-        }
-    }
 }
 
 impl World {
@@ -71,44 +51,55 @@ impl World {
             Ok(write_result) => write_result,
             Err(rejection) => {
                 self.handle_rejection(host_index, operation, rejection)?;
+                if let Some(value) = change.value() {
+                    self.check_rejected_put(operation, key, value)?;
+                }
                 return Ok(WriteDecision::Rejected(rejection));
             }
         };
-        self.record_write(host_index, replica_kind, key, &change, &write_result)?;
+        self.record_write(host_index, replica_kind, key, change.value(), &write_result, now.wall)?;
 
         // A write that waits too long for the disk times out.
         let timeout_at_ms = now.monotonic_ms + self.operation_timeout_ms();
-        let write = AcceptedWrite::new(operation, key, &write_result, timeout_at_ms);
+        let write =
+            AcceptedWrite { operation, key: key.clone(), result: write_result, timeout_at_ms };
         self.acknowledge_when_durable(host_index, write)?;
-
-        // The value must expire at the current time plus its TTL. We can check that only if the
-        // node trusts its clock.
-        if let Change::Put { ttl, .. } = change
-            && self.trusts_own_clock(host_index)
-        {
-            check_deadline(key, write_result.deadline, ttl, now.wall)?;
-        }
         Ok(WriteDecision::Accepted)
     }
 
-    /// Records a write that a replica has accepted, so that we can check the replicas' data later.
+    fn check_rejected_put(
+        &mut self,
+        operation: Operation,
+        key: &QualifiedKey,
+        value: &Encoded,
+    ) -> Result<(), Violation> {
+        let write_log = &self.replicas.write_checkers[operation.replica_kind];
+        let put_results = &mut self.replicas.clients.workload.put_results;
+        put_results.check_rejected(write_log, key, value, operation.client_index, self.run.time())
+    }
+
+    /// Records and checks a write that a replica has accepted. A delete has no `value`.
     fn record_write(
         &mut self,
         host_index: u8,
         replica_kind: ReplicaKind,
         key: &QualifiedKey,
-        change: &Change,
-        write_result: &WriteResult,
+        value: Option<&Encoded>,
+        result: &WriteResult,
+        written_at: UnixMillis,
     ) -> Result<(), Violation> {
-        self.trace_accepted_write(host_index, replica_kind, write_result);
+        self.trace_accepted_write(host_index, replica_kind, result);
+        let write_log = &mut self.replicas.write_checkers[replica_kind];
+        write_log.record_write(host_index, key, value.cloned(), result, self.run.time())?;
 
-        // The checker remembers every write, to compare it with what the replicas contain later.
-        let new_value = match change {
-            Change::Put { value, .. } => Some(value.clone()),
-            Change::Delete => None,
-        };
-        let write_checker = &mut self.replicas.write_checkers[replica_kind];
-        write_checker.record_write(host_index, key, new_value, write_result, self.run.time())
+        let Some(value) = value else { return Ok(()) };
+        self.replicas.clients.workload.put_results.check_accepted(write_log, key, value)?;
+
+        // A node that doubts its clock may count the time to live from another time.
+        if !self.trusts_own_clock(host_index) {
+            return Ok(());
+        }
+        self.replicas.clients.workload.check_put_deadline(key, value, result.deadline, written_at)
     }
 
     /// Acknowledges a write once it is synced to disk, or at once if the replica doesn't use a
@@ -119,7 +110,7 @@ impl World {
         write: AcceptedWrite,
     ) -> Result<(), Violation> {
         // A write with a log record stays pending until the disk has synced the record.
-        let must_wait_for_disk = write.log_record_number.is_some();
+        let must_wait_for_disk = write.result.record.is_some();
         if must_wait_for_disk {
             self.hosts[host_index].replicas.pending_writes.insert(write.operation.number, write);
             return self.process_replica_outputs(host_index);
@@ -137,7 +128,7 @@ impl World {
         last_synced_record: u64,
     ) -> Result<(), Violation> {
         let is_synced = |write: &AcceptedWrite| {
-            write.log_record_number.is_some_and(|number| number <= last_synced_record)
+            write.result.record.is_some_and(|number| number <= last_synced_record)
         };
         let pending_writes = &mut self.hosts[host_index].replicas.pending_writes;
         let synced: Vec<_> = pending_writes.extract_if(.., |_, write| is_synced(write)).collect();
@@ -155,19 +146,13 @@ impl World {
 
         // From now on, the replica must keep the write.
         let write_checker = &mut self.replicas.write_checkers[operation.replica_kind];
-        write_checker.mark_acknowledged_and_check_kept(host_index, write.id)?;
+        write_checker.mark_acknowledged_and_check_kept(host_index, write.result.dot)?;
 
         // A client must read its own writes, so later reads must not return an older value.
-        self.record_write_as_seen_by_client(host_index, write);
+        let source = ReadSource::Replica(write.result.dot.author);
+        let workload = &mut self.replicas.clients.workload;
+        workload.record_seen_write(operation, source, &write.key, write.result.stamp);
         Ok(())
-    }
-
-    fn record_write_as_seen_by_client(&mut self, host_index: u8, write: &AcceptedWrite) {
-        // For each key, we track the newest timestamp that the client has seen at this replica.
-        let replica_id = write.id.author;
-        let seen_stamps =
-            self.replicas.clients.seen_stamps_mut(write.operation, host_index, replica_id);
-        record_seen_stamp(seen_stamps, &write.key, write.timestamp);
     }
 
     /// Gives up on writes that have waited too long for the disk. Their outcome is unknown.
