@@ -10,21 +10,8 @@ use plimsoll::raft::RequestId;
 
 use super::state::{RunState, now, now_us};
 use crate::names::NodeName;
-use crate::promises::{Promise, Violation};
+use crate::promises::{ANSWERED_IN_TIME, Violation, check_timeout_is_not_early, is_overdue};
 use crate::trace::Seconds;
-
-/// Extra time that an operation gets after its timeout has expired. If the operation is still
-/// pending after this time, the simulation fails.
-const GRACE_PERIOD: Duration = Duration::from_secs(1);
-
-const ANSWERED_IN_TIME: Promise = Promise {
-    name: "answered in time",
-    sentence: "a request to a running process, and a call of a client, ends within one second \
-               after its deadline",
-};
-
-const WAITS_FOR_DEADLINE: Promise =
-    Promise { name: "waits for the deadline", sentence: "no call times out before its deadline" };
 
 /// Start times and timeouts of all unfinished operations in the simulation.
 ///
@@ -81,8 +68,7 @@ impl RunState {
             // A paused node cannot respond, so count from the end of its last pause.
             let host = self.host(request.node);
             let started = Duration::from_micros(request.started_us.max(host.last_resumed_at_us));
-            let is_overdue = now() > started + request.timeout + GRACE_PERIOD;
-            if is_overdue && !host.is_paused {
+            if is_overdue(now().saturating_sub(started), request.timeout) && !host.is_paused {
                 return Err(ANSWERED_IN_TIME.broken(format!(
                     "{} received request {} at {} and has not responded; the timeout was {:?}",
                     NodeName(request.node),
@@ -99,7 +85,7 @@ impl RunState {
     fn check_calls(&self) -> Result<(), Violation> {
         for PendingCall { description, started, timeout } in self.deadlines.calls.values() {
             let elapsed = now() - *started;
-            if elapsed > *timeout + GRACE_PERIOD {
+            if is_overdue(elapsed, *timeout) {
                 let details =
                     format!("{description} has lasted {elapsed:?}; the timeout was {timeout:?}");
                 return Err(ANSWERED_IN_TIME.broken(details));
@@ -121,7 +107,12 @@ impl RunState {
     fn untrack_call_deadline(&mut self, id: u64, has_timed_out: bool) {
         let Some(call) = self.deadlines.calls.remove(&id) else { return };
         if has_timed_out {
-            self.check_timeout_is_not_early(&call.description, call.started, call.timeout);
+            let waited = now() - call.started;
+            self.record_any_violation(check_timeout_is_not_early(
+                &call.description,
+                waited,
+                call.timeout,
+            ));
         }
     }
 
@@ -147,27 +138,12 @@ impl RunState {
         let Some(request) = self.deadlines.requests.remove(&id) else { return };
         if has_timed_out {
             let description = format!("request {} to {}", id.0, NodeName(request.node));
-            let started = Duration::from_micros(request.started_us);
-            self.check_timeout_is_not_early(&description, started, request.timeout);
-        }
-    }
-
-    /// Records a violation if an operation has reported a timeout before its deadline.
-    ///
-    /// Giving up early wastes the chance to succeed after a short fault.
-    fn check_timeout_is_not_early(
-        &mut self,
-        description: &str,
-        started: Duration,
-        timeout: Duration,
-    ) {
-        let waited = now() - started;
-        let rounding_tolerance = Duration::from_millis(1);
-        if waited + rounding_tolerance < timeout {
-            let details = format!(
-                "{description} timed out after {waited:?}, but its timeout was {timeout:?}"
-            );
-            self.record_violation(WAITS_FOR_DEADLINE.broken(details));
+            let waited = now() - Duration::from_micros(request.started_us);
+            self.record_any_violation(check_timeout_is_not_early(
+                &description,
+                waited,
+                request.timeout,
+            ));
         }
     }
 }

@@ -26,7 +26,7 @@ use super::hosts::secret;
 use super::proxy::{Endpoint, client_proxy_address, raft_client_endpoint};
 use super::state::{RunState, SharedState, create_process, spawn_in};
 use crate::clients::outside::RemoteOperation;
-use crate::promises::{Promise, Violation};
+use crate::promises::{FAILED_RETRY_LEAVES_OUTCOME_UNKNOWN, VALID_RESPONSE, Violation};
 use crate::rng::Rng;
 use crate::scenario::Plan;
 use crate::world::Workload;
@@ -50,18 +50,6 @@ const RETRY_BACKOFF_MAX_MS: u64 = 1_500;
 const RETRY_BACKOFF_MAX_AFTER_REPAIR_MS: u64 = 300;
 /// Shortest timeout of an operation, in milliseconds.
 pub(super) const TIMEOUT_MIN_MS: u64 = 500;
-
-pub(super) const VALID_RESPONSE: Promise = Promise {
-    name: "valid response",
-    sentence: "a response matches its request, or gives a valid reason for the failure: no node, \
-               no leader, no time or no room",
-};
-
-const FAILED_RETRY_LEAVES_OUTCOME_UNKNOWN: Promise = Promise {
-    name: "stays unknown",
-    sentence: "a failed attempt to resolve a write leaves its outcome unknown, and the write \
-               keeps its name",
-};
 
 /// Simulated client that runs in its own process and connects to the nodes over the network.
 pub(super) struct RemoteClient {

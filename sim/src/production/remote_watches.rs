@@ -15,10 +15,9 @@ use plimsoll::entry::Version;
 use plimsoll::error::Error;
 
 use super::event_log::EventKind;
-use super::remote_clients::{
-    CLIENT_START_MS, RemoteClient, VALID_RESPONSE, has_reason, is_temporary,
-};
+use super::remote_clients::{CLIENT_START_MS, RemoteClient, has_reason, is_temporary};
 use crate::clients::outside::RemoteWatch;
+use crate::promises::VALID_RESPONSE;
 use crate::rng::Rng;
 
 /// Arbitrary constant that is mixed into a client's seed. The result seeds the random choice of

@@ -18,10 +18,11 @@ use tokio::sync::oneshot;
 use super::deadlines::DeadlineId;
 use super::event_log::EventKind;
 use super::proxy::{Endpoint, Proxy};
-use super::remote_clients::{VALID_RESPONSE, is_temporary};
+use super::remote_clients::is_temporary;
 use super::state::{REFUSAL_DELAY, SharedState, spawn_in};
 use crate::clients::replicas::ReadSource;
 use crate::clients::replicas::requests::{Change, Operation, ReplicaRequest};
+use crate::promises::VALID_RESPONSE;
 
 const NO_KEY_FILTER: Option<fn(&str) -> bool> = None;
 

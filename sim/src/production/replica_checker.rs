@@ -21,7 +21,7 @@ use super::state::RunState;
 use crate::clients::replicas::ReadSource;
 use crate::clients::replicas::requests::Operation;
 use crate::names::NodeName;
-use crate::promises::{MembersAndClocks, NO_INTERNAL_ERRORS, Violation, WriteLog};
+use crate::promises::{MembersAndClocks, NO_INTERNAL_ERRORS, WriteLog};
 use crate::world::replicas::{REPLICA_KINDS, replica_kind_index};
 
 /// Records all writes to the CRDT replicas, and checks the replicas against that record.
@@ -337,13 +337,6 @@ impl RunState {
     /// Returns the highest time that the clock of any host has ever shown.
     pub fn highest_clock_reading(&self) -> UnixMillis {
         self.hosts.iter().map(Host::highest_clock_reading).max().unwrap_or(UnixMillis(0))
-    }
-
-    /// Records the violation if a check has failed.
-    pub fn record_any_violation(&mut self, result: Result<(), Violation>) {
-        if let Err(violation) = result {
-            self.record_violation(violation);
-        }
     }
 }
 

@@ -41,19 +41,13 @@ use crate::choices::Choices;
 use crate::clients::Clients;
 use crate::clients::replicas::ReplicaWorkload;
 use crate::coverage::Coverage;
-use crate::names::NodeName;
-use crate::promises::{Promise, Violation};
+use crate::promises::{AppliedCommands, Violation};
 use crate::scenario::Plan;
 use crate::trace::Filter;
 use crate::world::{ClientAction, Context, Nodes, Workload};
 
 /// Simulated delay after which a client gets "connection refused" from a node that is down.
 pub(super) const REFUSAL_DELAY: Duration = Duration::from_millis(1);
-
-const APPLIED_ONCE: Promise = Promise {
-    name: "applied once",
-    sentence: "all nodes apply the same command at a log index, with the same outcome",
-};
 
 /// Handle to the [`RunState`] of a run. Clones share the same state.
 #[derive(Clone)]
@@ -83,9 +77,7 @@ pub(super) struct RunState {
     pub remote_clients: Vec<(Endpoint, ProcessId)>,
     /// True once all faults are repaired, at the end of the run.
     pub are_faults_repaired: bool,
-    /// Command at each log index, as reported by the first node to apply it. All other nodes must
-    /// apply the same command.
-    applied_commands: BTreeMap<u64, AppliedCommand>,
+    applied_commands: AppliedCommands,
     /// First invariant violation found. It ends the simulation after the current 100 ms step.
     pub violation: Option<Violation>,
     /// Id of the simulated process that runs the clients' timers.
@@ -135,7 +127,7 @@ impl SharedState {
 
             // The checks.
             replica_checker,
-            applied_commands: BTreeMap::new(),
+            applied_commands: AppliedCommands::default(),
             deadlines: Deadlines::default(),
             is_checking_history: false,
             violation: None,
@@ -247,7 +239,7 @@ impl SharedState {
         let is_first_to_apply = match change {
             StateChange::Applied(command) => {
                 let mut state = self.lock();
-                let is_first = !state.applied_commands.contains_key(&command.index);
+                let is_first = !state.applied_commands.contains(command.index);
                 state.record_applied_command(node, command);
                 is_first
             }
@@ -342,30 +334,20 @@ impl RunState {
         let text = format_args!("applies index {index} of term {term}");
         self.event_log.add(Some(node), EventKind::Applied(index), text);
 
-        let Some(first) = self.applied_commands.get(&index) else {
-            self.applied_commands.insert(index, applied.clone());
-            return;
-        };
-
-        // All nodes must apply the same command at a log index, with the same outcome.
-        if first != applied {
-            let details = format!(
-                "at index {index}, the first node applied {:?} of term {} with the outcome {:?}, \
-                 and {} applied {:?} of term {term} with the outcome {:?}",
-                first.command.action,
-                first.term,
-                first.outcome.reply,
-                NodeName(node),
-                applied.command.action,
-                applied.outcome.reply
-            );
-            self.record_violation(APPLIED_ONCE.broken(details));
-        }
+        let result = self.applied_commands.record_and_check(node, applied);
+        self.record_any_violation(result);
     }
 
     /// Records a violation, unless the run already has one.
     pub fn record_violation(&mut self, violation: Violation) {
         self.violation.get_or_insert(violation);
+    }
+
+    /// Records the violation if a check has failed.
+    pub fn record_any_violation(&mut self, result: Result<(), Violation>) {
+        if let Err(violation) = result {
+            self.record_violation(violation);
+        }
     }
 
     /// Frees the large buffers of a finished simulation, such as its event log.
@@ -375,7 +357,7 @@ impl RunState {
     pub fn free_large_buffers(&mut self) {
         self.clients = Clients::new(&self.plan);
         self.replica_workload = ReplicaWorkload::new(&self.plan);
-        self.applied_commands.clear();
+        self.applied_commands = AppliedCommands::default();
         self.event_log.clear();
     }
 

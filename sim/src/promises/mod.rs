@@ -28,6 +28,8 @@ mod expiry;
 mod first_seen;
 mod machine;
 mod membership;
+#[cfg(madsim)]
+mod production;
 mod raft;
 mod replicas;
 
@@ -47,6 +49,8 @@ pub(crate) use expiry::ExpiryConditions;
 pub(crate) use expiry::exact_deadline::check_deadline;
 pub(crate) use machine::equal_digests::SAME_STATE_ON_ALL_NODES;
 pub(crate) use machine::recomputed_digests::check_recomputed;
+#[cfg(madsim)]
+pub(crate) use production::*;
 pub(crate) use raft::LastCheck;
 pub(crate) use raft::elections_have_a_cause::{CampaignMonitor, ELECTIONS_HAVE_A_CAUSE};
 pub(crate) use raft::log_matching::EntryFingerprint;

@@ -14,7 +14,7 @@ use crate::names::member_names;
 use crate::production::event_log::EventKind;
 use crate::production::hosts::HostAndDisks;
 use crate::production::state::now_us;
-use crate::promises::{Promise, Violation};
+use crate::promises::{MEMBERSHIP_RULES, Violation};
 use crate::rng::Rng;
 use crate::scenario::Plan;
 
@@ -42,13 +42,6 @@ const FAILURE_DETECTION_MAX_US: u64 = 10_000_000;
 /// Longest time that the leader needs to reach a host after a restart or a network fault, in
 /// microseconds.
 const TIME_TO_REACH_HOST_US: u64 = 7_000_000;
-
-const MEMBERSHIP_RULES: Promise = Promise {
-    name: "membership rules",
-    sentence: "a leader removes no member by itself, takes the vote only of unreachable members while a \
-               majority of the old and new voters is reachable, promotes a standby at once, and keeps \
-               to the configured number and eligibility of voters",
-};
 
 /// Rules by which the leader of a simulated cluster automatically replaces unreachable voters.
 #[derive(Clone, Copy, Debug)]

@@ -11,7 +11,7 @@ use crate::names::{MemberName, NodeName, member_names};
 use crate::production::event_log::EventKind;
 use crate::production::hosts::Host;
 use crate::production::state::now;
-use crate::promises::{self, Promise, Violation};
+use crate::promises::{self, Violation};
 use crate::world::Workload;
 
 /// Largest number of pending operations that a failure report lists.
@@ -33,11 +33,6 @@ const FAILURE_TIMEOUT_MULTIPLE: u32 = 6;
 /// Time within which every client's watch must catch up with the cluster at the end of a
 /// simulation.
 const WATCH_TIME: Duration = Duration::from_secs(15);
-
-const WATCHES_CATCH_UP_INVARIANT: Promise = Promise {
-    name: "watches catch up",
-    sentence: "every watch receives all changes soon after all faults are repaired",
-};
 
 /// Sequence number of a change to the cluster's data.
 type Revision = u64;
@@ -234,7 +229,7 @@ impl Run {
                 continue;
             }
             let received = revision.map_or("no revision".to_owned(), |n| format!("revision {n}"));
-            return Err(WATCHES_CATCH_UP_INVARIANT.broken(format!(
+            return Err(promises::WATCHES_CATCH_UP.broken(format!(
                 "watch {watch_id} has received {received}, and the cluster is at revision \
                  {cluster_revision}"
             )));

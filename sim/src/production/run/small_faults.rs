@@ -19,7 +19,7 @@ use crate::production::event_log::EventKind;
 use crate::production::proxy::{Link, OPERATOR};
 use crate::production::remote_clients::client_options;
 use crate::production::state::spawn_in;
-use crate::promises::{ELECTIONS_HAVE_A_CAUSE, Promise, Violation};
+use crate::promises::{CALLS_SURVIVE_BROKEN_CONNECTIONS, ELECTIONS_HAVE_A_CAUSE, Violation};
 
 /// Number of client calls that the simulator interrupts on purpose, to test that the client
 /// reconnects.
@@ -40,11 +40,6 @@ const FOLLOWER_PAUSE: Duration = Duration::from_millis(2_200);
 /// Time for which the simulator watches for an election after a paused node resumes, in
 /// milliseconds.
 const REACTION_TIME_MS: u128 = 800;
-
-const CALLS_SURVIVE_BROKEN_CONNECTIONS: Promise = Promise {
-    name: "calls survive broken connections",
-    sentence: "while all hosts work, a call succeeds even if its connection breaks",
-};
 
 impl Run {
     /// Checks that a healthy cluster tolerates broken client connections and short pauses of nodes.
