@@ -19,12 +19,14 @@
 //! `operation` generates random operations, `attempts` sends and repeats them, and `responses`
 //! handles the results. `recording` records and checks the history. `outside` serves the *remote*
 //! clients of the production simulator, which send their operations over the network themselves.
+//! `replicas` is the separate workload of the CRDT replicas.
 
 mod attempts;
 mod operation;
 #[cfg(madsim)]
 pub(crate) mod outside;
 mod recording;
+pub(crate) mod replicas;
 mod responses;
 pub mod table;
 mod watch;

@@ -15,6 +15,7 @@
 //! - `healing`: the recovery of Raft after all faults are repaired.
 //! - `replicas`: CRDT replicas.
 //! - `linearizable`, `repeatable`: the run as a whole.
+//! - `production`: promises that only `cargo madsim` checks. [`PROMISES`] omits them.
 //!
 //! After each step, the simulator reports to the `Checker` what the step changed: a node wrote an
 //! entry, applied a command or sent a message. The checker examines only these changes, so checking
@@ -33,6 +34,8 @@ mod linearizable;
 mod machine;
 mod membership;
 mod node;
+#[cfg(madsim)]
+mod production;
 mod raft;
 mod repeatable;
 mod replicas;
@@ -64,6 +67,8 @@ pub(crate) use node::no_panic::NO_PANIC;
 pub(crate) use node::node_lives::{NO_UNEXPECTED_STOP, STORAGE_FAILED, check_node_lives};
 pub(crate) use node::operation_ends::OPERATION_ENDS;
 pub(crate) use node::reads_are_answered::READS_SERVED;
+#[cfg(madsim)]
+pub(crate) use production::*;
 pub(crate) use raft::LastCheck;
 pub(crate) use raft::elections_have_a_cause::{CampaignMonitor, ELECTIONS_HAVE_A_CAUSE};
 pub(crate) use raft::log_matching::EntryFingerprint;
@@ -73,6 +78,7 @@ pub(crate) use replicas::no_alarm::{NO_INTERNAL_ERRORS, check_error_counters};
 pub(crate) use replicas::one_clock_expires_nothing::NO_EARLY_CRDT_EXPIRY;
 pub(crate) use replicas::reads_the_newest::ClockReadings;
 pub(crate) use replicas::reads_what_was_written::READS_WHAT_WAS_WRITTEN;
+pub(crate) use replicas::rejected_write_has_no_effect::{PutResults, ValueId};
 pub(crate) use replicas::seen_after_healing::{SEEN_AFTER_HEALING, check_sees_members};
 pub(crate) use replicas::serves_after_healing::AVAILABLE_AFTER_HEALING;
 pub(crate) use replicas::unjoined_replica_ignores_pushes::UNJOINED_REPLICA_IGNORES_PUSHES;
@@ -197,6 +203,7 @@ pub const PROMISES: &[Promise] = &[
     replicas::reads_own_writes::READS_OWN_WRITES,
     READS_WHAT_WAS_WRITTEN,
     replicas::reads_the_newest::READS_THE_NEWEST,
+    replicas::rejected_write_has_no_effect::REJECTED_HAS_NO_EFFECT,
     NO_EARLY_CRDT_EXPIRY,
     NO_INTERNAL_ERRORS,
     REJECTION_IS_JUSTIFIED,
@@ -217,6 +224,10 @@ mod tests {
 
     /// Returns the name of each `Promise` constant in a source file or folder.
     fn declared_names(path: &Path) -> Vec<String> {
+        // `cargo sim` does not check the promises of the production node.
+        if path.ends_with("promises/production") {
+            return Vec::new();
+        }
         if path.is_dir() {
             let entries = fs::read_dir(path).unwrap();
             return entries.flat_map(|entry| declared_names(&entry.unwrap().path())).collect();

@@ -35,6 +35,7 @@ pub(super) mod one_clock_expires_nothing;
 pub(super) mod reads_own_writes;
 pub(super) mod reads_the_newest;
 pub(super) mod reads_what_was_written;
+pub(super) mod rejected_write_has_no_effect;
 pub(super) mod replicas_converge;
 pub(super) mod seen_after_healing;
 pub(super) mod serves_after_healing;

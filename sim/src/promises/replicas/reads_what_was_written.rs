@@ -1,7 +1,7 @@
 //! A read returns only a value that was written to its key, with its timestamp and deadline.
 //!
 //! Otherwise, a client would act on corrupt data. Checked for every read that returns a value.
-//! `sim/src/world/replicas/reads.rs` also reports this promise.
+//! `sim/src/clients/replicas/responses.rs` also reports this promise.
 
 use plimsoll::crdt::VisibleValue;
 use plimsoll::kv::QualifiedKey;

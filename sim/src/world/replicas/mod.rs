@@ -16,7 +16,8 @@
 //! - `host` and `metadata` contain the state on one host, and `events` dispatches the events.
 //! - `start` and `crash` start and end the replicas. `drive`, `messages`, `packet` and `disk` carry
 //!   out their inputs and outputs, and `members` changes the member list.
-//! - `clients`, `requests`, `reads` and `writes` contain the clients and their operations.
+//! - `clients`, `requests`, `reads` and `writes` carry the operations of
+//!   [`crate::clients::replicas`] to the nodes.
 //! - `inject` applies the faults that `random_faults` draws. `shifting_partitions`, `rounds`,
 //!   `scripted_faults` and `held_messages` produce orders of faults that are rare at random.
 //! - `checks` and `clocks` check a node after each event, and `heal` at the end of the run.
@@ -40,7 +41,7 @@ mod node_set;
 mod packet;
 mod random_faults;
 mod reads;
-pub(crate) mod requests;
+mod requests;
 mod rounds;
 mod scripted_faults;
 mod shifting_partitions;
