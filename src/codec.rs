@@ -5,6 +5,8 @@
 //! so equal data always has equal bytes.
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 /// The reason why bytes cannot be decoded.
@@ -32,6 +34,7 @@ pub const fn varint_len(number: u64) -> usize {
 
 /// Reads the unsigned varint at an offset, and moves the offset behind it. Returns None if the varint
 /// is incomplete, too large or not in its shortest form.
+#[inline]
 pub(crate) fn varint_at(input: &[u8], offset: &mut usize) -> Option<u64> {
     let mut number = 0_u64;
     for shift in (0..64).step_by(7) {
@@ -69,11 +72,13 @@ impl Writer {
     }
 
     /// Writes one byte.
+    #[inline]
     pub fn byte(&mut self, byte: u8) {
         self.0.push(byte);
     }
 
     /// Writes an unsigned varint.
+    #[inline]
     pub fn unsigned(&mut self, mut number: u64) {
         while number >= 0x80 {
             self.0.push((number & 0x7f) as u8 | 0x80);
@@ -98,6 +103,7 @@ impl Writer {
     }
 
     /// Writes bytes without their length.
+    #[inline]
     pub fn raw(&mut self, bytes: &[u8]) {
         self.0.extend_from_slice(bytes);
     }
@@ -206,18 +212,36 @@ impl Reader {
 
     /// Reads a number of 8 bytes, most significant first.
     pub fn fixed(&mut self, what: &'static str) -> Result<u64, DecodeError> {
-        let bytes = self.raw(8, what)?;
-        Ok(u64::from_be_bytes(bytes.as_ref().try_into().expect("eight bytes were read")))
+        let range = self.advance(8, what)?;
+        Ok(u64::from_be_bytes(self.input[range].try_into().expect("eight bytes were read")))
     }
 
     /// Reads a byte string of a known length.
     pub fn raw(&mut self, length: usize, what: &'static str) -> Result<Bytes, DecodeError> {
+        let range = self.advance(length, what)?;
+        Ok(self.input.slice(range))
+    }
+
+    /// Skips `length` bytes, and returns their place in the input.
+    fn advance(&mut self, length: usize, what: &'static str) -> Result<Range<usize>, DecodeError> {
         if length > self.remaining() {
             return Err(self.expected(what));
         }
-        let slice = self.input.slice(self.offset..self.offset + length);
         self.offset += length;
-        Ok(slice)
+        Ok(self.offset - length..self.offset)
+    }
+
+    /// Reads a length-prefixed byte string, and converts it with `parse`. Fails if that returns None.
+    ///
+    /// Unlike [`Reader::bytes`], this method leaves the reference count of the input alone.
+    pub(crate) fn parse_bytes<T>(
+        &mut self,
+        what: &'static str,
+        parse: impl FnOnce(&[u8]) -> Option<T>,
+    ) -> Result<T, DecodeError> {
+        let length = self.count(1, what)?;
+        let range = self.advance(length, what)?;
+        parse(&self.input[range]).ok_or(self.expected(what))
     }
 
     /// Reads a length-prefixed byte string. `what` names the string in the error message.

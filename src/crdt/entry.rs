@@ -359,8 +359,7 @@ fn encode_header(
 /// Consumes one encoded entry from `reader`, and fails if any of its fields is invalid.
 fn validate_entry(reader: &mut Reader) -> Result<(), DecodeError> {
     // Read each field only to check it. The string arguments are labels for errors.
-    let key = reader.bytes("a key")?;
-    let _valid_key = QualifiedKey::checked_text(&key).ok_or(reader.expected("a key"))?;
+    reader.parse_bytes("a key", |key| QualifiedKey::checked_text(key).map(drop))?;
     Stamp::decode(reader)?;
     WriteId::decode_counter(reader)?;
     let deadline = reader.optional("a deadline")?;

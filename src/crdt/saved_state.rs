@@ -54,6 +54,8 @@ use crate::kv::wire::decode_key;
 const MAGIC: &[u8] = b"PLIMCRDT";
 const FORMAT_VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 16;
+/// Size of a snapshot without its entries that is rarely exceeded, in bytes.
+const TYPICAL_METADATA_BYTES: usize = 4 << 10;
 
 // Minimum encoded sizes in bytes. The decoder rejects a list that cannot fit into the remaining input.
 const KEY_BYTES_MIN: usize = 2;
@@ -175,7 +177,8 @@ impl SavedState {
     }
 
     pub(super) fn encode_snapshot(&self) -> Bytes {
-        let mut writer = Writer::new();
+        let entry_bytes: usize = self.state.map.iter().map(|entry| entry.as_ref().len()).sum();
+        let mut writer = Writer::with_capacity(entry_bytes + TYPICAL_METADATA_BYTES);
         writer.raw(MAGIC);
         writer.byte(FORMAT_VERSION);
         writer.unsigned(self.last_record_number);

@@ -12,6 +12,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::digest::{Digest, ElementKind};
 use super::key::QualifiedKey;
 use super::record::Record;
+use super::wire::encoded_events_len;
 use crate::entry::{Entry, Event, EventKind};
 use crate::limits::{HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX};
 
@@ -111,6 +112,8 @@ pub(super) struct History {
     compacted_revision: u64,
     /// Total size of all keys and values that this history holds, in bytes.
     size_bytes: usize,
+    /// Total size of all changes in a snapshot, in bytes.
+    encoded_bytes: usize,
     /// Checksum of this history: the sum of the hashes of all its changes.
     digest: Digest,
 }
@@ -126,6 +129,7 @@ impl History {
         assert_eq!(change.revision, self.newest_revision() + 1, "revisions are consecutive");
         let stored = StoredChange { size_bytes: change.size_bytes(), hash: change.hash(), change };
         self.size_bytes += stored.size_bytes;
+        self.encoded_bytes += encoded_events_len(&stored.change.events);
         self.digest.add_hash(stored.hash);
         self.changes.push_back(stored);
 
@@ -141,6 +145,7 @@ impl History {
     fn remove_oldest(&mut self) {
         let oldest = self.changes.pop_front().expect("the history is not empty");
         self.size_bytes -= oldest.size_bytes;
+        self.encoded_bytes -= encoded_events_len(&oldest.change.events);
         self.digest.remove_hash(oldest.hash);
         self.compacted_revision = oldest.change.revision;
     }
@@ -165,6 +170,11 @@ impl History {
     /// Returns the newest revision that was dropped from the history. The history starts right after it.
     pub const fn compacted_revision(&self) -> u64 {
         self.compacted_revision
+    }
+
+    /// Returns the total size of all changes in a snapshot, in bytes.
+    pub const fn encoded_len(&self) -> usize {
+        self.encoded_bytes
     }
 
     /// Returns a checksum of the stored changes, which is used to compare replicas.

@@ -77,34 +77,25 @@ impl Sessions {
     pub fn admit(&mut self, log_index: u64, stamp: SessionStamp) -> Admission {
         // Without the client's session we can't recognize a retry, so we must reject the command.
         let session_id = stamp.session;
-        let Some(session) = self.sessions.get(&session_id) else {
+        let Some(session) = self.sessions.get_mut(&session_id) else {
             return Admission::Reject(RejectionReason::SessionExpired);
         };
 
-        // Update a copy of the session, which replaces the stored one below.
-        let mut session = ClientSession::clone(session);
+        // The digest and the order of eviction depend on the session, so take it out of both first.
+        let session = Arc::make_mut(session);
+        self.digest.remove_hash(session_hash(session_id, session));
+        self.by_last_use.remove(&(session.last_used_index, session_id));
+
+        // A delayed command may carry an outdated `min_retry_seq`, so keep the highest one.
         session.last_used_index = log_index;
-
-        // Drop the cached results of commands that the client will no longer retry. A delayed
-        // command may carry an outdated `min_retry_seq`, so keep the highest one.
-        self.drop_results_below(stamp.min_retry_seq(), session_id, &mut session);
         session.min_retry_seq = session.min_retry_seq.max(stamp.min_retry_seq());
-
-        let admission = session.admission_for(stamp.seq);
-        self.upsert(session_id, session);
-        admission
-    }
-
-    /// Drops a client session's cached results for all commands numbered below `min_seq`.
-    fn drop_results_below(&mut self, min_seq: u64, id: SessionId, session: &mut ClientSession) {
-        while let Some((oldest_seq, cached)) = session.results.get_min().cloned()
-            && oldest_seq < min_seq
-        {
-            session.results.remove(&oldest_seq);
-
-            // Our digest is the sum of the hashes of everything we store, so subtract this result.
-            self.digest.remove_hash(result_hash(id, oldest_seq, &cached));
+        while let Some((seq, cached)) = session.pop_obsolete_result() {
+            self.digest.remove_hash(result_hash(session_id, seq, &cached));
         }
+
+        self.digest.add_hash(session_hash(session_id, session));
+        self.by_last_use.insert((session.last_used_index, session_id));
+        session.admission_for(stamp.seq)
     }
 
     /// Caches the result of an executed command, so that a retry gets the same result.
@@ -173,6 +164,15 @@ impl ClientSession {
     /// Returns true if `seq` is in the range of sequence numbers that the client may currently use.
     pub const fn is_in_window(&self, seq: u64) -> bool {
         seq >= self.min_retry_seq && seq - self.min_retry_seq < SESSION_REPLIES_MAX
+    }
+
+    /// Removes the oldest cached result, if the client will no longer retry its command.
+    fn pop_obsolete_result(&mut self) -> Option<(u64, CachedResult)> {
+        let &(oldest_seq, _) = self.results.get_min()?;
+        if oldest_seq >= self.min_retry_seq {
+            return None;
+        }
+        self.results.remove_with_key(&oldest_seq)
     }
 
     /// Decides whether to execute the command with the sequence number `seq`.

@@ -25,14 +25,13 @@ use imbl::OrdMap;
 
 use super::command::SessionId;
 use super::entries::Entries;
-use super::history::{History, KeyEvent, RevisionChange};
+use super::history::{History, RevisionChange};
 use super::invariants::InvalidSnapshot;
 use super::key::{KeyRef, QualifiedKey};
 use super::machine::StateMachine;
-use super::record::Record;
 use super::session::{CachedResult, ClientSession, Sessions};
 use super::wire::{
-    decode_events, decode_key, decode_record, decode_session_id, encode_events, encode_key,
+    decode_events_with, decode_key, decode_record, decode_session_id, encode_events, encode_key,
     encode_record, encode_session_id,
 };
 use crate::clock::UnixMillis;
@@ -61,20 +60,30 @@ impl StateMachine {
     /// Encodes the whole state machine as a snapshot.
     #[must_use]
     pub fn snapshot(&self) -> Bytes {
-        let mut bytes = Vec::with_capacity(self.snapshot_len());
-        for part in self.snapshot_parts() {
-            bytes.extend_from_slice(&part);
-        }
-        bytes.into()
+        let mut writer = Writer::with_capacity(self.snapshot_len());
+        self.encode_snapshot(&mut writer);
+        debug_assert_eq!(writer.len(), self.snapshot_len());
+        writer.finish()
     }
 
-    /// Returns the size of [`StateMachine::snapshot`] in bytes, without encoding the entries.
+    /// Appends the bytes of [`StateMachine::snapshot`] to a writer.
+    pub(crate) fn encode_snapshot(&self, writer: &mut Writer) {
+        self.encode_header(writer);
+        for (key, record) in self.entries.iter() {
+            encode_key(writer, key);
+            encode_record(writer, record);
+        }
+        self.encode_trailer(writer);
+    }
+
+    /// Returns the size of [`StateMachine::snapshot`] in bytes, without encoding entries or changes.
     #[must_use]
     pub fn snapshot_len(&self) -> usize {
         let mut writer = Writer::new();
         self.encode_header(&mut writer);
-        self.encode_trailer(&mut writer);
-        writer.len() + self.entries.encoded_len()
+        encode_sessions(&mut writer, &self.sessions);
+        encode_history_header(&mut writer, &self.history);
+        writer.len() + self.entries.encoded_len() + self.history.encoded_len() + DIGEST_BYTES
     }
 
     /// Returns an iterator that encodes a snapshot chunk by chunk, so the whole snapshot is never in memory.
@@ -297,9 +306,13 @@ fn decode_cached_results(reader: &mut Reader) -> Decoded<OrdMap<u64, CachedResul
     Ok(results)
 }
 
-fn encode_history(writer: &mut Writer, history: &History) {
+fn encode_history_header(writer: &mut Writer, history: &History) {
     writer.unsigned(history.compacted_revision());
     writer.count(history.iter().len());
+}
+
+fn encode_history(writer: &mut Writer, history: &History) {
+    encode_history_header(writer, history);
     for change in history.iter() {
         encode_events(writer, &change.events);
     }
@@ -334,20 +347,11 @@ fn decode_history(
 }
 
 fn decode_change(reader: &mut Reader, revision: u64, entries: &Entries) -> Decoded<RevisionChange> {
-    // The decoded values are slices of the snapshot's buffer, and would keep all of it in memory.
-    // So we detach each event from that buffer.
-    let events = decode_events(reader)?;
-    let events = events.iter().map(|event| detach_event(event, entries)).collect();
-    Ok(RevisionChange { revision, events })
-}
-
-/// Copies a decoded event, so that its value no longer points into the decoder's input buffer.
-fn detach_event(event: &KeyEvent, entries: &Entries) -> KeyEvent {
-    let Some(record) = &event.record else { return event.clone() };
-    let record = match entries.get(&event.key) {
+    let events = decode_events_with(reader, |key, record| match entries.get(key) {
         // The event and the entry share a record if the value has not changed since.
-        Some(current) if current == record => Arc::clone(current),
-        _ => Arc::new(Record::clone(record).with_copied_value()),
-    };
-    KeyEvent { record: Some(record), ..event.clone() }
+        Some(current) if **current == record => Arc::clone(current),
+        // The decoded value is a slice of the snapshot, and would keep all of it in memory.
+        _ => Arc::new(record.with_copied_value()),
+    })?;
+    Ok(RevisionChange { revision, events })
 }

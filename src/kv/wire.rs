@@ -71,9 +71,8 @@ pub fn encode_key(writer: &mut Writer, key: &QualifiedKey) {
 /// # Errors
 /// If the bytes are not a valid key.
 pub fn decode_key(reader: &mut Reader) -> Decoded<QualifiedKey> {
-    let bytes = reader.bytes("a key")?;
-    let text = QualifiedKey::checked_text(&bytes).ok_or(reader.expected("a key"))?;
-    Ok(QualifiedKey::from_checked(text))
+    let parse = |bytes: &[u8]| QualifiedKey::checked_text(bytes).map(QualifiedKey::from_checked);
+    reader.parse_bytes("a key", parse)
 }
 
 /// Decodes a value without copying it. The returned value shares the reader's buffer.
@@ -91,8 +90,6 @@ pub fn encode_record(writer: &mut Writer, record: &Record) {
 
 /// Returns the encoded size of a key and its record, in bytes.
 pub(super) fn encoded_len(key: &QualifiedKey, record: &Record) -> usize {
-    // The key and the value are byte strings: a varint length, followed by the bytes.
-    let byte_string_len = |length: usize| varint_len(length as u64) + length;
     let key_len = byte_string_len(key.as_bytes().len());
     let value_len = byte_string_len(record.value.len());
 
@@ -102,6 +99,11 @@ pub(super) fn encoded_len(key: &QualifiedKey, record: &Record) -> usize {
     // The optional deadline is a flag byte, followed by a varint if the record has a deadline.
     let deadline_len = 1 + record.deadline.map_or(0, |UnixMillis(millis)| varint_len(millis));
     key_len + value_len + version_len + deadline_len
+}
+
+/// Returns the encoded size of a byte string: a varint length, followed by the bytes.
+const fn byte_string_len(length: usize) -> usize {
+    varint_len(length as u64) + length
 }
 
 /// Decodes the value, version and expiry time that are stored for `key`. The value is not copied.
@@ -161,16 +163,40 @@ pub fn encode_events(writer: &mut Writer, events: &[KeyEvent]) {
     }
 }
 
+/// Returns the number of bytes that [`encode_events`] writes.
+pub(super) fn encoded_events_len(events: &[KeyEvent]) -> usize {
+    const KIND_BYTES: usize = 1;
+    let event_len = |event: &KeyEvent| match &event.record {
+        Some(record) => KIND_BYTES + encoded_len(&event.key, record),
+        None => KIND_BYTES + byte_string_len(event.key.as_bytes().len()),
+    };
+    varint_len(events.len() as u64) + events.iter().map(event_len).sum::<usize>()
+}
+
 /// Decodes the key changes (puts, deletes and expiries) that one command has made.
 ///
 /// # Errors
 /// If the bytes are not valid events.
 pub fn decode_events(reader: &mut Reader) -> Decoded<Arc<[KeyEvent]>> {
-    let count = reader.count(MIN_BYTES_PER_EVENT, "the number of events")?;
-    (0..count).map(|_| decode_event(reader)).collect()
+    decode_events_with(reader, |_key, record| Arc::new(record))
 }
 
-fn decode_event(reader: &mut Reader) -> Decoded<KeyEvent> {
+/// Decodes key changes like [`decode_events`]. The caller's `store` puts each record on the heap.
+pub(super) fn decode_events_with(
+    reader: &mut Reader,
+    store: impl Fn(&QualifiedKey, Record) -> Arc<Record> + Copy,
+) -> Decoded<Arc<[KeyEvent]>> {
+    match reader.count(MIN_BYTES_PER_EVENT, "the number of events")? {
+        // Most commands change one key. This case needs no temporary vector.
+        1 => Ok(Arc::new([decode_event(reader, store)?])),
+        count => (0..count).map(|_| decode_event(reader, store)).collect(),
+    }
+}
+
+fn decode_event(
+    reader: &mut Reader,
+    store: impl Fn(&QualifiedKey, Record) -> Arc<Record>,
+) -> Decoded<KeyEvent> {
     let kind = match reader.byte("an event")? {
         EVENT_PUT => EventKind::Put,
         EVENT_DELETE => EventKind::Delete,
@@ -179,7 +205,7 @@ fn decode_event(reader: &mut Reader) -> Decoded<KeyEvent> {
     };
     let key = decode_key(reader)?;
     let record = match kind {
-        EventKind::Put => Some(Arc::new(decode_record(reader, &key)?)),
+        EventKind::Put => Some(store(&key, decode_record(reader, &key)?)),
         EventKind::Delete | EventKind::Expire => None,
     };
     Ok(KeyEvent { kind, key, record })

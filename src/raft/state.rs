@@ -48,11 +48,10 @@ impl SnapshotState {
     /// Encodes the state as a snapshot.
     pub fn encode(&self) -> Bytes {
         let length = usize::try_from(self.encoded_len()).expect("a snapshot fits into memory");
-        let mut bytes = Vec::with_capacity(length);
-        for part in self.parts() {
-            bytes.extend_from_slice(&part);
-        }
-        bytes.into()
+        let mut writer = Writer::with_capacity(length);
+        writer.raw(&self.encode_header());
+        self.machine.encode_snapshot(&mut writer);
+        writer.finish()
     }
 
     /// Returns the size of the encoded snapshot in bytes, without encoding the state machine.

@@ -19,9 +19,9 @@ use crate::names::NodeName;
 pub use crate::old_names::{Said, Saying, What};
 
 /// Maximum number of events in a trace; the oldest are dropped first.
-///
-/// A run of one simulated minute has about 100,000 events.
 const EVENTS_MAX: usize = 500_000;
+/// Number of events that few runs exceed. A run of one simulated minute has about 100,000.
+const EVENTS_EXPECTED: usize = 200_000;
 /// Maximum number of events that [`Trace::newest`] returns.
 const NEWEST_MAX: usize = 40;
 
@@ -143,7 +143,7 @@ impl Trace {
     /// Creates an empty trace. Events that match `print_filter` are also printed as they occur.
     #[must_use]
     pub fn new(print_filter: Option<Filter>) -> Self {
-        Self { notes: VecDeque::new(), print_filter }
+        Self { notes: VecDeque::with_capacity(EVENTS_EXPECTED), print_filter }
     }
 
     /// Records an event, and prints it if the filter selects it.

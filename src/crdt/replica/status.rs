@@ -39,6 +39,14 @@ impl Replica {
     /// Returns the state of the replica, for administrators.
     #[must_use]
     pub fn status(&self) -> Status {
+        let blocking = self.state.members_blocking_tombstone_removal();
+        Status { blocking, ..self.quick_status() }
+    }
+
+    /// Returns the [status](Replica::status) with an empty list [`Status::blocking`], whose
+    /// computation reads up to 100 tombstones.
+    #[must_use]
+    pub fn quick_status(&self) -> Status {
         let state = &self.state;
         Status {
             // This replica's identity as a writer.
@@ -52,7 +60,7 @@ impl Replica {
             registers: state.map.len(),
             tombstones: state.map.tombstones_len(),
             dropped: state.dropped_tombstones.count,
-            blocking: state.members_blocking_tombstone_removal(),
+            blocking: Vec::new(),
             // A fault is a pair of different values with the same timestamp.
             faults: state.map.conflict_count(),
             divergences: self.divergence_count,

@@ -75,7 +75,7 @@ impl EventLogger {
         self.log_clock_rejections(clock_rejections, now);
         for kind in REPLICA_KINDS {
             if let Some(replica) = gossip.replica(kind) {
-                self.log_replica_changes(kind, &replica.status());
+                self.log_replica_changes(kind, &replica.quick_status());
             }
         }
         self.log_liveness_changes(gossip);

@@ -148,7 +148,7 @@ pub(in crate::raft) fn decode_change(entry: &Entry) -> Option<ConfChangeV2> {
 pub(super) fn encode_origin(origin: RequestOrigin) -> Vec<u8> {
     let mut writer = Writer::with_capacity(3 * size_of::<u64>());
     write_origin(&mut writer, origin);
-    writer.finish().to_vec()
+    writer.finish().into()
 }
 
 /// Decodes which node and client request a log entry comes from. Returns None for entries that

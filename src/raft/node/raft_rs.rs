@@ -79,8 +79,7 @@ impl Node {
     }
 
     pub(super) fn is_sole_voter(&self) -> bool {
-        let voters = self.voters();
-        voters.outgoing.is_empty() && voters.current.len() == 1 && voters.contains(self.id)
+        !self.is_in_joint_consensus() && self.configuration().voters == [self.id.0]
     }
 
     /// Returns true if the given node is a voter or learner of the cluster.

@@ -116,6 +116,12 @@ impl Node {
         }
     }
 
+    /// Returns the Raft id of the node. Faster than [`Node::status`].
+    #[must_use]
+    pub const fn id(&self) -> RaftId {
+        self.id
+    }
+
     /// Returns the role of the node. Faster than [`Node::status`].
     #[must_use]
     pub fn role(&self) -> Role {

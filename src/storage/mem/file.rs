@@ -28,6 +28,11 @@ impl File {
     }
 
     pub fn sync(&mut self) {
+        // Many files are written and synced only once. They need no second copy of their content.
+        if self.durable_bytes.is_empty() && !self.has_sync_failed {
+            self.durable_bytes = Arc::clone(&self.bytes);
+            self.unsynced_writes.clear();
+        }
         for (offset, bytes) in self.unsynced_writes.drain(..) {
             write_at(&mut self.durable_bytes, offset, &bytes);
         }
@@ -134,6 +139,8 @@ fn write_at(shared_bytes: &mut Arc<Vec<u8>>, offset: usize, new: &[u8]) {
     let end = offset + new.len();
     // Fast path: an append does not need to fill the new space with zeros first.
     if offset == bytes.len() {
+        // Leave room for a checksum, so that appending one does not move a whole snapshot.
+        bytes.reserve(new.len() + SECTOR_BYTES);
         bytes.extend_from_slice(new);
         return;
     }

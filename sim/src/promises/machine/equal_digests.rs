@@ -24,7 +24,7 @@ pub(super) struct Digests {
 
 impl Digests {
     pub fn check(&mut self, node: &Node) -> Result<(), Violation> {
-        let node_id = node.status().id;
+        let node_id = node.id();
         let applied_index = node.applied();
         let digest = node.machine().digest();
         let (first_node_id, first_digest) =

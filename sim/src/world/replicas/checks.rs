@@ -43,7 +43,7 @@ impl World {
         let Some(replica) = self.hosts[host_index].replica(replica_kind) else {
             return Ok(ReplicaChanges::default());
         };
-        let status = replica.status();
+        let status = replica.quick_status();
 
         // The replica's data must match the writes of the clients, and its node must report no
         // errors.
