@@ -17,9 +17,9 @@ use crate::rng::Rng;
 
 /// Probability that a simulation enables a given kind of fault, in parts per million.
 const KIND_ENABLED_PER_MILLION: u32 = 650_000;
-/// Each simulation scales its fault rates at random, to at least this percentage of the usual rate.
+/// Lowest fault rate that a simulation picks at random, as a percentage of the usual rate.
 const RATE_PERCENT_MIN: u64 = 30;
-/// Each simulation scales its fault rates at random, to at most this percentage of the usual rate.
+/// Highest fault rate that a simulation picks at random, as a percentage of the usual rate.
 const RATE_PERCENT_MAX: u64 = 200;
 /// A probability of 100 %, in parts per million.
 const CERTAIN_PER_MILLION: u32 = 1_000_000;
@@ -65,9 +65,7 @@ fault_kinds! {
     Clog = "clog",
     /// A link is slow for a while.
     SlowLink = "slow-link",
-    /// The gossip that one node sends is held back until its receivers have restarted.
-    ///
-    /// Alternatively, the messages arrive on time, and copies of them are held back.
+    /// One node's gossip messages, or copies of them, arrive after their receivers have restarted.
     Straggle = "straggle",
     /// A node stops for a while; its clocks continue.
     Pause = "pause",
@@ -77,9 +75,7 @@ fault_kinds! {
     CrashAll = "crash-all",
     /// A node loses its disk and restarts with an empty one.
     LostDisk = "lost-disk",
-    /// A durable replica is set back to older data: it restarts from an earlier snapshot.
-    ///
-    /// The replica knows that its data is outdated.
+    /// A durable CRDT replica restarts from an older snapshot, and knows that its data is outdated.
     SetBack = "set-back",
     /// A sync fails.
     SyncError = "sync-error",
@@ -145,7 +141,7 @@ pub struct Fault {
     /// Parameter whose meaning depends on the kind of fault:
     /// - For a network fault, it is the set of affected links, with one bit for each link.
     /// - For the removal of a member, it is the set of nodes that learn of the removal at once.
-    /// - For a crash, it is no set, but the seed that decides which unsynced data survives.
+    /// - For a crash, it is the random seed that decides which unsynced data survives.
     pub set: u64,
     /// Duration of the fault in milliseconds.
     pub for_ms: u64,
@@ -168,7 +164,7 @@ impl Fault {
         self
     }
 
-    /// Sets the network links or the nodes on which the fault acts. `set` has one bit for each.
+    /// Sets the network links or nodes that the fault affects. `set` has one bit for each.
     #[must_use]
     pub const fn on(mut self, set: u64) -> Self {
         self.set = set;
@@ -196,7 +192,7 @@ impl fmt::Display for Fault {
         let Self { kind, node, set, for_ms, amount } = *self;
         write!(f, "{}", kind.as_str())?;
 
-        // Node 0 is a real node, so we also write it if this kind of fault targets a node.
+        // Node 0 is a real node, so write even a 0 if this kind of fault targets a node.
         if node != 0 || kind.has_node_parameter() {
             write!(f, " node={}", NodeName(node))?;
         }
@@ -266,7 +262,7 @@ impl Rates {
         self
     }
 
-    /// Returns how often a kind of fault occurs, per million chances. For example, 10,000 is 1 %.
+    /// Returns the probability of a kind of fault, in parts per million: 10,000 means 1 %.
     #[must_use]
     pub fn per_million(&self, kind: FaultKind) -> u32 {
         self.per_million.iter().find(|(other, _)| *other == kind).map_or(0, |(_, rate)| *rate)

@@ -6,9 +6,7 @@
 use crate::faults::Fault;
 
 impl Fault {
-    /// Returns the seed that decides which unsynced data survives a crash.
-    ///
-    /// A crash stores this seed in the general-purpose field `set`.
+    /// Returns the random seed that decides which unsynced data survives a crash.
     pub(crate) const fn crash_seed(self) -> u64 {
         self.set
     }
@@ -26,9 +24,9 @@ impl Fault {
         Self { set: links, ..self }
     }
 
-    /// For a fault that removes a member, returns the nodes that learn of the removal at once.
+    /// Returns the nodes that learn at once that this fault removes a member, as a bit set.
     ///
-    /// The field `set` has one bit for each of these nodes. The others learn of it after `for_ms`.
+    /// The other nodes learn of the removal after `for_ms` milliseconds.
     pub(crate) const fn informed_nodes(self) -> u64 {
         self.set
     }
@@ -50,7 +48,7 @@ impl Fault {
 
     /// Returns the time from a node's restart to its second crash, in microseconds.
     ///
-    /// The fault stores this time in `amount`. Returns None if the node crashes only once.
+    /// Returns None if the node crashes only once.
     pub(crate) const fn second_crash_delay_us(self) -> Option<u64> {
         if self.amount > 0 { Some(self.delay_us()) } else { None }
     }
@@ -72,9 +70,7 @@ impl Fault {
         self.with_amount(operation_count.cast_signed())
     }
 
-    /// For a fault that makes a disk write to the wrong place, returns that place in sectors.
-    ///
-    /// The fault stores the number in the general-purpose field `amount`.
+    /// Returns the number of the sector in which a misdirected disk write lands.
     pub(crate) const fn wrong_sector(self) -> u64 {
         self.amount.unsigned_abs()
     }
@@ -83,10 +79,7 @@ impl Fault {
         self.with_amount(sector.cast_signed())
     }
 
-    /// Returns true if this fault waits for the next election before it destroys a majority of
-    /// disks.
-    ///
-    /// The fault stores this flag in `amount`, as 1 or 0.
+    /// Returns true if this fault waits for an election before it destroys a majority of the disks.
     pub(crate) const fn waits_for_election(self) -> bool {
         self.amount > 0
     }
@@ -95,10 +88,7 @@ impl Fault {
         self.with_amount(if waits_for_election { 1 } else { 0 })
     }
 
-    /// Returns true if this fault holds back copies of messages, while the originals arrive on
-    /// time.
-    ///
-    /// The fault stores this flag in `amount`, as 1 or 0.
+    /// Returns true if this fault delays copies of messages, while the originals arrive on time.
     pub(crate) const fn holds_copies(self) -> bool {
         self.amount > 0
     }
@@ -132,17 +122,14 @@ impl Fault {
         self.with_crash_seed(crash_seed).lasting(down_ms)
     }
 
-    /// For a fault that hits a message, returns true if the sender of the message also crashes.
-    ///
-    /// `for_ms` is the sender's downtime, so 0 means that there is no crash.
+    /// Returns true if this message fault also crashes the sender, for `for_ms` milliseconds.
     pub(crate) const fn crashes_sender(self) -> bool {
         self.for_ms > 0
     }
 
     /// Returns a cheap hash of the fault. The simulator compares hashes to check its determinism.
     pub(crate) const fn fingerprint(self) -> u64 {
-        let Self { set: links_or_seed, for_ms: duration_ms, .. } = self;
-        links_or_seed ^ duration_ms
+        self.set ^ self.for_ms
     }
 
     /// Returns how long the fault lasts, or how long a crashed node stays down, in microseconds.

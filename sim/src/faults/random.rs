@@ -57,12 +57,11 @@ const MESSAGE_DELAY_MAX_US: u64 = 400_000;
 /// Decides at random whether a message is dropped, duplicated or delayed.
 pub(crate) fn draw_message_fault(rates: &Rates, rate_factor: u32, rng: &mut Rng) -> Option<Fault> {
     // `rate_factor` makes faults more likely for rare kinds of messages.
-    let per_million = |kind| rates.per_million(kind) * rate_factor;
-    if rng.chance(per_million(FaultKind::Drop)) {
+    if rng.chance(rates.per_million(FaultKind::Drop) * rate_factor) {
         return Some(Fault::new(FaultKind::Drop));
     }
     for kind in [FaultKind::Duplicate, FaultKind::Reorder] {
-        if rng.chance(per_million(kind)) {
+        if rng.chance(rates.per_million(kind) * rate_factor) {
             let delay_us = rng.between(MESSAGE_DELAY_MIN_US, MESSAGE_DELAY_MAX_US);
             return Some(Fault::new(kind).with_delay_us(delay_us));
         }
@@ -108,20 +107,21 @@ pub(crate) fn draw_slot_fault(
     };
     let fault = Fault { node: victim, ..Fault::new(kind) };
 
+    // Choose the remaining parameters, which depend on the kind of fault.
     Some(match kind {
         // These faults are three kinds of network partition.
         FaultKind::Partition | FaultKind::OneWay | FaultKind::Bridge => {
             let duration_ms = rng.pick(&[300, 1_000, 2_000, 4_000]);
-            fault
-                .with_links(choose_links_to_cut(kind, node_count, victim, rng))
-                .lasting(duration_ms)
+            let links = draw_links_to_cut(kind, node_count, victim, rng);
+            fault.with_links(links).lasting(duration_ms)
         }
+        // These faults delay the messages on a link.
         FaultKind::Clog | FaultKind::SlowLink => draw_delay_parameters(fault, node_count, rng),
         _ => draw_host_fault_parameters(fault, rng),
     })
 }
 
-/// Chooses at random which links a message delay affects, how large it is and how long it lasts.
+/// Chooses random links, a random delay and a random duration for a fault that delays messages.
 fn draw_delay_parameters(fault: Fault, node_count: u64, rng: &mut Rng) -> Fault {
     // The fault affects both directions between the faulty node and one of its peers.
     let peer = draw_peer(fault.node, node_count, rng).unwrap_or(fault.node);
@@ -231,7 +231,7 @@ fn draw_clock_drift_ppm(rng: &mut Rng) -> i64 {
 }
 
 /// Returns a bit set of the links that a random network partition cuts. The set may be empty.
-fn choose_links_to_cut(kind: FaultKind, node_count: u64, victim: u8, rng: &mut Rng) -> u64 {
+fn draw_links_to_cut(kind: FaultKind, node_count: u64, victim: u8, rng: &mut Rng) -> u64 {
     // Split the nodes into two sides. Each side is a bit set: 0b101 stands for nodes 0 and 2.
     let all_nodes = (1_u64 << node_count) - 1;
     let only_victim = 1_u64 << victim;
@@ -239,25 +239,28 @@ fn choose_links_to_cut(kind: FaultKind, node_count: u64, victim: u8, rng: &mut R
     let left = if isolates_victim { only_victim } else { rng.between(1, all_nodes) };
     let right = all_nodes & !left;
 
-    let both_directions = |a, b| links_between(a, b) | links_between(b, a);
     match kind {
         // Cut only one direction, chosen at random.
         FaultKind::OneWay => {
             let cuts_left_to_right = rng.chance(FIFTY_PERCENT);
             if cuts_left_to_right { links_between(left, right) } else { links_between(right, left) }
         }
-        // Cut the sides apart, but let the victim keep all its links.
+        // Cut the sides apart, but leave the victim out of both, as a bridge between them.
         FaultKind::Bridge => {
             let others = all_nodes & !only_victim;
-            let mut left = left & others;
-            // An empty side would cut nothing, so one random node forms the left side instead.
-            if left == 0 || left == others {
-                left = draw_peer(victim, node_count, rng).map_or(0, |peer| 1 << peer);
+            let mut one_side = left & others;
+            // An empty side would cut nothing, so one random node forms a side instead.
+            if one_side == 0 || one_side == others {
+                one_side = draw_peer(victim, node_count, rng).map_or(0, |peer| 1 << peer);
             }
-            both_directions(left, others & !left)
+            links_in_both_directions(one_side, others & !one_side)
         }
-        _ => both_directions(left, right),
+        _ => links_in_both_directions(left, right),
     }
+}
+
+const fn links_in_both_directions(left_nodes: u64, right_nodes: u64) -> u64 {
+    links_between(left_nodes, right_nodes) | links_between(right_nodes, left_nodes)
 }
 
 #[cfg(test)]

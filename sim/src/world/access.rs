@@ -51,7 +51,7 @@ impl World {
         &self.hosts
     }
 
-    /// Returns how often each fault and each rare situation has occurred in this simulation.
+    /// Returns how often each kind of fault and each rare case has occurred in this simulation.
     #[must_use]
     pub const fn coverage(&self) -> &Coverage {
         &self.run.coverage
@@ -85,10 +85,10 @@ impl World {
 }
 
 impl Host {
-    /// Describes the node in one line, followed by one line for each replica.
+    /// Describes the node for failure reports: one line for Raft, and one for each CRDT replica.
     pub(super) fn describe(&self, now_us: u64) -> String {
-        let without_raft = || if self.is_running() { "up" } else { "down" }.to_owned();
-        let mut text = self.describe_raft(now_us).unwrap_or_else(without_raft);
+        let process_state = if self.is_running() { "up" } else { "down" };
+        let mut text = self.describe_raft(now_us).unwrap_or_else(|| process_state.to_owned());
         if self.is_paused() {
             text += ", paused";
         }

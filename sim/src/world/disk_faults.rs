@@ -9,12 +9,12 @@ use super::Host;
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::Rng;
 
-/// A simulated crash kills only the process if its random seed starts with one of these hex digits.
+/// Leading hex digits of the random seeds with which a crash kills only the process.
 ///
-/// With any other seed, the power fails too. We chose digits that the power failures recorded in
-/// `sim/corpus` do not use, so those recordings stay valid.
+/// With any other seed, the power fails too. The power failures recorded in `sim/corpus` use other
+/// digits, so those recordings stay valid.
 const PROCESS_ONLY_CRASH_DIGITS: [u64; 3] = [0x3, 0x6, 0xf];
-/// Crash seed that causes a power failure.
+/// Random seed with which a simulated crash is a power failure, rather than a killed process.
 pub(crate) const POWER_FAILURE_SEED: u64 = 0;
 /// Probabilities that an unsynced change survives a power failure, in parts per million.
 ///
@@ -33,16 +33,13 @@ pub(crate) const DOWN_MIN_MS: u64 = 300;
 /// Maximum time for which a node stays down after a storage failure, in milliseconds.
 const DOWN_MAX_MS: u64 = 3_000;
 
-/// Flag that says whether an unsynced change is still on the disk after a power failure.
-type Survives = bool;
-
 /// Effect of a crash on the disk of a host.
 pub(crate) struct DiskCrash {
     /// Seed that decides which unsynced changes survive a power failure.
     pub seed: u64,
     /// True if the power failed. Otherwise only the process ended.
     pub is_power_lost: bool,
-    /// Copy of the Raft folder from before the crash, to report the lost changes.
+    /// Copy of the Raft files from before the crash. A failure report lists the changes lost since.
     pub raft_folder_before: MemDisk,
 }
 
@@ -93,26 +90,26 @@ pub(super) fn is_power_failure(disk_fault: Option<Fault>) -> bool {
 }
 
 impl Host {
-    /// Closes both folders without a sync, and applies a crash to them.
-    ///
-    /// The folders are on one disk, so a power failure hits both, even if their part is down.
+    /// Simulates the effect of a crash on the host's disk: a power failure may lose unsynced data.
     pub(super) fn crash_disk(&mut self, crash_seed: u64) -> DiskCrash {
-        // A write to a wrong file offset always ends in a power failure. The write is then either
-        // on the disk for good, or gone.
         let has_misdirected_write = self.raft.damage.has_misdirected_write;
-        let raft_folder = self.raft.close_folder();
-        let raft_folder_before = raft_folder.clone();
-        let folders = [raft_folder, self.replicas.disk.close()];
 
-        let is_power_lost =
-            has_misdirected_write || folders.iter().any(|folder| loses_power(folder, crash_seed));
-        for folder in folders {
-            crash_folder(folder, crash_seed, is_power_lost);
-        }
+        // Raft and the CRDT replicas each have a folder on the disk. Close both without a sync.
+        let raft_folder = self.raft.close_storage();
+        let replica_folder = self.replicas.disk.close();
+        let raft_folder_before = raft_folder.clone(); // For failure reports.
+
+        // Decide whether the power fails, or only the process dies. After a write to a wrong file
+        // offset, we always cut the power, so that this write is either durable or gone.
+        let is_power_lost = has_misdirected_write
+            || loses_power(raft_folder, crash_seed)
+            || loses_power(replica_folder, crash_seed);
+        crash_folder(raft_folder, crash_seed, is_power_lost);
+        crash_folder(replica_folder, crash_seed, is_power_lost);
         DiskCrash { seed: crash_seed, is_power_lost, raft_folder_before }
     }
 
-    /// Cancels each power failure that is armed in an open folder, and has not struck yet.
+    /// Cancels any injected power failure that is still waiting to strike this host's disk.
     pub(super) fn cancel_power_failures(&mut self) {
         for storage in self.open_storages() {
             cancel_power_failure(storage.disk_mut());
@@ -143,7 +140,7 @@ fn loses_power(folder: &MemDisk, crash_seed: u64) -> bool {
     must_reboot || seed_chooses_power_failure(crash_seed)
 }
 
-/// Returns true if a crash with this seed is a power failure, and false if only the process ends.
+/// Decides from a random seed whether a crash is a power failure (true) or a killed process.
 fn seed_chooses_power_failure(crash_seed: u64) -> bool {
     // The first hex digit of the random seed decides. 13 of the 16 digits mean a power failure.
     const BITS_PER_HEX_DIGIT: u32 = 4;
@@ -151,9 +148,9 @@ fn seed_chooses_power_failure(crash_seed: u64) -> bool {
     !PROCESS_ONLY_CRASH_DIGITS.contains(&first_hex_digit)
 }
 
-/// Returns a folder with the partial writes of a failed attempt to open its storage.
+/// Tries to open a storage, and returns the disk with the partial writes of the failed attempt.
 ///
-/// `disk` must already contain the injected fault that will interrupt the opening.
+/// The caller must have set up a fault on `disk` that interrupts the attempt.
 pub(crate) fn disk_after_failed_open(mut disk: MemDisk, options: StorageOptions) -> MemDisk {
     let _ = Storage::open(&mut disk, options);
     disk
@@ -161,7 +158,7 @@ pub(crate) fn disk_after_failed_open(mut disk: MemDisk, options: StorageOptions)
 
 /// Simulates a power failure on one folder.
 ///
-/// The crash seed decides which unsynced changes survive: none, all, or a random subset.
+/// `crash_seed` seeds the random choice of the unsynced changes that survive: none, all or some.
 pub(crate) fn cut_power(disk: &mut MemDisk, crash_seed: u64) {
     cut_power_and_report(disk, crash_seed, |_, _| {});
 }
@@ -172,7 +169,7 @@ pub(crate) fn cut_power(disk: &mut MemDisk, crash_seed: u64) {
 pub(super) fn cut_power_and_report(
     disk: &mut MemDisk,
     crash_seed: u64,
-    mut report: impl FnMut(UnsyncedChange<'_>, Survives),
+    mut report: impl FnMut(UnsyncedChange<'_>, bool),
 ) {
     // A power failure may keep all unsynced changes, none of them, or a random part. To test each
     // case, we first pick a survival rate, and then decide for each change whether it survives.
@@ -199,7 +196,6 @@ pub(super) fn corrupt_log_sector(disk: &mut MemDisk, seed: u64) -> Option<String
     let (file, sector) = &sectors[position];
     let flipped_bits = u8::try_from(rng.between(1, 255)).expect("the mask fits a byte");
     let is_corrupted = disk.corrupt(file, *sector, flipped_bits);
-    // Return a description of the sector, for failure reports.
     is_corrupted.then(|| format!("sector {sector} of the file {file}"))
 }
 
@@ -226,7 +222,8 @@ pub(super) fn written_log_sectors(disk: &MemDisk) -> Vec<(String, usize)> {
 mod tests {
     use super::*;
 
-    /// The replicas rely on this, and do not cancel a power failure after their start.
+    /// A power failure that we inject into the start of a CRDT replica must strike during that
+    /// start, because the simulator does not cancel it afterwards.
     #[test]
     fn power_failure_strikes_before_the_shortest_start_of_replicas_ends() {
         let start = |disk: &mut MemDisk| {

@@ -12,7 +12,7 @@ use crate::promises::Violation;
 impl World {
     /// Ends all injected faults, and schedules the checks of the recovery.
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
-        self.run.is_healed = true;
+        self.run.have_faults_ended = true;
         self.trace_end_of_all_faults();
 
         // Repair the network, and deliver all messages that faults have held back.
@@ -24,12 +24,14 @@ impl World {
             self.heal_host(index)?;
         }
 
+        // Set deadlines for the recovery of the CRDT replicas and of Raft.
         if self.run.plan.has_replicas() {
             self.expect_members_to_see_each_other();
         }
         if self.run.plan.has_raft() {
             self.expect_raft_to_recover();
         } else {
+            // The replicas need synchronized clocks. With Raft, we set them after Raft's checks.
             self.set_clocks_and_expect_writes();
         }
         Ok(())
@@ -37,21 +39,26 @@ impl World {
 
     /// Repairs the disk, the clock rate and the process of one host.
     fn heal_host(&mut self, index: HostIndex) -> Result<(), Violation> {
+        // End the host's disk faults, its clock drift, and any pause of its process.
         let host = &mut self.hosts[index];
         host.set_disk_full(false);
         host.cancel_power_failures();
         host.disk_faults.delay_us = 0;
         host.clock.set_drift(self.run.now_us, 0);
         self.resume(index)?;
-        let had_raft_member = self.hosts[index].is_up();
+
+        // Repairing the CRDT replicas may stop the process, so first note whether Raft is running.
+        let was_raft_running = self.hosts[index].is_up();
         if self.run.plan.has_replicas() {
             self.heal_replicas_on(index)?;
         }
 
-        // A removed Raft member keeps running too, because the cluster may still need its vote.
+        // Restart a member that is down. Also restart a removed Raft node that we have just
+        // stopped, because the cluster may still need its vote.
         let host = &self.hosts[index];
         let is_member = host.raft.should_be_member || self.replicas.member_hosts.contains(&index);
-        if (is_member || had_raft_member) && !host.is_up() && !host.runs_replicas() {
+        let is_down = !host.is_up() && !host.runs_replicas();
+        if is_down && (is_member || was_raft_running) {
             self.schedule_start(index, SHORTEST_DELAY_US);
         }
         Ok(())

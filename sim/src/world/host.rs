@@ -18,7 +18,7 @@ use super::events::{Event, HostIndex, ProcessId};
 use super::raft::RaftMember;
 use super::replicas::Replicas;
 
-/// The disks of a simulated computer are numbered from this value. A replacement gets the next one.
+/// Number of a simulated computer's first disk. Each replacement disk gets the next number.
 const FIRST_DISK_NUMBER: u64 = 1;
 /// Width of the lowest field of a Raft id, in bits. This field identifies the simulated computer.
 const HOST_BITS: u32 = 8;
@@ -29,12 +29,12 @@ const POSTPONED_EVENTS_MAX: usize = 2_000;
 #[derive(Debug)]
 pub struct Host {
     pub(super) index: HostIndex,
-    /// Id under which both Raft and the replicas know the node.
+    /// Id of the node, used by both Raft and the CRDT replicas.
     pub(super) id: RaftId,
     pub(super) clock: HostClock,
     pub(super) disk_faults: DiskFaults,
 
-    /// Counter that grows with each start and crash, to invalidate the events scheduled until then.
+    /// Counter that grows with each start and crash. Events with an older value are dropped.
     generation: u32,
     /// Current pause of the process, or None if the process is not paused.
     pub(super) pause: Option<Pause>,
@@ -52,7 +52,7 @@ pub(super) struct Pause {
     pub postponed_events: VecDeque<Event>,
     /// True if the node was the leader when the pause began.
     pub was_leader: bool,
-    /// True if a tick of the Raft member was due during the pause.
+    /// True if a Raft timer tick was due during the pause. The node then ticks when it resumes.
     pub has_missed_raft_tick: bool,
 }
 
@@ -145,12 +145,12 @@ impl Host {
         pause.postponed_events.push_back(event);
     }
 
-    /// Returns true if the process has opened at least one folder on the disk.
+    /// Returns true if Raft or the CRDT replicas have an open storage on this host's disk.
     pub(super) const fn uses_disk(&self) -> bool {
         self.raft.storage.is_some() || self.replicas.disk.storage.is_some()
     }
 
-    /// Makes the disk reject all writes that need room, or ends that fault.
+    /// Sets whether the simulated disk is full. A full disk rejects writes that need more space.
     pub(super) fn set_disk_full(&mut self, is_full: bool) {
         self.disk_faults.is_full = is_full;
         let capacity = self.disk_faults.capacity();
@@ -163,7 +163,7 @@ impl Host {
         [&mut self.raft.storage, &mut self.replicas.disk.storage].into_iter().flatten()
     }
 
-    /// Gives the host the id of its next member. The caller must erase the disk.
+    /// Gives the host a new Raft id, so that it rejoins as a new member. The caller wipes the disk.
     pub(super) const fn take_next_id(&mut self) {
         self.id = raft_id(self.index, self.disk_number() + 1);
     }

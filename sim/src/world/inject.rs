@@ -32,7 +32,7 @@ impl World {
 
         match self.inject(fault)? {
             Injection::Done => {
-                self.raft.stability.record_fault(fault, self.run.now_us);
+                self.raft.stability.allow_reads_to_fail_during(fault, self.run.now_us);
                 self.run.coverage.count_fault(fault.kind);
                 self.trace_injected_fault(fault);
             }
@@ -58,6 +58,8 @@ impl World {
         if index >= self.hosts.count() {
             return Ok(Injection::Skipped);
         }
+
+        // After a clock fault, our checks allow the CRDT replicas to report clock errors.
         if matches!(fault.kind, FaultKind::ClockStep | FaultKind::ClockDrift) {
             self.replicas.has_changed_clocks = true;
         }
@@ -83,7 +85,9 @@ impl World {
             }
             FaultKind::ClockDrift => host.clock.set_drift(self.run.now_us, fault.clock_drift_ppm()),
 
+            // Delayed gossip (Straggle) and a return to older data (SetBack) hit only replicas.
             FaultKind::Straggle | FaultKind::SetBack => return self.inject_replica_fault(fault),
+            // The remaining faults have one handler for runs with Raft, and one for runs without.
             _ if self.run.plan.has_raft() => return self.inject_raft_fault(fault),
             _ => return self.inject_replica_fault(fault),
         }
@@ -96,7 +100,7 @@ impl World {
 
     /// Ends a temporary disk fault or network fault.
     pub(super) fn end_fault(&mut self, fault: Fault) {
-        // The repair at the end of the run has already ended all faults.
+        // The last phase of a run begins by ending all faults, so nothing is left to end.
         if self.run.have_faults_ended() {
             return;
         }

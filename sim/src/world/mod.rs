@@ -73,7 +73,7 @@ use trace_events::{HashedEvent, WHOLE_CLUSTER};
 const SLOT_US: u64 = 100_000;
 /// Time between the starts of two members at the beginning of a run, in microseconds.
 const START_INTERVAL_US: u64 = 7_919;
-/// Shortest delay with which the simulator schedules a later event, in microseconds.
+/// Delay for an event that should happen as soon as possible, in microseconds.
 const SHORTEST_DELAY_US: u64 = 1;
 
 /// Simulated cluster with its network, its clients and its invariant checks.
@@ -93,9 +93,8 @@ pub struct World {
 impl World {
     /// Creates a simulated cluster.
     ///
-    /// The cluster is already bootstrapped, unless the plan requires that its nodes bootstrap it
-    /// during the run. The workload uses Raft, so a plan without Raft ignores it. Replicas always
-    /// have built-in clients.
+    /// The plan decides whether the cluster exists from the start, or the nodes bootstrap it.
+    /// `workload` sends the requests to Raft, if Raft runs. CRDT replicas have built-in clients.
     ///
     /// # Errors
     /// Never fails at present, because no node starts before the first step.
@@ -127,13 +126,15 @@ impl World {
     }
 
     fn schedule_first_events(&mut self) {
+        // A node runs a Raft member, CRDT replicas, or both. Raft members start their own replicas.
         if self.run.plan.has_raft() {
             self.schedule_first_raft_nodes();
         } else {
             self.schedule_first_replica_nodes();
         }
-        self.update_member_list();
+        self.copy_raft_members_to_replicas();
 
+        // Start the clients and the faults. All faults end (heal) some time before the run ends.
         if self.run.plan.has_replicas() {
             self.start_replica_clients();
         }
@@ -146,20 +147,21 @@ impl World {
 
     /// Runs the simulation to its end, and returns the counts of the client operations.
     ///
-    /// If most outcomes of Raft or of the replicas are unknown, only that part is counted.
+    /// If most Raft operations or most CRDT operations have an unknown outcome, returns only the
+    /// counts of that group, so that the other group cannot hide the problem.
     ///
     /// # Errors
     /// Returns the first violated invariant.
     pub fn run(&mut self) -> Result<Summary, Violation> {
-        let run = || {
+        let run_to_end = || {
             while self.step()? {}
             self.finish()
         };
 
         // A panic violates an invariant too. We blame the node of the last trace entry, if any.
-        catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
-            let last_note = self.run.trace.notes().back();
-            Err(panics::violation(&*panic, last_note.and_then(|note| note.node)))
+        catch_unwind(AssertUnwindSafe(run_to_end)).unwrap_or_else(|panic| {
+            let last_active_node = self.run.trace.notes().back().and_then(|entry| entry.node);
+            Err(panics::violation(&*panic, last_active_node))
         })
     }
 
@@ -172,7 +174,7 @@ impl World {
         self.handle_event(event)?;
         self.inject_pending_majority_loss()?;
         self.schedule_client_actions();
-        self.update_member_list();
+        self.copy_raft_members_to_replicas();
         self.check_custom_invariants()?;
         Ok(!self.run.is_over())
     }
@@ -190,8 +192,7 @@ impl World {
         Ok(())
     }
 
-    /// Gives the replicas the members of the Raft cluster, if the run has both parts.
-    fn update_member_list(&mut self) {
+    fn copy_raft_members_to_replicas(&mut self) {
         if self.run.plan.has_raft() && self.run.plan.has_replicas() {
             self.follow_raft_membership();
         }
@@ -209,11 +210,11 @@ impl World {
 
     /// Checks the results of the clients, and returns the counts of their operations.
     fn finish(&mut self) -> Result<Summary, Violation> {
-        let replicas = self.replicas.clients.summary();
+        let replica_summary = self.replicas.clients.summary();
         if !self.run.plan.has_raft() {
-            return Ok(replicas);
+            return Ok(replica_summary);
         }
-        Ok(self.raft.workload.finish()?.combine(replicas))
+        Ok(self.raft.workload.finish()?.combine(replica_summary))
     }
 
     fn schedule_after(&mut self, delay_us: u64, event: impl Into<Event>) {
@@ -228,7 +229,6 @@ impl World {
 
 /// Creates the violation for a user-defined invariant that has failed.
 fn violation_of(invariant: &dyn Invariant, details: String) -> Violation {
-    // The promise has the invariant's name, and the location says where the invariant is defined.
     invariant.promise().broken_in(invariant.location(), details)
 }
 

@@ -59,7 +59,7 @@ impl World {
         }
 
         match event {
-            // A Raft member starts the replicas of its node.
+            // In a run with Raft, the Raft member starts the node's CRDT replicas itself.
             ProcessEvent::Start if self.run.plan.has_raft() => self.start_raft(index),
             ProcessEvent::Start => self.start_replicas(index),
             ProcessEvent::Resume => self.resume(index),
@@ -92,13 +92,15 @@ impl World {
         let Some(pause) = host.pause.take() else { return Ok(()) };
         host.last_crash_or_pause_us = self.run.now_us;
         let resumed_process = host.current_process();
+        self.trace_resume(index);
+
+        // For test coverage, count a leader that was replaced during its pause.
         if pause.was_leader {
             self.count_if_leader_was_replaced(index);
         }
-        self.trace_resume(index);
 
-        // The node needs a moment to catch up, so the cluster is unstable and reads may time out.
-        self.mark_cluster_unstable();
+        // Handle the events that have piled up. Reads may time out until the node has caught up.
+        self.allow_reads_to_fail_briefly();
         for event in pause.postponed_events {
             self.handle_event(event)?;
         }
@@ -108,7 +110,8 @@ impl World {
             return Ok(());
         }
 
-        // Each tick schedules the next one. After a short pause, that tick is still scheduled.
+        // Tick both Raft and the CRDT replicas. Each Raft tick schedules the next one, so Raft
+        // needs a new tick only if one was dropped during the pause.
         if pause.has_missed_raft_tick {
             self.tick(index)?;
         }
@@ -145,7 +148,7 @@ impl World {
             return Ok(());
         }
 
-        // The events of the process end with it, also those that wait for the end of a pause.
+        // Kill the process: drop its scheduled events and its pause. Then schedule any restart.
         host.cancel_scheduled_events();
         host.pause = None;
         host.last_crash_or_pause_us = self.run.now_us;
@@ -153,8 +156,9 @@ impl World {
             self.schedule_start(index, delay_us);
         }
 
+        // The disk may lose unsynced data, as the seed decides. Then check what has survived.
         let crash = self.hosts[index].crash_disk(crash_seed);
         self.crash_replicas(index, &crash);
-        self.crash_raft(index, crash, restart_delay_us)
+        self.crash_raft(index, &crash, restart_delay_us)
     }
 }

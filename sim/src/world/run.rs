@@ -45,8 +45,8 @@ pub(crate) struct Run {
     /// hash.
     pub hash: u64,
     /// True once the simulator has ended all faults, so that the cluster can recover.
-    pub is_healed: bool,
-    /// Number of parts (Raft, replicas) that have not reached their last check.
+    pub have_faults_ended: bool,
+    /// Number of subsystems (Raft, CRDT replicas) still under test. The run ends at 0.
     pub(super) unfinished_parts: u8,
 }
 
@@ -54,19 +54,19 @@ impl Run {
     /// Creates the state at the start of a run. Events that match the filter are printed as they
     /// occur.
     pub fn new(plan: Plan, fault_source: FaultSource, print_filter: Option<Filter>) -> Self {
-        let (choices, fault_rates) = match fault_source {
+        let (choices, rates) = match fault_source {
             // Faults have their own seed, so that we can vary them and keep all other choices.
-            FaultSource::Drawn(seed_for_faults, requested_rates) => {
-                let seed_for_other_choices = plan.fault_free_seed();
-                (Choices::random(seed_for_other_choices, seed_for_faults), requested_rates)
+            FaultSource::Drawn(fault_seed, rates) => {
+                (Choices::random(plan.fault_free_seed(), fault_seed), rates)
             }
             // A replay injects only the recorded faults, and no random ones.
             FaultSource::Recorded(schedule) => (Choices::replay(&schedule), Rates::none()),
         };
         Self {
+            // The run ends when each enabled part (Raft, CRDT replicas) has done its final check.
             unfinished_parts: u8::from(plan.has_raft()) + u8::from(plan.has_replicas()),
             plan,
-            rates: fault_rates,
+            rates,
             choices,
             now_us: 0,
             steps: 0,
@@ -75,13 +75,13 @@ impl Run {
             coverage: Coverage::default(),
             trace: Trace::new(print_filter),
             hash: 0,
-            is_healed: false,
+            have_faults_ended: false,
         }
     }
 
     /// Returns true in the last phase of the run, in which the cluster recovers without faults.
     pub(super) const fn have_faults_ended(&self) -> bool {
-        self.is_healed
+        self.have_faults_ended
     }
 
     /// Returns the time at which all faults end, in microseconds.
@@ -89,7 +89,7 @@ impl Run {
         self.plan.duration_ms * 1_000
     }
 
-    /// Records that Raft or the replicas have reached their last check.
+    /// Records that the test of one subsystem (Raft or the CRDT replicas) has finished.
     pub(super) const fn finish_part(&mut self) {
         self.unfinished_parts -= 1;
     }
@@ -145,8 +145,7 @@ impl Run {
         self.record_and_hash(node, EventKind::Word(text), fingerprint);
     }
 
-    /// Records a line of text about a node in the trace. The hash that checks determinism stays
-    /// unchanged.
+    /// Adds a line of text about a node to the trace for failure reports.
     pub fn record_unhashed_text(&mut self, node: u8, text: &'static str) {
         self.record(Some(node), EventKind::Word(text));
     }
@@ -158,9 +157,9 @@ impl Run {
         self.hash = mix(self.hash ^ fingerprint).wrapping_add(self.now_us);
     }
 
-    /// Adds an event to the trace for failure reports, but not to the hash that compares two runs.
+    /// Adds an event to the trace for failure reports.
     ///
-    /// Use this for an event whose cause is already in the hash.
+    /// Leaves the hash of the run unchanged, so use this only if the event's cause is in the hash.
     pub fn record(&mut self, node: Option<u8>, event: EventKind) {
         let entry = self.new_trace_entry(node, event);
         self.trace.record(entry, |_| None);
@@ -173,10 +172,10 @@ impl Run {
         &mut self,
         node: u8,
         event: EventKind,
-        event_hash: u64,
+        fingerprint: u64,
         describe_payload: impl FnOnce(Payload) -> Option<String>,
     ) {
-        self.add_to_hash(event_hash);
+        self.add_to_hash(fingerprint);
 
         let entry = self.new_trace_entry(Some(node), event);
         self.trace.record(entry, describe_payload);
@@ -204,9 +203,9 @@ impl Run {
         self.record(node, EventKind::FaultEnds { kind, links });
     }
 
-    /// Returns the random number generator for one subject, such as a message or a disk operation.
+    /// Returns the random number generator for one message, disk operation or similar `subject`.
     ///
-    /// The generator depends only on the subject and on the seed of the simulation.
+    /// The same subject and simulation seed always give the same numbers.
     pub const fn rng_for(&self, subject: Subject) -> Rng {
         self.choices.rng_for(subject)
     }
@@ -226,11 +225,6 @@ impl Run {
     /// Returns the time that a message needs on a link without faults, in microseconds.
     pub fn link_delay_us(&self, message_id: Subject) -> u64 {
         self.rng_for(message_id).between(self.plan.link_us_min, self.plan.link_us_max)
-    }
-
-    /// Returns the shortest time that any message needs on a link, in microseconds.
-    pub(super) const fn min_link_delay_us(&self) -> u64 {
-        self.plan.link_us_min
     }
 
     /// Returns a random duration for an operation on a healthy disk, in microseconds.
@@ -257,7 +251,7 @@ impl Run {
             return None;
         }
 
-        // Decide whether the operation fails, with the usual fault rates times `rate_factor`.
+        // Decide at random whether the operation fails. `rate_factor` multiplies the usual odds.
         let fault = self.draw_fault(operation_id, |rates, rng| {
             draw_sync_error_or_power_failure(rates, rate_factor, rng)
         })?;

@@ -12,7 +12,7 @@ use crate::faults::{Fault, FaultKind, Rates};
 use crate::scenario::Scenario;
 
 const SECOND_US: u64 = 1_000_000;
-/// Crash seeds that end only the process, unless the state of the disk requires a reboot.
+/// Random seeds with which a crash kills only the process, unless a failed disk forces a reboot.
 const PROCESS_CRASH_SEEDS: Range<u64> = u64::MAX - 20..u64::MAX;
 
 /// Returns three nodes without random faults, one second after their start.
@@ -33,7 +33,7 @@ fn run_for(world: &mut World, duration_us: u64) {
 
 /// Returns the Raft folder and the replicas' folder of a host, and closes their storages.
 fn folders(host: &mut Host) -> [&mut MemDisk; 2] {
-    [host.raft.close_folder(), host.replicas.disk.close()]
+    [host.raft.close_storage(), host.replicas.disk.close()]
 }
 
 #[test]
@@ -57,17 +57,20 @@ fn keeps_unsynced_file(host: &mut Host, folder: usize, crash_seed: u64) -> bool 
 
 #[test]
 fn reboot_for_one_folder_cuts_the_power_of_the_other() {
-    for (failed, other) in [(0, 1), (1, 0)] {
+    // A host has two folders on one disk: Raft's folder (0) and that of the CRDT replicas (1).
+    for (failing_folder, other_folder) in [(0, 1), (1, 0)] {
+        // Crashes a new host, and returns true if the other folder keeps its unsynced data.
         let survives = |crash_seed, must_reboot| {
             let host = &mut Hosts::new(1)[0];
             if must_reboot {
-                folders(host)[failed].fail_next_sync();
-                folders(host)[failed].sync_names().unwrap_err();
+                // A failed directory sync turns the next crash into a reboot.
+                folders(host)[failing_folder].fail_next_sync();
+                folders(host)[failing_folder].sync_names().unwrap_err();
             }
-            keeps_unsynced_file(host, other, crash_seed)
+            keeps_unsynced_file(host, other_folder, crash_seed)
         };
         assert!(PROCESS_CRASH_SEEDS.into_iter().all(|seed| survives(seed, false)));
-        assert!(!PROCESS_CRASH_SEEDS.into_iter().all(|seed| survives(seed, true)));
+        assert!(PROCESS_CRASH_SEEDS.into_iter().any(|seed| !survives(seed, true)));
     }
 }
 

@@ -44,10 +44,9 @@ impl World {
     }
 }
 
-/// Simulator events that carry no data, each with a fixed number.
+/// Fixed numbers for the simulator events that carry no data.
 ///
-/// The simulator hashes all events to check that a run is repeatable. For these events, it hashes
-/// the fixed number.
+/// The simulator hashes these numbers to check that two runs with the same seed are identical.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum HashedEvent {
     DamagedDisk = 1,

@@ -70,11 +70,10 @@ pub trait Workload {
         0
     }
 
-    /// Called after a cluster has lost most of its disks and was rebuilt from one node's disk.
+    /// Called after the cluster was rebuilt from one surviving disk. Does nothing by default.
     ///
-    /// The rebuild applies that node's whole log. `new_commands` are the commands that no node had
-    /// applied before. `start` is the log position at which the new cluster begins. Does nothing by
-    /// default.
+    /// The rebuild applies the whole log on that disk. `new_commands` are the commands that no node
+    /// had applied before. `start` is the log position at which the new cluster begins.
     fn recover(
         &mut self,
         new_commands: &[AppliedCommand],
@@ -116,15 +115,20 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Adds the counts of two parts of a run, or returns only those of a weak part.
+    /// Adds two sets of operation counts.
     ///
-    /// A part is weak if most of its outcomes are unknown. A sum could hide that.
+    /// If most outcomes in one set are unknown, returns only that set, because a sum could hide it.
     pub(super) fn combine(self, other: Self) -> Self {
-        let weak_part = [self, other].into_iter().find(|part| part.definite * 2 < part.operations);
-        weak_part.unwrap_or(Self {
+        for summary in [self, other] {
+            let are_most_outcomes_unknown = summary.definite * 2 < summary.operations;
+            if are_most_outcomes_unknown {
+                return summary;
+            }
+        }
+        Self {
             operations: self.operations + other.operations,
             definite: self.definite + other.definite,
-        })
+        }
     }
 }
 
@@ -133,7 +137,7 @@ pub trait Nodes {
     /// Returns the nodes whose addresses the clients know. Some of these nodes may be down.
     fn known(&self) -> Vec<u8>;
 
-    /// Returns the nodes that the simulator wants as members. Some may still be joining.
+    /// Returns the nodes that should be members of the cluster. Some may still be joining.
     fn wanted(&self) -> Vec<u8>;
 
     /// Returns the state machine of a node, or None if the node does not run.
@@ -177,9 +181,7 @@ pub struct Context<'a> {
     pub coverage: &'a mut Coverage,
     /// Number of the current simulation step.
     pub(crate) step: u64,
-    /// Orders from the clients to the simulator: send a request, or set a timer.
-    ///
-    /// The simulator carries them out after the current step.
+    /// Requests to send and timers to set. The simulator handles them after the current step.
     pub(crate) orders: &'a mut Vec<ClientAction>,
     /// Counter of the requests sent so far. The nth request gets the id n.
     pub(crate) requests: &'a mut u64,
@@ -221,9 +223,9 @@ impl Context<'_> {
         self.nodes.machine(node)
     }
 
-    /// Returns the random number generator for one subject, such as a client operation.
+    /// Returns the random number generator for one client operation or similar `subject`.
     ///
-    /// The generator depends only on the subject and on the seed of the simulation.
+    /// The same subject and simulation seed always give the same numbers.
     pub(crate) fn rng_for(&self, subject: Subject) -> Rng {
         raft_rng_for(subject, self.choices, self.plan)
     }

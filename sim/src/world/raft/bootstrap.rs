@@ -71,8 +71,8 @@ impl World {
         storage: Storage<MemDisk>,
         identity: Identity,
     ) -> Result<(), Violation> {
-        // A pledge is the node's promise to start a cluster. If the node saved one before this
-        // start, the pledge must be unchanged.
+        // Before a restart, the node may have saved a pledge: its final promise to start a cluster
+        // with certain members. Check that the pledge is unchanged, and count the rare case.
         self.raft.checker.bootstraps.check_and_record_pledge(&identity)?;
         let has_pledge = identity.pledge.is_some();
         if has_pledge {
@@ -107,7 +107,8 @@ impl World {
         protocol
     }
 
-    /// Returns a random cluster id and a random epoch, which a node proposes for a new cluster.
+    /// Returns the two random numbers that a node proposes for a new cluster: the cluster id, and
+    /// the epoch that makes the cluster's key versions unique.
     fn draw_cluster_identifiers(&self, index: HostIndex) -> (ClusterId, u64) {
         let mut rng = self.rng_for_node_start(index);
         let cluster_id = ClusterId(rng.next());
@@ -146,13 +147,11 @@ impl World {
             self.schedule_bootstrap_save(index);
         }
 
-        // Send the hello messages. The run fails if a hello announces unsaved state.
+        // Send the hellos, with which the nodes find each other. Each may report only saved state.
         for (receiver, hello) in hellos {
             self.raft.checker.bootstraps.check_hello(&hello)?;
-            self.send(
-                index,
-                Packet::Raft(RaftPacket::Hello { to: receiver.id, hello: Box::new(hello) }),
-            );
+            let packet = RaftPacket::Hello { to: receiver.id, hello: Box::new(hello) };
+            self.send(index, Packet::Raft(packet));
         }
         Ok(())
     }
@@ -180,8 +179,8 @@ impl World {
             return self.handle_saved_bootstrap_state(index, state);
         }
 
-        // The save has failed, either with a storage error or because the power failed. The node
-        // goes down in both cases. The coverage report counts the storage errors.
+        // The save has failed, so the node goes down. For test coverage, count the case in which
+        // the cause is a storage error rather than a power failure.
         if !is_power_failure(fault) {
             self.run.coverage.count_situation(Situation::StorageStopped);
         }
@@ -219,11 +218,11 @@ impl World {
     fn restart_as_member(&mut self, index: HostIndex) -> Result<(), Violation> {
         let host = &mut self.hosts[index];
         host.raft.bootstrap_node = None;
-        host.raft.close_folder();
+        host.raft.close_storage();
         self.start_raft(index)
     }
 
-    /// Ends a crashed node that has not joined a cluster.
+    /// Handles the crash of a node that has no cluster yet, and checks what its disk has kept.
     pub(super) fn crash_bootstrap_node(
         &mut self,
         index: HostIndex,
@@ -232,18 +231,18 @@ impl World {
         let host = &mut self.hosts[index];
         host.raft.bootstrap_node = None;
 
-        // Reading a folder may repair it, so we read a copy.
-        let disk_copy = host.raft.close_folder().clone();
-
-        // The node may have saved a pledge (its promise to start a cluster). Only a power failure
-        // can lose data, so only then do we check the pledge.
+        // Read the node's identity file. We use a copy of the disk, because opening may repair it.
+        let disk_copy = host.raft.close_storage().clone();
         let identity_on_disk = self.read_identity_from_disk(index, disk_copy)?;
-        if crash.is_power_lost {
-            self.check_pledge_survived(&identity_on_disk)?;
+
+        // The file may contain a pledge: the node's promise to start one particular cluster. Until
+        // the node has joined that cluster, the pledge must survive a power failure.
+        if crash.is_power_lost && identity_on_disk.cluster.is_none() {
+            self.raft.checker.bootstraps.check_and_record_pledge(&identity_on_disk)?;
         }
 
         self.run.coverage.count_crash_during_bootstrap();
-        self.mark_cluster_unstable();
+        self.allow_reads_to_fail_briefly();
         self.trace_bootstrap_node_crash(index, &identity_on_disk, crash.is_power_lost, crash.seed);
         Ok(())
     }
@@ -256,16 +255,6 @@ impl World {
         let opened = Storage::open(disk, self.run.plan.storage_options());
         let (_storage, recovered) = opened.map_err(|error| disk_does_not_open(index, &error))?;
         self.recover_identity(index, &recovered)
-    }
-
-    /// Checks that a power failure has not destroyed a node's promise to start a cluster.
-    fn check_pledge_survived(&mut self, identity: &Identity) -> Result<(), Violation> {
-        // This promise is called a pledge. A node without a cluster must never lose its pledge, or
-        // it could start a second cluster.
-        if identity.cluster.is_none() {
-            self.raft.checker.bootstraps.check_and_record_pledge(identity)?;
-        }
-        Ok(())
     }
 
     pub(super) fn handle_hello(&mut self, index: HostIndex, hello: Hello) -> Result<(), Violation> {
@@ -290,10 +279,8 @@ impl World {
     fn announce_existing_cluster(&mut self, member: HostIndex, bootstrapping_node: RaftId) {
         let hello = hello_from_member(&self.hosts[member], self.raft.id, self.run.now_us);
         self.run.coverage.count_situation(Situation::MemberTellsFounder);
-        self.send(
-            member,
-            Packet::Raft(RaftPacket::Hello { to: bootstrapping_node, hello: Box::new(hello) }),
-        );
+        let packet = RaftPacket::Hello { to: bootstrapping_node, hello: Box::new(hello) };
+        self.send(member, Packet::Raft(packet));
     }
 
     /// Records that a bootstrapping node now belongs to a cluster, either new or existing.
@@ -358,18 +345,13 @@ impl World {
         // The operator needs a while to notice the mistake, but does so before the final checks.
         let has_operator_noticed =
             self.run.now_us > EXTRA_NODE_NOTICED_AFTER_US || self.run.have_faults_ended();
-        if !has_operator_noticed {
-            return Ok(());
-        }
-
-        // There is nothing to do if the node no longer tries to bootstrap a cluster.
-        if !extra_host.raft.should_bootstrap {
+        let is_still_bootstrapping = extra_host.raft.should_bootstrap;
+        if !has_operator_noticed || !is_still_bootstrapping {
             return Ok(());
         }
 
         // The node must stay if any node has agreed to start a cluster that includes it.
-        let is_needed_for_cluster = self.raft.checker.bootstraps.is_in_any_agreement(extra_host.id);
-        if is_needed_for_cluster {
+        if self.raft.checker.bootstraps.is_in_any_agreement(extra_host.id) {
             return Ok(());
         }
         let index = extra_host.index;
@@ -405,15 +387,14 @@ impl World {
         Ok(())
     }
 
-    /// Checks that no node is left without a cluster after all faults were repaired.
+    /// Checks that every node has started or joined a cluster, after all faults have ended.
     pub(super) fn check_bootstrapped(&self) -> Result<(), Violation> {
         if !self.is_bootstrapping() {
             return Ok(());
         }
         let waiting = self.hosts.iter().filter(|host| host.is_waiting_for_cluster());
         let names: Vec<_> = waiting.map(|host| NodeName(host.index).to_string()).collect();
-        let names = names.join(", ");
-        Err(FOUNDED_AFTER_HEALING.broken(format!("no cluster has started on {names}")))
+        Err(FOUNDED_AFTER_HEALING.broken(format!("no cluster has started on {}", names.join(", "))))
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) struct BootstrapNode {
 /// State that a bootstrapping node must save before it continues.
 #[derive(Debug)]
 pub(super) enum BootstrapState {
-    /// The node has agreed (pledged) to start a new cluster with a fixed list of members.
+    /// The node has agreed to start a new cluster with a fixed list of members.
     AgreedToStart(Identity),
     /// The node is a member of a new cluster. The fields are the node's identity, and the metadata
     /// and contents of the cluster's first snapshot.
@@ -41,7 +41,8 @@ impl BootstrapNode {
             return Some(BootstrapState::AgreedToStart(identity));
         }
 
-        // While any save is pending we wait, so that we don't return the same state twice.
+        // Next comes the state with which the node enters a cluster. Wait until any pending save
+        // has finished, so that we don't return that state twice.
         if self.pending_save.is_some() {
             return None;
         }
@@ -67,11 +68,11 @@ impl BootstrapNode {
         // Founders are the nodes that start a cluster together. A pledge is a founder's promise to
         // start one particular cluster.
         match self.protocol.status(now) {
-            BootstrapStatus::Waiting { seen: founder_count } => {
-                format!("waits for a cluster, sees {founder_count} founders")
+            BootstrapStatus::Waiting { seen } => {
+                format!("waits for a cluster, sees {seen} founders")
             }
-            BootstrapStatus::Pledged { agreed: founder_count } => {
-                format!("has made a pledge, {founder_count} founders have made the same")
+            BootstrapStatus::Pledged { agreed } => {
+                format!("has made a pledge, {agreed} founders have made the same")
             }
             // The founders' pledges name different clusters.
             BootstrapStatus::Split => "has made a pledge, others have made another one".to_owned(),

@@ -8,7 +8,7 @@ use crate::faults::random::draw_crash_during_membership_change;
 use crate::names::NodeName;
 use crate::promises::{SAME_STATE_ON_ALL_NODES, Violation, check_node_lives};
 use crate::report::command::{command_at, last_change};
-use crate::world::{Host, HostIndex, ProcessEvent, World};
+use crate::world::{HostIndex, ProcessEvent, World};
 
 impl World {
     /// Checks the invariants of a node after it has handled an event.
@@ -28,7 +28,7 @@ impl World {
             .raft
             .checker
             .check_node(node, &mut host.raft.last_check)
-            .map_err(|violation| self.add_state_details(violation, applied_now))?;
+            .map_err(|violation| self.explain_state_mismatch(violation, applied_now))?;
 
         // Newly applied log entries may have changed the membership.
         if applied_now != applied_before {
@@ -40,13 +40,11 @@ impl World {
         Ok(())
     }
 
-    /// Adds details to a violation if it reports that the nodes' state machines differ.
+    /// Adds each node's last command and its effect to a violation about differing state machines.
     ///
-    /// The details show each node's last command and the effect of that command.
-    fn add_state_details(&self, violation: Violation, applied_index: u64) -> Violation {
-        // The nodes' states help only to explain a mismatch between their state machines.
-        let is_state_mismatch = violation.name == SAME_STATE_ON_ALL_NODES.name;
-        if !is_state_mismatch {
+    /// Returns any other violation unchanged.
+    fn explain_state_mismatch(&self, violation: Violation, applied_index: u64) -> Violation {
+        if violation.name != SAME_STATE_ON_ALL_NODES.name {
             return violation;
         }
 
@@ -92,12 +90,12 @@ impl World {
         }
 
         // Check that the node agrees with the other nodes about the voters and learners.
-        let has_joint_consensus_begun = self
-            .raft
-            .checker
-            .membership
-            .check_voters_and_detect_joint(node, &membership_entry_indexes)?;
-        self.mark_cluster_unstable();
+        let checker = &mut self.raft.checker.membership;
+        let has_joint_consensus_begun =
+            checker.check_voters_and_detect_joint(node, &membership_entry_indexes)?;
+
+        // A membership change may briefly disrupt the cluster.
+        self.allow_reads_to_fail_briefly();
 
         // Joint consensus (old and new voters together) is brief, so random crashes rarely hit it.
         if has_joint_consensus_begun {
@@ -109,11 +107,11 @@ impl World {
     /// Decides at random whether to crash a node in the middle of a membership change.
     fn maybe_crash_in_joint_consensus(&mut self, host_index: HostIndex) {
         self.run.coverage.count_situation(Situation::Joint);
+
+        // Number the joint configurations, so that a replay repeats the decision for each one.
         self.raft.joint_configuration_count += 1;
-        let configuration_id = Subject::Joint { n: self.raft.joint_configuration_count };
-        if let Some(crash) =
-            self.run.draw_fault(configuration_id, draw_crash_during_membership_change)
-        {
+        let decision_id = Subject::Joint { n: self.raft.joint_configuration_count };
+        if let Some(crash) = self.run.draw_fault(decision_id, draw_crash_during_membership_change) {
             self.schedule_for_process(host_index, crash.delay_us(), ProcessEvent::Crash(crash));
         }
     }
@@ -131,8 +129,7 @@ impl World {
         host.raft.leader_since_us = self.run.now_us;
         let term = host.last_term_as_leader();
 
-        // Reads are allowed to fail during an election.
-        self.mark_cluster_unstable();
+        self.allow_reads_to_fail_briefly();
 
         // The new leader's timestamps may lag behind real time, which makes keys expire late.
         // Record the lag, so that the expiry checks can allow for it.
@@ -145,15 +142,13 @@ impl World {
 
     /// Counts unusual elections for the coverage report, such as two in quick succession.
     fn count_election_for_coverage(&mut self, new_leader: HostIndex) {
-        // Count a short leadership: another node was elected only a moment ago.
-        let election_timeout_us = self.run.plan.election_us();
-        let was_elected_just_before = |host: &Host| {
-            let has_been_leader = host.last_term_as_leader() > 0; // Terms begin at 1.
-            let is_former_leader = host.index != new_leader && has_been_leader;
-            let time_since_election_us = self.run.now_us - host.raft.leader_since_us;
-            is_former_leader && time_since_election_us < election_timeout_us / 2
-        };
-        if self.hosts.iter().any(was_elected_just_before) {
+        // For test coverage, count a short leadership: another node was elected a moment ago.
+        let short_leadership_us = self.run.plan.election_us() / 2;
+        let is_other_recently_elected = self.hosts.iter().any(|host| {
+            let is_former_leader = host.index != new_leader && host.last_term_as_leader() > 0;
+            is_former_leader && self.run.now_us - host.raft.leader_since_us < short_leadership_us
+        });
+        if is_other_recently_elected {
             self.run.coverage.count_situation(Situation::ShortLeader);
         }
 

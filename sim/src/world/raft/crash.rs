@@ -5,7 +5,7 @@
 //! everything that the node had synced. A restarted process must sync the data that it finds in the
 //! page cache, and a second crash soon after the restart tests this.
 
-use plimsoll::storage::{Batch, MemDisk, Recovered, Storage, StorageError, UnsyncedChange};
+use plimsoll::storage::{Batch, Recovered, Storage, StorageError, UnsyncedChange};
 
 use crate::coverage::Situation;
 use crate::promises::{DurableState, ReceivedEntries, Violation, disk_does_not_open};
@@ -25,7 +25,7 @@ const SECOND_CRASH_DOWN_MS: u64 = 100;
 /// Salt for the random decision whether a crashed node crashes again after its restart.
 const SECOND_CRASH_SALT: u64 = 0x706f_7765;
 
-/// Raft folder after a crash.
+/// Raft data that a node's disk holds after a crash.
 struct DiskAfterCrash {
     /// Data that the node will read when it restarts, or an error if the folder cannot be opened.
     recovered: Result<Recovered, StorageError>,
@@ -44,8 +44,6 @@ struct SecondCrash {
 
 impl SecondCrash {
     /// Decides at random whether a crashed node crashes again after its restart.
-    ///
-    /// The same seed gives the same answer.
     fn maybe_draw(first_crash_seed: u64) -> Option<Self> {
         // The salt keeps these random numbers independent of those that the first crash has used.
         let mut rng = Rng::for_purpose(first_crash_seed, SECOND_CRASH_SALT);
@@ -55,64 +53,65 @@ impl SecondCrash {
 }
 
 impl World {
-    /// Ends the Raft member of a crashed process, and checks what its folder has kept.
+    /// Handles the crash of a Raft node, and checks that its disk has kept all synced data.
     ///
     /// `restart_delay_us` is the time until the node starts again, or None if it stays down.
     pub(crate) fn crash_raft(
         &mut self,
         host_index: HostIndex,
-        crash: DiskCrash,
+        crash: &DiskCrash,
         restart_delay_us: Option<u64>,
     ) -> Result<(), Violation> {
         let host = &mut self.hosts[host_index];
         if host.is_bootstrapping() {
-            return self.crash_bootstrap_node(host_index, &crash);
-        }
-        let Some(node) = host.raft.node.take() else { return Ok(()) };
-        if self.raft.checker.membership.is_joint() {
-            self.run.coverage.count_situation(Situation::CrashInJoint);
-        }
-        if host.raft.disk_queue.snapshot_job.is_some() {
-            self.run.coverage.count_situation(Situation::CrashInSnapshot);
+            return self.crash_bootstrap_node(host_index, crash);
         }
 
-        // All requests of the process end with it.
+        // The Raft node and its open requests die with the process.
+        let Some(node) = host.raft.node.take() else { return Ok(()) };
         host.raft.open_requests.clear();
         host.raft.last_local_request_id = 0;
+        self.count_crash_for_coverage(host_index);
 
-        // The next start must find all data that the node had synced.
-        let DiskCrash { seed: crash_seed, is_power_lost, raft_folder_before: disk_before } = crash;
-        let disk_after = self.read_crashed_folder(host_index, is_power_lost);
-        self.trace_crash(host_index, node.log().last_index(), &disk_after);
-        if self.hosts[host_index].raft.damage.has_misdirected_write {
-            self.hosts[host_index].raft.damage.has_misdirected_write = false;
-            self.check_misdirected_write(host_index, &disk_after)?;
-        } else if let Err(violation) = self.check_disk(host_index, &disk_after) {
-            let losses = disk_after.is_power_lost.then(|| describe_losses(disk_before, crash_seed));
-            return Err(violation.with_details(&losses.unwrap_or_default()));
-        }
+        // The disk must still have all data that the node had synced.
+        let disk = self.read_disk_after_crash(host_index, crash.is_power_lost);
+        self.trace_crash(host_index, node.log().last_index(), &disk);
+        self.check_disk_after_crash(host_index, crash, &disk)?;
 
-        if let Some(delay_us) = restart_delay_us
-            && !disk_after.is_power_lost
+        // If the power stayed on, unsynced data remains in the page cache. A second crash may test
+        // that the restarted node syncs this data.
+        if !crash.is_power_lost
+            && let Some(delay_us) = restart_delay_us
         {
-            self.maybe_crash_after_restart(host_index, delay_us, crash_seed);
+            self.maybe_crash_after_restart(host_index, delay_us, crash.seed);
         }
-        self.mark_cluster_unstable();
-        self.run.add_to_hash(crash_seed);
+
+        self.allow_reads_to_fail_briefly();
+        self.run.add_to_hash(crash.seed); // The hash checks that the simulation is deterministic.
         self.call_workload(|workload, context| workload.end_node(host_index, context));
         Ok(())
     }
 
-    /// Returns the data that has survived a crash in the Raft folder.
-    fn read_crashed_folder(
+    /// Counts a crash that interrupts a membership change or a snapshot, for test coverage.
+    fn count_crash_for_coverage(&mut self, host_index: HostIndex) {
+        if self.raft.checker.membership.is_joint() {
+            self.run.coverage.count_situation(Situation::CrashInJoint);
+        }
+        if self.hosts[host_index].raft.disk_queue.snapshot_job.is_some() {
+            self.run.coverage.count_situation(Situation::CrashInSnapshot);
+        }
+    }
+
+    /// Returns the Raft data that has survived a crash on a node's disk.
+    fn read_disk_after_crash(
         &mut self,
         host_index: HostIndex,
         is_power_lost: bool,
     ) -> DiskAfterCrash {
         // See what the next start will find. We open a copy, because opening may change the disk.
         let host = &mut self.hosts[host_index];
-        let folder = host.raft.close_folder().clone();
-        let opened = Storage::open(folder, self.run.plan.storage_options());
+        let disk_copy = host.raft.close_storage().clone();
+        let opened = Storage::open(disk_copy, self.run.plan.storage_options());
 
         // Empty the disk queue. We keep only the batch that was written but not yet synced.
         let disk_queue = std::mem::take(&mut host.raft.disk_queue);
@@ -134,11 +133,11 @@ impl World {
         };
 
         // Record where the log ended in memory, in the written data, and in the surviving data.
-        let synced_state = &self.hosts[host_index].raft.durable;
+        let durable = &self.hosts[host_index].raft.durable;
         let crash = Crash {
             is_power_lost: disk.is_power_lost,
             in_memory: last_index_in_memory,
-            written: last_written_index(synced_state, disk.unsynced_batch.as_ref()),
+            written: last_written_index(durable, disk.unsynced_batch.as_ref()),
             kept: DurableState::from_recovered(recovered).last_index,
         };
         self.run.record(Some(host_index), EventKind::Crash(crash));
@@ -151,35 +150,44 @@ impl World {
         restart_delay_us: u64,
         first_crash_seed: u64,
     ) {
-        // The node has just crashed and will restart. Decide at random whether it crashes again.
+        // The seed of the first crash decides whether a second one follows soon after the restart.
         let Some(second_crash) = SecondCrash::maybe_draw(first_crash_seed) else { return };
-        let crash = ProcessEvent::crash(second_crash.seed, SECOND_CRASH_DOWN_MS);
-        self.schedule_for_next_process(
-            host_index,
-            restart_delay_us + second_crash.uptime_us,
-            crash,
-        );
+        let event = ProcessEvent::crash(second_crash.seed, SECOND_CRASH_DOWN_MS);
+        let delay_us = restart_delay_us + second_crash.uptime_us;
+        self.schedule_for_next_process(host_index, delay_us, event);
     }
 
-    /// Checks that a write to a wrong file offset is either detected or harmless.
-    fn check_misdirected_write(
+    /// Checks that a crashed node's disk has kept all synced data, or that any damage is detected.
+    fn check_disk_after_crash(
         &mut self,
         host_index: HostIndex,
+        crash: &DiskCrash,
         disk: &DiskAfterCrash,
     ) -> Result<(), Violation> {
-        // We made the disk put a write at a wrong file offset, which may have destroyed data.
+        // If we made the disk put a write at a wrong file offset, it may have destroyed data.
         let host = &mut self.hosts[host_index];
-        match &disk.recovered {
-            // The storage has detected damage and refuses to open, which is correct.
-            Err(_) => host.raft.damage.is_damaged = true,
-            // The storage has opened, so all synced data must still be there.
-            Ok(recovered) => host.check_and_record_recovered_state(recovered)?,
+        if host.raft.damage.has_misdirected_write {
+            host.raft.damage.has_misdirected_write = false;
+            match &disk.recovered {
+                // The storage has detected damage and refuses to open, which is correct.
+                Err(_) => host.raft.damage.has_corrupt_data = true,
+                // The storage has opened, so all synced data must still be there.
+                Ok(recovered) => host.check_and_record_recovered_state(recovered)?,
+            }
+            return Ok(());
         }
-        Ok(())
+
+        // Otherwise, the disk must be intact. If it is not, report what a power failure has lost.
+        match self.check_synced_data_survived(host_index, disk) {
+            Err(violation) if crash.is_power_lost => {
+                Err(violation.with_details(&describe_losses(crash)))
+            }
+            result => result,
+        }
     }
 
-    /// Checks that the Raft folder of a crashed node still has all data that the node had synced.
-    fn check_disk(
+    /// Checks that a crashed node's disk opens, and still has all data that the node had synced.
+    fn check_synced_data_survived(
         &mut self,
         host_index: HostIndex,
         disk: &DiskAfterCrash,
@@ -194,14 +202,16 @@ impl World {
         let durable_before = host.raft.durable.clone();
         durable_before.check_recovered(host_index, recovered, overwritten_after_index)?;
 
-        // After a power failure, all surviving data is durable. Without one, the overwritten
-        // entries may still be lost later.
+        // Update our record of the durable data. After a power failure, that is all surviving data.
+        // If the power stayed on, a later failure may still lose the entries being overwritten.
         let durable_now = if disk.is_power_lost {
             DurableState::from_recovered(recovered)
         } else {
             durable_before.without_entries_after(overwritten_after_index)
         };
         host.raft.durable = durable_now.clone();
+
+        // The next process starts with no entries received from a leader.
         host.raft.received_entries = ReceivedEntries::default();
 
         self.count_unsynced_batch_for_coverage(disk, &durable_before, &durable_now);
@@ -229,8 +239,8 @@ impl World {
 }
 
 /// Returns the last log index that a crashed node had written. Unsynced entries count too.
-fn last_written_index(synced_state: &DurableState, unsynced_batch: Option<&Batch>) -> u64 {
-    let mut written_state = synced_state.clone();
+fn last_written_index(durable: &DurableState, unsynced_batch: Option<&Batch>) -> u64 {
+    let mut written_state = durable.clone();
     if let Some(batch) = unsynced_batch {
         written_state.record_batch(batch);
     }
@@ -248,10 +258,9 @@ fn has_batch_survived(
     after_crash.last_index == with_batch.last_index && after_crash.term == with_batch.term
 }
 
-/// Returns the index after which a write batch replaces or appends log entries.
+/// Returns the last log index that a write batch leaves intact, such as 7 if it starts at index 8.
 ///
-/// For example, a batch that starts at index 8 yields 7. Returns None if the batch does not change
-/// the log.
+/// Returns None if the batch does not change the log.
 fn last_index_left_intact_by(batch: &Batch) -> Option<u64> {
     match batch.entries.first() {
         Some(first) => Some(first.index - 1),
@@ -260,13 +269,12 @@ fn last_index_left_intact_by(batch: &Batch) -> Option<u64> {
 }
 
 /// Lists the unsynced disk changes that survive a power failure, and those that are lost.
-fn describe_losses(mut disk_before_crash: MemDisk, crash_seed: u64) -> String {
-    // A check has failed after a power failure, and the report should show what the disk lost. We
-    // find out by repeating the power failure on a copy of the disk from before the crash. With the
-    // same seed, exactly the same unsynced changes survive.
+fn describe_losses(crash: &DiskCrash) -> String {
+    // To see what a power failure has lost, we repeat it on a copy of the files from before the
+    // crash. With the same seed, exactly the same unsynced changes survive.
     let mut kept = Vec::new();
     let mut lost = Vec::new();
-    cut_power_and_report(&mut disk_before_crash, crash_seed, |change, survives| {
+    cut_power_and_report(&mut crash.raft_folder_before.clone(), crash.seed, |change, survives| {
         let text = match change {
             UnsyncedChange::Sector { name, sector, .. } => format!("sector {sector} of {name}"),
             UnsyncedChange::Length { name } => format!("the new length of {name}"),
@@ -275,9 +283,9 @@ fn describe_losses(mut disk_before_crash: MemDisk, crash_seed: u64) -> String {
         if survives { kept.push(text) } else { lost.push(text) }
     });
 
-    let lost = list_changes(&lost);
-    let kept = list_changes(&kept);
-    format!("of the changes that were not synced, the disk lost {lost}; it kept {kept}")
+    let lost_text = list_changes(&lost);
+    let kept_text = list_changes(&kept);
+    format!("of the changes that were not synced, the disk lost {lost_text}; it kept {kept_text}")
 }
 
 fn list_changes(changes: &[String]) -> String {

@@ -19,8 +19,7 @@ use crate::world::{Host, HostIndex, World};
 
 /// Factor that makes disk faults more likely in a node's first write after it starts.
 ///
-/// A starting node must sync the data that it reads from disk. If the node forgets this, an early
-/// power failure can lose the data and reveal the bug.
+/// An early power failure reveals a node that forgets to sync the data it has read at startup.
 const FIRST_WRITE_FAULT_FACTOR: u32 = 100;
 /// Factor that makes disk faults more likely while a node installs a snapshot from the leader.
 ///
@@ -35,12 +34,14 @@ impl World {
     /// Adds a write that a node has requested to the queue of the node's disk.
     pub(super) fn enqueue_disk_write(&mut self, host_index: HostIndex, write: DiskWrite) {
         let host = &mut self.hosts[host_index];
+
+        // For test coverage, count the case in which a new leader truncates the node's log.
         if host.would_overwrite_entries(&write.batch) {
-            // A new leader has truncated the node's log.
             self.run.coverage.count_situation(Situation::LogCut);
         }
 
-        // Record when the entries were proposed, because a key's time to live starts then.
+        // Give the entries to the invariant checker. It also needs the time of their proposal,
+        // because a key's time to live starts then.
         let earliest_proposal_us = host.raft.disk_queue.earliest_proposal_us(self.run.now_us);
         let node = host.raft.node.as_ref().expect("only a running node writes");
         let entry_hashes =
@@ -63,9 +64,8 @@ impl World {
 
     /// Writes the queued log entries of a node as one batch, and schedules the sync of the batch.
     pub(super) fn write_batch(&mut self, host_index: HostIndex) -> Result<(), Violation> {
-        // Make the random choices for this attempt, even if there is nothing to write.
+        // Decide at random how long the sync of this batch takes, and whether the disk fails.
         let (sync_duration_us, fault) = self.draw_sync_duration_and_fault(host_index);
-        self.hosts[host_index].raft.disk_queue.has_attempted_write = true;
 
         // Merge the waiting writes into one batch. If the queue is empty, the disk becomes idle.
         let host = &mut self.hosts[host_index];
@@ -95,9 +95,11 @@ impl World {
         // The operation's id seeds both random choices, so that they're repeatable.
         let operation_id = self.run.next_disk_operation(host_index);
 
-        let host = &self.hosts[host_index];
-        let fault_rate_factor = host.next_write_fault_factor();
-        let fault = self.run.draw_disk_fault(host_index, operation_id, fault_rate_factor);
+        // Critical writes, such as the first one after a start, get a higher fault rate.
+        let host = &mut self.hosts[host_index];
+        let rate_factor = host.next_write_fault_factor();
+        host.raft.disk_queue.has_attempted_write = true;
+        let fault = self.run.draw_disk_fault(host_index, operation_id, rate_factor);
 
         let slow_disk_delay_us = host.disk_faults.delay_us;
         let sync_duration_us = self.run.disk_duration_us(operation_id) + slow_disk_delay_us;
@@ -118,8 +120,8 @@ impl World {
         let Some(synced) = host.raft.disk_queue.unsynced_batch.take() else { return Ok(()) };
         host.raft.durable.record_batch(&synced.batch);
 
-        // A batch consists of numbered writes. Check that each write's log entries match those on
-        // other nodes.
+        // The batch combines several numbered writes. Check that the log entries of each write
+        // match those on the other nodes.
         let last_synced_write = synced.write_number;
         while let Some(entries) = host.raft.disk_queue.pop_synced_entries(last_synced_write) {
             self.raft.checker.raft.check_entries(&entries)?;
@@ -181,7 +183,7 @@ impl World {
         error: &StorageError,
         injected_fault: Option<Fault>,
     ) -> Result<(), Violation> {
-        // Tell the node about the error, unless a power failure has already killed it.
+        // The node gets to handle the error, unless a power failure has already killed it.
         let node_sees_error = !is_power_failure(injected_fault);
         if node_sees_error {
             let node =
@@ -262,10 +264,9 @@ fn take_merged_writes(waiting: &mut VecDeque<DiskWrite>) -> Option<DiskWrite> {
     // Merge as many writes as possible, so that one sync makes all of them durable.
     let mut merged = waiting.pop_front()?;
     while let Some(next) = waiting.pop_front() {
-        let rejected_write = merged.join(next);
-        if let Some(write) = rejected_write {
-            // Writes with a snapshot can't be merged, so this one waits for the next sync.
-            waiting.push_front(write);
+        // `join` hands a write back if a snapshot prevents the merge. It waits for the next sync.
+        if let Some(unmerged) = merged.join(next) {
+            waiting.push_front(unmerged);
             break;
         }
     }

@@ -5,7 +5,7 @@ use plimsoll::raft::{RaftId, Request, RequestId};
 use crate::promises::Violation;
 use crate::world::{Event, HostIndex, ProcessEvent, World};
 
-/// Event that concerns Raft, and outlasts the crash of a node.
+/// Event of the Raft simulation that is not tied to one process, so a crash does not cancel it.
 #[derive(Debug)]
 pub(crate) enum RaftEvent {
     /// A request arrives at a node.
@@ -22,7 +22,7 @@ pub(crate) enum RaftEvent {
     ExpectSameState,
 }
 
-/// Event for the Raft member in one process.
+/// Event for one running Raft node. The event is dropped if the node crashes first.
 #[derive(Debug)]
 pub(crate) enum RaftProcessEvent {
     /// The node receives its periodic timer tick.

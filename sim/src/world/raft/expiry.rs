@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use plimsoll::raft::{AppliedCommand, Node};
+use plimsoll::raft::AppliedCommand;
 
 use crate::coverage::Situation;
 use crate::promises::{ExpiryConditions, Violation};
@@ -15,39 +15,38 @@ use crate::world::{Host, HostIndex, World};
 
 /// Upper limit for a round trip, including delayed messages, in milliseconds.
 const ROUND_TRIP_MAX_MS: u64 = 1_000;
-/// Stands for an unlimited lag in microseconds. Small enough that sums do not overflow.
+/// Value for a clock lag without limit, in microseconds. It is small enough to add safely.
 const UNLIMITED_LAG_US: u64 = u64::MAX / 4;
 
 /// Record of the clock errors in a simulated cluster. They may make keys expire early or late.
 #[derive(Debug, Default)]
 pub(super) struct ClockErrors {
-    /// True if, at some point, the voters with correct clocks were not a majority.
+    /// True if half or more of the voters have ever had wrong clocks at the same time.
     had_too_many_wrong_clocks: bool,
-    /// Number of elections whose winner could not learn the current time, because no majority of
-    /// the voters' clocks agreed.
-    clock_disagreement_count: u64,
-    /// Maximum lag of each leader's timestamps behind the simulator's clock, in microseconds. The
-    /// key is the leader's Raft term.
+    /// Number of elections in which no majority of the voters' clocks agreed on the time.
+    elections_without_agreed_time: u64,
+    /// For each Raft term, how far the leader's timestamps may lag behind the true time, in
+    /// microseconds.
     timestamp_lag_us_by_term: BTreeMap<u64, u64>,
 }
 
 impl ClockErrors {
-    /// Returns how far the previous leader's timestamps may lag behind the simulator's clock, in
-    /// microseconds. The previous leader is the last one before Raft term `term`.
-    fn lag_us_before_term(&self, term: u64) -> u64 {
+    /// Returns how far the timestamps of the last leader before `term` may lag behind the true
+    /// time, in microseconds.
+    fn previous_leader_lag_us(&self, term: u64) -> u64 {
         let previous_leader = self.timestamp_lag_us_by_term.range(..term).next_back();
         previous_leader.map_or(0, |(_term, lag_us)| *lag_us)
     }
 
     /// Returns how far a leader's timestamps may lag behind the simulator's clock, in microseconds.
-    fn lag_us_in_term(&self, term: u64) -> u64 {
+    fn timestamp_lag_us(&self, term: u64) -> u64 {
         // If we have no record of the term, we allow any lag.
         self.timestamp_lag_us_by_term.get(&term).copied().unwrap_or(UNLIMITED_LAG_US)
     }
 
     /// Returns true if clock errors may have made keys expire late.
     pub const fn may_have_delayed_expiry(&self) -> bool {
-        self.had_too_many_wrong_clocks || self.clock_disagreement_count > 0
+        self.had_too_many_wrong_clocks || self.elections_without_agreed_time > 0
     }
 }
 
@@ -77,10 +76,11 @@ impl World {
     ///
     /// A majority of the voters must keep correct clocks.
     fn tolerates_wrong_clock_on(&self, index: HostIndex) -> bool {
+        // Count this node's clock as wrong. The wrong clocks must then still be a minority.
         let other_hosts = self.hosts.iter().filter(|host| host.index != index);
         let wrong_clocks = 1 + other_hosts.filter(|host| self.has_wrong_clock(host)).count();
         let voter_count = match self.raft.checker.membership.voters().count() {
-            // The cluster is not bootstrapped yet.
+            // Before the bootstrap there are no voters, so we use the planned cluster size.
             0 => self.initial_member_count(),
             count => count,
         };
@@ -100,18 +100,19 @@ impl World {
     pub(super) fn record_leader_timestamp_lag(&mut self, leader: HostIndex, term: u64) {
         // If a majority of the clocks agree, the new leader adopts their time and has no lag.
         let node = self.hosts[leader].node().expect("the leader is running");
-        if has_found_agreeing_clocks(node) {
+        let did_clocks_agree = !node.status().clock_unresolved;
+        if did_clocks_agree {
             self.raft.clock_errors.timestamp_lag_us_by_term.insert(term, 0);
             return;
         }
 
         // Otherwise, the leader continues from the last timestamp in the log. It inherits the
         // previous leader's lag, and the checker adds the time that has passed since.
-        let previous_lag_us = self.raft.clock_errors.lag_us_before_term(term);
+        let previous_lag_us = self.raft.clock_errors.previous_leader_lag_us(term);
         let lag_us = self.raft.checker.expiry.tolerated_lag_us(previous_lag_us, self.run.now_us);
         self.raft.clock_errors.timestamp_lag_us_by_term.insert(term, lag_us);
 
-        self.raft.clock_errors.clock_disagreement_count += 1;
+        self.raft.clock_errors.elections_without_agreed_time += 1;
         self.run.coverage.count_situation(Situation::ClockUnresolved);
     }
 
@@ -125,11 +126,10 @@ impl World {
             self.raft.clock_errors.had_too_many_wrong_clocks = true;
         }
 
+        // Check that keys expire on time. The checker also reports a rare case for test coverage.
         let conditions = self.expiry_conditions(applied);
         let has_expired_key_of_earlier_leader =
             self.raft.checker.expiry.check_applied(applied, conditions)?;
-
-        // The coverage report counts this rare case.
         Ok(has_expired_key_of_earlier_leader)
     }
 
@@ -137,16 +137,16 @@ impl World {
     fn expiry_conditions(&self, applied: &AppliedCommand) -> ExpiryConditions {
         // A key's time to live starts when its command is proposed, which is now at the latest.
         let now_us = self.run.now_us;
-        let recorded_proposal_us = self.raft.checker.raft.proposed_us(applied.index, applied.term);
+        let proposed_us = self.raft.checker.raft.proposed_us(applied.index, applied.term);
         ExpiryConditions {
             now_us,
-            proposed_us: recorded_proposal_us.unwrap_or(now_us),
+            proposed_us: proposed_us.unwrap_or(now_us),
             term: applied.term,
 
             // These clock errors determine how early or late a key is allowed to expire.
             leader_clock_error_max_us: self.leader_clock_error_max_us(),
-            elections_without_agreed_time: self.raft.clock_errors.clock_disagreement_count,
-            timestamp_lag_us: self.raft.clock_errors.lag_us_in_term(applied.term),
+            elections_without_agreed_time: self.raft.clock_errors.elections_without_agreed_time,
+            timestamp_lag_us: self.raft.clock_errors.timestamp_lag_us(applied.term),
         }
     }
 
@@ -170,10 +170,4 @@ impl World {
         let clock_difference_max_ms = self.run.plan.clock_bound_ms;
         Some((correct_clock_error_max_ms + clock_difference_max_ms + ROUND_TRIP_MAX_MS) * 1_000)
     }
-}
-
-/// Returns true if this leader found a majority of voters with agreeing clocks at its election.
-fn has_found_agreeing_clocks(leader: &Node) -> bool {
-    let did_clocks_disagree = leader.status().clock_unresolved;
-    !did_clocks_disagree
 }

@@ -13,7 +13,6 @@ use crate::promises::{
     CONVERGED_AFTER_HEALING, LEADER_AFTER_HEALING, Violation, check_matches_leader,
     check_operations_resolved, check_recomputed, check_removed_node,
 };
-use crate::scenario::Plan;
 use crate::trace::Seconds;
 use crate::world::{Host, HostIndex, World};
 
@@ -23,9 +22,9 @@ const ELECTION_TIMEOUTS_MAX: u64 = 10;
 const WRITE_ATTEMPTS_MAX: u64 = 3;
 /// Upper limit for the sum of a client's pauses between the attempts of one write, in microseconds.
 const RETRY_WAITS_MAX_US: u64 = 5_000_000;
-/// Clock errors delay a key's expiry by at most this many times the allowed clock difference.
+/// Maximum delay of a key's expiry due to clock errors, in multiples of the allowed clock skew.
 ///
-/// The factor allows 2 for the leader that writes the key, and 2 for the leader that removes it.
+/// The leader that writes the key and the leader that removes it may each be off by twice the skew.
 const EXPIRY_DELAY_FACTOR: u64 = 4;
 /// Time that the members get to catch up with the leader before the final checks, in microseconds.
 const CATCH_UP_US: u64 = 5_000_000;
@@ -50,8 +49,8 @@ impl World {
         self.require_leader()?;
 
         // Give the clients time to finish. Each attempt of a write may take the full timeout.
-        let Plan { patience_ms: timeout_ms, .. } = self.run.plan;
-        let operation_max_us = WRITE_ATTEMPTS_MAX * timeout_ms * 1_000 + RETRY_WAITS_MAX_US;
+        let client_timeout_us = self.run.plan.patience_ms * 1_000;
+        let operation_max_us = WRITE_ATTEMPTS_MAX * client_timeout_us + RETRY_WAITS_MAX_US;
         self.schedule_after(operation_max_us, RaftEvent::ExpectOperationsFinished);
         Ok(())
     }
@@ -65,7 +64,7 @@ impl World {
         })
     }
 
-    /// Checks that all client operations have ended, and schedules the last check of Raft.
+    /// Checks that all client operations have ended, and schedules the final comparison of nodes.
     pub(super) fn check_operations_and_schedule_end(&mut self) -> Result<(), Violation> {
         check_operations_resolved(self.raft.workload.as_ref())?;
         self.schedule_end_of_run();
@@ -77,20 +76,16 @@ impl World {
         let plan = &self.run.plan;
         let has_expiring_keys = plan.ttl_percent > 0;
         let ttl_max_us = if has_expiring_keys { plan.ttl_ms_max * 1_000 } else { 0 };
-        // Keys expire late if clocks are wrong.
         let expiry_delay_max_us = EXPIRY_DELAY_FACTOR * plan.clock_bound_ms * 1_000;
-        self.schedule_after(
-            ttl_max_us + expiry_delay_max_us + CATCH_UP_US,
-            RaftEvent::ExpectSameState,
-        );
+        let delay_us = ttl_max_us + expiry_delay_max_us + CATCH_UP_US;
+        self.schedule_after(delay_us, RaftEvent::ExpectSameState);
     }
 
-    /// Checks that the cluster has fully recovered from all faults. This is the last check of Raft.
+    /// Checks at the end of a run that the Raft cluster has fully recovered from all faults.
     pub(super) fn check_members_recovered(&mut self) -> Result<(), Violation> {
+        // This is Raft's final check. The cluster has had enough time to recover from all faults,
+        // and for every time to live (TTL) to run out.
         self.run.finish_part();
-
-        // By now, the cluster has had enough time to recover from all faults, and for every time to
-        // live (TTL) to run out.
         let leader = self.require_leader()?;
         let leader_node = self.hosts[leader].node().expect("the leader is running");
         self.check_keys_with_ttl_have_expired(leader, leader_node)?;
@@ -101,7 +96,8 @@ impl World {
         let last_applied_index = leader_node.applied();
         self.trace_end_of_run(last_applied_index);
 
-        // A jump of the clocks can no longer relax a check of Raft.
+        // The CRDT replicas need synchronized clocks to recover. We set the clocks only now,
+        // because a clock jump would have forced us to relax the checks above.
         if self.run.plan.has_replicas() {
             self.set_clocks_and_expect_writes();
         }
@@ -133,7 +129,7 @@ impl World {
         for id in leader_node.members().keys() {
             let Some(node) = self.hosts.with_id(*id).and_then(Host::node) else { continue };
             check_matches_leader(node, leader, leader_node)?;
-            // Nodes update the digest incrementally, so also compare it with the actual state.
+            // That check compares incrementally updated hashes, so verify the hash from scratch.
             check_recomputed(node)?;
         }
         Ok(())
@@ -157,7 +153,7 @@ impl World {
 }
 
 impl Host {
-    /// Describes the Raft member for failure reports.
+    /// Describes the Raft node's state for failure reports, or returns None if the node is down.
     pub(crate) fn describe_raft(&self, now_us: u64) -> Option<String> {
         match &self.raft.bootstrap_node {
             Some(bootstrap_node) => Some(bootstrap_node.status_text(self.now(now_us))),

@@ -20,7 +20,7 @@ const BOOTSTRAP_FAULT_FACTOR: u32 = 3;
 const CRASH_AFTER_MISDIRECTION_US: u64 = 1_500_000;
 
 impl World {
-    /// Decides at random whether a fault begins in a time slot. Faults prefer the leader.
+    /// Decides at random whether a fault begins now. The leader is hit more often than other nodes.
     pub(crate) fn choose_raft_fault(&mut self, slot: Subject) -> Option<Fault> {
         let rate_factor = if self.is_bootstrapping() { BOOTSTRAP_FAULT_FACTOR } else { 1 };
         let node_count = self.hosts.len() as u64;
@@ -33,10 +33,10 @@ impl World {
     /// Injects a fault, or skips it if it is not possible in the current state of the cluster.
     pub(crate) fn inject_raft_fault(&mut self, fault: Fault) -> Result<Injection, Violation> {
         let index = fault.node;
-        let can_damage_disk = || self.hosts[index].is_up() && self.tolerates_disk_loss_of(index);
+        let can_damage_disk = self.hosts[index].is_up() && self.tolerates_disk_loss_of(index);
         match fault.kind {
             // The handlers of these faults may still skip them, so we return the handler's result.
-            FaultKind::Corruption if can_damage_disk() => return self.corrupt_log(fault),
+            FaultKind::Corruption if can_damage_disk => return self.corrupt_log(fault),
             FaultKind::LostMajority => return self.inject_majority_loss(fault),
             FaultKind::Transfer => return Ok(self.request_leadership_transfer(index)),
             FaultKind::Add => return Ok(self.add_member()),
@@ -44,7 +44,7 @@ impl World {
 
             // The remaining handlers always inject their fault.
             FaultKind::LostDisk if self.tolerates_disk_loss_of(index) => self.lose_disk(fault)?,
-            FaultKind::Misdirection if can_damage_disk() => self.misdirect_next_write(fault),
+            FaultKind::Misdirection if can_damage_disk => self.misdirect_next_write(fault),
             FaultKind::ClockStep => self.jump_clock(index, fault.clock_jump_ms()),
             _ => return Ok(Injection::Skipped),
         }
@@ -63,9 +63,8 @@ impl World {
         // The other voters must be able to continue alone. They must form a quorum without the lost
         // node, and each needs an intact disk and must know who the current voters are.
         let lost_id = self.hosts[index].id;
-        let is_other_node = |id: RaftId| id != lost_id;
-        let others_form_quorum = membership.is_quorum(is_other_node);
-        let mut other_voters = membership.voters().filter(|id| is_other_node(*id));
+        let others_form_quorum = membership.is_quorum(|id| id != lost_id);
+        let mut other_voters = membership.voters().filter(|id| *id != lost_id);
         others_form_quorum && other_voters.all(|id| self.has_intact_disk_and_newest_membership(id))
     }
 
@@ -76,7 +75,7 @@ impl World {
         let Some(host) = self.hosts.with_id(voter) else { return false };
         let Some(node) = host.node() else { return false };
         let configuration_index = self.raft.checker.membership.newest_index();
-        !host.raft.damage.may_have_corrupted_data() && node.applied() >= configuration_index
+        !host.raft.damage.may_have_corrupt_data() && node.applied() >= configuration_index
     }
 
     /// Replaces the disk of a node with an empty one. The node rejoins as a new member.
@@ -125,7 +124,7 @@ impl World {
                 return Err(undetected_damage(index, sector));
             }
         }
-        host.raft.damage.is_damaged = corrupted_sector.is_some();
+        host.raft.damage.has_corrupt_data = corrupted_sector.is_some();
 
         // Try to restart the node later. If its disk is damaged, the node refuses to start until
         // the simulated operator replaces the disk. Even without damage, the fault counts as done,

@@ -32,8 +32,8 @@ impl World {
     pub(super) fn schedule_next_tick(&mut self, index: HostIndex) {
         let host = &self.hosts[index];
         let tick_us = host.clock.timer_expiry_us(self.run.now_us, self.run.plan.tick_ms * 1_000);
-        self.queue
-            .push(tick_us, Event::Process(host.current_process(), RaftProcessEvent::Tick.into()));
+        let tick = Event::Process(host.current_process(), RaftProcessEvent::Tick.into());
+        self.queue.push(tick_us, tick);
     }
 
     /// Advances a Raft member by one tick, and schedules the next tick.
@@ -60,7 +60,7 @@ impl World {
         self.check_no_request_is_overdue(index)
     }
 
-    /// Counts the return of a paused leader that was replaced meanwhile, for the coverage report.
+    /// Counts a rare case for test coverage: a leader resumes from a pause and has been replaced.
     pub(crate) fn count_if_leader_was_replaced(&mut self, former_leader: HostIndex) {
         let own_term = self.hosts[former_leader].last_term_as_leader();
         if self.hosts.iter().any(|other| other.last_term_as_leader() > own_term) {
@@ -85,10 +85,10 @@ impl World {
         )))
     }
 
-    /// Reports to the sender of a message, after a network delay, that the receiver is down.
+    /// Simulates a refused connection: after a network delay, the sender learns the peer is down.
     pub(crate) fn refuse_connection(&mut self, packet: &RaftPacket) {
         let refusal = RaftProcessEvent::Unreachable { peer: packet.to() };
-        self.schedule_for_process(host_of(packet.from()), self.run.min_link_delay_us(), refusal);
+        self.schedule_for_process(host_of(packet.from()), self.run.plan.link_us_min, refusal);
     }
 
     /// Passes a message to a node that is listening and not paused.
@@ -116,7 +116,6 @@ impl World {
         receiver: HostIndex,
         envelope: Envelope,
     ) -> Result<(), Violation> {
-        // The simulator observes the message before the node handles it.
         self.count_message_for_coverage(&envelope);
 
         // Remember which log entries the node receives, to check its acknowledgements later.
@@ -133,7 +132,7 @@ impl World {
     }
 
     fn count_message_for_coverage(&mut self, envelope: &Envelope) {
-        // Count the rare messages, to show whether the simulations reach them.
+        // Count the rare kinds of messages, to show whether the simulations exercise them.
         let coverage = &mut self.run.coverage;
         match &envelope.body {
             // A follower forwards a client's request to the leader.
@@ -168,7 +167,7 @@ impl World {
         self.trace_received_request(index, sent.id);
 
         // Track the request until the node responds, so that we can check the response.
-        let open_request = self.new_request_record(index, &sent);
+        let open_request = self.new_open_request(index, &sent);
         let deadline_ms = open_request.deadline_ms;
 
         // The node doesn't see the sender's request id. We give it a local id instead, and store
@@ -183,14 +182,14 @@ impl World {
     }
 
     /// Creates the record with which the simulator tracks a request until the node responds.
-    fn new_request_record(&self, index: HostIndex, sent: &SentRequest) -> OpenRequest {
+    fn new_open_request(&self, index: HostIndex, sent: &SentRequest) -> OpenRequest {
         // The node measures the timeout on its own clock, which may drift.
         let node_now_ms = self.hosts[index].now(self.run.now_us).monotonic_ms;
         OpenRequest {
             id: sent.id,
             deadline_ms: node_now_ms + sent.timeout_ms,
 
-            // If the request fails, these fields tell us whether a fault excuses the failure.
+            // If the request fails, we use these fields to check that a fault explains the failure.
             is_read_that_must_succeed: self.is_read_that_must_succeed(index, sent),
             received_us: self.run.now_us,
             message_faults_at_arrival: self.raft.stability.message_faults,

@@ -63,8 +63,8 @@ impl World {
         self.raft.pending_majority_loss = None;
         let injection = self.destroy_disks_and_recover(survivor.index, fault.crash_seed())?;
 
-        // Count the case for the coverage report, if the fault really took place.
-        if injection != Injection::Skipped {
+        // For test coverage, count that we have recovered a cluster in the middle of an election.
+        if injection == Injection::Done {
             self.run.coverage.count_situation(Situation::RecoveredInNewerTerm);
         }
         Ok(())
@@ -86,7 +86,8 @@ impl World {
         let recovered_commands = self.preview_unapplied_commands(survivor);
         self.stop_all_and_wipe_disks_except(survivor)?;
 
-        // Make the survivor the only member of a new cluster, identified by a random id and epoch.
+        // Make the survivor the only member of a new cluster. The cluster gets a random id, and a
+        // random epoch that keeps its key versions distinct from those of the old cluster.
         let mut rng = Rng::new(seed);
         self.raft.id = ClusterId(rng.next());
         let epoch = rng.next();
@@ -112,9 +113,11 @@ impl World {
     fn find_survivor(&self, preferred: HostIndex) -> Option<HostIndex> {
         // The chosen node will be the only one to keep its disk. We don't risk that while any disk
         // may be corrupt.
-        if self.hosts.iter().any(|host| host.raft.damage.may_have_corrupted_data()) {
+        if self.hosts.iter().any(|host| host.raft.damage.may_have_corrupt_data()) {
             return None;
         }
+
+        // Try the hosts in order, starting at `preferred` and wrapping around.
         let (before_preferred, from_preferred) = self.hosts.split_at(usize::from(preferred));
         let mut candidates = from_preferred.iter().chain(before_preferred);
         candidates.find(|host| self.can_recover_cluster_from(host)).map(Host::index)
@@ -170,10 +173,8 @@ impl World {
             });
         }
 
-        // Drop the commands that another node has already applied.
-        let is_applied_nowhere =
-            |command: &AppliedCommand| self.raft.checker.machines.is_new(command);
-        commands.retain(is_applied_nowhere);
+        // Keep only the commands that no other node has applied yet.
+        commands.retain(|command| self.raft.checker.machines.is_new(command));
         commands
     }
 
@@ -202,23 +203,21 @@ impl World {
         survivor: HostIndex,
         new_epoch: u64,
     ) -> Result<SnapshotMeta, Violation> {
-        // Make the survivor the only member of a new cluster. This saves a snapshot and a log
-        // write.
-        let recovery = self.rewrite_disk_for_new_cluster(survivor, new_epoch)?;
-        let (snapshot_meta, _snapshot_bytes) = recovery.snapshot;
-        let log_write = recovery.batch;
+        // Make the survivor the only member of a new cluster. This writes a snapshot and a batch.
+        let Recovery { snapshot: (snapshot_meta, _bytes), batch, .. } =
+            self.rewrite_disk_for_new_cluster(survivor, new_epoch)?;
 
         // A node must never return to an earlier term, because it could vote twice in a term.
         let host = &mut self.hosts[survivor];
         let old_term = host.raft.durable.term;
-        let new_term = log_write.hard_state.map_or(0, |hard_state| hard_state.term);
+        let new_term = batch.hard_state.map_or(0, |hard_state| hard_state.term);
         if new_term < old_term {
             return Err(term_was_forgotten(old_term, new_term));
         }
 
-        // From now on, only the log write and the snapshot must survive a crash.
+        // From now on, only the batch and the snapshot must survive a crash.
         let mut durable = DurableState::default();
-        durable.record_batch(&log_write);
+        durable.record_batch(&batch);
         durable.record_snapshot(snapshot_meta);
         host.raft.durable = durable;
 
@@ -239,20 +238,20 @@ impl World {
         let host = &mut self.hosts[survivor];
         let disk = host.raft.disk.take().expect("a stopped host has its disk");
         let (mut storage, old_state) =
-            Storage::open(disk, self.run.plan.storage_options()).map_err(to_violation)?;
+            Storage::open(disk, self.run.plan.storage_options()).map_err(recovery_violation)?;
         let identity_bytes = old_state.identity.clone().expect("a member has an identity");
-        let identity = Identity::decode(identity_bytes).map_err(to_violation)?;
+        let identity = Identity::decode(identity_bytes).map_err(recovery_violation)?;
 
         // Turn it into the state of a new cluster with this node as its only member, and save that.
         let new_state =
             force_new_cluster(&identity, host.member(), old_state, self.raft.id, new_epoch)
-                .map_err(to_violation)?;
-        save_recovery(&mut storage, &new_state).map_err(to_violation)?;
+                .map_err(recovery_violation)?;
+        save_recovery(&mut storage, &new_state).map_err(recovery_violation)?;
         host.raft.disk = Some(storage.into_disk());
         Ok(new_state)
     }
 
-    /// Tells the invariant checkers and the simulated clients that a new cluster has begun.
+    /// Notifies the invariant checkers and the simulated clients that a new cluster has begun.
     fn update_checks_after_recovery(
         &mut self,
         snapshot_index: u64,
@@ -264,7 +263,7 @@ impl World {
             self.check_key_expiry(command)?;
         }
 
-        // The new cluster continues from the timestamp of the last applied command.
+        // The new cluster's clock (log time) continues from the last applied command.
         let log_time = match recovered_commands.last() {
             Some(last_command) => last_command.log_time,
             None => self.raft.checker.machines.log_time(),
@@ -275,7 +274,7 @@ impl World {
         self.raft.checker.machines.reset_after_recovery(snapshot_index, log_time);
         self.raft.checker.membership.reset_after_recovery();
 
-        // Tell the simulated clients about the commands and the new log.
+        // Notify the simulated clients of these commands, and of where the new log starts.
         let new_log_start = LogPosition { index: snapshot_index, log_time, epoch };
         self.call_workload(|workload, context| {
             workload.recover(recovered_commands, new_log_start, context)
@@ -286,13 +285,12 @@ impl World {
 
 /// Returns true if a node is in an election: it knows of a new term, but has no entry from it yet.
 fn is_in_election(host: &Host) -> bool {
-    // A node saves a new term during the election, before the winner appends an entry in that term.
     let Some(node) = host.node() else { return false };
     let last_entry_term = node.log().term_at(node.log().last_index());
     last_entry_term.is_some_and(|term| term < host.raft.durable.term)
 }
 
-/// Saves a recovery: the snapshot, Raft state and identity with which a node starts a new cluster.
+/// Saves the snapshot, Raft state and identity with which a surviving node starts a new cluster.
 fn save_recovery(storage: &mut Storage<MemDisk>, recovery: &Recovery) -> Result<(), StorageError> {
     let (meta, bytes) = &recovery.snapshot;
     storage.save_snapshot(*meta, bytes)?;
@@ -302,6 +300,6 @@ fn save_recovery(storage: &mut Storage<MemDisk>, recovery: &Recovery) -> Result<
 }
 
 /// Converts an error into an invariant violation, because recovering a cluster must not fail.
-fn to_violation(error: impl Display) -> Violation {
+fn recovery_violation(error: impl Display) -> Violation {
     start_violation(&format!("recovery: {error}"))
 }

@@ -14,7 +14,7 @@ use crate::promises::{
 };
 use crate::world::{Host, arm_disk_fault};
 
-/// Raft member on a simulated computer.
+/// State of the Raft node on one simulated computer, including its disk and its open requests.
 #[derive(Debug, Default)]
 pub(crate) struct RaftMember {
     /// Raft node, or None if the process is down or has no cluster yet.
@@ -23,16 +23,14 @@ pub(crate) struct RaftMember {
     pub(super) bootstrap_node: Option<BootstrapNode>,
     /// Number of times that the process has started.
     pub(super) start_count: u32,
-    /// Requests that the node has not answered yet.
-    ///
-    /// The key is the local id under which the node received the request, not the client's id.
+    /// Requests that await the node's response, by the id that the simulator gave them on arrival.
     pub(super) open_requests: BTreeMap<RequestId, OpenRequest>,
     /// Last request id that the simulator has assigned on this host. A crash resets it to 0.
     pub(super) last_local_request_id: u64,
 
-    /// The running process's storage, which owns the folder. None while the process is down.
+    /// Open Raft storage, or None while the process is down.
     pub storage: Option<Storage<MemDisk>>,
-    /// Raft folder while the process is down, or None while `storage` owns it.
+    /// Disk with the Raft files while the process is down. While it runs, `storage` owns the disk.
     pub(super) disk: Option<MemDisk>,
     pub damage: Damage,
     pub(super) disk_queue: DiskQueue,
@@ -59,13 +57,13 @@ pub(crate) struct RaftMember {
 }
 
 impl RaftMember {
-    /// Creates a member with an empty folder, which has never run.
+    /// Creates the state of a Raft node that has never run, with an empty disk.
     pub fn new() -> Self {
         Self { disk: Some(MemDisk::new()), ..Self::default() }
     }
 
-    /// Closes the storage without a sync if it is open, and returns the Raft folder.
-    pub fn close_folder(&mut self) -> &mut MemDisk {
+    /// Closes any open storage without syncing it, and returns the disk with the Raft files.
+    pub fn close_storage(&mut self) -> &mut MemDisk {
         if let Some(storage) = self.storage.take() {
             self.disk = Some(storage.into_disk());
         }
@@ -73,24 +71,24 @@ impl RaftMember {
     }
 }
 
-/// Injected damage to the Raft folder of a disk.
+/// Damage that the simulator has done to a node's Raft files.
 #[derive(Debug, Default)]
 pub(crate) struct Damage {
     /// True if synced data is corrupt. The node must then refuse to start.
-    pub is_damaged: bool,
-    /// True if the simulator has told the disk to put one write at a wrong file offset.
+    pub has_corrupt_data: bool,
+    /// True if the simulator has set up the disk to put one write at a wrong file offset.
     ///
-    /// The flag stays set until the process crashes, whether or not the write has happened yet.
+    /// The next crash of the process clears the flag.
     pub has_misdirected_write: bool,
 }
 
 impl Damage {
-    pub const fn may_have_corrupted_data(&self) -> bool {
-        self.is_damaged || self.has_misdirected_write
+    pub const fn may_have_corrupt_data(&self) -> bool {
+        self.has_corrupt_data || self.has_misdirected_write
     }
 }
 
-/// Request that a node has received and not answered yet.
+/// Request that a node has received and still has to respond to.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OpenRequest {
     /// Id by which the client knows the request.
@@ -101,13 +99,11 @@ pub(super) struct OpenRequest {
     pub is_read_that_must_succeed: bool,
     /// Simulated time at which the request arrived, in microseconds.
     pub received_us: u64,
-    /// Value of the cluster's counter of message faults when the request arrived.
-    ///
-    /// The counter grows with each lost, duplicated or delayed message.
+    /// Total number of lost, duplicated or delayed Raft messages when the request arrived.
     pub message_faults_at_arrival: u64,
 }
 
-/// Disk operations of a node that are not complete.
+/// Pending disk operations of a Raft node.
 #[derive(Debug, Default)]
 pub(super) struct DiskQueue {
     /// Writes that the node has requested, and that wait for the disk to become idle.
@@ -124,9 +120,9 @@ pub(super) struct DiskQueue {
     ///
     /// The simulator checks the entries after the sync.
     pub entries_to_check: VecDeque<(u64, Vec<EntryFingerprint>)>,
-    /// Time since which the node has been blocked by a full write queue, in microseconds.
+    /// Time at which the write queue became full, in microseconds.
     ///
-    /// Each new write updates this field, and sets it to None if the queue still has room.
+    /// None if the queue still had room after the latest write was added.
     pub full_since_us: Option<u64>,
 }
 
@@ -142,7 +138,7 @@ impl DiskQueue {
         self.full_since_us = is_full.then_some(now_us);
     }
 
-    /// Returns a lower bound for the time at which the entries of a new disk write were proposed.
+    /// Returns the earliest time at which the entries of a new disk write can have been proposed.
     pub fn earliest_proposal_us(&self, now_us: u64) -> u64 {
         // A node normally writes an entry as soon as the entry is proposed. But while this queue is
         // full, the node holds its entries back. For example, if the queue filled up 3 ms ago, the
@@ -150,10 +146,9 @@ impl DiskQueue {
         self.full_since_us.unwrap_or(now_us)
     }
 
-    /// Takes the oldest disk write off the list of writes to check, and returns its log entries.
+    /// Removes the oldest unchecked disk write if it is synced, and returns its log entries.
     ///
-    /// Writes are numbered in order. Returns None if the oldest one comes after
-    /// `last_synced_write`.
+    /// All writes with a sequence number up to `last_synced_write` are synced.
     pub fn pop_synced_entries(&mut self, last_synced_write: u64) -> Option<Vec<EntryFingerprint>> {
         let oldest = self.entries_to_check.pop_front_if(|(number, _)| *number <= last_synced_write);
         oldest.map(|(_number, entries)| entries)
@@ -267,7 +262,7 @@ impl Host {
         self.raft.durable.check_message(envelope, &self.raft.received_entries)
     }
 
-    /// Prepares a new host's Raft folder as if the host were already a cluster member.
+    /// Prepares a new host's disk as if the host were already a cluster member.
     ///
     /// Writes the member's identity and a snapshot of the cluster's initial state.
     pub(super) fn write_first_state(

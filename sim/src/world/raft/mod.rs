@@ -60,10 +60,10 @@ use stability::Stability;
 
 /// Time that a request needs from a client to its node, in microseconds.
 const CLIENT_DELAY_US: u64 = 50;
-/// Salt that separates the random choices of Raft from those of the replicas.
+/// Salt that gives Raft different random numbers than the CRDT replicas in the same simulation.
 const RAFT_SALT: u64 = 0x7261_6674;
 
-/// State of the Raft part that belongs to no single host.
+/// Cluster-wide state of the Raft simulation, such as its clients and its invariant checks.
 pub(super) struct RaftCluster {
     id: ClusterId,
     /// Number of times that the cluster has entered Raft's joint consensus.
@@ -111,7 +111,7 @@ impl RaftCluster {
 pub(crate) enum RaftPacket {
     /// Message between members of the cluster.
     Member(Box<Envelope>),
-    /// Message with which nodes find each other to start a cluster. `hello` names the sender.
+    /// Message with which nodes find each other to start a cluster. The sender is in `hello`.
     Hello { to: RaftId, hello: Box<Hello> },
 }
 
@@ -134,7 +134,7 @@ impl RaftPacket {
 }
 
 impl World {
-    /// Schedules the first starts of the nodes, which bootstrap a cluster or find one on disk.
+    /// Schedules the first start of each Raft node, either in a ready cluster or to bootstrap one.
     pub(super) fn schedule_first_raft_nodes(&mut self) {
         if self.bootstrap_node_count() == 0 {
             self.create_bootstrapped_cluster();
@@ -143,7 +143,7 @@ impl World {
         }
     }
 
-    /// Starts the operator and the workload.
+    /// Starts the simulated clients, and the simulated administrator who changes the membership.
     pub(super) fn start_raft_clients(&mut self) {
         self.schedule_after(OPERATOR_INTERVAL_US, RaftEvent::RunOperator);
         self.call_workload(|workload, context| workload.start(context));
@@ -183,10 +183,8 @@ impl World {
             nodes: &*self.hosts,
             choices: &mut self.run.choices,
             coverage: &mut self.run.coverage,
-            // The clients add their actions, such as sending a request, to this list.
-            orders: &mut self.raft.client_actions,
-            // The clients take their request ids from this counter.
-            requests: &mut self.request_count,
+            orders: &mut self.raft.client_actions, // The clients queue requests and timers here.
+            requests: &mut self.request_count,     // Counter for new request ids.
         };
         call(self.raft.workload.as_mut(), &mut context);
     }
@@ -203,8 +201,8 @@ impl World {
                 // A client sends a request, which reaches the node after a short network delay.
                 ClientAction::Ask { node, id, request, patience_ms: timeout_ms } => {
                     let request = Box::new(SentRequest { id, request, timeout_ms });
-                    let arrival_us = self.run.now_us + CLIENT_DELAY_US;
-                    self.queue.push(arrival_us, RaftEvent::ReceiveRequest { node, request }.into());
+                    let arrival = RaftEvent::ReceiveRequest { node, request };
+                    self.queue.push(self.run.now_us + CLIENT_DELAY_US, arrival.into());
                 }
             }
         }
@@ -213,8 +211,7 @@ impl World {
 
 /// Returns the random number generator for a choice of a Raft member or client.
 ///
-/// The replicas use the same subjects, such as the first start of a node. In a run with both parts,
-/// a salt keeps their choices independent.
+/// The numbers are independent of those that the CRDT replicas get for the same `subject`.
 pub(super) fn raft_rng_for(subject: Subject, choices: &Choices, plan: &Plan) -> Rng {
     let mut rng = choices.rng_for(subject);
     if plan.has_replicas() { Rng::for_purpose(rng.next(), RAFT_SALT) } else { rng }

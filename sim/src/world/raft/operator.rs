@@ -21,21 +21,21 @@ use crate::world::{Host, HostIndex, Injection, SHORTEST_DELAY_US, World};
 pub(super) const OPERATOR_INTERVAL_US: u64 = 500_000;
 /// Time that the simulated operator needs to replace a damaged disk, in microseconds.
 const DISK_REPLACEMENT_US: u64 = 500_000;
-/// Client id of the simulated operator. No simulated client has this id.
+/// Client id reserved for the simulated operator, who requests membership changes.
 const OPERATOR_CLIENT_ID: u8 = u8::MAX;
 /// Timeout of a membership change or a leadership transfer, in milliseconds.
 const REQUEST_TIMEOUT_MS: u64 = 3_000;
 /// Time for which a node keeps running after its removal from the cluster, in microseconds.
 const REMOVED_NODE_LIFETIME_US: u64 = 8_000_000;
-/// Random membership changes do not grow the cluster beyond this size.
+/// Maximum cluster size up to which the simulator adds random members.
 const MEMBERS_MAX: usize = 5;
-/// The simulator removes random members only while the cluster has more than this many.
+/// Minimum cluster size down to which the simulator removes random members.
 const MEMBERS_MIN: usize = 3;
 
 /// Simulated person who replaces disks and requests membership changes.
 #[derive(Debug, Default)]
 pub(super) struct Operator {
-    /// Ids of the requests for which this simulated administrator still awaits a response.
+    /// Ids of the operator's requests that have no response yet.
     open_requests: BTreeSet<RequestId>,
     /// Number of membership changes requested so far.
     change_count: u32,
@@ -75,7 +75,7 @@ impl World {
             return Ok(());
         }
 
-        // The operator is a simulated administrator, who comes back at regular intervals.
+        // The operator is a simulated administrator, who checks the cluster at regular intervals.
         self.schedule_after(OPERATOR_INTERVAL_US, RaftEvent::RunOperator);
 
         // If the nodes can't agree on how to start a new cluster, the operator steps in.
@@ -94,7 +94,7 @@ impl World {
     fn replace_damaged_disks(&mut self) {
         for index in self.hosts.indexes() {
             let host = &self.hosts[index];
-            if host.raft.damage.is_damaged && !host.is_up() {
+            if host.raft.damage.has_corrupt_data && !host.is_up() {
                 self.start_on_new_disk(index, DISK_REPLACEMENT_US);
             }
         }
@@ -115,8 +115,7 @@ impl World {
 
     /// Stops the nodes that were removed from the cluster some time ago, and empties their disks.
     fn stop_nodes_after_removal(&mut self) -> Result<(), Violation> {
-        // Once all faults have ended, the final checks are near. They inspect the removed nodes
-        // too, so we keep those running.
+        // After all faults have ended, removed nodes keep running, so the final checks see them.
         if self.run.have_faults_ended() {
             return Ok(());
         }
@@ -145,9 +144,8 @@ impl World {
         let Some(leader) = self.hosts.leader() else { return };
         let status = self.hosts[leader].node().expect("the leader is running").status();
 
-        // Raft allows one membership change at a time. While the voters change, the cluster is in
-        // joint consensus, where the old ("outgoing") voters still count. We then have to wait, and
-        // only note for the coverage report that the run has reached this state.
+        // Raft allows one membership change at a time, so wait while one is in joint consensus,
+        // where the old ("outgoing") voters still count. We count this case for test coverage.
         let is_in_joint_consensus = !status.outgoing.is_empty();
         if is_in_joint_consensus {
             self.run.coverage.count_situation(Situation::Joint);
@@ -276,9 +274,7 @@ impl World {
         let id = RequestId(self.next_request_number());
         self.raft.operator.open_requests.insert(id);
         let request = Box::new(SentRequest { id, request, timeout_ms: REQUEST_TIMEOUT_MS });
-        self.schedule_after(
-            SHORTEST_DELAY_US,
-            RaftEvent::ReceiveRequest { node: receiver, request },
-        );
+        let arrival = RaftEvent::ReceiveRequest { node: receiver, request };
+        self.schedule_after(SHORTEST_DELAY_US, arrival);
     }
 }

@@ -33,7 +33,7 @@ impl World {
             check_result?;
         }
 
-        // Report state machine changes before the responses that depend on them.
+        // Handle state machine changes first, because the responses depend on them.
         while let Some(change) = self.poll_node(index, Node::poll_state_change) {
             self.handle_state_change(index, &change)?;
         }
@@ -76,8 +76,7 @@ impl World {
             StateChange::Applied(command) => {
                 self.trace_applied_command(host, command);
 
-                // Every node applies the same commands, so we check each command only once. The
-                // checker calls a command new if no node has applied it before.
+                // All nodes apply the same commands. Check each only when the first node does.
                 is_new_command = self.raft.checker.machines.is_new(command);
                 if is_new_command {
                     self.check_new_command(host, command)?;
@@ -100,7 +99,8 @@ impl World {
         host: HostIndex,
         applied: &AppliedCommand,
     ) -> Result<(), Violation> {
-        // Check the command's result, such as the versions of the keys that it wrote.
+        // Check the command's result, such as the versions of the keys that it wrote. Each version
+        // includes the cluster's epoch, a random number that changes when the cluster is restored.
         let node = self.hosts[host].node().expect("only a running node applies commands");
         let cluster_epoch = node.machine().epoch();
         self.raft.checker.machines.check_applied(applied, cluster_epoch)?;
@@ -117,7 +117,7 @@ impl World {
     fn handle_response(&mut self, index: HostIndex, response: Response) -> Result<(), Violation> {
         // A request has two ids: the sender's own, and a local id that the node uses. The node
         // responds with the local id, by which we find the request.
-        let Response { request: local_id, .. } = response;
+        let local_id = response.request;
         let Some(request) = self.hosts[index].raft.open_requests.remove(&local_id) else {
             return Ok(());
         };
@@ -154,7 +154,7 @@ impl World {
             .run
             .draw_fault(packet_id, |rates, rng| draw_message_fault(rates, rate_factor, rng))?;
 
-        // Record the fault for the availability check, the coverage report and the trace.
+        // Count the fault, because it may explain a failed read. Also report it and trace it.
         self.raft.stability.message_faults += 1;
         self.run.coverage.count_fault(fault.kind);
         self.trace_packet_fault(from, packet, fault);

@@ -1,8 +1,8 @@
 //! Checks that a stable cluster serves reads.
 //!
-//! Faults, elections, starts and membership changes make a cluster *unstable*, and reads may then
-//! fail. Some time after the last of these events, each read must succeed. The loss or delay of one
-//! or two messages is no excuse.
+//! Faults, elections, starts and membership changes *disrupt* a cluster, and reads may then fail.
+//! Some time after the last disruption, the cluster is *stable*, and each read must succeed. The
+//! loss or delay of one or two messages is no excuse.
 
 use plimsoll::raft::{Failure, FailureReason, Node, Request};
 
@@ -19,7 +19,7 @@ const STABLE_AFTER_US: u64 = 2_000_000;
 const TOLERATED_MESSAGE_FAULTS: u64 = 2;
 /// Number of committed log entries by which a node may lag and still count as up to date.
 const MISSING_ENTRIES_MAX: u64 = 32;
-/// Minimum timeout of a read, in milliseconds, for the simulator to require that the read succeeds.
+/// Reads with a shorter timeout than this many milliseconds may fail even in a healthy cluster.
 const READ_TIMEOUT_MIN_MS: u64 = 2_000;
 
 /// Tracks whether the simulated cluster is stable, which means free of faults and elections.
@@ -27,37 +27,35 @@ const READ_TIMEOUT_MIN_MS: u64 = 2_000;
 /// The simulator requires reads to succeed only while the cluster is stable.
 #[derive(Debug, Default)]
 pub(crate) struct Stability {
-    /// Time until which a fault, election, node start or membership change makes the cluster
-    /// unstable, in microseconds.
-    unstable_until_us: u64,
+    /// End of the latest fault, election, node start or membership change, in microseconds.
+    disrupted_until_us: u64,
     /// Number of Raft messages that a fault has dropped, duplicated or delayed.
     pub message_faults: u64,
 }
 
 impl Stability {
     /// Records that reads may fail while a fault lasts, unless the fault affects only gossip.
-    pub fn record_fault(&mut self, fault: Fault, now_us: u64) {
-        if fault.kind != FaultKind::Straggle {
-            self.mark_unstable_until(now_us + fault.duration_us());
+    pub fn allow_reads_to_fail_during(&mut self, fault: Fault, now_us: u64) {
+        let affects_only_gossip = fault.kind == FaultKind::Straggle;
+        if !affects_only_gossip {
+            self.allow_reads_to_fail_until(now_us + fault.duration_us());
         }
     }
 
-    /// Records that reads may fail until the given time, for example because of an election.
-    fn mark_unstable_until(&mut self, until_us: u64) {
-        self.unstable_until_us = self.unstable_until_us.max(until_us);
+    fn allow_reads_to_fail_until(&mut self, until_us: u64) {
+        self.disrupted_until_us = self.disrupted_until_us.max(until_us);
     }
 
-    /// Returns true if a fault, election or other disturbance has lasted until `since_us` or later.
-    const fn has_been_unstable_since(&self, since_us: u64) -> bool {
-        self.unstable_until_us >= since_us
+    /// Returns true if a fault, an election or the like has disrupted the cluster since `since_us`.
+    const fn was_disrupted_since(&self, since_us: u64) -> bool {
+        self.disrupted_until_us >= since_us
     }
 }
 
 impl World {
-    /// Records a disturbance such as a crash. The simulator then tolerates failed reads, until the
-    /// cluster has been stable for `STABLE_AFTER_US`.
-    pub(crate) fn mark_cluster_unstable(&mut self) {
-        self.raft.stability.mark_unstable_until(self.run.now_us);
+    /// Allows reads to fail for the next `STABLE_AFTER_US`, after a disruption such as a crash.
+    pub(crate) fn allow_reads_to_fail_briefly(&mut self) {
+        self.raft.stability.allow_reads_to_fail_until(self.run.now_us);
     }
 
     pub(super) fn is_read_that_must_succeed(&self, index: HostIndex, sent: &SentRequest) -> bool {
@@ -78,11 +76,11 @@ impl World {
     fn is_cluster_stable(&self) -> bool {
         let Some(leader) = self.hosts.leader() else { return false };
         let calm_since_us =
-            self.raft.stability.unstable_until_us.max(self.hosts[leader].raft.leader_since_us);
+            self.raft.stability.disrupted_until_us.max(self.hosts[leader].raft.leader_since_us);
         self.run.now_us > calm_since_us + STABLE_AFTER_US
     }
 
-    /// Returns true if a node's commit index is at most `MISSING_ENTRIES_MAX` behind any other.
+    /// Returns true if a node's commit index is within `MISSING_ENTRIES_MAX` of the highest one.
     fn is_up_to_date(&self, index: HostIndex) -> bool {
         let commit_index = |host: &Host| host.node().map_or(0, Node::commit);
         let highest_commit_index = self.hosts.iter().map(commit_index).max().unwrap_or(0);
@@ -98,16 +96,17 @@ impl World {
         failure: &Failure,
         request: &OpenRequest,
     ) -> Result<(), Violation> {
-        // In general, a request is allowed to fail. But a read that arrived while the cluster was
-        // stable must not time out or find no leader.
+        // Most requests may fail. We only check reads that arrived while the cluster was healthy,
+        // and that then timed out or found no leader.
         let was_unavailable =
             matches!(failure.reason, FailureReason::Timeout | FailureReason::NoLeader);
-        if !request.is_read_that_must_succeed || !was_unavailable {
+        let needs_excuse = request.is_read_that_must_succeed && was_unavailable;
+        if !needs_excuse {
             return Ok(());
         }
 
         // Even such a read may fail if a crash, an election or the like occurred while it waited.
-        if self.raft.stability.has_been_unstable_since(request.received_us) {
+        if self.raft.stability.was_disrupted_since(request.received_us) {
             return Ok(());
         }
 
@@ -135,10 +134,10 @@ mod tests {
     fn held_gossip_excuses_no_failed_read() {
         let now_us = 1_000;
         let mut stability = Stability::default();
-        stability.record_fault(Fault::new(FaultKind::Straggle).lasting(500), now_us);
-        assert!(!stability.has_been_unstable_since(now_us));
+        stability.allow_reads_to_fail_during(Fault::new(FaultKind::Straggle).lasting(500), now_us);
+        assert!(!stability.was_disrupted_since(now_us));
 
-        stability.record_fault(Fault::new(FaultKind::Pause).lasting(500), now_us);
-        assert!(stability.has_been_unstable_since(now_us));
+        stability.allow_reads_to_fail_during(Fault::new(FaultKind::Pause).lasting(500), now_us);
+        assert!(stability.was_disrupted_since(now_us));
     }
 }

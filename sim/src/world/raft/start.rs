@@ -22,7 +22,7 @@ use crate::world::{HostIndex, World};
 const RETRY_DELAY_US: u64 = 500_000;
 
 impl World {
-    /// Starts a Raft member from its folder, and then any replicas. Ignores a running member.
+    /// Starts a Raft node from the data on its disk. Does nothing if the node is already running.
     pub(crate) fn start_raft(&mut self, host_index: HostIndex) -> Result<(), Violation> {
         let host = &mut self.hosts[host_index];
         if host.is_up_or_bootstrapping() {
@@ -30,19 +30,19 @@ impl World {
         }
         let Some(mut disk) = host.raft.disk.take() else { return Ok(()) };
 
-        // A full disk stays full across restarts.
+        // A full disk stays full across restarts. A random fault may also interrupt this start.
         disk.set_capacity(host.disk_faults.capacity());
         let fault = self.maybe_inject_open_fault(host_index, &mut disk);
 
-        // `Storage::open` consumes the folder even if it fails, so we pass a copy.
-        let (mut storage, recovered) =
-            match Storage::open(disk.clone(), self.run.plan.storage_options()) {
-                Ok(opened) => opened,
-                Err(error) => return self.handle_failed_open(host_index, disk, &error, fault),
-            };
+        // `Storage::open` consumes the disk even if it fails, so we pass a copy.
+        let options = self.run.plan.storage_options();
+        let (mut storage, recovered) = match Storage::open(disk.clone(), options) {
+            Ok(opened) => opened,
+            Err(error) => return self.handle_failed_open(host_index, disk, &error, fault),
+        };
 
-        // The storage must refuse to open a damaged disk.
-        if self.hosts[host_index].raft.damage.is_damaged {
+        // The open has succeeded. If we had corrupted the disk, the storage has missed the damage.
+        if self.hosts[host_index].raft.damage.has_corrupt_data {
             return Err(undetected_damage(host_index, "a synced sector"));
         }
 
@@ -59,7 +59,7 @@ impl World {
         disk: &mut MemDisk,
     ) -> Option<Fault> {
         // A disk with corrupt data must fail to open by itself. An injected fault would mask that.
-        if self.hosts[host_index].raft.damage.is_damaged {
+        if self.hosts[host_index].raft.damage.has_corrupt_data {
             return None;
         }
 
@@ -89,7 +89,7 @@ impl World {
 
         // Without an injected fault, the open may fail only if the disk is damaged or full.
         host.raft.disk = Some(disk_before_open);
-        if host.raft.damage.is_damaged {
+        if host.raft.damage.has_corrupt_data {
             // Refusing a damaged disk is correct, and a retry wouldn't help. We only record it.
             self.run.coverage.count_situation(Situation::DamageRefused);
             self.trace_refused_damaged_disk(host_index);
@@ -127,9 +127,8 @@ impl World {
             return self.start_bootstrap_node(host_index, storage, identity);
         };
 
-        // If the node was waiting for a cluster, it has just found one.
-        let has_just_found_cluster = self.hosts[host_index].is_waiting_for_cluster();
-        if has_just_found_cluster {
+        // The node has a cluster. If this is its first start as a member, its bootstrap ends here.
+        if self.hosts[host_index].is_waiting_for_cluster() {
             self.finish_bootstrap(host_index, cluster)?;
         }
 
@@ -169,7 +168,7 @@ impl World {
         storage: Storage<MemDisk>,
         recovered: Recovered,
     ) -> Result<(), Violation> {
-        // The coverage report counts the nodes that start from both a snapshot and log entries.
+        // For test coverage, count a node that starts from both a snapshot and log entries.
         let last_log_index = recovered.entries.last().map_or(0, |entry| entry.index);
         let has_snapshot = recovered.snapshot.as_ref().is_some_and(|(meta, _)| meta.index > 0);
         if last_log_index > 0 && has_snapshot {
@@ -180,19 +179,18 @@ impl World {
         self.hosts[host_index].begin_new_process();
         let seed = self.rng_for_node_start(host_index).next();
         let now = self.hosts[host_index].now(self.run.now_us);
-        let node =
-            Node::new(identity, self.run.plan.options(), recovered, seed, now).map_err(|why| {
-                start_violation(&format!("{} does not start: {why}", NodeName(host_index)))
-            })?;
+        let node = Node::new(identity, self.run.plan.options(), recovered, seed, now).map_err(
+            |error| start_violation(&format!("{} does not start: {error}", NodeName(host_index))),
+        )?;
 
-        // Set the node running. It needs time to catch up, so the cluster isn't stable yet.
+        // Set the node running. Reads may fail until it has caught up.
         self.hosts[host_index].install_node(node, storage);
         self.schedule_next_tick(host_index);
-        self.mark_cluster_unstable();
+        self.allow_reads_to_fail_briefly();
         self.trace_member_start(host_index, identity, last_log_index, seed);
         self.process_outputs(host_index)?;
 
-        // As in production, a node starts its replicas once it has a cluster.
+        // As in production, a node also starts its CRDT replicas once it has a cluster.
         if self.run.plan.has_replicas() {
             self.start_replicas(host_index)?;
         }

@@ -23,10 +23,10 @@ impl World {
             self.trace_remark(host, "has a new, empty disk");
         }
 
-        // Record the start. The hash of what the node starts with must be equal in a repeated run.
+        // Trace the start. The fingerprint goes into a hash that checks that runs are repeatable.
         let event = EventKind::node_start(start_count, last_log_index);
-        let event_hash = node_seed ^ last_log_index;
-        self.run.record_and_hash(Some(host), event, event_hash);
+        let fingerprint = node_seed ^ last_log_index;
+        self.run.record_and_hash(Some(host), event, fingerprint);
     }
 
     pub(super) fn trace_refused_damaged_disk(&mut self, host: HostIndex) {
@@ -34,7 +34,7 @@ impl World {
         self.run.record_text(Some(host), text, HashedEvent::DamagedDisk.fingerprint());
     }
 
-    /// Adds a line of text to the trace. The check that two runs are identical ignores it.
+    /// Adds a line of text about a node to the trace for failure reports.
     pub(super) fn trace_remark(&mut self, host: HostIndex, text: &'static str) {
         self.run.record_unhashed_text(host, text);
     }
@@ -72,7 +72,7 @@ impl World {
         is_power_lost: bool,
         crash_seed: u64,
     ) {
-        // A pledge is the node's promise to start a cluster. A power failure may lose it.
+        // A pledge is the node's promise to start a cluster. An unsynced one may be lost.
         let text = if !is_power_lost {
             "is killed before it joins a cluster"
         } else if identity_on_disk.pledge.is_some() {
@@ -89,11 +89,8 @@ impl World {
     pub(super) fn trace_disk_write(&mut self, host: HostIndex, write: &DiskWrite) {
         let last_log_index = write.batch.entries.last().map_or(0, |entry| entry.index);
         let event = EventKind::disk_write(write.number, last_log_index);
-        self.run.record_and_hash(
-            Some(host),
-            event,
-            write_fingerprint(write.number, last_log_index),
-        );
+        let fingerprint = write_fingerprint(write.number, last_log_index);
+        self.run.record_and_hash(Some(host), event, fingerprint);
     }
 }
 
@@ -107,7 +104,9 @@ impl World {
     ) {
         let message = RaftMessage::from_packet(packet);
         let event = if is_lost { EventKind::SendLost(message) } else { EventKind::Send(message) };
-        // Hash the message once more, so that sending it differs from receiving it.
+
+        // The simulator hashes all events to check that runs are repeatable. `mix` gives the send
+        // a different hash than the receipt of the same message.
         self.run.record_and_hash(Some(sender), event, mix(message.fingerprint()));
     }
 
