@@ -17,8 +17,7 @@ use crate::rng::Rng;
 use crate::scenario::Plan;
 use crate::world::Context;
 
-/// Number added to a retry's random seed, so that retries draw different random numbers than
-/// operations and watches do.
+/// Offset for the random seeds of retries, to keep them apart from those of operations and watches.
 const RETRY_RNG_OFFSET: u32 = 1 << 30;
 /// Shortest wait before a retry, in microseconds.
 const RETRY_WAIT_MIN_US: u64 = 50_000;
@@ -26,10 +25,9 @@ const RETRY_WAIT_MIN_US: u64 = 50_000;
 const RETRY_WAIT_MAX_US: u64 = 1_500_000;
 /// Longest wait before a retry at the end of a simulation, in microseconds.
 const RETRY_WAIT_MAX_AT_END_US: u64 = 300_000;
-/// Number added to a watch's random seed, so that watches draw different random numbers than
-/// operations and retries do.
+/// Offset for the random seeds of watches, to keep them apart from those of operations and retries.
 const WATCH_RNG_OFFSET: u32 = 1 << 29;
-/// Probability, per million, that a client sends an operation to its usual node instead of a random one.
+/// Probability, per million, that a client uses its usual node instead of a random one.
 const CONNECTED_NODE_CHANCE_PER_MILLION: u32 = 700_000;
 /// Probability, per million, that a list request continues after the client's previous page.
 const NEXT_PAGE_CHANCE_PER_MILLION: u32 = 500_000;
@@ -47,9 +45,8 @@ const ATTEMPTS_MAX: u32 = 200;
 impl Clients {
     /// Starts several operations of a client at once (a *burst*), and schedules the next burst.
     pub(super) fn start_operation_burst(&mut self, client: u8, context: &mut Context<'_>) {
+        // Whenever a client wakes up, it first looks after overdue requests and its watch.
         self.time_out_overdue_requests(context);
-
-        // The client may also be watching keys for changes, over a connection that can break.
         self.reconnect_watch_if_needed(client, context);
 
         // In the last phase of a simulation, clients start no new operations. They only keep waking
@@ -98,8 +95,7 @@ impl Clients {
         let mut rng = context.rng_for(operation_id);
         let generated = self.generate_operation(client_index, context.plan, &mut rng);
 
-        // With a high probability, the client uses the node to which it is connected. Otherwise it
-        // uses a random node.
+        // The client usually uses the node to which it is connected, and sometimes a random one.
         let node = if rng.chance(CONNECTED_NODE_CHANCE_PER_MILLION) {
             self.clients[usize::from(client_index)].connected_node
         } else {
@@ -110,10 +106,7 @@ impl Clients {
         self.send_operation(operation, node, context);
     }
 
-    /// Allocates the id of a client's next operation.
-    ///
-    /// The id is a `Subject`: a label from which the simulator derives the operation's random
-    /// numbers.
+    /// Allocates the id of a client's next operation. The id seeds the operation's random choices.
     pub(super) fn next_operation_id(&mut self, client_index: u8) -> Subject {
         let client = &mut self.clients[usize::from(client_index)];
         client.operation_count += 1;
@@ -129,7 +122,7 @@ impl Clients {
     ) -> GeneratedOperation {
         let client = &self.clients[usize::from(client_index)];
 
-        // If the operation lists keys, it asks for the next page or, with no cursor, the first one.
+        // In case the operation lists keys, decide whether it continues after the previous page.
         let wants_next_page = rng.chance(NEXT_PAGE_CHANCE_PER_MILLION);
 
         // Interleave the numbers of all clients, so that no two operations get the same number.
@@ -145,8 +138,7 @@ impl Clients {
         generator.generate(rng)
     }
 
-    /// Records that a simulated client has started a read or write, and returns it as a pending
-    /// operation.
+    /// Records the start of a client's read or write, and returns it as a pending operation.
     fn record_start(
         &mut self,
         client: u8,
@@ -160,11 +152,9 @@ impl Clients {
         PendingOperation {
             client,
             history_index,
-            // The test coverage report will count the operation's result under this category.
             coverage_category: generated.coverage_category,
 
-            // The remaining fields matter only if the operation is a write. They hold the action
-            // to execute, and track our attempts to send it. We have made no attempt yet.
+            // The remaining fields matter only for a write, which has not been sent yet.
             write_action: generated.write_action,
             session_stamp: None,
             send_count: 0,
@@ -196,10 +186,7 @@ impl Clients {
         }
     }
 
-    /// Sends a client's write for the first time.
-    ///
-    /// A write needs a client session. If the client has no session yet, the write waits in a
-    /// queue.
+    /// Sends a write for the first time, or queues it until its client has a session.
     fn send_new_write(&mut self, write: PendingOperation, node: u8, context: &mut Context<'_>) {
         let session = &mut self.clients[usize::from(write.client)].session;
         if session.needs_opening() {
@@ -281,7 +268,6 @@ impl Clients {
         request: Request,
         context: &mut Context<'_>,
     ) {
-        // Send the request to the node.
         let timeout_ms = request_timeout_ms(&origin, context.plan);
         let request_id = context.ask(node, request, timeout_ms);
 
@@ -302,9 +288,9 @@ impl Clients {
     /// Fails all overdue requests with a timeout error.
     fn time_out_overdue_requests(&mut self, context: &mut Context<'_>) {
         let now_us = context.now_us;
-        for request in self.find_pending(|request| request.give_up_us <= now_us) {
+        for request_id in self.find_pending(|request| request.give_up_us <= now_us) {
             context.coverage.count_situation(Situation::ClientGaveUp);
-            self.fail_request(request, ErrorKind::Timeout, context);
+            self.fail_request(request_id, ErrorKind::Timeout, context);
         }
     }
 
@@ -386,9 +372,8 @@ impl Clients {
         // operation can pick different nodes.
         let mut rng = retry_rng(operation.client, retry_id, context);
 
-        // A simulated client doesn't know which nodes are up, so it normally tries any node. But
-        // the simulation can only end once all operations have finished. So near the end, we only
-        // pick nodes that stay in the cluster.
+        // A client normally tries any node. At the end of the run, every operation must finish, so
+        // the client picks only nodes that remain in the cluster.
         let node = if self.is_run_ending {
             random_final_member(&mut rng, context)
         } else {
@@ -432,8 +417,7 @@ impl Clients {
         self.finish_operation(operation, answers::failed(kind), context);
     }
 
-    /// Stops retrying a write, and records that the client doesn't know whether the write took
-    /// effect.
+    /// Stops retrying a write, and records that its outcome is unknown.
     pub(super) fn give_up_with_unknown_outcome(
         &mut self,
         write: &PendingOperation,
@@ -441,10 +425,8 @@ impl Clients {
     ) {
         self.history.end_call(write.history_index, CallResult::Unknown);
 
-        // Count the unknown outcome for the test coverage report, but only once for each write. For
-        // example, if an earlier attempt timed out, we already counted the write at that timeout.
-        let was_unknown_before = write.has_unknown_outcome;
-        if !was_unknown_before {
+        // Count the unknown outcome for test coverage, unless an earlier attempt has done so.
+        if !write.has_unknown_outcome {
             context.coverage.count_unknown_outcome(write.coverage_category);
         }
         self.mark_finished_in_session(write);
@@ -459,8 +441,7 @@ impl Clients {
         }
     }
 
-    /// Remembers the key versions and the pagination cursor in a result, for the client's later
-    /// requests.
+    /// Remembers the key versions and the list cursor in a result, for the client's later requests.
     pub(super) fn remember_for_later_requests(&mut self, history_index: u32, result: &CallResult) {
         let call = self.history.call(history_index);
         let client = &mut self.clients[call.client as usize];
@@ -525,8 +506,7 @@ pub(super) fn random_node(rng: &mut Rng, context: &Context<'_>) -> u8 {
     rng.pick(&context.nodes.known())
 }
 
-/// Picks a random node among those that should be in the cluster once all membership changes are
-/// done.
+/// Picks a random node among those that remain in the cluster after all membership changes.
 fn random_final_member(rng: &mut Rng, context: &Context<'_>) -> u8 {
     rng.pick(&context.nodes.wanted())
 }

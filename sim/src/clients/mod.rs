@@ -82,8 +82,7 @@ pub struct Clients {
     remote_pending_count: usize,
     /// Number of operations that have ended with a definite success or failure.
     succeeded_or_failed_count: u64,
-    /// True in the last phase of a simulation, when faults have stopped and clients start no new
-    /// operations.
+    /// True in the last phase of a simulation, which has no faults and no new operations.
     is_run_ending: bool,
 }
 
@@ -100,7 +99,7 @@ struct Client {
     connected_node: u8,
     /// For each key, the last versions that the client has seen. Indexed by [`Keys::key_index`].
     known_versions: Vec<KnownVersions>,
-    /// Cursor at which the client's next list request can continue; empty if its last listing is complete.
+    /// Cursor at which the client can continue to list keys, or empty after the last page.
     list_cursor: String,
 }
 
@@ -118,7 +117,7 @@ impl Client {
     }
 }
 
-/// Client read or write that has no final result yet. The client may have to send it several times.
+/// Read or write that has no final result yet. The client may have to send it several times.
 #[derive(Clone, Debug)]
 struct PendingOperation {
     client: u8,
@@ -135,8 +134,7 @@ struct PendingOperation {
     send_count: u32,
     /// True if the operation may have been applied although the client received no result.
     has_unknown_outcome: bool,
-    /// True if the cluster had already applied an earlier attempt of this write when the client
-    /// resent it.
+    /// True if the cluster had already applied this write when the client last resent it.
     was_applied_by_earlier_attempt: bool,
 }
 
@@ -187,9 +185,9 @@ impl Clients {
         }
     }
 
-    /// Reconnects a client's watch (its subscription to key changes) if the watch is disconnected.
+    /// Reconnects a client's watch if it is disconnected.
     ///
-    /// To test reconnection, this also breaks a working connection now and then.
+    /// To test resuming, this also breaks a working connection now and then.
     fn reconnect_watch_if_needed(&mut self, client: u8, context: &mut Context<'_>) {
         let mut rng = self.rng_for_watch(client, context);
 
@@ -249,16 +247,14 @@ impl Clients {
         is_first_node_to_apply: bool,
         context: &mut Context<'_>,
     ) {
-        // A disaster recovery replaces the cluster with a new one, which gets a new random number,
-        // called its epoch. We record the epoch too, to tell the two clusters apart.
+        // The epoch identifies the cluster, which a disaster recovery replaces with a new one.
         let epoch = cluster_epoch_on(node, context);
 
         // Every node applies the command, but the history records it only once.
         if is_first_node_to_apply {
             self.record_command(applied, epoch, context);
 
-            // Usually the leader's cleanup removes expired entries. Count the rare case that a
-            // client's write gets there first, for the test coverage report.
+            // For test coverage, count the rare case that a client's write removes expired entries.
             if is_write_that_removed_expired_entries(applied) {
                 context.coverage.count_situation(Situation::ExpiredInWrite);
             }
@@ -334,11 +330,11 @@ impl Workload for Clients {
     ) {
         self.history.set_current_time(context.time());
 
-        // The node has either applied one command or installed a snapshot.
         if let StateChange::Applied(command) = state_change {
             self.handle_applied_command(node, command, is_first_node_to_apply, context);
         } else {
-            // A snapshot skips changes, so the node's watches must reconnect to fetch them.
+            // The node has installed a snapshot. Its watches must reconnect to get the changes that
+            // the snapshot has skipped.
             self.disconnect_watches(node);
         }
     }
@@ -346,9 +342,11 @@ impl Workload for Clients {
     fn end_node(&mut self, node: u8, context: &mut Context<'_>) {
         self.history.set_current_time(context.time());
         self.disconnect_watches(node);
-        for request in self.find_pending(|request| request.node == node) {
+
+        // The node has stopped, so all requests that wait for it lose their connection.
+        for request_id in self.find_pending(|request| request.node == node) {
             context.coverage.count_situation(Situation::ConnectionBroken);
-            self.fail_request(request, ErrorKind::Unavailable, context);
+            self.fail_request(request_id, ErrorKind::Unavailable, context);
         }
     }
 
@@ -404,6 +402,8 @@ impl Workload for Clients {
 
     fn finish(&mut self) -> Result<Summary, Violation> {
         let verdict = self.history.check().map_err(|details| LINEARIZABLE.broken(details))?;
+
+        // Operations with a definite result count as verified, unless the check proved nothing.
         let verified_count = match verdict {
             HistoryVerdict::Linearizable => self.succeeded_or_failed_count,
             HistoryVerdict::NothingSucceeded => 0,
@@ -435,6 +435,7 @@ fn create_watches(count: u64, keys: &Keys) -> Vec<Watch> {
     let mut watches = Vec::new();
     for id in 0..count {
         let client = u8::try_from(id).expect("each watch belongs to one client");
+        // Cycle through the keyspaces and the prefixes, so that the watches differ.
         let keyspace = keys.keyspaces[(id % 2) as usize].clone();
         let prefix = ["", "a", "ab"][(id % 3) as usize];
         watches.push(Watch::new(id, client, keyspace, prefix.as_bytes().to_vec()));

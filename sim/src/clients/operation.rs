@@ -20,12 +20,9 @@ use crate::scenario::Plan;
 const DELETE_PERCENT: u64 = 25;
 /// Probability, per million, that an operation uses the second of the two keyspaces.
 const SECOND_KEYSPACE_PER_MILLION: u32 = 300_000;
-/// Probability, per million, of drawing a random condition for a transaction step after the first.
-///
-/// The result of the draw can still be "no condition".
+/// Probability, per million, that a transaction step after the first may have a condition.
 const LATER_STEP_CONDITION_CHANCE_PER_MILLION: u32 = 300_000;
-/// Probability, per million, that a client writes a short value (a number) instead of a long
-/// string.
+/// Probability, per million, that a client writes a number instead of a long string.
 const SHORT_VALUES_PER_MILLION: u32 = 900_000;
 /// Upper limit for the number of padding characters in a written value.
 const PADDING_MAX: u64 = 400;
@@ -120,11 +117,9 @@ enum ConditionKind {
     IfAbsent,
     /// The write succeeds only if the key still has the version that the client saw last.
     IfLastSeenVersion,
-    /// The write expects a version that the client knows is outdated. This tests that such a write
-    /// fails.
+    /// The write expects a version that the client knows is outdated, and so must fail.
     IfOldVersion,
-    /// The write expects a version with a wrong epoch (cluster identity). This tests that such a
-    /// write fails.
+    /// The write expects a version from a different cluster, and so must fail.
     IfVersionOfOtherCluster,
 }
 
@@ -166,14 +161,12 @@ impl OperationGenerator<'_> {
         }
 
         // A write may have a condition, for example that the key has a certain version.
-        let condition_kind = self.random_condition_kind(rng);
+        let mut condition_kind = self.random_condition_kind(rng);
         if percent_chance(rng, DELETE_PERCENT) {
             // A delete cannot require that the key is absent.
-            let condition_kind = if condition_kind == ConditionKind::IfAbsent {
-                ConditionKind::Unconditional
-            } else {
-                condition_kind
-            };
+            if condition_kind == ConditionKind::IfAbsent {
+                condition_kind = ConditionKind::Unconditional;
+            }
             return self.generate_delete(key_id, condition_kind);
         }
         self.generate_put(key_id, condition_kind, rng)
@@ -321,11 +314,8 @@ impl OperationGenerator<'_> {
         first_condition_kind: ConditionKind,
         rng: &mut Rng,
     ) -> ConditionKind {
-        // Each step of a transaction may have a condition, such as "the key must be absent". The
-        // caller has chosen the kind of condition for the first step. Later steps get a random one.
-        //
-        // We draw a random kind even for the first step. Skipping the draw would shift all later
-        // random numbers, and known seeds would no longer reproduce their runs.
+        // The caller has chosen the condition of a transaction's first step. Later steps get a
+        // random one. We draw even for the first step, so that known seeds keep their runs.
         let random_kind = if rng.chance(LATER_STEP_CONDITION_CHANCE_PER_MILLION) {
             self.random_condition_kind(rng)
         } else {
@@ -376,8 +366,7 @@ impl OperationGenerator<'_> {
         ])
     }
 
-    /// Builds the condition for a write, such as "the key still has the version that the client saw
-    /// last".
+    /// Builds a write condition of the given kind, from the key versions that the client has seen.
     fn build_condition(&self, key_id: KeyId, condition_kind: ConditionKind) -> Condition {
         // If the client hasn't seen a suitable version of the key yet, we use a dummy version. The
         // write will then normally fail its condition, which is a valid test too.
@@ -412,8 +401,7 @@ impl OperationGenerator<'_> {
         Ttl::from_ms(ttl_ms).expect("the time to live is in range")
     }
 
-    /// Returns a unique id for a write. The written value contains the id, so that no two values
-    /// are equal.
+    /// Returns a unique id for a write. Its value contains the id, so that no two values are equal.
     const fn unique_write_id(&self) -> i64 {
         self.operation_number * WRITES_MAX
     }

@@ -34,16 +34,14 @@ pub(crate) struct RemoteOperation {
     pub write_action: Option<Action>,
     /// Index of this operation in the recorded history of all client operations.
     history_index: u32,
-    /// True once the simulator has recorded this write's stamp (its session id and sequence
-    /// number).
-    is_sequence_number_recorded: bool,
+    /// True once the history contains this write's session id and sequence number.
+    is_session_stamp_recorded: bool,
 }
 
 /// Subscription to key changes, held by a client that connects over the simulated network.
 #[derive(Clone, Debug)]
 pub(crate) struct RemoteWatch {
-    /// Id of this watch in the recorded history. The watch gets a new id if it has missed changes
-    /// for good.
+    /// Id of this watch in the recorded history. A watch that has lost changes gets a new id.
     pub id: u64,
     pub client: u8,
     pub keyspace: Keyspace,
@@ -75,8 +73,7 @@ impl RemoteOperation {
 }
 
 impl Clients {
-    /// Marks clients as remote: they send requests over the simulated network instead of calling
-    /// the nodes directly.
+    /// Marks clients as remote, so that they send their requests over the simulated network.
     ///
     /// Returns the watches of these clients, which the caller must start.
     pub(crate) fn make_remote(&mut self, clients: &[u8]) -> Vec<RemoteWatch> {
@@ -125,25 +122,21 @@ impl Clients {
             request,
             write_action: generated.write_action,
             history_index,
-            is_sequence_number_recorded: false,
+            is_session_stamp_recorded: false,
         }
     }
 
-    /// Records a write's stamp (session id and sequence number), which its client has reported.
+    /// Records the session id and sequence number that a client has given to a write.
     pub(crate) fn record_remote_stamp(&mut self, write: &mut RemoteOperation, stamp: SessionStamp) {
-        // The stamp (session id and sequence number) identifies a write in the Raft log. The
-        // history needs the stamp to match the client's write with the command that the nodes
-        // apply. A retry reports the stamp again, but we must record it only once.
-        if !write.is_sequence_number_recorded {
-            write.is_sequence_number_recorded = true;
+        // The stamp (session id and sequence number) lets the history find the write in the Raft
+        // log. Each retry reports the same stamp, so we record it only the first time.
+        if !write.is_session_stamp_recorded {
+            write.is_session_stamp_recorded = true;
             self.history.record_session_stamp(write.history_index, stamp);
         }
     }
 
-    /// Records that the outcome of a write is unknown for now.
-    ///
-    /// [`Clients::finish_remote_operation`] replaces this record once the client has learned the
-    /// outcome.
+    /// Records that the outcome of a write is unknown. A later result replaces this record.
     pub(crate) fn record_unknown_outcome(&mut self, operation: &RemoteOperation) {
         self.history.end_call(operation.history_index, CallResult::Unknown);
     }
@@ -170,8 +163,7 @@ impl Clients {
         self.history.end_call_at(operation.history_index, result, log_position);
     }
 
-    /// Checks that the response to a write reports the correct position of the write in the Raft
-    /// log.
+    /// Checks that the response to a write reports the write's true position in the Raft log.
     ///
     /// # Errors
     /// Fails if the write was executed at a different position, or was never executed.

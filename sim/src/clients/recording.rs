@@ -27,7 +27,7 @@ pub(super) const UNKNOWN_NODE: u8 = u8::MAX;
 /// Start of the id range that failure reports use for operations that were never sent.
 const UNSENT_CALL_ID_OFFSET: u64 = 1 << 40;
 
-/// Record of all operations of the simulated clients and their times, for the linearizability check.
+/// Record of all client operations and their times, for the linearizability check.
 #[derive(Debug, Default)]
 pub(super) struct ClientHistory {
     recorder: Recorder,
@@ -43,8 +43,7 @@ pub(super) struct ClientHistory {
     next_watch_id: u64,
 }
 
-/// Outcome of a linearizability check that has not failed: either a real pass, or nothing to
-/// verify.
+/// Result of a linearizability check that has found no violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HistoryVerdict {
     Linearizable,
@@ -64,10 +63,7 @@ pub(super) enum Purpose {
 }
 
 impl ClientHistory {
-    /// Creates an empty history of client operations.
-    ///
-    /// The ids `0..watch_count` are reserved for the clients' initial watches (subscriptions to key
-    /// changes).
+    /// Creates an empty history. The ids `0..watch_count` are reserved for the initial watches.
     pub fn new(watch_count: u64) -> Self {
         Self { next_watch_id: watch_count, ..Self::default() }
     }
@@ -103,9 +99,7 @@ impl ClientHistory {
         }
     }
 
-    /// Records the session id and sequence number of a write, together called its stamp.
-    ///
-    /// The write's Raft log entry carries the same stamp, so the two can be matched.
+    /// Records a write's session id and sequence number, which identify the write in the Raft log.
     pub fn record_session_stamp(&mut self, history_index: u32, stamp: SessionStamp) {
         self.recorder.stamp(history_index, stamp);
     }
@@ -117,7 +111,7 @@ impl ClientHistory {
         self.end_call_at(history_index, result, log_position);
     }
 
-    /// Records the end of a client's call (a read or write), with its result and Raft log position.
+    /// Records the result of a client operation.
     ///
     /// For a read, `log_position` is the last log entry that the read saw. A write needs none,
     /// because its position is recorded when a node applies it.
@@ -137,11 +131,9 @@ impl ClientHistory {
         self.recorder.deliver(delivery);
     }
 
-    /// Records an applied Raft command. Call this only once for each command, not once for each
-    /// node.
+    /// Records an applied Raft command, and returns whether it was a new write, a retry or neither.
     ///
-    /// Returns whether the command has executed a new write, repeated an earlier one, or done
-    /// neither.
+    /// Call this once for each command, not once for each node.
     pub fn record_command(&mut self, applied: &AppliedCommand, epoch: u64) -> Execution {
         self.recorder.applied(applied, epoch)
     }
@@ -153,8 +145,7 @@ impl ClientHistory {
         self.recorder.restored(log_position);
     }
 
-    /// Returns the cluster's epoch: a random number that changes when the cluster is restored after
-    /// a disaster.
+    /// Returns the cluster's epoch: a random id that changes with each disaster recovery.
     pub const fn epoch(&self) -> u64 {
         self.recorder.epoch()
     }
@@ -175,8 +166,7 @@ impl ClientHistory {
         self.log_position(history_index).is_some()
     }
 
-    /// Returns the Raft log position at which a client operation was executed, or None if it was
-    /// not executed.
+    /// Returns the Raft log position at which an operation was executed, or None if it was not.
     pub fn log_position(&self, history_index: u32) -> Option<LogPosition> {
         log_position_of_call(self.call(history_index))
     }
@@ -227,9 +217,10 @@ impl ClientHistory {
 
     /// Describes a violation of linearizability for the failure report.
     fn describe_violation(&self, violation: Violation) -> String {
-        // Repeat the check with simulated times and request ids, so that the text matches the
-        // trace.
-        let violation = check_linearizable(&self.history_for_report()).err().unwrap_or(violation);
+        // The violation refers to internal event numbers. Repeat the check on a copy with simulated
+        // times and request ids, so that the text matches the trace.
+        let recheck = check_linearizable(&self.history_for_report());
+        let violation = recheck.err().unwrap_or(violation);
         let mut text = self.reword_explanation(&violation.explanation);
         for call in &violation.calls {
             text += &format!("\n{}", self.describe_call(call));
@@ -282,34 +273,31 @@ impl ClientHistory {
         timestamps_ns
     }
 
-    /// Returns the index of the recorded event with this timestamp, or None if there is no such
-    /// event.
+    /// Returns the index of the recorded event with this timestamp, if there is one.
     fn find_event_index(&self, timestamp_ns: u64) -> Option<usize> {
         self.unique_timestamps_ns().binary_search(&timestamp_ns).ok()
     }
 
-    /// Makes an error message of the linearizability checker easier to read, with short times and
-    /// names.
+    /// Rewrites a message of the linearizability checker with the times and names of the trace.
     fn reword_explanation(&self, explanation: &str) -> String {
         // Before: `call 7 at node 2 started at 49781477000`.
         // After: `request 7 at n2 started at 49.781477 s`.
-        let format_time = |word: &str| self.format_event_time(word.parse().ok()?);
-        let text = replace_words(&self.abbreviate_versions(explanation), format_time);
+        let text = self.abbreviate_versions(explanation);
+        let text = replace_words(&text, |word| self.format_event_time(word.parse().ok()?));
         let text = rename_calls_to_requests(&text);
         let text = text.replace(&format!(" at node {UNKNOWN_NODE}"), "");
         shorten(&text.replace("at node ", "at n"))
     }
 
-    /// Formats a recorded event's timestamp as seconds: `49781477000` nanoseconds become
-    /// `49.781477 s`.
+    /// Formats an event's timestamp as seconds, such as `49.781477 s`.
     ///
-    /// Returns None if the number is not the timestamp of any event.
+    /// Returns None if no recorded event has this timestamp.
     fn format_event_time(&self, event_timestamp_ns: u64) -> Option<String> {
         let event_index = self.find_event_index(event_timestamp_ns)?;
         let event_time = self.event_times[event_index];
         let seconds = Seconds(event_time.at_us);
 
-        // A watch delivery has no request id to search for, so also show the simulator's step.
+        // A watch notification has no request id. Add the step number, to find it in the trace.
         if self.is_watch_delivery(event_index) {
             return Some(format!("{seconds} (step {})", event_time.step));
         }
@@ -366,11 +354,10 @@ impl ClientHistory {
         self.event_times[event_index]
     }
 
-    /// Describes the result of a call. For a successful put, this is the new version, such as
-    /// `v1425`.
+    /// Describes the result of a call. For a successful put, this is the new version: `v1425`.
     pub fn describe_result(&self, request: &Request, outcome: &CallResult) -> String {
         let text = match (request, outcome) {
-            // The result of a put repeats the written value.
+            // A put returns the entry that it wrote. Only the version is new, so show only that.
             (Request::Put(_), CallResult::Ok(ReturnValue::Entry(entry))) => {
                 entry.version.to_string()
             }
@@ -403,11 +390,10 @@ impl ClientHistory {
         shorten(&self.abbreviate_versions(text))
     }
 
-    /// Shortens each key version (`<epoch>-<revision>`) in a text. For example, `5ab3…-12` becomes
-    /// `v12`.
+    /// Shortens each key version (`<epoch>-<revision>`) in a text: `5ab3…-12` becomes `v12`.
     fn abbreviate_versions(&self, text: &str) -> String {
         // A version has the form `<epoch>-<revision>`. Revision 12 becomes `v12` in the first
-        // epoch, and `e2.v12` in the second epoch.
+        // epoch, and `e2.v12` in the second epoch. The word "version" is then redundant.
         let mut text = text.replace("(version ", "(");
         for (index, epoch) in self.epochs().iter().enumerate() {
             let prefix = if index == 0 { "v".to_owned() } else { format!("e{}.v", index + 1) };
@@ -416,8 +402,7 @@ impl ClientHistory {
         text
     }
 
-    /// Returns all cluster epochs in the recorded operations. Each disaster recovery starts a new
-    /// epoch.
+    /// Returns all cluster epochs in the history. Each disaster recovery starts a new epoch.
     fn epochs(&self) -> Vec<u64> {
         // Each log position names its epoch, which changes with every disaster recovery. Both
         // client calls and the cluster's own maintenance commands have log positions.
@@ -435,8 +420,7 @@ impl ClientHistory {
     }
 }
 
-/// Returns the Raft log position at which a client operation was executed, or None if it was not
-/// executed.
+/// Returns the Raft log position at which an operation was executed, or None if it was not.
 const fn log_position_of_call(call: &Call) -> Option<LogPosition> {
     // The history labels each executed call with its log position.
     call.label
@@ -462,7 +446,8 @@ fn check_linearizable(history: &History) -> Result<HistoryVerdict, Violation> {
         // A single order of all client calls explains every result. The second algorithm must
         // agree. It uses only the versions in the results, and no log positions.
         Verdict::Linearizable(_) => zones::check(history).map(|()| HistoryVerdict::Linearizable),
-        // The simulator records the log position of each call. A missing position is an error too.
+        // `Undecided` means that log positions are missing. The simulator records them all, so that
+        // is an error too.
         Verdict::Violated(violation) | Verdict::Undecided(violation) => Err(violation),
         Verdict::Empty => Ok(HistoryVerdict::NothingSucceeded),
     }

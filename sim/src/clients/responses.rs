@@ -98,8 +98,7 @@ impl Clients {
         let call = self.history.call(read.history_index);
         let result = answers::read(state_machine, &call.keyspace, &call.request);
 
-        // Convert `applied_index` to a full log position, and record that the read happened there.
-        // The linearizability check uses this position to order the read among the writes.
+        // Record the read's log position, so that the checker can order it among the writes.
         let log_position = answers::read_position(state_machine, applied_index);
         self.history.set_log_position(read.history_index, log_position);
 
@@ -123,21 +122,21 @@ impl Clients {
             return self.handle_expired_session(write, context);
         };
 
-        // For test coverage, count how a retry has resolved an unknown outcome.
+        // If this reply is to a retry, count for test coverage which attempt applied the write.
         if write.has_unknown_outcome {
-            context.coverage.count_situation(if write.was_applied_by_earlier_attempt {
+            let situation = if write.was_applied_by_earlier_attempt {
                 Situation::ResolvedApplied
             } else {
                 Situation::ResolvedNow
-            });
+            };
+            context.coverage.count_situation(situation);
         }
         self.finish_operation(&write, result, context);
     }
 
     /// Handles a write that the cluster has rejected because the client's session has expired.
     ///
-    /// The client resends the write in a new session, unless an earlier attempt may have executed
-    /// it.
+    /// The client resends the write in a new session, unless that could execute it twice.
     fn handle_expired_session(&mut self, mut write: PendingOperation, context: &mut Context<'_>) {
         context.coverage.count_situation(Situation::SessionExpired);
 
@@ -175,10 +174,10 @@ impl Clients {
                 return self.handle_unknown_outcome(operation, context);
             }
 
-            // The write had no effect. To test retries, resend it once if its index is even.
+            // The write had no effect. To test retries, we resend every other write once.
             let is_first_attempt = operation.send_count <= 1;
-            let has_even_index = operation.history_index.is_multiple_of(2);
-            if is_first_attempt && has_even_index && !self.is_run_ending {
+            let is_chosen_for_retry = operation.history_index.is_multiple_of(2);
+            if is_first_attempt && is_chosen_for_retry && !self.is_run_ending {
                 return self.schedule_retry(operation, context);
             }
         }
@@ -200,7 +199,6 @@ impl Clients {
             unreachable!("unexpected response to OpenSession: {success:?}")
         };
 
-        // Count the opened session for the test coverage report.
         context.coverage.count_success(CoverageCategory::OPEN_SESSION);
 
         // A write needs a session, so the client can now send the writes that it has held back.
@@ -219,7 +217,6 @@ impl Clients {
         error_kind: ErrorKind,
         context: &mut Context<'_>,
     ) {
-        // The client has failed to open a session. Count the failure for the test coverage report.
         context.coverage.count_failure(CoverageCategory::OPEN_SESSION, error_kind);
 
         // A write needs a session, so the writes that have waited for it fail with the same error.

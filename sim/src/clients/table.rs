@@ -35,13 +35,11 @@ pub enum Method {
     OpenSession,
     /// Starts or resumes a watch.
     Watch,
-    /// Resends a write whose outcome is unknown, to learn its result. The cluster executes the
-    /// write at most once.
+    /// Resends a write whose outcome is unknown, to learn its result without executing it twice.
     Resolve,
 }
 
-/// Way in which a client calls a method: plainly, or with a time to live, a condition or a start
-/// position.
+/// Optional argument of a client call: none, a time to live, a condition or a start position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Variant {
     /// The client calls the method without a time to live, a condition or a start position.
@@ -50,16 +48,13 @@ pub enum Variant {
     Ttl,
     /// The write has a condition: its key must be absent.
     IfAbsent,
-    /// The client writes only if the key is unchanged, by passing the last version that it has
-    /// seen.
+    /// The write has a condition: the key must still have the version that the client saw last.
     LastVersion,
     /// The client deliberately passes an outdated version of the key, to test that the write fails.
     OldVersion,
-    /// The client deliberately passes a version from a different cluster, to test that the write
-    /// fails.
+    /// The client passes a version from a different cluster, to test that the write fails.
     ForeignVersion,
-    /// The client continues after an earlier position: it lists the next page of keys, or resumes a
-    /// watch.
+    /// The client lists the next page of keys, or resumes a watch after an earlier change.
     After,
 }
 
@@ -81,8 +76,7 @@ pub enum Ending {
 pub struct Cell {
     /// Method that the client calls.
     pub method: Method,
-    /// Way in which the client calls the method, for example with a condition or with a time to
-    /// live.
+    /// Optional argument of the call, such as a condition or a time to live.
     pub variant: Variant,
     /// How the call ended.
     pub ending: Ending,
@@ -91,8 +85,7 @@ pub struct Cell {
 /// Whether a simulated client's call can have a given result, such as success or a timeout.
 enum Possibility {
     Possible,
-    /// The call can never have the given result. The text explains why, for the test coverage
-    /// report.
+    /// The call can never have the given result. The text gives the reason.
     Impossible(&'static str),
 }
 
@@ -127,8 +120,7 @@ const ENDING_COUNT: usize = NON_ERROR_ENDING_COUNT + ErrorKind::ALL.len();
 /// Each cell counts one kind of client call with one result, such as "put if absent: done".
 pub(crate) const CELLS: usize = METHODS.len() * VARIANTS.len() * ENDING_COUNT;
 
-/// Kind of client call, such as "put if absent". The test coverage report counts results for each
-/// kind.
+/// Kind of client call, such as "put if absent", under which the coverage report counts results.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CoverageCategory {
     pub method: Method,
@@ -172,8 +164,7 @@ impl Coverage {
 }
 
 impl Cell {
-    /// Returns all cells of the test coverage table: each valid kind of client call, with each kind
-    /// of result.
+    /// Returns all cells of the coverage table: each valid kind of call, with each kind of result.
     pub fn all() -> impl Iterator<Item = Self> {
         // Combine each method with each of its variants, and with each way in which a call can end.
         let mut combinations = Vec::new();
@@ -187,8 +178,7 @@ impl Cell {
         combinations.into_iter()
     }
 
-    /// Returns the index of the counter for this kind of call and result in the flattened test
-    /// coverage table.
+    /// Returns the index of this cell's counter in the flattened coverage table.
     pub(crate) fn counter_index(self) -> usize {
         let ending_index = match self.ending {
             Ending::Done => 0,
@@ -205,8 +195,7 @@ impl Cell {
         (method_index * VARIANTS.len() + variant_index) * ENDING_COUNT + ending_index
     }
 
-    /// Explains why this kind of client call can never have this result. Returns None if the result
-    /// is possible.
+    /// Returns the reason why this kind of call can never have this result, or None if it can.
     #[must_use]
     pub fn why_impossible(self) -> Option<&'static str> {
         // Check whether this kind of client call can end in this way.
@@ -231,13 +220,11 @@ impl Cell {
     }
 
     const fn can_have_unknown_outcome(self) -> Possibility {
-        // Decide whether a call can end without the client knowing if the call had an effect. If it
-        // can't, we return the reason, which the test coverage report shows.
+        // Can this call end without the client knowing whether it had an effect?
         match self.method {
             // A `Resolve` call resends a write until the client learns the write's outcome.
             Method::Resolve => Impossible("the client retries until the outcome is known"),
-            // A failed call may still have opened a session. The client doesn't care, since it
-            // never uses that session, and simply counts the call as failed.
+            // A failed call may still have opened a session, but the client never uses that one.
             Method::OpenSession => Impossible("the client opens another session instead"),
             method if method.is_read() => Impossible("a read has no effect"),
             _ => Possible,
@@ -322,8 +309,7 @@ impl Method {
         matches!(self, Self::Get | Self::Entry | Self::Has | Self::List | Self::Watch)
     }
 
-    /// Returns true if this client method can be called in the given way. For example, `Set`
-    /// supports `Ttl`.
+    /// Returns true if this method takes the given optional argument, as `Set` takes `Ttl`.
     const fn supports(self, variant: Variant) -> bool {
         // Check whether this client method accepts the optional argument that `variant` names.
         let is_plain = matches!(variant, Variant::Plain);
@@ -359,7 +345,7 @@ impl fmt::Display for Cell {
             Method::Watch => "watch",
             Method::Resolve => "resolve",
         };
-        let argument = match self.variant {
+        let variant = match self.variant {
             Variant::Plain => "",
             Variant::Ttl => " with ttl",
             Variant::IfAbsent => " if absent",
@@ -368,12 +354,12 @@ impl fmt::Display for Cell {
             Variant::ForeignVersion => " if at a foreign version",
             Variant::After => " after",
         };
-        let result = match self.ending {
+        let ending = match self.ending {
             Ending::Done => "done",
             Ending::Unknown => "unknown",
             Ending::Failed(error_kind) => error_kind.constant(),
         };
-        write!(f, "{method}{argument}: {result}")
+        write!(f, "{method}{variant}: {ending}")
     }
 }
 

@@ -21,12 +21,10 @@ use crate::world::Context;
 /// Subscription of a client to the changes of all keys with a prefix.
 #[derive(Debug)]
 pub(crate) struct Watch {
-    /// Id of this watch in the recorded history. The watch gets a new id if it has missed changes
-    /// for good.
+    /// Id of this watch in the recorded history. A watch that has lost changes gets a new id.
     pub id: u64,
     pub client: u8,
-    /// Node that the watch connected to most recently, or [`UNKNOWN_NODE`] before its first
-    /// connection.
+    /// Node that the watch last connected to, or [`UNKNOWN_NODE`] before its first connection.
     pub node: u8,
     pub keyspace: Keyspace,
     /// Prefix with which all watched keys begin.
@@ -39,8 +37,7 @@ pub(crate) struct Watch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Connection {
     Disconnected,
-    /// The watch has asked a node to confirm that it is up to date, and waits for the response to
-    /// that request.
+    /// The watch waits for a node to confirm, in response to this request, that it is up to date.
     Connecting(RequestId),
     /// The watch is connected to a node, and delivers every change after `last_seen_revision`.
     Connected {
@@ -86,18 +83,14 @@ impl Watch {
         request
     }
 
-    /// Handles the node's response to [`Watch::connect`].
-    ///
-    /// If the watch is reconnecting, it then delivers the changes that happened while it was
-    /// disconnected.
+    /// Handles the response to [`Watch::connect`], and delivers any changes that the watch missed.
     pub fn handle_connect_response(
         &mut self,
         response: &Response,
         history: &mut ClientHistory,
         context: &mut Context<'_>,
     ) {
-        // This watch (a subscription to key changes) has tried to connect to a node, and the node
-        // has responded. The test coverage report counts both failed and successful attempts.
+        // Count the attempt to connect for the test coverage report, whether it failed or not.
         if let Err(failure) = &response.result {
             context.coverage.count_failure(self.coverage_category(), failure.to_error().kind());
             self.disconnect();
@@ -123,9 +116,8 @@ impl Watch {
         history: &mut ClientHistory,
         coverage: &mut Coverage,
     ) {
-        // A node keeps only its recent changes. If it has already discarded (compacted) changes
-        // that the watch missed, the watch must start over. A real client would get an `Invalid`
-        // error here, so we count that error for the test coverage report.
+        // If the node has already compacted changes that the watch missed, the watch must start
+        // over. A real client would get an `Invalid` error, so we count one for test coverage.
         let Some(missed_changes) = changes_after(state_machine, last_delivered) else {
             coverage.count_situation(Situation::WatchCompacted);
             coverage.count_failure(self.coverage_category(), ErrorKind::Invalid);
@@ -152,8 +144,7 @@ impl Watch {
         self.disconnect();
     }
 
-    /// Passes a newly applied change to the watching client. Does nothing unless the watch is
-    /// connected to a node.
+    /// Delivers a newly applied change to the watching client, if the watch is connected.
     pub fn handle_change(
         &mut self,
         change: &RevisionChange,
@@ -174,8 +165,7 @@ impl Watch {
             && qualified_key.key().as_bytes().starts_with(&self.prefix)
     }
 
-    /// Records that the watch has delivered a change to its client. Keys that it doesn't watch are
-    /// left out.
+    /// Records in the history that the client has received the watched keys of a change.
     fn record_delivery(
         &mut self,
         change: &RevisionChange,

@@ -23,7 +23,7 @@ use crate::world::replicas::{REPLICA_KINDS, replica_kind_index};
 use requests::{Change, ReplicaRequest};
 use responses::SeenStamps;
 
-/// Keys of all clients of the replicas, and what the clients remember of their operations.
+/// Generates the requests of simulated CRDT clients, and checks the responses.
 #[derive(Debug)]
 pub(crate) struct ReplicaWorkload {
     /// All keys of the run: one list for each kind of replica.
@@ -31,12 +31,13 @@ pub(crate) struct ReplicaWorkload {
     /// Time to live of each put that has one.
     requested_ttls: BTreeMap<ValueId, Ttl>,
     pub put_results: PutResults,
-    /// Newest writes that each client has seen, by client index and kind of replica.
+    /// Timestamps of the newest writes that each client has seen, by client and kind of replica.
     seen_stamps: BTreeMap<(u8, ReplicaKind), SeenStamps>,
 }
 
 impl ReplicaWorkload {
     pub fn new(plan: &Plan) -> Self {
+        // The clients move on to a new group of keys from time to time. Create all groups now.
         let group_count = key_group_at(plan, plan.duration_ms) + 1;
         let key_count = plan.keys * group_count;
         Self {
@@ -61,13 +62,16 @@ impl ReplicaWorkload {
         rng: &mut Rng,
     ) -> (ReplicaKind, ReplicaRequest) {
         let replica_kind = rng.pick(&REPLICA_KINDS);
-        let position = key_group_at(plan, now_us / 1_000) * plan.keys + rng.below(plan.keys);
-        let key =
-            self.keys(replica_kind)[usize::try_from(position).expect("fits in usize")].clone();
 
+        // The clients use one group of keys at a time. Pick a key from the current group.
+        let group_start = key_group_at(plan, now_us / 1_000) * plan.keys;
+        let key_index = usize::try_from(group_start + rng.below(plan.keys)).expect("fits in usize");
+        let key = self.keys(replica_kind)[key_index].clone();
         let request = ReplicaRequest::random(plan, key, operation_number, rng);
-        if let ReplicaRequest::Write { change: Change::Put { value, ttl: Some(ttl) }, .. } =
-            &request
+
+        // Remember a put's time to live, so that we can check its expiry deadline later.
+        if let ReplicaRequest::Write { change, .. } = &request
+            && let Change::Put { value, ttl: Some(ttl) } = change
         {
             self.requested_ttls.insert(ValueId::of(value), *ttl);
         }
@@ -75,9 +79,9 @@ impl ReplicaWorkload {
     }
 }
 
-/// Returns the number of the group of keys that the clients use at a time.
+/// Returns the index of the group of keys that the clients use at `time_ms`.
 ///
-/// The clients move on to a new group after each `key_life_ms`, unless that is 0.
+/// The clients move on to a new group every `key_life_ms`, or never if that is 0.
 fn key_group_at(plan: &Plan, time_ms: u64) -> u64 {
     time_ms.checked_div(plan.key_life_ms).unwrap_or(0)
 }

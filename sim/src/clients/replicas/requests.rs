@@ -14,11 +14,9 @@ use crate::scenario::Plan;
 
 /// Maximum size of the unique number with which each generated test value begins, in bytes.
 const OPERATION_NUMBER_BYTES_MAX: usize = 32;
-/// Most padding in a test value. The value must fit well into the send queue of a network link,
-/// which some builds make very small.
+/// Maximum padding in a test value, in bytes. The value must fit well into a link's send queue.
 const PADDING_BYTES_MAX: usize = LINK_BYTES_MAX / 2;
-/// Nodes send values to their peers unasked only up to a size limit. A large test value exceeds
-/// that limit by at most this many bytes.
+/// Maximum number of bytes by which a large test value exceeds the size limit for gossip pushes.
 const LARGE_VALUE_EXCESS_BYTES_MAX: u64 = 20_000;
 /// Chance that a simulated client writes a large value, in parts per thousand.
 const LARGE_PER_THOUSAND: u64 = 15;
@@ -80,15 +78,15 @@ impl ReplicaRequest {
         operation_number: u64,
         rng: &mut Rng,
     ) -> Self {
-        let is_read = percent_chance(plan.read_percent, rng);
-        if is_read {
+        if percent_chance(plan.read_percent, rng) {
             let is_list = percent_chance(plan.list_percent, rng);
             return if is_list { Self::List } else { Self::Get { key } };
         }
-        let is_delete = percent_chance(plan.delete_percent, rng);
-        if is_delete {
+        if percent_chance(plan.delete_percent, rng) {
             return Self::Write { key, change: Change::Delete };
         }
+
+        // All other requests are puts. Each value is unique, so that it identifies its write.
         let ttl = random_ttl(plan, rng);
         let padding_bytes = random_padding_bytes(plan, rng).min(PADDING_BYTES_MAX);
         let value = unique_value(operation_number, padding_bytes);
@@ -97,8 +95,7 @@ impl ReplicaRequest {
 }
 
 fn random_ttl(plan: &Plan, rng: &mut Rng) -> Option<Ttl> {
-    let has_ttl = percent_chance(plan.ttl_percent, rng);
-    if !has_ttl {
+    if !percent_chance(plan.ttl_percent, rng) {
         return None;
     }
     let ttl_ms = rng.between(1, plan.ttl_ms_max);

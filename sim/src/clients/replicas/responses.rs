@@ -24,7 +24,7 @@ pub(crate) enum ReadSource {
     Connection(u64),
 }
 
-/// Newest stamp of each key that one client has seen at its current replica.
+/// For each key, the timestamp of the newest write that a client has seen on its current replica.
 #[derive(Debug, Default)]
 pub(super) struct SeenStamps {
     /// Current replica of the client, or None before the first response.
@@ -35,8 +35,7 @@ pub(super) struct SeenStamps {
 impl ReplicaWorkload {
     /// Checks that a read returns a written value, and nothing older than the client has seen.
     ///
-    /// A missing value may have expired by `highest_clock_reading`, the highest time that any
-    /// clock has shown.
+    /// `highest_clock_reading` is the latest time on any clock. Values may have expired up to then.
     pub fn check_read(
         &mut self,
         write_log: &WriteLog,
@@ -46,6 +45,7 @@ impl ReplicaWorkload {
         value: Option<&VisibleValue>,
         highest_clock_reading: UnixMillis,
     ) -> Result<(), Violation> {
+        // A read must not return an older write than the newest one that this client has seen.
         let last_seen_stamp = self.seen_stamps(operation, source).get(key).copied();
         if let Some(value) = value {
             self.record_seen_write(operation, source, key, value.stamp);
@@ -53,9 +53,9 @@ impl ReplicaWorkload {
         write_log.check_read(key, value, last_seen_stamp, highest_clock_reading)
     }
 
-    /// Checks the order of a page of a list, and returns one read for each key in the page's range.
+    /// Checks that a page of listed keys is sorted, and converts it to one read for each key.
     ///
-    /// A key that the page leaves out counts as a read that found no value.
+    /// If the page omits a key within its range, that key counts as a read that found no value.
     pub fn split_page_into_reads<'a>(
         &self,
         operation: Operation,
@@ -70,13 +70,16 @@ impl ReplicaWorkload {
             )));
         }
 
+        // Treat each key in the page's range as a read, which found a value if the page lists it.
         // The final page covers all remaining keys. Any other page ends at its last item.
         let mut reads = Vec::new();
         for key in self.keys(operation.replica_kind) {
-            let is_within_end = !has_more || items.last().is_some_and(|(last, _)| key <= last);
-            if key.key() > start_after && is_within_end {
+            let is_after_start = key.key() > start_after;
+            let is_before_end = !has_more || items.last().is_some_and(|(last, _)| key <= last);
+            if is_after_start && is_before_end {
                 let position = items.binary_search_by(|(listed, _)| listed.cmp(key)).ok();
-                reads.push((key.clone(), position.map(|position| &items[position].1)));
+                let listed_value = position.map(|index| &items[index].1);
+                reads.push((key.clone(), listed_value));
             }
         }
         Ok(reads)
@@ -102,11 +105,12 @@ impl ReplicaWorkload {
         key: &QualifiedKey,
         stamp: Stamp,
     ) {
+        // Keep the newest timestamp that the client has seen for this key.
         let newest = self.seen_stamps(operation, source).entry(key.clone()).or_insert(stamp);
         *newest = stamp.max(*newest);
     }
 
-    /// Returns the stamps that a client has seen at `source`. A change of the replica clears them.
+    /// Returns the timestamp of the newest write of each key that a client has seen at `source`.
     fn seen_stamps(
         &mut self,
         operation: Operation,
@@ -114,7 +118,10 @@ impl ReplicaWorkload {
     ) -> &mut BTreeMap<QualifiedKey, Stamp> {
         let Operation { client_index, replica_kind, .. } = operation;
         let seen = self.seen_stamps.entry((client_index, replica_kind)).or_default();
-        if seen.source.replace(source) != Some(source) {
+
+        // Another replica may have older data, so start over when the client switches replicas.
+        if seen.source != Some(source) {
+            seen.source = Some(source);
             seen.by_key.clear();
         }
         &mut seen.by_key

@@ -13,23 +13,23 @@ use crate::world::World;
 impl World {
     /// Checks the invariants of a node that has just handled an event.
     pub(super) fn check_replicas(&mut self, host_index: u8) -> Result<(), Violation> {
-        let mut newly_joined = Vec::new();
+        let mut just_joined = Vec::new();
         for replica_kind in REPLICA_KINDS {
             let changes = self.check_replica(host_index, replica_kind)?;
             if changes.has_joined {
-                newly_joined.push(replica_kind);
+                just_joined.push(replica_kind);
             }
         }
 
-        // Any host may assume that all members have certain writes. Check that this still holds now
-        // that another replica has joined.
-        for replica_kind in newly_joined {
+        // A replica that has just joined must have every write that any host considers fully
+        // replicated.
+        for replica_kind in just_joined {
             for any_host in self.hosts.indexes() {
                 self.check_fully_replicated_writes(any_host, replica_kind)?;
             }
         }
 
-        self.count_peer_recovery(host_index);
+        self.count_recovered_peers_for_coverage(host_index);
         self.check_no_early_expiry(host_index)
     }
 
@@ -45,14 +45,14 @@ impl World {
         };
         let status = replica.status();
 
-        // The replica's data must match the writes of the clients, and its node must report no
-        // errors.
         let changes = self.check_against_client_writes(host_index, replica_kind)?;
+        // The highest past clock reading matters only while the replica has writes in progress.
         self.reset_highest_clock_reading_if_idle(host_index, replica_kind);
+
+        // The node must report no internal errors.
         let node = self.hosts[host_index].running_node();
         check_error_counters(host_index, node, replica_kind, &status)?;
 
-        // The coverage report counts rare situations, such as a dropped tombstone.
         self.count_replica_situations(host_index, replica_kind, changes, &status);
         Ok(changes)
     }
@@ -63,6 +63,7 @@ impl World {
         host_index: u8,
         replica_kind: ReplicaKind,
     ) -> Result<ReplicaChanges, Violation> {
+        // The data that a replica may hold depends on the cluster's members and on the time.
         let host = &self.hosts[host_index];
         let members_and_clocks = MembersAndClocks {
             listed_nodes: &self.replicas.member_hosts,
@@ -93,8 +94,7 @@ impl World {
     ) -> Result<(), Violation> {
         let Some(replica) = self.hosts[host_index].replica(replica_kind) else { return Ok(()) };
 
-        // The replica assumes that some writes are fully replicated. Check that all members have
-        // really received these writes.
+        // A write that the replica considers fully replicated must have reached every member.
         let write_checker = &self.replicas.write_checkers[replica_kind];
         write_checker.check_assumed_replication(host_index, replica, &self.replicas.member_hosts)
     }

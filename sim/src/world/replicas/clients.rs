@@ -23,13 +23,13 @@ use crate::scenario::Plan;
 use crate::trace::{Payload, Seconds};
 use crate::world::{Summary, World};
 
-/// Maximum number of unanswered operations that the report of a failed simulation lists.
+/// Maximum number of unanswered operations to list in a failure report.
 const LISTED_OPERATIONS_MAX: usize = 5;
-/// Base id of the random number generators that decide when a client sends a batch of operations.
+/// First id of the random number streams that decide when a client sends operations, and how many.
 ///
-/// The base is large to avoid the ids 1, 2, 3 and so on, which seed the individual operations.
+/// The operations themselves use streams 1, 2, 3 and so on, so this id is far above those.
 const FIRST_BURST_RNG_STREAM: u32 = 1 << 30;
-/// Id of the random number generator that a simulated client uses to reconnect to a random node.
+/// Id of the random number stream from which a client picks a new node after a failed connection.
 const RECONNECT_RNG_STREAM: u32 = FIRST_BURST_RNG_STREAM - 1;
 /// Chance per million that a client switches to a random node before it sends its next operations.
 const RECONNECT_CHANCE_PER_MILLION: u32 = 50_000;
@@ -63,7 +63,7 @@ struct PendingOperation {
 struct Client {
     /// Index of the node to which the client sends its operations.
     host_index: u8,
-    sent_count: u32,
+    started_operations: u32,
 }
 
 impl Clients {
@@ -72,7 +72,7 @@ impl Clients {
         let client_count = u8::try_from(plan.clients).expect("at most 255 clients");
 
         // Assign the clients to the nodes round-robin.
-        let new_client = |index| Client { host_index: index % node_count, sent_count: 0 };
+        let new_client = |index| Client { host_index: index % node_count, started_operations: 0 };
         Self {
             workload: ReplicaWorkload::new(plan),
             clients: (0..client_count).map(new_client).collect(),
@@ -118,7 +118,7 @@ impl Clients {
         Summary { operations: self.operation_count, definite: self.known_outcome_count }
     }
 
-    /// Describes a client request for the trace, in the form `put <keyspace>/<key> (client 2)`.
+    /// Describes a client request for the trace, for example `put volatile/k3 (client 2)`.
     pub fn describe_payload(&self, payload: Payload) -> Option<String> {
         match payload {
             Payload::Request(number) => self.operation_descriptions.get(&number).cloned(),
@@ -152,14 +152,13 @@ impl World {
             return;
         }
 
-        // Schedule the client's next burst after a random pause, which averages the burst period.
+        // The client sends its operations in bursts. Schedule the next one after a random pause.
         let mut rng = self.rng_for_next_burst(client_index);
         let pause_ms = rng.between(1, 2 * self.run.plan.burst_period_ms);
         self.schedule_after(pause_ms * 1_000, ReplicaEvent::ClientBurst { client_index });
 
         // Once in a while, the client moves to another node first.
-        let should_reconnect = rng.chance(RECONNECT_CHANCE_PER_MILLION);
-        if should_reconnect {
+        if rng.chance(RECONNECT_CHANCE_PER_MILLION) {
             self.connect_to_random_member(client_index, &mut rng);
         }
 
@@ -169,24 +168,15 @@ impl World {
         }
     }
 
-    /// Returns a client's random number generator. Each `stream_number` gives an independent
-    /// sequence.
+    /// Returns a random number generator for a client. Each `stream_number` gives other numbers.
     fn client_rng(&self, client_index: u8, stream_number: u32) -> Rng {
         self.run.rng_for(Subject::Operation { client: client_index, n: stream_number })
     }
 
     fn rng_for_next_burst(&self, client_index: u8) -> Rng {
-        // Each burst has its own stream of random numbers, so that a replay repeats the burst. The
-        // client's operation count grows with each burst, and so gives each a different stream.
-        let operation_count = self.replicas.clients.client(client_index).sent_count;
-        self.client_rng(client_index, FIRST_BURST_RNG_STREAM + operation_count)
-    }
-
-    fn rng_for_current_operation(&self, client_index: u8) -> Rng {
-        // A client's n-th operation uses its n-th stream of random numbers, so that a replay
-        // repeats the operation.
-        let operation_count = self.replicas.clients.client(client_index).sent_count;
-        self.client_rng(client_index, operation_count)
+        // The count grows with each burst, so each burst gets different random numbers.
+        let started_operations = self.replicas.clients.client(client_index).started_operations;
+        self.client_rng(client_index, FIRST_BURST_RNG_STREAM + started_operations)
     }
 
     fn connect_to_random_member(&mut self, client_index: u8, rng: &mut Rng) {
@@ -197,22 +187,20 @@ impl World {
     /// Records that an operation is sent to a node, and returns the number of the operation.
     pub(super) fn begin_operation(&mut self, host_index: u8) -> u64 {
         let number = self.next_request_number();
-        self.replicas.clients.operation_count += 1;
-        self.replicas
-            .clients
-            .pending
-            .insert(number, PendingOperation { host_index, sent_us: self.run.now_us });
+        let clients = &mut self.replicas.clients;
+        clients.operation_count += 1;
+        clients.pending.insert(number, PendingOperation { host_index, sent_us: self.run.now_us });
         number
     }
 
     fn send_random_operation(&mut self, client_index: u8) {
         let client = self.replicas.clients.client_mut(client_index);
-        client.sent_count += 1;
-        let host_index = client.host_index;
-        let mut rng = self.rng_for_current_operation(client_index);
+        client.started_operations += 1;
+        let Client { host_index, started_operations } = *client;
         let number = self.begin_operation(host_index);
 
-        // Make up a request, and describe it for failure reports.
+        // Draw a random request, and describe it for failure reports.
+        let mut rng = self.client_rng(client_index, started_operations);
         let workload = &mut self.replicas.clients.workload;
         let (replica_kind, request) =
             workload.draw_request(&self.run.plan, self.run.now_us, number, &mut rng);
@@ -244,16 +232,16 @@ impl World {
             return Ok(());
         };
 
-        // A node that has crashed or paused since the request was sent may fail to respond. The
-        // client simply gives up, which we count for the coverage report.
+        // A node that has crashed or paused is allowed to leave a request unanswered.
         let host = &self.hosts[pending.host_index];
         let was_interrupted = host.last_crash_or_pause_us >= pending.sent_us;
-        if was_interrupted || !host.runs_replicas() || host.is_paused() {
+        let is_down = !host.runs_replicas();
+        if was_interrupted || is_down || host.is_paused() {
             self.run.coverage.count_situation(Situation::ClientGaveUp);
             return Ok(());
         }
 
-        // Otherwise, the node has broken the invariant that every operation ends with a response.
+        // A healthy node must respond to every request, so report a violation.
         Err(OPERATION_ENDS.broken(format!(
             "{} has not responded to request {operation_number} ({}), sent at {}",
             NodeName(pending.host_index),

@@ -26,12 +26,12 @@ use crate::world::{WALL_START_MS, World};
 const TIMELY_TRANSIT_US_MAX: u64 = 200_000;
 /// Maximum rate at which the simulator expects a clock to run fast or slow, in percent.
 const DRIFT_PERCENT_MAX: u64 = 4;
-/// Maximum drift of a clock, in milliseconds, while a peer's report of its time remains valid.
+/// Maximum drift of a clock during the lifetime of a peer's clock report, in milliseconds.
 const DRIFT_MS_MAX: u64 = CLOCK_REPORT_MS_MAX * DRIFT_PERCENT_MAX / 100;
-/// Time after a timely message for which a replica knows the sender's clock, in microseconds.
+/// Minimum time for which a replica remembers a peer's clock after a message, in microseconds.
 ///
-/// The replica may keep an older report instead, which has at least half of its lifetime left. With
-/// a fast clock, the replica discards that report a little earlier.
+/// The replica may keep an older reading instead of the new one, but only one with at least half of
+/// its lifetime left. A fast clock shortens that time a little.
 const CLOCK_KNOWN_US_MIN: u64 = (CLOCK_REPORT_MS_MAX / 2 - DRIFT_MS_MAX) * 1_000;
 
 /// Tracks the clock reports that one replica has received from its peers.
@@ -40,22 +40,18 @@ const CLOCK_KNOWN_US_MIN: u64 = (CLOCK_REPORT_MS_MAX / 2 - DRIFT_MS_MAX) * 1_000
 /// carries the sender's current time.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClockReports {
-    /// For each peer, the time at which its last punctual message reached us, in microseconds.
+    /// Arrival time of each peer's last message that was not delayed, in microseconds.
     ///
-    /// Messages that may be outdated don't count, because the receiving replica may ignore them.
+    /// Outdated messages are left out, because the receiving replica may ignore them.
     timely_arrivals_us: BTreeMap<MemberId, u64>,
-    /// For each peer, the time at which its last delayed message reached us, in microseconds.
-    ///
-    /// Every delayed message counts, even an outdated one.
+    /// Arrival time of each peer's last delayed message, in microseconds.
     delayed_arrivals_us: BTreeMap<MemberId, u64>,
     /// Largest amount by which a sender's clock was ahead of the true time, in milliseconds.
     largest_clock_lead_ms: u64,
 }
 
 impl ClockReports {
-    /// Returns true if the clock of some peer may seem slow to this replica.
-    ///
-    /// That happens when a message from the peer is delayed, and so reports an old time.
+    /// Returns true if the old time in a delayed message may make a peer's clock seem slow.
     fn may_make_clock_seem_slow(&self, now_us: u64) -> bool {
         // A delayed message contains an old time, which only a timely message corrects.
         self.delayed_arrivals_us.iter().any(|(sender, delayed_arrival_us)| {
@@ -64,7 +60,7 @@ impl ClockReports {
         })
     }
 
-    /// Returns true if a timely message of `peer` is so recent that the replica knows its clock.
+    /// Returns true if the replica has recently received an up-to-date reading of `peer`'s clock.
     fn knows_clock_of(&self, peer: MemberId, now_us: u64) -> bool {
         self.timely_arrivals_us
             .get(&peer)
@@ -94,9 +90,7 @@ impl World {
         now
     }
 
-    /// Forgets the highest clock reading of a replica once the replica has no write in progress.
-    ///
-    /// The reading serves only to check the timestamps of writes in progress.
+    /// Resets the highest clock reading for a replica's writes, if no write is in progress.
     pub(super) fn reset_highest_clock_reading_if_idle(
         &mut self,
         host_index: u8,
@@ -114,31 +108,31 @@ impl World {
         let Some(sender) = packet.sending_replica else { return };
         let now_us = self.run.now_us;
         let is_delayed = now_us > packet.sent_us + TIMELY_TRANSIT_US_MAX;
-        let receiver_may_ignore = self.may_receiver_ignore(packet);
+        let is_outdated = self.is_outdated_gossip(packet);
         let receiver = &mut self.hosts[packet.receiver()];
         let reports = &mut receiver.replicas.observed.clock_reports[packet.replica_kind()];
 
+        // Track how far any sender's clock was ahead of the true time.
         reports.largest_clock_lead_ms =
             reports.largest_clock_lead_ms.max(packet.sender_clock_ahead_by_ms);
 
-        // A delayed report makes the sender's clock seem slow. A timely report corrects that,
-        // unless the receiver ignores the report.
+        // A delayed report makes the sender's clock seem slow, and a timely one corrects that. We
+        // skip a timely report that is outdated, because the receiver may ignore it.
         if is_delayed {
             reports.delayed_arrivals_us.insert(sender.member, now_us);
-        } else if !receiver_may_ignore {
+        } else if !is_outdated {
             reports.timely_arrivals_us.insert(sender.member, now_us);
         }
     }
 
-    /// Returns true if the receiver may ignore a message as outdated.
-    ///
-    /// A message is outdated if the sending replica has stopped or lost its data after sending it,
-    /// or if the sender and the receiver use different member lists.
-    fn may_receiver_ignore(&self, packet: &GossipPacket) -> bool {
+    /// Returns true if a message is outdated, so that its receiver may ignore it.
+    fn is_outdated_gossip(&self, packet: &GossipPacket) -> bool {
+        // A message is outdated if its sender has stopped or lost its data since sending it.
         let running_sender = self.hosts[packet.sender()].replica(packet.replica_kind());
         let is_sender_still_running =
             running_sender.is_some_and(|replica| Some(replica.author()) == packet.sending_replica);
 
+        // It is also outdated if the two nodes use different versions (epochs) of the member list.
         let sender_epoch = packet.header.member_list_epoch;
         let receiver_epoch = self.hosts[packet.receiver()].replicas.disk.metadata.member_list.epoch;
         !is_sender_still_running || sender_epoch != receiver_epoch
@@ -149,9 +143,7 @@ impl World {
     /// This requires that the simulator has changed no clock, and that no delayed message makes a
     /// peer's clock seem slow.
     pub(super) fn trusts_own_clock(&self, host_index: u8) -> bool {
-        let may_seem_wrong =
-            |replica_kind| self.has_reason_to_doubt_clock(host_index, replica_kind);
-        !REPLICA_KINDS.into_iter().any(may_seem_wrong)
+        REPLICA_KINDS.into_iter().all(|kind| !self.has_reason_to_doubt_clock(host_index, kind))
     }
 
     /// Returns true if a replica may believe that some clock is wrong.
@@ -172,8 +164,8 @@ impl World {
     ) -> Result<(), Violation> {
         let now = self.read_clock(host_index);
         let is_justified = match rejection {
-            // The write's timestamp would be too far in the future. That takes a clock that is
-            // wrong or seems wrong.
+            // The write's timestamp would be too far in the future. This can happen only if a clock
+            // is wrong, or seems wrong.
             ClockRejection::Ahead { .. } => {
                 self.has_reason_to_doubt_clock(host_index, replica_kind)
             }
@@ -199,17 +191,16 @@ impl World {
         now: Now,
     ) -> bool {
         // A node reserves timestamps in advance, by saving an upper limit on disk. It can run out
-        // while the next reservation is outstanding or blocked.
+        // while it waits for a higher limit, or while its disk or its clock prevents one.
         let host = &self.hosts[host_index];
-        let is_outstanding = host.running_node().wanted_reservation(now).is_some();
+        let wants_higher_limit = host.running_node().wanted_reservation(now).is_some();
         let is_blocked_by_disk =
             host.replicas.disk.has_queued_metadata() || host.replicas.disk.has_failed();
         let is_blocked_by_clock = self.is_unsure_of_time(host_index, replica_kind, now);
-        is_outstanding || is_blocked_by_disk || is_blocked_by_clock
+        wants_higher_limit || is_blocked_by_disk || is_blocked_by_clock
     }
 
-    /// Returns true if a replica's clock may be wrong, and it can't compare the clock with a
-    /// peer's.
+    /// Returns true if a replica doubts its clock, and cannot compare it with the clock of a peer.
     fn is_unsure_of_time(&self, host_index: u8, replica_kind: ReplicaKind, now: Now) -> bool {
         let Some(replica) = self.hosts[host_index].replica(replica_kind) else { return false };
         !self.trusts_own_clock(host_index) && !replica.can_check_clock(now)
@@ -242,14 +233,16 @@ impl World {
         Ok(())
     }
 
-    /// Returns the latest deadline that an in-memory replica may treat as passed, or None if no
-    /// peer has recently reported its clock.
+    /// Returns the latest time up to which a node may expire values, given its peers' clocks.
+    ///
+    /// Returns None if no peer has recently reported its clock.
     fn latest_expiry_allowed_by_peers(&self, host_index: u8) -> Option<UnixMillis> {
         // The peers restrict expiry only if one of them has recently reported its clock.
         let host = &self.hosts[host_index];
         let reports = &host.replicas.observed.clock_reports[ReplicaKind::Volatile];
         let members = &host.replicas.disk.metadata.member_list.members;
-        if !members.iter().any(|member| reports.knows_clock_of(*member, self.run.now_us)) {
+        let knows_any_clock = members.iter().any(|id| reports.knows_clock_of(*id, self.run.now_us));
+        if !knows_any_clock {
             return None;
         }
 

@@ -12,13 +12,12 @@ use crate::trace::{Crash, EventKind};
 use crate::world::{DiskCrash, World};
 
 impl World {
-    /// Ends the replicas of a crashed process, if it had any.
+    /// Stops the CRDT replicas of a crashed node, and records what the crash has lost.
     pub(crate) fn crash_replicas(&mut self, host_index: u8, crash: &DiskCrash) {
         let host = &mut self.hosts[host_index];
         if !host.runs_replicas() {
             return;
         }
-
         host.replicas.node = None;
 
         // Clients that wait for the disk get no response.
@@ -27,8 +26,7 @@ impl World {
             self.replicas.clients.finish_with_unknown_outcome(operation_number);
         }
 
-        // A node has a durable replica on disk and a volatile one in memory. The volatile replica
-        // loses all of its data.
+        // The in-memory replica loses all of its data.
         self.record_data_loss(host_index, ReplicaKind::Volatile);
 
         // Record the crash, both for the check that reruns are identical and for failure reports.
@@ -58,6 +56,7 @@ impl World {
 
     /// Returns the last log index in the replicas' folder, or None if the folder is unreadable.
     fn last_log_index_on_disk(&self, host_index: u8) -> Option<u64> {
+        // Opening the storage consumes the files, so we open a copy.
         let copy_of_disk = self.hosts[host_index].replicas.disk.files.clone()?;
         let (_, disk_contents) =
             Storage::open(copy_of_disk, self.run.plan.storage_options()).ok()?;

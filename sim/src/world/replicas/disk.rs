@@ -10,7 +10,7 @@
 //! only to begin a new incarnation of the replica, which fetches missing data from other members.
 
 use bytes::Bytes;
-use plimsoll::crdt::Replica;
+use plimsoll::crdt::{MemberList, Replica};
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::storage::{
     Batch, MemDisk, SnapshotMeta, Storage, StorageError, StorageOptions, StoredEntry,
@@ -31,47 +31,41 @@ use crate::world::{
 
 /// Multiplier for the chance of an injected fault during an ordinary disk write.
 const NORMAL_FAULT_RATE: u32 = 1;
-/// Multiplier for the chance of an injected disk fault while a node saves a snapshot.
-///
-/// Snapshots are rare, and would otherwise seldom fail.
-const SNAPSHOT_FAULT_RATE_FACTOR: u32 = RARE_OPERATION_FAULT_FACTOR;
-/// Placeholder for the Raft term of a log entry.
-///
-/// A running CRDT replica supplies its own number for this field, so the placeholder is a fallback.
+/// Term of a CRDT replica's log entries if the replica is not running. The log format needs one.
 const NO_TERM: u64 = 0;
-/// Filler for the `kind` field of a log entry. Replicas reuse Raft's log, but not this field.
+/// Value of a log entry's `kind` field, which Raft needs and CRDT replicas ignore.
 const UNUSED_ENTRY_KIND: u8 = 0;
 /// Chance per million that the simulator keeps a snapshot as a backup.
 const BACKUP_CHANCE_PER_MILLION: u32 = 300_000;
 
 impl World {
-    /// Reserves more timestamps for a node's future writes, if the node is running out of them.
-    ///
-    /// The node uses only timestamps below a limit that it has saved on disk. It resumes at that
-    /// limit after a restart, and so never reuses a timestamp.
+    /// Queues a disk write that reserves more timestamps for a node's writes, if it is running out.
     pub(super) fn queue_higher_timestamp_limit(&mut self, host_index: u8) {
         let now = self.read_clock(host_index);
         let host = &mut self.hosts[host_index];
         let Some(node) = &host.replicas.node else { return };
-        let Some(wanted_until) = node.wanted_reservation(now) else { return };
 
+        // A node uses only timestamps below a limit on its disk, so that it never reuses one after
+        // a restart. It asks for a higher limit when its clock gets close to the current one.
+        let Some(new_limit) = node.wanted_reservation(now) else { return };
         let metadata = host.replicas.disk.queue_metadata();
-        metadata.timestamp_limit = metadata.timestamp_limit.max(wanted_until);
-        self.replicas.highest_timestamp_limit =
-            self.replicas.highest_timestamp_limit.max(wanted_until);
+        metadata.timestamp_limit = metadata.timestamp_limit.max(new_limit);
+
+        let highest_in_cluster = &mut self.replicas.highest_timestamp_limit;
+        *highest_in_cluster = new_limit.max(*highest_in_cluster);
     }
 
     /// Schedules the next disk write if data is queued and the disk is idle.
     pub(super) fn schedule_replica_write(&mut self, host_index: u8) {
         let host = &mut self.hosts[host_index];
-        let queue = &host.replicas.disk.queue;
-        let has_data = queue.metadata.is_some() || !queue.records.is_empty();
-        if !has_data || queue.is_busy || queue.is_stopped_by_error || !host.runs_replicas() {
-            return;
+        let disk = &host.replicas.disk;
+        let has_queued_data = disk.has_queued_metadata() || !disk.queue.records.is_empty();
+        let can_write = host.runs_replicas() && !disk.queue.is_busy && !disk.has_failed();
+        if has_queued_data && can_write {
+            host.replicas.disk.queue.is_busy = true;
+            let delay_us = write_delay_us(host.disk_faults.delay_us);
+            self.schedule_for_process(host_index, delay_us, ReplicaProcessEvent::DiskWrite);
         }
-        host.replicas.disk.queue.is_busy = true;
-        let delay_us = write_delay_us(host.disk_faults.delay_us);
-        self.schedule_for_process(host_index, delay_us, ReplicaProcessEvent::DiskWrite);
     }
 
     /// Performs a node's next queued disk write. Metadata takes priority over log records.
@@ -114,7 +108,9 @@ impl World {
         disk.metadata = metadata.clone();
 
         if has_member_list_changed {
-            self.handle_new_member_list(host_index, metadata.member_list.epoch);
+            self.run.coverage.count_situation(Situation::ListTaken);
+            // Test that messages from before the change do not confuse the node.
+            self.deliver_outdated_messages(host_index, &metadata.member_list);
         }
         self.trace_saved_metadata(host_index, &metadata);
 
@@ -122,15 +118,10 @@ impl World {
         self.apply_saved_metadata(host_index, &metadata)
     }
 
-    /// Delivers old messages to a node whose member list has just changed.
-    ///
-    /// The simulator has held these messages back to test that they don't confuse the node.
-    fn handle_new_member_list(&mut self, host_index: u8, epoch: u64) {
-        // Note for the coverage report that a replica has received a newer member list.
-        self.run.coverage.count_situation(Situation::ListTaken);
-
-        // Outdated messages must not confuse the node. Each host draws its own delays for them.
-        let shared_seed = self.rng_for_member_list(epoch).next();
+    /// Delivers held-back messages to a node that has just switched to a new member list.
+    fn deliver_outdated_messages(&mut self, host_index: u8, new_list: &MemberList) {
+        // Each host draws its own delays for the messages.
+        let shared_seed = self.rng_for_member_list(new_list.epoch).next();
         let host_seed = shared_seed ^ u64::from(host_index);
         self.deliver_held_messages(host_index, host_seed);
     }
@@ -146,8 +137,8 @@ impl World {
             node.set_list(&metadata.member_list, now);
         })?;
 
-        // With fewer members, the node may now assume that all members have certain writes. Check
-        // that it is right.
+        // If a member was removed, the node may now consider more writes fully replicated. Check
+        // that these writes have really reached all remaining members.
         for replica_kind in REPLICA_KINDS {
             self.check_fully_replicated_writes(host_index, replica_kind)?;
         }
@@ -163,6 +154,7 @@ impl World {
     ) -> Result<(), Violation> {
         let host = &mut self.hosts[host_index];
         let Some(&(last_record_number, _)) = host.replicas.disk.queue.records.back() else {
+            // There is nothing to write.
             host.replicas.disk.mark_idle();
             return Ok(());
         };
@@ -192,43 +184,38 @@ impl World {
             return self.handle_replica_storage_error(host_index, &error, batch.injected_fault);
         }
         disk.mark_idle();
-        let last_synced_record = batch.last_record_number;
-        self.trace_disk_sync(host_index, last_synced_record);
+        self.trace_disk_sync(host_index, batch.last_record_number);
 
         // The records are durable now. Notify the node, and the clients that are waiting for them.
-        self.call_replicas(host_index, |node, now| node.handle_durable(last_synced_record, now))?;
-        self.acknowledge_durable_writes(host_index, last_synced_record)?;
+        self.call_replicas(host_index, |node, now| {
+            node.handle_durable(batch.last_record_number, now)
+        })?;
+        self.acknowledge_durable_writes(host_index, batch.last_record_number)?;
         self.schedule_snapshot_if_due(host_index);
         Ok(())
     }
 
     /// Schedules a snapshot of the durable replica if its log has grown too large.
     fn schedule_snapshot_if_due(&mut self, host_index: u8) {
-        // A snapshot is due once the log has grown enough since the last one.
-        let threshold_bytes = self.snapshot_threshold_bytes();
-        let slow_disk_delay_us = self.hosts[host_index].disk_faults.delay_us;
-        let disk = &mut self.hosts[host_index].replicas.disk;
-        let is_due = disk.queue.bytes_since_snapshot > threshold_bytes;
-        if !is_due || disk.queue.has_scheduled_snapshot {
+        let host = &mut self.hosts[host_index];
+        let queue = &mut host.replicas.disk.queue;
+        let is_log_too_large = queue.bytes_since_snapshot > self.run.plan.record_bytes_max;
+        if !is_log_too_large || queue.has_scheduled_snapshot {
             return;
         }
+        queue.has_scheduled_snapshot = true;
 
         // Saving a snapshot takes several times as long as the slowest ordinary disk operation.
-        disk.queue.has_scheduled_snapshot = true;
-        let duration_us = SNAPSHOT_DURATION_FACTOR * self.run.plan.disk_us_max + slow_disk_delay_us;
+        let normal_duration_us = SNAPSHOT_DURATION_FACTOR * self.run.plan.disk_us_max;
+        let duration_us = normal_duration_us + host.disk_faults.delay_us;
         self.schedule_for_process(host_index, duration_us, ReplicaProcessEvent::SaveSnapshot);
-    }
-
-    /// Returns the total size of log records above which a node takes a snapshot.
-    const fn snapshot_threshold_bytes(&self) -> u64 {
-        self.run.plan.record_bytes_max
     }
 
     /// Saves a snapshot of the durable replica, and compacts its log.
     pub(super) fn save_replica_snapshot(&mut self, host_index: u8) -> Result<(), Violation> {
-        // Decide at random whether saving fails.
+        // Decide at random whether saving fails. Snapshots are rare, so we raise the chance.
         let operation_id = self.run.next_disk_operation(host_index);
-        let fault = self.run.draw_disk_fault(host_index, operation_id, SNAPSHOT_FAULT_RATE_FACTOR);
+        let fault = self.run.draw_disk_fault(host_index, operation_id, RARE_OPERATION_FAULT_FACTOR);
 
         // The disk may have failed since this snapshot was scheduled.
         let host = &mut self.hosts[host_index];
@@ -237,8 +224,8 @@ impl World {
         }
         host.replicas.disk.inject_fault(fault);
 
-        let (meta, bytes) =
-            host.replicas.disk.encode_snapshot(host.running_replica(ReplicaKind::Durable));
+        let replica = host.running_replica(ReplicaKind::Durable);
+        let (meta, bytes) = encode_snapshot(replica, host.replicas.disk.log_index_offset);
         if let Err(error) = host.replicas.disk.save_snapshot_and_compact_log(meta, &bytes) {
             return self.handle_replica_storage_error(host_index, &error, fault);
         }
@@ -257,9 +244,7 @@ impl World {
         }
     }
 
-    /// Handles a failed disk operation. The fault decides whether the node crashes at once.
-    ///
-    /// If the node doesn't crash, it continues for a while without its durable replica.
+    /// Handles a failed disk operation: the node restarts, or runs without its disk for a while.
     fn handle_replica_storage_error(
         &mut self,
         host_index: u8,
@@ -276,12 +261,12 @@ impl World {
             return self.restart_after_disk_error(host_index, fault);
         }
 
-        // After any other error, the replicas stop using their folder.
+        // After any other error, the node stops using its disk.
         self.run.coverage.count_situation(Situation::StorageStopped);
         self.close_storage_and_mark_failure(host_index);
 
-        // The node then restarts, or runs without its durable replica for a while. Once the
-        // simulator stops injecting faults, the node always restarts, so that it can recover.
+        // Some faults restart the node at once. In the final, fault-free phase of the simulation,
+        // the node always restarts, so that it can recover.
         if causes_restart(fault) || self.run.have_faults_ended() {
             return self.restart_after_disk_error(host_index, fault);
         }
@@ -312,15 +297,14 @@ impl World {
         self.process_replica_outputs(host_index)
     }
 
-    /// Closes the replicas' storage after a disk error, and tries to record the failure on the
-    /// disk.
+    /// Closes a node's storage after a disk error, and tries to record the failure on the disk.
     fn close_storage_and_mark_failure(&mut self, host_index: u8) {
-        // The storage engine owns the folder's files. Close it to get them back.
+        // The storage owns the simulated files. Close it to get them back.
         let disk = &mut self.hosts[host_index].replicas.disk;
         let Some(failed_storage) = disk.storage.take() else { return };
         let mut files = failed_storage.into_disk();
 
-        // Warn the next start that data may be missing.
+        // Leave a flag on disk, so that the restarted node knows that data may be missing.
         try_to_mark_failure(&mut files, &disk.metadata, self.run.plan.storage_options());
         disk.files = Some(files);
 
@@ -371,12 +355,6 @@ impl ReplicaFolder {
         entries
     }
 
-    /// Encodes a replica as a snapshot, and determines the snapshot's position in this folder's
-    /// log.
-    fn encode_snapshot(&self, replica: &Replica) -> (SnapshotMeta, Bytes) {
-        encode_snapshot(replica, self.log_index_offset)
-    }
-
     fn save_snapshot_and_compact_log(
         &mut self,
         meta: SnapshotMeta,
@@ -395,14 +373,14 @@ impl ReplicaFolder {
 
 /// Encodes a CRDT replica as a snapshot. Returns the snapshot's metadata and its bytes.
 ///
-/// The snapshot's log index is the number of the replica's last change plus `log_index_offset`.
+/// `log_index_offset` converts the number of the replica's last change to a log index.
 pub(super) fn encode_snapshot(replica: &Replica, log_index_offset: u64) -> (SnapshotMeta, Bytes) {
     let (last_record_number, bytes) = replica.snapshot();
     let index = log_index_offset + last_record_number;
     (SnapshotMeta { index, term: log_term(replica) }, bytes)
 }
 
-/// Returns a CRDT replica's substitute for the Raft term, which the log format requires.
+/// Returns the term to store in a CRDT replica's log entries, which reuse Raft's format.
 fn log_term(replica: &Replica) -> u64 {
     // A replica's incarnation number grows whenever the replica loses data. Like a Raft term, it
     // never decreases.
@@ -425,15 +403,13 @@ fn causes_restart(injected_fault: Option<Fault>) -> bool {
     injected_fault.is_some_and(|fault| fault.crash_seed() % 2 == 1)
 }
 
-/// Returns how long the durable replica is out after a disk error, in microseconds.
+/// Returns how long a node's on-disk replica is unavailable after a disk error, in microseconds.
 fn outage_duration_us(injected_fault: Option<Fault>) -> u64 {
     let fault_duration_us = injected_fault.map_or(0, Fault::duration_us);
     fault_duration_us.max(DOWN_MIN_MS * 1_000)
 }
 
-/// Returns the random seed that decides which unsynced data survives a disk fault.
-///
-/// Returns 0 if there is no fault.
+/// Returns the random seed that decides which unsynced data survives a fault, or 0 without a fault.
 pub(super) const fn crash_seed_of(disk_fault: Option<Fault>) -> u64 {
     match disk_fault {
         Some(fault) => fault.crash_seed(),

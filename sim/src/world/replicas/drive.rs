@@ -12,7 +12,7 @@ use crate::promises::Violation;
 use crate::world::{Event, World};
 
 impl World {
-    /// Runs `action` on a host's gossip node if it is up, and performs the IO that it requests.
+    /// Calls `action` on a host's node, if it is up, and then performs the IO that the node needs.
     pub(crate) fn call_replicas(
         &mut self,
         host_index: u8,
@@ -24,7 +24,7 @@ impl World {
         self.process_replica_outputs(host_index)
     }
 
-    /// Carries out what a node has asked for, and checks the invariants.
+    /// Sends a node's messages, queues its disk writes, sets its timer, and checks its invariants.
     pub(super) fn process_replica_outputs(&mut self, host_index: u8) -> Result<(), Violation> {
         // A node does no IO of its own, so we do it for the node. First, send its messages.
         while let Some(transmit) = self.poll_replicas(host_index, Node::poll_transmit) {
@@ -48,8 +48,7 @@ impl World {
             self.hosts[host_index].replicas.disk.queue.records.push_back(log_record);
         }
 
-        // The node also keeps a limit on disk, and only uses timestamps below that limit. If its
-        // clock is getting close to the limit, it needs to save a higher one.
+        // The node reserves timestamps on disk before it uses them, and may need more.
         self.queue_higher_timestamp_limit(host_index);
     }
 
@@ -70,18 +69,18 @@ impl World {
         let Some(due_us) = host.next_timer_expiry_us(now_us) else { return };
 
         // If a tick is already pending and comes early enough, we don't need another one.
-        if let Some(pending_us) = host.replicas.next_tick.due_us
+        let next_tick = &mut host.replicas.next_tick;
+        if let Some(pending_us) = next_tick.due_us
             && now_us < pending_us
             && pending_us <= due_us
         {
             return;
         }
 
-        // Ticks are numbered, and only the one with the latest number runs. Taking a new number
-        // therefore cancels any pending tick.
-        host.replicas.next_tick.due_us = Some(due_us);
-        host.replicas.next_tick.number += 1;
-        let tick = ReplicaProcessEvent::Tick { number: host.replicas.next_tick.number };
+        // Only the tick with the latest number runs, so a new number cancels any pending tick.
+        next_tick.due_us = Some(due_us);
+        next_tick.number += 1;
+        let tick = ReplicaProcessEvent::Tick { number: next_tick.number };
         self.queue.push(due_us, Event::Process(host.current_process(), tick.into()));
     }
 

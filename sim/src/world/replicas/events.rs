@@ -4,7 +4,7 @@ use crate::clients::replicas::requests::{Operation, ReplicaRequest};
 use crate::promises::Violation;
 use crate::world::{Event, ProcessEvent, World};
 
-/// Event that concerns the replicas, and outlasts the crash of a node.
+/// Scheduled event for the CRDT replicas that still happens if a node crashes in the meantime.
 #[derive(Debug)]
 pub(crate) enum ReplicaEvent {
     /// A client sends several operations at once.
@@ -27,10 +27,10 @@ pub(crate) enum ReplicaEvent {
     ExpectConvergence,
 }
 
-/// Event for the replicas in one process.
+/// Scheduled event for one node's CRDT replicas. A crash of the node cancels it.
 #[derive(Debug)]
 pub(crate) enum ReplicaProcessEvent {
-    /// The node runs its due timers, unless a tick with a greater `number` was scheduled since.
+    /// The node fires its expired timers. The tick is ignored if a newer one has been scheduled.
     Tick { number: u64 },
     /// The node writes its queued data to disk.
     DiskWrite,

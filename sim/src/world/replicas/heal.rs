@@ -5,7 +5,6 @@
 //! happens. The simulator therefore sets all clocks to a time after every timestamp and every
 //! deadline.
 
-use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::{MemberId, Replica, ReplicaRejection};
 use plimsoll::gossip::{Node, ReplicaKind};
 
@@ -19,8 +18,7 @@ use crate::promises::{
 };
 use crate::world::World;
 
-/// Time from the end of all faults until each node receives the newest member list, in
-/// microseconds.
+/// Delay between the end of all faults and the delivery of the newest member list, in microseconds.
 const MEMBER_LIST_DELAY_AFTER_HEALING_US: u64 = 500_000;
 /// Time from the end of all faults until each node must accept writes again, in microseconds.
 const RECOVERY_TIME_US: u64 = 40_000_000;
@@ -28,7 +26,7 @@ const RECOVERY_TIME_US: u64 = 40_000_000;
 const CONVERGENCE_TIME_US: u64 = 20_000_000;
 
 impl World {
-    /// Makes the replicas of a repaired host ready for the final checks.
+    /// Prepares a host's replicas for the final checks, after all faults have ended.
     pub(crate) fn heal_replicas_on(&mut self, host_index: u8) -> Result<(), Violation> {
         // A node uses a failed disk again only after a restart.
         if self.hosts[host_index].replicas.disk.has_failed() {
@@ -40,18 +38,18 @@ impl World {
             let event = ReplicaEvent::ReceiveMemberList { host_index };
             self.schedule_after(MEMBER_LIST_DELAY_AFTER_HEALING_US, event);
         } else if !self.run.plan.has_raft() {
-            // With Raft, a removed node keeps running, because the cluster may still need its vote.
+            // Stop a removed node, but only without Raft: a Raft cluster may still need its vote.
             self.stop_removed_member(host_index)?;
         }
         Ok(())
     }
 
-    /// Gives the failure detectors a deadline for reporting all members as alive.
+    /// Schedules a check that the failure detectors report all members as alive.
     pub(crate) fn expect_members_to_see_each_other(&mut self) {
         self.schedule_after(RECOVERY_TIME_US, ReplicaEvent::ExpectMembersAlive);
     }
 
-    /// Synchronizes the clocks, and gives the replicas a deadline for accepting writes again.
+    /// Synchronizes the clocks, and schedules a check that all replicas accept writes again.
     pub(crate) fn set_clocks_and_expect_writes(&mut self) {
         self.synchronize_clocks();
         self.schedule_after(RECOVERY_TIME_US, ReplicaEvent::ExpectWrites);
@@ -66,7 +64,6 @@ impl World {
             target_time =
                 target_time.max(self.replicas.write_checkers[replica_kind].latest_instant());
         }
-        let UnixMillis(target_ms) = target_time;
 
         // Make each clock run at the right speed again, and step it to the target time.
         self.replicas.has_changed_clocks = true;
@@ -74,8 +71,8 @@ impl World {
             let clock = &mut self.hosts[host_index].clock;
             let drift_ppm = 0;
             clock.set_drift(self.run.now_us, drift_ppm);
-            let UnixMillis(current_ms) = clock.now(self.run.now_us).wall;
-            clock.step(target_ms.cast_signed() - current_ms.cast_signed());
+            let current_time = clock.now(self.run.now_us).wall;
+            clock.step(target_time.0.cast_signed() - current_time.0.cast_signed());
         }
         self.trace_clock_synchronization(target_time);
     }
@@ -153,8 +150,8 @@ impl World {
         let padding_bytes = 0;
         let put = Change::Put { value: requests::unique_value(number, padding_bytes), ttl: None };
 
-        // A replica rejects new keys while it stores its maximum number of tombstones. Some runs
-        // set that maximum to 1, which even a healthy replica reaches, so we excuse the rejection.
+        // A replica at its tombstone limit rejects new keys. We allow that only in runs with a
+        // limit of 1, which even a healthy replica reaches.
         let has_tiny_tombstone_limit = self.run.plan.tombstones_max == 1;
         match self.write(host_index, operation, &key, put)? {
             WriteDecision::Accepted => Ok(()),
@@ -167,9 +164,9 @@ impl World {
         }
     }
 
-    /// Checks that no operation is pending and all members have the same data. This is the last
-    /// check of the replicas.
+    /// Checks at the end of a run that no operation is pending, and all members have the same data.
     pub(super) fn check_replicas_converged(&mut self) -> Result<(), Violation> {
+        // This is the replicas' last check, so the run need not wait for them any longer.
         self.run.finish_part();
 
         // The cluster has had time to settle. Every operation must have ended, and all members must
@@ -219,7 +216,7 @@ impl World {
     }
 }
 
-/// Builds the error for a member that still can't serve clients after all simulated faults ended.
+/// Returns the violation for a member that still can't serve clients after all faults have ended.
 #[track_caller]
 fn recovery_violation(details: impl Into<String>) -> Violation {
     AVAILABLE_AFTER_HEALING.broken(details)

@@ -1,4 +1,4 @@
-//! Delays gossip until their receiver has restarted, or has changed to a new member list.
+//! Delays messages until their receiver has restarted, or has changed to a new member list.
 //!
 //! Such a message is based on an older state of the receiver, and must not confuse the new one.
 //! Messages with random delays rarely arrive at exactly this time.
@@ -46,25 +46,30 @@ impl HeldMessages {
         self.periods[sender as usize] = Some(period);
     }
 
-    /// Lets a sender's future messages pass normally. Does not release messages that we already
-    /// hold.
+    /// Stops holding back a sender's new messages. Messages that are already held stay held.
     pub const fn stop_holding(&mut self, sender: u8) {
         self.periods[sender as usize] = None;
     }
 
-    /// Returns the packet if it may be sent now, or None if we hold it back for later delivery.
+    /// Holds back a packet, or a copy of it, if a fault is delaying its sender's messages.
     ///
-    /// If the sender's `holds_copies` flag is set, we both keep a copy and return the packet.
+    /// Returns the packet if it may be sent now.
     pub fn pass_unless_held(&mut self, packet: Packet) -> Option<Packet> {
+        // Only gossip is held back, and only while a hold period applies to its sender.
         let Packet::Gossip(gossip) = &packet else { return Some(packet) };
         let Some(period) = self.periods[usize::from(gossip.sender())] else { return Some(packet) };
         let has_period_ended = gossip.sent_us >= period.until_us;
         if has_period_ended || self.packets.len() >= HELD_MESSAGES_MAX {
             return Some(packet);
         }
-        let packet_to_send_now = if period.holds_copies { Some(packet.clone()) } else { None };
+
+        // Keep either a copy or the packet itself for later delivery.
+        if period.holds_copies {
+            self.packets.push(packet.clone());
+            return Some(packet);
+        }
         self.packets.push(packet);
-        packet_to_send_now
+        None
     }
 
     /// Removes and returns a random subset of the messages that are held back for `receiver`.

@@ -25,7 +25,7 @@ use crate::faults::Fault;
 use crate::names::member_names;
 use crate::world::{Host, arm_disk_fault};
 
-/// The two replicas on a simulated computer.
+/// The in-memory and the on-disk CRDT replica of one simulated computer.
 #[derive(Debug, Default)]
 pub(crate) struct Replicas {
     /// Gossip node, or None while the replicas are down.
@@ -38,18 +38,18 @@ pub(crate) struct Replicas {
     pub(super) pending_writes: BTreeMap<u64, AcceptedWrite>,
     /// Latest time that the wall clock has shown.
     pub(super) highest_clock_reading: UnixMillis,
-    /// For each replica, the highest wall clock reading since the replica was last idle.
+    /// For each replica, the highest wall clock reading since it last had no write in progress.
     ///
-    /// A replica checks a write's timestamp against this host's clock, but may apply the write
-    /// later. A fault may set the clock back in between, so the simulator judges the timestamp by
-    /// this reading.
+    /// A fault may set the clock back before a replica applies a write that it has accepted. The
+    /// simulator therefore checks the write's timestamp against this reading.
     pub(super) highest_clock_reading_during_writes: PerReplica<UnixMillis>,
     pub(super) observed: ObservedNode,
 }
 
-/// Next timer tick of a node. Only the newest scheduled tick runs, and `number` identifies it.
+/// Next timer tick of a node. Scheduling a new tick cancels the previous one.
 #[derive(Debug, Default)]
 pub(super) struct NextTick {
+    /// Sequence number of the newest tick. Ticks with an older number are ignored.
     pub number: u64,
     /// Time at which the node's timers fire next, in microseconds, or None if nothing is scheduled.
     pub due_us: Option<u64>,
@@ -60,28 +60,25 @@ pub(super) struct NextTick {
 pub(super) struct ObservedNode {
     /// For each of the node's replicas, what its peers have reported about their clocks.
     pub clock_reports: PerReplica<ClockReports>,
-    /// Expiry progress of the in-memory replica, as of the simulator's last check.
-    ///
-    /// The replica had removed all values with deadlines up to this time.
+    /// Time up to which the in-memory replica had expired values when the simulator last checked.
     pub last_checked_expiry: UnixMillis,
     pub counters: PerReplica<ReplicaCounters>,
     /// Peers that the node considers failed.
     pub failed_peers: NodeSet,
 }
 
-/// Folder of the replicas on a disk, with its pending operations.
+/// Simulated disk folder of a node's CRDT replicas, with its pending operations.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaFolder {
-    /// Storage that owns the folder, or None if the replicas are down or the storage has failed.
+    /// Open storage, or None if the node is down or a disk error has closed the storage.
     pub storage: Option<Storage<MemDisk>>,
-    /// Files of the folder, or None while `storage` owns them.
+    /// Simulated files while the storage is closed. None while it is open, because it owns them.
     pub(super) files: Option<MemDisk>,
     /// Metadata that the node has saved.
     pub(super) metadata: ReplicaMetadata,
-    /// Offset that converts the number of a replica's change (record) to its index in the log.
+    /// Offset to add to the number of a replica's change to get its index in the log.
     ///
-    /// A replica that has lost data numbers its records from the start again, but the indexes of a
-    /// log must always grow.
+    /// A replica that loses data restarts its numbering, but log indexes must always grow.
     pub(super) log_index_offset: u64,
     pub(super) queue: DiskQueue,
     /// Copy of an earlier snapshot, from which the simulator can restore the node.
@@ -104,7 +101,7 @@ pub(super) struct DiskQueue {
     /// Size of the records that were written since the last snapshot, in bytes.
     pub bytes_since_snapshot: u64,
     pub has_scheduled_snapshot: bool,
-    /// True if a disk error has made the replicas stop using their folder.
+    /// True if the node has stopped using its disk after an error.
     pub is_stopped_by_error: bool,
 }
 
@@ -118,7 +115,7 @@ pub(super) struct UnsyncedBatch {
 }
 
 impl Replicas {
-    /// Creates replicas with an empty folder, which have never run.
+    /// Creates the state of a node that has never run, with an empty disk.
     pub fn new() -> Self {
         Self { disk: ReplicaFolder::empty(), ..Self::default() }
     }
@@ -154,13 +151,12 @@ impl Host {
         self.running_replica(kind).author()
     }
 
-    /// Gives mutable access to the simulator's copy of a replica's statistics.
+    /// Returns a replica's counters as the simulator last observed them, for updating.
     pub(super) fn counters_mut(&mut self, kind: ReplicaKind) -> &mut ReplicaCounters {
         &mut self.replicas.observed.counters[kind]
     }
 
-    /// Returns the simulated time at which the node's next timer expires, or None if the node is
-    /// down.
+    /// Returns the simulated time at which the node's next timer expires, or None if it is down.
     pub(super) fn next_timer_expiry_us(&self, now_us: u64) -> Option<u64> {
         // The node sets its timers by its own monotonic clock. We wait for at least 1 ms, so that
         // simulated time always advances.
@@ -196,7 +192,7 @@ impl Host {
         self.replicas.disk.backup = None;
     }
 
-    /// Describes each running replica for failure reports, on a new line.
+    /// Describes both replicas for failure reports, one per line. Empty if the node is down.
     pub(crate) fn describe_replicas(&self) -> String {
         let Some(node) = &self.replicas.node else { return String::new() };
         let volatile = describe_replica(node, ReplicaKind::Volatile);
@@ -210,7 +206,7 @@ impl ReplicaFolder {
         Self { files: Some(MemDisk::new()), ..Self::default() }
     }
 
-    /// Returns true if the replicas have stopped using their folder after an error.
+    /// Returns true if the node has stopped using this folder after a disk error.
     pub const fn has_failed(&self) -> bool {
         self.queue.is_stopped_by_error
     }
@@ -247,7 +243,7 @@ impl ReplicaFolder {
         self.files.as_mut().expect("a host has a folder for its replicas")
     }
 
-    /// Converts the replica's own number for a change (record) to that change's index in the log.
+    /// Converts the sequence number of a replica's change to the change's index in the log.
     pub const fn log_index(&self, record_number: u64) -> u64 {
         self.log_index_offset + record_number
     }
@@ -300,8 +296,8 @@ fn describe_replica(node: &Node, kind: ReplicaKind) -> String {
     } else {
         "has not joined".to_owned()
     };
-    let member_list_version = status.epoch;
-    text += &format!(", member list {member_list_version}");
+    // The epoch is the version number of the member list.
+    text += &format!(", member list {}", status.epoch);
 
     // A tombstone must stay until all members have seen the delete.
     if !status.blocking.is_empty() {

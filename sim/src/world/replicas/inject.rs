@@ -18,14 +18,14 @@ use crate::faults::{Fault, FaultKind};
 use crate::promises::Violation;
 use crate::world::{Injection, World};
 
-/// Keeps the initial error of each clock small: at most 1/16 of the tolerated clock skew.
+/// The tolerated clock skew, divided by this number, is the largest error that a clock starts with.
 const INITIAL_CLOCK_ERROR_DIVISOR: u64 = 16;
 
 /// Identifies one 100 ms slot of simulated time. At most one fault begins in each slot.
 pub(super) type SlotId = Subject;
 
 impl World {
-    /// Decides at random whether a fault begins in a time slot of a cluster without Raft.
+    /// Picks the random fault, if any, that begins in a 100 ms time slot of a CRDT-only cluster.
     pub(crate) fn choose_replica_fault(&mut self, slot_id: SlotId) -> Option<Fault> {
         if has_shifting_partitions(&self.run.plan) {
             return self.choose_fault_with_shifting_partitions(slot_id);
@@ -41,7 +41,7 @@ impl World {
         match fault.kind {
             // The node's messages become stragglers, which arrive after their receivers restart.
             FaultKind::Straggle if self.run.plan.has_replicas() => self.hold_back_messages(fault),
-            // The node is set back to an older state of its data.
+            // The node is set back to a backup of its data.
             FaultKind::SetBack if host.runs_replicas() && host.replicas.disk.backup.is_some() => {
                 self.restart_from_backup(fault)?;
             }
@@ -73,7 +73,7 @@ impl World {
         self.crash_and_restart(host_index, fault.crash_seed(), fault.duration_us())
     }
 
-    /// Restarts a node without Raft on an empty disk. The fault decides whether it keeps its id.
+    /// Crashes a node, erases its disk, and restarts it, sometimes with a new member id.
     fn lose_replica_disk(&mut self, fault: Fault) -> Result<(), Violation> {
         let host_index = fault.node;
         let host = &mut self.hosts[host_index];
@@ -124,10 +124,9 @@ impl World {
         }
     }
 
-    /// Moves a node's wall clock by `by_ms` milliseconds, to undo a jump that a fault caused
-    /// earlier.
+    /// Moves a node's wall clock by `by_ms` milliseconds, to undo an earlier clock jump.
     pub(super) fn correct_clock(&mut self, host_index: u8, by_ms: i64) {
-        // Healing the cluster has already corrected all clocks.
+        // Correct the clock only while faults are active. Afterwards, healing resets all clocks.
         if !self.run.have_faults_ended() {
             self.hosts[host_index].clock.step(by_ms);
         }

@@ -27,8 +27,7 @@ use crate::world::{Host, World};
 pub(super) const MEMBERS_MIN: usize = 2;
 /// Shortest delay until a node receives a new member list, in microseconds.
 const SHORTEST_LIST_DELAY_US: u64 = 1_000;
-/// Possible delays until a node receives a new member list, in microseconds. Each node gets a
-/// random one.
+/// Delays until a node receives a new member list, in microseconds. Each node draws one.
 const LIST_DELAYS_US: [u64; 5] = [SHORTEST_LIST_DELAY_US, 30_000, 500_000, 3_000_000, 10_000_000];
 /// Retry interval for delivering a member list to a node that is paused, in microseconds.
 const LIST_RETRY_US: u64 = 500_000;
@@ -58,15 +57,13 @@ impl World {
         self.replicas.member_hosts = members.iter().copied().map(host_of_member).collect();
         self.replicas.member_list = MemberList { epoch, members };
 
-        // The write checkers verify that replicas return the writes they should have. If only a
-        // removed member had a write, that write is now lost, and the checkers must forget it.
+        // A write that only a removed member had is now lost, so our checks must stop expecting it.
         for replica_kind in REPLICA_KINDS {
             self.replicas.write_checkers[replica_kind]
                 .forget_lost_writes(&self.replicas.member_hosts);
         }
 
-        // Each host receives the new member list after its own delay, so the hosts may disagree
-        // about the members for a while, as they would in a real cluster.
+        // Each host receives the list after its own delay, so the hosts disagree for a while.
         for host_index in self.hosts.indexes() {
             let delay_us = self.member_list_arrival_delay_us(host_index, delays);
             self.schedule_after(delay_us, ReplicaEvent::ReceiveMemberList { host_index });
@@ -76,19 +73,14 @@ impl World {
 
     /// Returns the delay until a node receives the newest member list, in microseconds.
     fn member_list_arrival_delay_us(&self, host_index: u8, delays: MemberListDelays) -> u64 {
-        // A new member list reaches each host after its own delay.
         match delays {
-            MemberListDelays::Fixed { early_nodes, late_ms } => {
-                if early_nodes.contains(host_index) {
-                    SHORTEST_LIST_DELAY_US
-                } else {
-                    late_ms * 1_000
-                }
+            MemberListDelays::Fixed { early_nodes, .. } if early_nodes.contains(host_index) => {
+                SHORTEST_LIST_DELAY_US
             }
+            MemberListDelays::Fixed { late_ms, .. } => late_ms * 1_000,
             MemberListDelays::Random => {
-                // The generator is seeded by the member list, so it starts out the same for all
-                // hosts. To give each its own delay, host 0 uses the first random number, host 1
-                // the second, and so on.
+                // All hosts get the same generator. To give each its own delay, host 0 uses the
+                // first random number, host 1 the second, and so on.
                 let mut rng = self.rng_for_member_list(self.replicas.member_list.epoch);
                 for _earlier_host in 0..host_index {
                     rng.next();
@@ -108,11 +100,14 @@ impl World {
 
     /// Passes the newest member list to a node, which first saves the list on its disk.
     pub(super) fn receive_newest_member_list(&mut self, host_index: u8) {
-        // A node that is down, or whose disk has failed, gets the list after its next start.
         let newest_list = &self.replicas.member_list;
         let host = &mut self.hosts[host_index];
-        let is_up_to_date = host.replicas.disk.metadata.member_list == *newest_list;
-        if is_up_to_date || !host.runs_replicas() || host.replicas.disk.has_failed() {
+        if host.replicas.disk.metadata.member_list == *newest_list {
+            return;
+        }
+
+        // A node that is down, or whose disk has failed, gets the list after its next start.
+        if !host.runs_replicas() || host.replicas.disk.has_failed() {
             return;
         }
 
@@ -127,8 +122,7 @@ impl World {
         self.schedule_replica_write(host_index);
     }
 
-    /// Returns true if a simulated computer is unused, so that a new cluster member can start on
-    /// it.
+    /// Returns true if a simulated computer is unused, so that a new member can start on it.
     pub(super) fn can_add_member(&self, host_index: u8) -> bool {
         // The process of a removed member keeps running for a while.
         !self.replicas.member_hosts.contains(&host_index) && !self.hosts[host_index].runs_replicas()
@@ -161,15 +155,15 @@ impl World {
         self.schedule_after(stop_delay_us, ReplicaEvent::StopRemovedMember { host_index });
     }
 
-    /// Makes the member list follow the operator of the Raft cluster, if the two differ.
+    /// Updates the CRDT member list to match the intended members of the Raft cluster.
     pub(crate) fn follow_raft_membership(&mut self) {
-        let wanted =
-            self.hosts.iter().filter(|host| host.raft.should_be_member).map(Host::member_id);
-        let is_listed = |member| self.replicas.member_list.members.contains(&member);
-        if wanted.clone().count() != self.replicas.member_list.members.len()
-            || !wanted.clone().all(is_listed)
-        {
-            self.change_members(wanted.collect(), MemberListDelays::Random);
+        let raft_hosts = self.hosts.iter().filter(|host| host.raft.should_be_member);
+        let raft_members = raft_hosts.map(Host::member_id);
+        let crdt_members = &self.replicas.member_list.members;
+        let are_equal = raft_members.clone().count() == crdt_members.len()
+            && raft_members.clone().all(|member| crdt_members.contains(&member));
+        if !are_equal {
+            self.change_members(raft_members.collect(), MemberListDelays::Random);
         }
     }
 
@@ -192,8 +186,7 @@ impl World {
         self.set_members(members, delays);
     }
 
-    /// Stops a removed member and erases its disk. Does nothing if a new member has taken over its
-    /// computer.
+    /// Stops a removed member and erases its disk, unless a new member has taken over its host.
     pub(super) fn stop_removed_member(&mut self, host_index: u8) -> Result<(), Violation> {
         if !self.replicas.member_hosts.contains(&host_index) {
             self.stop_node(host_index)?;

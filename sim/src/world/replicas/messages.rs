@@ -12,7 +12,7 @@ use crate::promises::{NO_INTERNAL_ERRORS, UNJOINED_REPLICA_IGNORES_PUSHES, Viola
 use crate::trace::CrdtMessage;
 use crate::world::{Packet, ProcessEvent, SHORTEST_DELAY_US, World};
 
-/// Limit on how late a delayed message may arrive, in microseconds after all faults have ended.
+/// Longest time that a delayed message may stay in transit after all faults end, in microseconds.
 const ARRIVAL_AFTER_HEALING_US_MAX: u64 = 24_000_000;
 
 impl World {
@@ -25,8 +25,7 @@ impl World {
         self.send(from, Packet::Gossip(Box::new(packet)));
     }
 
-    /// Wraps an outgoing message in a packet. Returns None if the receiver is unknown or is the
-    /// sender.
+    /// Wraps an outgoing message in a packet. Returns None unless it is addressed to another host.
     fn create_packet(&self, from: u8, transmit: Transmit) -> Option<GossipPacket> {
         let clock_error_ms = self.hosts[from].clock.error_ms(self.run.now_us);
         let clock_lead_ms = clock_error_ms.max(0).unsigned_abs();
@@ -67,7 +66,7 @@ impl World {
         latest_arrival_us - self.run.now_us
     }
 
-    /// Returns false if the receiver is down, or if a new member has taken over its host.
+    /// Returns true if a message's receiver is up, and is still the member that the sender meant.
     pub(crate) fn is_listening_for_gossip(&self, packet: &GossipPacket) -> bool {
         let host = &self.hosts[packet.receiver()];
         host.runs_replicas() && packet.is_addressed_to(host.member_id())
@@ -75,16 +74,16 @@ impl World {
 
     /// Passes a message to a node that is listening and not paused.
     pub(crate) fn receive_gossip(&mut self, packet: &GossipPacket) -> Result<(), Violation> {
-        // If the message reports its sender's clock, remember that for later checks.
+        // Note the sender's clock for later checks, and update the trace and the coverage report.
         self.record_clock_report(packet);
         self.trace_received_message(packet.trace_summary);
         self.count_member_list_mismatch(packet);
 
-        // In an exchange, a replica fetches missing writes from a peer. Count what a response
-        // causes, such as a completed join, by comparing the receiver before and after.
         let receiver = &self.hosts[packet.receiver()];
         let counters_before = receiver.replicas.observed.counters[packet.replica_kind()];
         self.deliver_and_check(packet)?;
+
+        // If the message is an anti-entropy response, count its effects for the coverage report.
         if packet.is_exchange_response() {
             self.count_exchange_situations(packet, counters_before);
         }
@@ -96,15 +95,15 @@ impl World {
         let receiver = packet.receiver();
         let replica_kind = packet.replica_kind();
 
-        // A push carries writes that the receiver has not asked for.
+        // An in-memory replica must ignore pushed (unrequested) writes while it joins the cluster.
         if packet.is_push() && replica_kind == ReplicaKind::Volatile {
             self.deliver_and_check_ignored_if_joining(packet)?;
         } else {
             self.deliver_to_receiver(packet)?;
         }
 
-        // Once the receiver learns which writes the sender has, it may assume that all members have
-        // some of them. Check that it is right.
+        // If the message reports which writes the sender has, the receiver may now consider more
+        // writes fully replicated. Check that these have really reached all members.
         if packet.reports_senders_writes() {
             self.check_fully_replicated_writes(receiver, replica_kind)?;
         }
@@ -118,9 +117,8 @@ impl World {
         &mut self,
         push: &GossipPacket,
     ) -> Result<(), Violation> {
-        // A push carries new writes that a peer sends without being asked. This push is for the
-        // receiver's volatile (in-memory) replica, which must ignore pushes while it is joining the
-        // cluster. If the replica isn't joining, there is nothing to check.
+        // An in-memory replica must ignore pushed (unrequested) writes while it joins the cluster.
+        // If it is not joining, there is nothing to check.
         let receiver = push.receiver();
         let Some(replica) = self.joining_volatile_replica(receiver) else {
             return self.deliver_to_receiver(push);
@@ -137,8 +135,7 @@ impl World {
             return Ok(());
         }
 
-        // Otherwise, the push changed the replica's writes or made it finish joining. An ignored
-        // push can do neither, so both break the rule.
+        // The push has had an effect, which is a violation.
         let name = NodeName(receiver);
         let details = format!("{name} has not joined, but accepted the {}", push.trace_summary);
         Err(UNJOINED_REPLICA_IGNORES_PUSHES.broken(details))
@@ -157,8 +154,7 @@ impl World {
         let result = self.hosts[receiver].running_node_mut().handle(packet.bytes.clone(), now);
         self.process_replica_outputs(receiver)?;
 
-        // A node may reject only malformed messages, and the simulator never damages a message. A
-        // rejection therefore breaks the invariant that nodes have no internal errors.
+        // The simulator never corrupts a message, so a node that rejects one has a bug.
         result.map_err(|error| {
             let name = NodeName(receiver);
             NO_INTERNAL_ERRORS

@@ -11,10 +11,9 @@ use plimsoll::storage::{Disk, Recovered, Storage, StorageError};
 /// Everything that the replicas must remember across a restart, apart from keys and values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ReplicaMetadata {
-    /// Time that separates the timestamps of a node's writes before and after a restart.
+    /// Upper limit for the timestamps that the node may give to writes.
     ///
-    /// The running node stays below this limit. After a restart, it resumes at the limit, and so
-    /// never uses a timestamp twice.
+    /// After a restart, the node continues at this limit, and so never uses a timestamp twice.
     pub timestamp_limit: UnixMillis,
     /// True if a disk operation has failed, so that the disk may lack some writes.
     pub had_disk_failure: bool,
@@ -23,16 +22,12 @@ pub(super) struct ReplicaMetadata {
 }
 
 impl ReplicaMetadata {
-    /// Saves the metadata to disk.
-    ///
-    /// The storage was built for Raft. We use the record in which Raft keeps a node's identity.
+    /// Saves the metadata to disk, in the record that a Raft node would use for its identity.
     pub fn save<D: Disk>(&self, storage: &mut Storage<D>) -> Result<(), StorageError> {
         storage.save_identity(&self.encode())
     }
 
-    /// Removes this node's encoded metadata from `disk_contents`, and decodes it.
-    ///
-    /// Returns the default metadata if the folder is empty.
+    /// Takes the metadata out of `disk_contents` and decodes it. An empty disk yields the default.
     pub fn load(disk_contents: &mut Recovered) -> Result<Self, DecodeError> {
         // The storage was built for Raft, and we use its identity record for our metadata.
         let Some(bytes) = disk_contents.identity.take() else { return Ok(Self::default()) };
@@ -63,8 +58,7 @@ impl ReplicaMetadata {
         let timestamp_limit = UnixMillis(reader.unsigned("the end of the reserved time")?);
         let had_disk_failure = reader.byte("the disk failure flag")? == 1;
 
-        // The member list follows. `count` uses the size of a member to reject an impossible
-        // length.
+        // The member list follows: its version (epoch), its length, and the ids.
         let epoch = reader.unsigned("the epoch of the member list")?;
         let mut member_list = MemberList { epoch, members: BTreeSet::new() };
         let bytes_per_member = size_of::<u64>();

@@ -1,4 +1,4 @@
-//! The CRDT part of a simulated cluster: the engine's shipped `gossip::Node`s and their clients.
+//! The CRDT replicas of a simulated cluster: the engine's shipped `gossip::Node`s and clients.
 //!
 //! Each node has two replicas: a *volatile* one in memory and a *durable* one on disk.
 //!
@@ -78,7 +78,7 @@ const FIRST_CLIENT_START_US: u64 = 1_500_000;
 /// The clients start one after another, this many microseconds apart.
 const CLIENT_START_INTERVAL_US: u64 = 37_000;
 
-/// State of the CRDT part that belongs to no single host.
+/// Cluster-wide state of the simulated CRDT replicas: members, clients and expected data.
 pub(super) struct ReplicaCluster {
     pub held_messages: HeldMessages,
     /// Predefined sequence of faults that is in progress, or None if all faults are random.
@@ -88,7 +88,7 @@ pub(super) struct ReplicaCluster {
     /// Indexes of the hosts (simulated computers) whose nodes are on the newest member list.
     pub member_hosts: BTreeSet<u8>,
     pub clients: Clients,
-    /// Logs of all client writes. Each log also checks that the replicas' data matches its writes.
+    /// Checkers that record every client write, and compare each replica's data with these writes.
     write_checkers: PerReplica<WriteLog>,
     /// Latest time that any wall clock has shown.
     highest_clock_reading: UnixMillis,
@@ -127,16 +127,14 @@ impl ReplicaCluster {
 }
 
 impl World {
-    /// Creates the first members of a cluster without Raft, and schedules the start of each.
+    /// Creates the first members of a cluster that runs only CRDTs, and schedules their starts.
     pub(super) fn schedule_first_replica_nodes(&mut self) {
-        let Plan { nodes: node_count, .. } = self.run.plan;
-        let member_count = u8::try_from(node_count).expect("at most 255 nodes");
-        let members = (0..member_count).map(|host_index| self.hosts[host_index].member_id());
-        // Each node receives the list of members after a random delay.
+        let node_count = u8::try_from(self.run.plan.nodes).expect("at most 255 nodes");
+        let members = (0..node_count).map(|host_index| self.hosts[host_index].member_id());
         self.set_members(members.collect(), MemberListDelays::Random);
 
         // Stagger the starts, so that the nodes do not tick at the same moments.
-        for host_index in 0..member_count {
+        for host_index in 0..node_count {
             self.set_initial_clock_error(host_index);
             self.schedule_start(host_index, u64::from(host_index) * START_INTERVAL_US);
         }

@@ -27,7 +27,7 @@ const DURABLE_REPLICA: u8 = 1;
 const PREFIX_BYTES: usize = 2;
 /// Placeholder for the member id of a receiver, if the sender knows only the receiver's address.
 const UNKNOWN_MEMBER: MemberId = MemberId(0);
-/// Zeros that the trace shows in place of header fields, if a message has no decoded header.
+/// Header fields that the trace shows for a message without a header.
 const BLANK_HEADER_FIELDS: [u64; 4] = [0; 4];
 
 // Kinds of messages, as traces show them.
@@ -59,11 +59,9 @@ pub(crate) struct GossipPacket {
 /// Rare properties of a message, which the simulator counts to measure its test coverage.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CoverageFlags {
-    /// True if the message responds to a request for missing writes, and comes from a replica that
-    /// already serves clients.
+    /// True if the message is an anti-entropy response from a replica that has joined the cluster.
     pub is_response_from_joined_replica: bool,
-    /// True if the sender asks for hashes of the receiver's entries, to find the entries that
-    /// differ.
+    /// True if the sender requests hashes of the receiver's entries, to find those that differ.
     pub requests_key_hashes: bool,
     /// True if the message contains an entry so large that nodes send it only on request.
     pub has_large_entry: bool,
@@ -71,7 +69,7 @@ pub(super) struct CoverageFlags {
 
 impl CoverageFlags {
     fn from_body(body: &Body) -> Self {
-        // Only requests for missing writes (`Ask`) and their answers set any flags.
+        // Only anti-entropy requests (`Ask`) and responses (`Answer`) set any flags.
         let mut flags = Self::default();
         match body {
             Body::Ask(ask) => flags.requests_key_hashes = asks_for_key_hashes(&ask.question),
@@ -95,11 +93,10 @@ impl GossipPacket {
         sender_clock_ahead_by_ms: u64,
     ) -> Option<Self> {
         let receiver_host = receiving_host(&transmit)?;
-        let Transmit { to: receiver_member_id, bytes, .. } = transmit;
         let mut packet = Self {
-            trace_summary: summarize_for_trace(sender_host, receiver_host, &bytes),
-            receiver_member_id,
-            bytes,
+            trace_summary: summarize_for_trace(sender_host, receiver_host, &transmit.bytes),
+            receiver_member_id: transmit.to,
+            bytes: transmit.bytes,
             sent_us,
             sender_clock_ahead_by_ms,
             sending_replica: None,
@@ -114,8 +111,7 @@ impl GossipPacket {
         Some(packet)
     }
 
-    /// Fills in this packet's sender id, header and statistics from the decoded message that it
-    /// carries.
+    /// Copies the sender, the header and the coverage flags from a decoded message to this packet.
     fn copy_details_from_envelope(&mut self, envelope: &Envelope) {
         self.sending_replica = Some(envelope.from);
         self.header = ReplicaHeader::from_envelope(envelope);
@@ -123,7 +119,7 @@ impl GossipPacket {
 
         // The trace shows the kind of the message and its header.
         self.trace_summary.kind = body_name(&envelope.body);
-        self.header.copy_to_trace_summary(&mut self.trace_summary);
+        self.trace_summary.numbers = self.header.to_trace_numbers();
     }
 
     /// Returns the index of the simulated computer that sent this message.
@@ -136,8 +132,7 @@ impl GossipPacket {
         self.trace_summary.link.1
     }
 
-    /// Returns true if `member` may receive this message. A message without a receiver id is for
-    /// anyone.
+    /// Returns true if this message is addressed to `member`, or names no particular member.
     pub fn is_addressed_to(&self, member: MemberId) -> bool {
         self.receiver_member_id == member || self.receiver_member_id == UNKNOWN_MEMBER
     }
@@ -152,14 +147,12 @@ impl GossipPacket {
         self.trace_summary.kind == PUSHED_WRITES
     }
 
-    /// Returns true if this is a request in an exchange, in which the sender fetches missing
-    /// writes.
+    /// Returns true for an anti-entropy request, with which the sender fetches missing writes.
     pub fn is_exchange_request(&self) -> bool {
         self.trace_summary.kind == EXCHANGE_REQUEST
     }
 
-    /// Returns true if this is a response in an exchange, in which the receiver fetches missing
-    /// writes.
+    /// Returns true for an anti-entropy response, which helps the receiver to fetch missing writes.
     pub fn is_exchange_response(&self) -> bool {
         self.trace_summary.kind == EXCHANGE_RESPONSE
     }
@@ -240,46 +233,36 @@ pub(super) struct ReplicaHeader {
     pub sender_incarnation: u64,
     /// Epoch (version number) of the sender's member list.
     pub member_list_epoch: u64,
-    /// Id of the exchange that the message belongs to, or 0 if it belongs to none.
-    ///
-    /// In an exchange, one replica fetches missing writes from another.
+    /// Number of the anti-entropy exchange that the message belongs to, or 0 if there is none.
     pub exchange_number: u64,
     step_in_exchange: u64,
 }
 
 impl ReplicaHeader {
     fn from_envelope(envelope: &Envelope) -> Self {
-        // Every envelope has these header fields.
-        let mut header = ReplicaHeader {
+        // An anti-entropy exchange is a series of steps, each with a request and a response. All
+        // other messages get zeros.
+        let (exchange_number, step_in_exchange) = match &envelope.body {
+            Body::Ask(ask) => (ask.exchange.number, ask.step),
+            Body::Answer(answer) => (answer.exchange.number, answer.step),
+            _ => (0, 0),
+        };
+        Self {
             sender_incarnation: envelope.from.incarnation.0,
             member_list_epoch: envelope.epoch,
-            ..ReplicaHeader::default()
-        };
-
-        // In an exchange, a replica fetches missing writes from a peer. At each step, the replica
-        // asks and the peer answers. Other messages belong to no exchange, and keep the defaults.
-        match &envelope.body {
-            Body::Ask(ask) => {
-                header.exchange_number = ask.exchange.number;
-                header.step_in_exchange = ask.step;
-            }
-            Body::Answer(answer) => {
-                header.exchange_number = answer.exchange.number;
-                header.step_in_exchange = answer.step;
-            }
-            _ => {}
+            exchange_number,
+            step_in_exchange,
         }
-        header
     }
 
-    const fn copy_to_trace_summary(self, summary: &mut CrdtMessage) {
-        // A trace prints the header fields as a list of numbers, in this order.
-        summary.numbers = [
+    /// Returns the header fields in the order in which a trace prints them.
+    const fn to_trace_numbers(self) -> [u64; 4] {
+        [
             self.sender_incarnation,
             self.member_list_epoch,
             self.exchange_number,
             self.step_in_exchange,
-        ];
+        ]
     }
 }
 

@@ -12,16 +12,12 @@ use crate::rng::Rng;
 /// The plain crash is listed twice, so that it is picked twice as often.
 pub(super) const RESTART_KINDS: [FaultKind; 4] =
     [FaultKind::Crash, FaultKind::Crash, FaultKind::LostDisk, FaultKind::SetBack];
-/// Mask for a coin toss that decides whether a node gets a new member id after losing its disk.
-///
-/// The mask selects one bit of the fault's random seed.
+/// Bit in a fault's random seed. If it is set, a node that loses its disk gets a new member id.
 const NEW_MEMBER_FLAG: u64 = 0b01;
-/// Mask for a coin toss that decides whether the simulator backs up a disk before erasing it.
-///
-/// The mask selects one bit of the fault's random seed.
+/// Bit in a fault's random seed. If it is set, the simulator backs up a disk before erasing it.
 const KEEP_BACKUP_FLAG: u64 = 0b10;
 
-/// Argument for functions that can scale the chance of a fault. 1 keeps the configured chance.
+/// Multiplier that leaves the configured chance of a fault unchanged.
 const NORMAL_FAULT_RATE: u32 = 1;
 /// Faults that stop nodes from communicating: partitions, pauses, and links that stall (clog).
 const OUTAGE_KINDS: [FaultKind; 5] =
@@ -32,9 +28,7 @@ const LONG_OUTAGE_CHANCE_PER_MILLION: u32 = 300_000;
 const LONG_OUTAGE_FACTOR_MIN: u64 = 3;
 /// A prolonged network partition or process pause lasts at most this many times its usual duration.
 const LONG_OUTAGE_FACTOR_MAX: u64 = 10;
-/// Factors for the size of a simulated clock jump. Each jump is multiplied by a random one.
-///
-/// Two in three jumps keep their size. The others grow twelvefold, to half a day at most.
+/// Factors by which the simulator scales a clock jump: one in three jumps grows twelvefold.
 const CLOCK_JUMP_FACTORS: [i64; 3] = [1, 1, 12];
 /// Chance per million that a clock that has jumped is corrected later.
 const CLOCK_CORRECTION_PER_MILLION: u32 = 800_000;
@@ -61,8 +55,8 @@ pub(super) fn draw_crdt_cluster_fault(
     host_count: u8,
     rng: &mut Rng,
 ) -> Option<Fault> {
-    // Start with a random fault as for a Raft cluster. Replicas keep working without a majority, so
-    // we can make the fault more severe.
+    // Start with a fault that a Raft cluster would get. CRDTs need no majority, so we can make the
+    // fault more severe.
     let fault = draw_raft_cluster_fault(rates, host_count, rng)?;
 
     // A clock step makes a wall clock jump, and we vary the size and duration of the jump.
@@ -74,16 +68,13 @@ pub(super) fn draw_crdt_cluster_fault(
     let is_long_outage =
         OUTAGE_KINDS.contains(&fault.kind) && rng.chance(LONG_OUTAGE_CHANCE_PER_MILLION);
     if is_long_outage {
-        let Fault { for_ms: usual_duration_ms, .. } = fault;
         let factor = rng.between(LONG_OUTAGE_FACTOR_MIN, LONG_OUTAGE_FACTOR_MAX);
-        return Some(fault.lasting(usual_duration_ms * factor));
+        return Some(fault.lasting(fault.for_ms * factor));
     }
     Some(fault)
 }
 
-/// Picks a random fault of the severity that a cluster with Raft gets, or None.
-///
-/// A cluster without Raft builds its faults on the result.
+/// Picks a random fault, or None, with the same severity as in a Raft cluster.
 pub(super) fn draw_raft_cluster_fault(
     rates: &Rates,
     host_count: u8,
@@ -93,9 +84,7 @@ pub(super) fn draw_raft_cluster_fault(
     draw_slot_fault(rates, NORMAL_FAULT_RATE, u64::from(host_count), no_leader, rng)
 }
 
-/// Varies a fault that makes a clock jump (step).
-///
-/// Sometimes the jump becomes larger. In most cases, the clock jumps back after a few seconds.
+/// Varies a clock jump at random: it sometimes gets larger, and is usually undone within seconds.
 pub(super) fn randomize_clock_step(jump: Fault, rng: &mut Rng) -> Fault {
     let factor = rng.pick(&CLOCK_JUMP_FACTORS);
     let jump = jump.with_clock_jump_ms(jump.clock_jump_ms() * factor);
@@ -108,8 +97,7 @@ pub(super) fn randomize_clock_step(jump: Fault, rng: &mut Rng) -> Fault {
 
 /// Picks a random fault that drops, duplicates or delays one message, or None.
 ///
-/// In rare cases, the fault also crashes the sender, so that the message arrives after the sender
-/// has restarted. Even an unused delay factor is drawn, so that existing seeds keep their faults.
+/// In rare cases, the fault also crashes the sender while the message is in transit.
 pub(super) fn draw_crdt_message_fault(
     rates: &Rates,
     delay_max_us: u64,
@@ -118,7 +106,8 @@ pub(super) fn draw_crdt_message_fault(
     // Decide whether to drop, duplicate or reorder the message.
     let mut fault = draw_message_fault(rates, NORMAL_FAULT_RATE, rng)?;
 
-    // Sometimes make a duplicated or reordered message very late.
+    // Sometimes make a duplicated or reordered message very late. The factor is drawn even if it
+    // is not used, so that existing seeds keep their faults.
     let has_delay = fault.kind != FaultKind::Drop;
     let is_very_late = has_delay && rng.chance(LONG_DELAY_PER_MILLION);
     let delay_factor = rng.pick(&LONG_DELAY_FACTORS);

@@ -34,8 +34,7 @@ impl World {
         self.check_read(host_index, operation, key, value.as_ref())
     }
 
-    /// Lists all keys for a client, and checks the result against the writes that clients have
-    /// made.
+    /// Lists all keys for a client, and checks the result against the clients' writes.
     pub(super) fn list_and_check(
         &mut self,
         host_index: u8,
@@ -44,14 +43,15 @@ impl World {
         // List all entries that have not expired.
         let now = self.read_clock(host_index);
         let replica = self.hosts[host_index].running_replica(operation.replica_kind);
-        let to_item = |entry: &Entry| (entry.key(), visible_value(entry));
-        let result = replica.range(Bound::Unbounded, now.wall);
-        let page = match result.map(|entries| entries.map(to_item).collect()) {
-            Ok(items) => KeyPage { items, has_more: false },
+        let result = replica.range(Bound::Unbounded, now.wall).map(collect_visible_values);
+        let items = match result {
+            Ok(items) => items,
             Err(rejection) => return self.handle_rejection(host_index, operation, rejection),
         };
         self.acknowledge_read(host_index, operation);
 
+        // Check the list as if the client had read each key separately.
+        let page = KeyPage { items, has_more: false };
         let start_after = "";
         let workload = &self.replicas.clients.workload;
         for (key, value) in workload.split_page_into_reads(operation, start_after, &page)? {
@@ -66,7 +66,7 @@ impl World {
         self.replicas.clients.finish(operation.number);
     }
 
-    /// Checks the result of a read: a value, or None if the read found no value.
+    /// Checks the result of a read. `value` is None if the key was not found.
     fn check_read(
         &mut self,
         host_index: u8,
@@ -77,11 +77,12 @@ impl World {
         let replica_kind = operation.replica_kind;
         self.check_value_is_newest_on_replica(host_index, replica_kind, key, value)?;
 
+        // The client must never read an older value than it has already seen on this replica.
         let source = ReadSource::Replica(self.hosts[host_index].running_replica_id(replica_kind));
-        let write_log = &self.replicas.write_checkers[replica_kind];
-        let highest_time = self.replicas.highest_clock_reading;
+        let write_checker = &self.replicas.write_checkers[replica_kind];
+        let highest_clock_reading = self.replicas.highest_clock_reading;
         let workload = &mut self.replicas.clients.workload;
-        workload.check_read(write_log, operation, source, key, value, highest_time)
+        workload.check_read(write_checker, operation, source, key, value, highest_clock_reading)
     }
 
     fn check_value_is_newest_on_replica(
@@ -117,7 +118,8 @@ impl World {
     ) -> ClockReadings {
         let now = self.read_clock(host_index).wall;
 
-        // Values stay expired when a fault sets the clock back, so this can be later than `now`.
+        // Find the time up to which the replica may have expired values. It can be later than
+        // `now`, because values stay expired when a fault sets the clock back.
         let host = &self.hosts[host_index];
         let expired_until = match replica_kind {
             ReplicaKind::Volatile => {
@@ -135,6 +137,12 @@ impl World {
             highest_on_any_node: self.replicas.highest_clock_reading,
         }
     }
+}
+
+fn collect_visible_values<'a>(
+    entries: impl Iterator<Item = &'a Entry>,
+) -> Vec<(QualifiedKey, VisibleValue)> {
+    entries.map(|entry| (entry.key(), visible_value(entry))).collect()
 }
 
 fn visible_value(entry: &Entry) -> VisibleValue {

@@ -30,7 +30,7 @@ impl World {
         }
         self.trace_replica_request(host_index, operation);
 
-        // If a disk failure has stopped the requested replica, there is nothing to execute.
+        // The request also fails if a disk error has stopped the replica.
         if self.hosts[host_index].replica(operation.replica_kind).is_none() {
             self.replicas.clients.finish(operation.number);
             return Ok(());
@@ -62,7 +62,7 @@ impl World {
             ReplicaRejection::NotJoined => Situation::RefusedNotJoined,
             // The replica has reached its limit on the number of tombstones.
             ReplicaRejection::Tombstones => Situation::RefusedByTombstones,
-            // The replica could not timestamp a write. We check that it had a good reason.
+            // The replica could not timestamp a write. Check that its clock gave it a reason.
             ReplicaRejection::Clock(reason) => {
                 self.check_clock_rejection(host_index, operation.replica_kind, reason)?;
                 Situation::RefusedByClock
@@ -85,14 +85,12 @@ impl World {
 impl Operation {
     /// Returns a trace event that records the success of this operation.
     pub const fn success_event(self) -> EventKind {
-        let outcome = "done";
-        EventKind::Answer { request: self.number, how: outcome }
+        EventKind::Answer { request: self.number, how: "done" }
     }
 
     /// Returns a trace event that records the rejection of this operation.
     pub const fn rejection_event(self) -> EventKind {
         // The trace shows the outcome "none" for an operation that had no effect.
-        let outcome = "none";
-        EventKind::Answer { request: self.number, how: outcome }
+        EventKind::Answer { request: self.number, how: "none" }
     }
 }

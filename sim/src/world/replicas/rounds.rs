@@ -12,10 +12,7 @@
 use crate::scenario::Plan;
 use crate::world::SLOT_US;
 
-/// Number of rounds in one cycle of the simulated network. A round lasts a few seconds.
-///
-/// The network is connected in the first round, and partitioned differently in each of the other
-/// three.
+/// Length of the simulated network's cycle: one connected round, then three partitioned rounds.
 pub(super) const ROUNDS_PER_CYCLE: usize = 4;
 
 /// Returns true if the network partitions of a run change every few seconds.
@@ -23,18 +20,12 @@ pub(super) const fn has_shifting_partitions(plan: &Plan) -> bool {
     plan.shift_ms > 0
 }
 
-/// Returns the length of a round in milliseconds. The network partitions shift after each round.
-pub(super) const fn round_duration_ms(plan: &Plan) -> u64 {
-    plan.shift_ms
-}
-
 /// Point in simulated time, counted in rounds of a few seconds and in slots of 100 ms.
 ///
 /// The network partitions change with each round.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RoundTime {
-    /// Number of the current round, from 0. A round is the time between two changes of the
-    /// partitions.
+    /// Number of completed rounds. The network partitions change after each round.
     pub round: usize,
     /// Time since the network partitions last changed, counted in slots of 100 ms.
     pub slot: u64,
@@ -42,12 +33,10 @@ pub(super) struct RoundTime {
 }
 
 impl RoundTime {
-    /// Splits the elapsed time into whole rounds and the remaining 100 ms slots.
-    ///
-    /// A round is the few seconds between two changes of the network partitions.
+    /// Converts a number of elapsed 100 ms slots to whole rounds and remaining slots.
     pub fn new(plan: &Plan, elapsed_slots: u32) -> Self {
-        let round_ms = round_duration_ms(plan);
-        let slots_per_round = round_ms * 1_000 / SLOT_US;
+        // The partitions change every `shift_ms`, which is one round.
+        let slots_per_round = plan.shift_ms * 1_000 / SLOT_US;
         let elapsed_slots = u64::from(elapsed_slots);
         Self {
             round: usize::try_from(elapsed_slots / slots_per_round).expect("fits in usize"),
@@ -80,8 +69,7 @@ impl RoundTime {
         self.round_in_cycle().checked_sub(1)
     }
 
-    /// Returns the length of a round in milliseconds. The network partitions change after each
-    /// round.
+    /// Returns the time between two changes of the network partitions, in milliseconds.
     pub const fn round_duration_ms(self) -> u64 {
         self.slots_per_round * (SLOT_US / 1_000)
     }

@@ -22,9 +22,7 @@ use Role::{A, B, C};
 pub(super) const SCRIPT_MEMBERS_MIN: usize = 3;
 /// Chance of using a predefined sequence of faults instead of random ones, in parts per million.
 const SCRIPT_PER_MILLION: u32 = 500_000;
-/// Number of rounds for which some nodes remain unaware that a member was removed.
-///
-/// A round is the few seconds between two changes of the network partitions.
+/// Delay until the last nodes learn that a member was removed, in rounds of a few seconds each.
 const NOTIFICATION_DELAY_ROUNDS: u64 = 2;
 /// Possible downtimes of a restarting member, in milliseconds.
 const DOWNTIMES_MS: [u64; 3] = [20, 50, OVERLAPPING_DOWNTIME_MS];
@@ -49,11 +47,11 @@ enum Role {
 /// Faults that a predefined script injects during one round, which lasts a few seconds.
 #[derive(Debug)]
 struct ScriptedRound {
-    /// Role (placeholder) of the member that gets disconnected from all other members.
+    /// Member that gets disconnected from all other members.
     isolated: Role,
-    /// Roles (placeholders) of the members that restart, in order.
+    /// Members that restart, in order.
     restarting: &'static [Role],
-    /// Role (placeholder) of the member whose messages are delivered twice.
+    /// Member whose messages are delivered twice, if any.
     ///
     /// The second copy arrives once the receiver has restarted or changed its member list.
     sender_to_replay: Option<Role>,
@@ -72,13 +70,11 @@ impl ScriptedRound {
 #[derive(Debug)]
 struct Removal {
     removed: Role,
-    /// Roles (placeholders) of the members that learn at once that a member was removed.
-    ///
-    /// All other members learn of it much later.
+    /// Members that learn of the removal at once. All other members learn of it much later.
     informed_at_once: &'static [Role],
 }
 
-/// Returns a round of faults that only disconnects one member, the one that plays `role`.
+/// Returns a step of a fault script that disconnects one member, and does nothing else.
 const fn isolate(role: Role) -> ScriptedRound {
     ScriptedRound { isolated: role, restarting: &[], sender_to_replay: None, removal: None }
 }
@@ -126,14 +122,12 @@ const SCRIPTS: &[&[ScriptedRound]] = &[
 #[derive(Debug)]
 pub(super) struct Script {
     rounds: &'static [ScriptedRound],
-    /// Host indexes of all members in random order. The first three stand in for `Role::A`, B and
-    /// C.
+    /// Host indexes of all members in random order. The first three play the roles A, B and C.
     shuffled_members: Vec<u8>,
 }
 
 impl Script {
-    /// Picks one of the predefined fault sequences at random, and chooses the members that it
-    /// affects.
+    /// Picks a random predefined sequence of faults, and the members that it affects.
     ///
     /// Returns None in half of all cases, and always if the cluster has too few members.
     pub fn draw(member_hosts: &BTreeSet<u8>, rng: &mut Rng) -> Option<Self> {
@@ -161,6 +155,7 @@ impl Script {
             slot if slot == removal_slot => {
                 round.removal.as_ref().map(|removal| self.removal_fault(removal, duration_ms))
             }
+            // In the remaining slots, members may restart.
             slot => {
                 let host_index = self.host_with_role(round.member_restarting_in(slot)?);
                 Some(restart_fault(host_index, round, rng))
@@ -168,9 +163,7 @@ impl Script {
         }
     }
 
-    /// Returns the faults planned for the few seconds (round) that contain `time`.
-    ///
-    /// Returns None if this fault sequence has not begun yet, or is over.
+    /// Returns the script's faults for the round at `time`, or None before and after the script.
     fn round_at(&self, time: RoundTime) -> Option<&ScriptedRound> {
         // The script begins when the network becomes partitioned.
         self.rounds.get(time.rounds_since_partitions_began()?)

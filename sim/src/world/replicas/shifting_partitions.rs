@@ -16,15 +16,13 @@ use super::inject::SlotId;
 use super::members::MEMBERS_MIN;
 use super::node_set::NodeSet;
 use super::random_faults::{RESTART_KINDS, draw_raft_cluster_fault, randomize_clock_step};
-use super::rounds::{ROUNDS_PER_CYCLE, RoundTime, round_duration_ms};
+use super::rounds::{ROUNDS_PER_CYCLE, RoundTime};
 use super::scripted_faults::{SCRIPT_MEMBERS_MIN, Script};
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::Rng;
 use crate::world::{World, link};
 
-/// Faults that neither cut links nor stop nodes, and so can't disturb the planned partitions.
-///
-/// These faults may begin at any time. Partitions and restarts follow a fixed schedule.
+/// Faults that may begin at any time, because they do not disturb the planned partitions.
 const BACKGROUND_KINDS: [FaultKind; 5] = [
     FaultKind::Pause,
     FaultKind::SlowLink,
@@ -74,7 +72,7 @@ impl World {
 
         let chooser = FaultChooser {
             time,
-            round_duration_ms: round_duration_ms(&self.run.plan),
+            round_duration_ms: self.run.plan.shift_ms,
             rates: &self.run.rates,
             script: self.replicas.fault_script.as_ref(),
             member_hosts: &self.replicas.member_hosts,
@@ -120,7 +118,7 @@ impl FaultChooser<'_> {
             return script.fault_at(self.time, rng);
         }
 
-        // While the network is connected, add a member if the next script would have too few.
+        // A script needs a minimum number of members. Add one while the network is connected.
         let has_too_few_members = self.member_hosts.len() < SCRIPT_MEMBERS_MIN;
         if !is_partitioned && has_too_few_members && self.time.slot == MEMBERSHIP_CHANGE_SLOT {
             return self.draw_addition(rng);
@@ -146,7 +144,7 @@ impl FaultChooser<'_> {
         }
     }
 
-    /// Picks a random fault that neither cuts links nor stops nodes, such as a slow disk, or None.
+    /// Picks a random fault that leaves the partitions intact, such as a slow disk, or None.
     fn draw_background_fault(&self, rng: &mut Rng) -> Option<Fault> {
         let fault = draw_raft_cluster_fault(self.rates, self.host_count, rng)?;
         match fault.kind {
@@ -156,8 +154,7 @@ impl FaultChooser<'_> {
         }
     }
 
-    /// Decides at random whether a member restarts now. Returns the fault that restarts it, or
-    /// None.
+    /// Decides at random whether a member restarts now, and returns the fault that restarts it.
     fn draw_restart(&self, members: &[u8], random_member: u8, rng: &mut Rng) -> Option<Fault> {
         // The chance of a restart depends on how long the network has been partitioned.
         let should_restart = rng.chance(RESTART_CHANCE_BY_ROUND[self.time.round_in_cycle()]);
@@ -173,14 +170,14 @@ impl FaultChooser<'_> {
         Some(Fault::new(kind).at(member).with_crash_seed(crash_seed).lasting(down_ms))
     }
 
-    /// Decides at random whether to delay a node's messages until their receivers restart.
-    ///
-    /// Returns the fault that delays the messages, or None.
+    /// Decides at random whether to hold back a node's messages until their receivers restart.
     fn draw_message_delay(&self, sender: u8, rng: &mut Rng) -> Option<Fault> {
         let should_delay = rng.chance(LATE_MESSAGES_PER_MILLION[self.time.round_in_cycle()]);
         if !should_delay {
             return None;
         }
+
+        // The sender's messages become stragglers, which arrive after their receivers restart.
         let duration_ms = rng.between(LATE_MESSAGES_MS_MIN, self.round_duration_ms);
         Some(Fault::new(FaultKind::Straggle).at(sender).lasting(duration_ms))
     }
@@ -199,9 +196,7 @@ impl FaultChooser<'_> {
         self.draw_addition(rng)
     }
 
-    /// Picks a random spare computer for a new member, or returns None if there is no spare one.
-    ///
-    /// The simulator injects membership changes as faults, so the result is a `Fault`.
+    /// Returns a fault that adds a member on a random spare host, or None if all hosts are in use.
     fn draw_addition(&self, rng: &mut Rng) -> Option<Fault> {
         let is_spare = |host_index: &u8| !self.member_hosts.contains(host_index);
         let spare_hosts: Vec<_> = (0..self.host_count).filter(is_spare).collect();
@@ -212,17 +207,16 @@ impl FaultChooser<'_> {
     }
 }
 
-/// Picks a member to restart, among those that can reach a peer both in this round and in the
-/// previous one.
+/// Picks a member to restart, among those that the partitions have just paired with a new peer.
 ///
-/// Returns None if there is no such member. Draws no random number, so that existing seeds keep
-/// their faults.
+/// Returns None if there is no such member.
 fn pick_member_to_restart(members: &[u8], round: usize, random_member: u8) -> Option<u8> {
     // The network is split into pairs of partners. A member that restarts with a new partner can
     // forget a delete and fetch the old value again, which is what we want to test.
     let candidates = members_with_new_partners(members, round);
 
-    // Choose one of the first two candidates, with `random_member` as the coin toss.
+    // Choose one of the first two candidates. `random_member` serves as the coin toss, because a
+    // new random draw would change the faults of existing seeds.
     let prefers_second = random_member % 2 == 1;
     match candidates[..] {
         [] => None,
@@ -231,8 +225,7 @@ fn pick_member_to_restart(members: &[u8], round: usize, random_member: u8) -> Op
     }
 }
 
-/// Returns the members that have a partner in this round and in the previous one. With three or
-/// more members, the two partners differ.
+/// Returns the members that are paired with a peer both in this round and in the previous one.
 ///
 /// In each round, the network partitions let a member reach only one peer, its partner.
 fn members_with_new_partners(members: &[u8], round: usize) -> Vec<u8> {

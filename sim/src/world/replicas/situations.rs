@@ -8,7 +8,7 @@ use plimsoll::gossip::ReplicaKind;
 
 use super::GossipPacket;
 use super::node_set::NodeSet;
-use super::packet::{ReplicaHeader, host_of_member};
+use super::packet::host_of_member;
 use crate::coverage::Situation;
 use crate::promises::ReplicaChanges;
 use crate::world::World;
@@ -25,9 +25,7 @@ pub(super) struct ReplicaCounters {
     dropped_tombstones: u64,
     /// Number of writes rejected because their timestamps were in the future.
     rejected_future_writes: u64,
-    /// Id of the replica's latest exchange, or 0 before the first one.
-    ///
-    /// In an exchange, a replica fetches missing writes from a peer.
+    /// Number of the replica's latest anti-entropy exchange with a peer, or 0 before the first.
     exchange_number: u64,
 }
 
@@ -47,12 +45,11 @@ impl ReplicaCounters {
 }
 
 impl World {
-    /// Counts a message in the coverage report if its sender and receiver use different member
-    /// lists.
+    /// Counts a message for test coverage if its sender and receiver use different member lists.
     pub(super) fn count_member_list_mismatch(&mut self, packet: &GossipPacket) {
-        let ReplicaHeader { sender_incarnation, member_list_epoch: sender_epoch, .. } =
-            packet.header;
-        let is_from_replica = sender_incarnation > 0;
+        // Only replicas have an incarnation number. The epoch is the version of a member list.
+        let is_from_replica = packet.header.sender_incarnation > 0;
+        let sender_epoch = packet.header.member_list_epoch;
         let receiver_epoch = self.hosts[packet.receiver()].replicas.disk.metadata.member_list.epoch;
         if is_from_replica && sender_epoch != receiver_epoch {
             self.run.coverage.count_situation(Situation::OtherList);
@@ -61,8 +58,8 @@ impl World {
 
     /// Records a replica's request for missing writes, so that we can measure the test coverage.
     pub(super) fn record_exchange_request(&mut self, request: &GossipPacket) {
-        // In an exchange, a replica fetches missing writes from a peer. Remember the exchange's
-        // number, so that the simulator notices when the replica starts a new exchange.
+        // Remember which anti-entropy exchange this request belongs to, so that we notice when the
+        // replica starts a new one.
         let requesting_host = &mut self.hosts[request.sender()];
         let counters = requesting_host.counters_mut(request.replica_kind());
         counters.exchange_number = request.header.exchange_number;
@@ -73,21 +70,22 @@ impl World {
         }
     }
 
-    /// Counts the rare situations that arise when a replica receives writes that it has requested.
+    /// Counts the rare effects of an anti-entropy response, for the test coverage report.
     ///
-    /// `before` contains the replica's counters from before it handled the answer.
+    /// `before` contains the receiver's counters from before it handled the response.
     pub(super) fn count_exchange_situations(
         &mut self,
-        answer: &GossipPacket,
+        response: &GossipPacket,
         before: ReplicaCounters,
     ) {
-        // For the test coverage report, count what this answer has caused in its receiver.
-        let after = self.hosts[answer.receiver()].replicas.observed.counters[answer.replica_kind()];
+        // For the test coverage report, count what this anti-entropy response has changed.
+        let after =
+            self.hosts[response.receiver()].replicas.observed.counters[response.replica_kind()];
         let coverage = &mut self.run.coverage;
 
         // A replica joins by copying data from one joined peer, or else from all other members.
         let has_just_joined = after.has_joined && !before.has_joined;
-        if has_just_joined && answer.coverage_flags.is_response_from_joined_replica {
+        if has_just_joined && response.coverage_flags.is_response_from_joined_replica {
             coverage.count_situation(Situation::JoinedThroughOne);
         } else if has_just_joined {
             coverage.count_situation(Situation::JoinedWithEveryone);
@@ -98,18 +96,17 @@ impl World {
             coverage.count_situation(Situation::DroppedInExchange);
         }
 
-        // A joining replica fetches from several peers in turn, which does not count as a restart.
+        // Only a joined replica counts here: a joining one normally starts several exchanges.
         if before.has_joined && after.has_restarted_exchange_since(before) {
             coverage.count_situation(Situation::ExchangeBegunAnew);
         }
 
-        if answer.coverage_flags.has_large_entry {
+        if response.coverage_flags.has_large_entry {
             coverage.count_situation(Situation::LargeValueFetched);
         }
     }
 
-    /// Counts two rare situations in a replica: a dropped tombstone, and a rejected future
-    /// timestamp.
+    /// Counts a replica's dropped tombstones and rejected future timestamps, for test coverage.
     pub(super) fn count_replica_situations(
         &mut self,
         host_index: u8,
@@ -129,8 +126,7 @@ impl World {
         }
 
         if changes.has_dropped_tombstone {
-            let member_list_epoch = status.epoch;
-            self.count_dropped_tombstone(host_index, member_list_epoch);
+            self.count_dropped_tombstone(host_index, status.epoch);
         }
     }
 
@@ -152,8 +148,8 @@ impl World {
         }
     }
 
-    /// Counts how often a node finds that a peer has recovered from a failure.
-    pub(super) fn count_peer_recovery(&mut self, host_index: u8) {
+    /// Counts for test coverage that a node sees a peer again that it had considered failed.
+    pub(super) fn count_recovered_peers_for_coverage(&mut self, host_index: u8) {
         let host = &mut self.hosts[host_index];
         let Some(node) = &host.replicas.node else { return };
         let failed_now: NodeSet = node

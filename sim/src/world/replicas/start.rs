@@ -27,19 +27,13 @@ use crate::world::{
     POWER_FAILURE_SEED, RARE_OPERATION_FAULT_FACTOR, World, arm_disk_fault, disk_after_failed_open,
 };
 
-/// Multiplier for the chance of an injected disk fault while a node is starting.
-///
-/// Nodes start only rarely, so we would otherwise see few failures during startup.
-const START_FAULT_RATE_FACTOR: u32 = RARE_OPERATION_FAULT_FACTOR;
 /// Delay before a node that failed to start tries again, in microseconds.
 const START_RETRY_US: u64 = 500_000;
 /// Shortest time until a started node receives the newest member list, in microseconds.
 const LIST_DELAY_US_MIN: u64 = 10_000;
 /// Longest time until a started node receives the newest member list, in microseconds.
 const LIST_DELAY_US_MAX: u64 = 3_000_000;
-/// Incarnation number that means "no earlier data".
-///
-/// A replica gets a higher incarnation number each time that it loses its data.
+/// Incarnation number of a replica that has never run. The number grows with each loss of data.
 const NO_INCARNATION: Incarnation = Incarnation(0);
 
 /// Data that a starting node has recovered from the snapshot and the log on its disk.
@@ -47,8 +41,7 @@ const NO_INCARNATION: Incarnation = Incarnation(0);
 struct ReplicaLog {
     /// Replica state that was loaded from disk, or None if the folder was empty.
     saved_state: Option<SavedState>,
-    /// Offset that converts the replica's own number for a change to that change's index in the
-    /// log.
+    /// Offset to add to the number of a replica's change to get its index in the log.
     index_offset: u64,
     /// Index of the last log entry, or 0 if the folder was empty.
     last_index: u64,
@@ -67,7 +60,7 @@ enum DataSource {
 }
 
 impl World {
-    /// Starts the replicas from their folder. Does nothing if they already run.
+    /// Starts a node's replicas from the data on its disk. Does nothing if they already run.
     pub(crate) fn start_replicas(&mut self, host_index: u8) -> Result<(), Violation> {
         let host = &mut self.hosts[host_index];
         if host.runs_replicas() {
@@ -93,19 +86,16 @@ impl World {
         }
     }
 
-    /// Decides at random whether to inject a disk fault while a node starts.
-    ///
-    /// Returns the injected fault, or None.
+    /// Decides at random whether to inject a disk fault into a starting node. Returns the fault.
     fn maybe_inject_start_fault(&mut self, host_index: u8, files: &mut MemDisk) -> Option<Fault> {
-        // The random choice is tied to the id of this start attempt, so that a replay repeats it.
+        // Nodes start only rarely, so we raise the chance of a fault.
         let start_id = self.current_start_id(host_index);
-        let fault = self.run.draw_disk_fault(host_index, start_id, START_FAULT_RATE_FACTOR)?;
+        let fault = self.run.draw_disk_fault(host_index, start_id, RARE_OPERATION_FAULT_FACTOR)?;
         arm_disk_fault(files, fault);
         Some(fault)
     }
 
-    /// Returns an id for a node's current attempt to start. The id seeds the attempt's random
-    /// choices.
+    /// Returns an id for a node's current start attempt, to seed the attempt's random choices.
     fn current_start_id(&self, host_index: u8) -> Subject {
         let start_count = self.hosts[host_index].replicas.start_count;
         Subject::Start { node: host_index, n: u32::try_from(start_count).expect("fits in u32") }
@@ -126,7 +116,8 @@ impl World {
             return Err(disk_does_not_open(host_index, error));
         }
 
-        // The failed open has consumed the files. Repeat it on the copy to get its partial writes.
+        // The failed attempt has dropped the simulated files. Repeat it on our copy, to get the
+        // disk as the failure left it.
         let files = disk_after_failed_open(files_before_open, self.run.plan.storage_options());
         self.retry_replica_start(host_index, files, crash_seed_of(injected_fault))
     }
@@ -148,7 +139,8 @@ impl World {
 
         self.trace_failed_start(host_index);
 
-        // A process does not run without its replicas, so a Raft member ends too.
+        // If the host also runs a Raft member, the failed start crashes that member too. Otherwise,
+        // no process is running, and only the disk sees the crash.
         if self.hosts[host_index].is_running() {
             let restart_delay_us = None;
             self.crash(host_index, crash_seed, restart_delay_us)?;
@@ -175,17 +167,18 @@ impl World {
         let saved_state = log.saved_state.take();
         let replicas = self.create_replicas(host_index, &metadata, source, saved_state);
 
-        // Save the metadata, and a new log if the data was not intact. If that fails, retry later.
-        if save_log_and_metadata(&mut storage, source, &replicas.durable, &mut log, &mut metadata)
-            .is_err()
-        {
+        // Save the metadata, and a new log if the data was not intact.
+        let result =
+            save_log_and_metadata(&mut storage, source, &replicas.durable, &mut log, &mut metadata);
+        if result.is_err() {
+            // Treat the disk error as a power failure, and try again later.
             let mut files = storage.into_disk();
             files.lose_unsynced();
             return self.retry_replica_start(host_index, files, POWER_FAILURE_SEED);
         }
         self.record_data_source(host_index, source);
 
-        // The start has succeeded, so any requested restore from a backup is done.
+        // The start has succeeded. Hand the open storage to the host, and run the node.
         let disk = &mut self.hosts[host_index].replicas.disk;
         disk.should_restore_backup = false;
         disk.storage = Some(storage);
@@ -223,10 +216,9 @@ impl World {
         let mut state =
             self.decode_snapshot(&snapshot).map_err(|error| damaged_disk(host_index, &error))?;
 
-        // The replica numbers its changes (records) itself. Remember how far these numbers are from
-        // the log indexes, so that later appends continue at the right index.
-        let last_record_number = state.last_record_number();
-        let index_offset = snapshot_meta.index - last_record_number;
+        // The replica numbers its changes independently of the log. Later appends need the offset
+        // between the two numberings.
+        let index_offset = snapshot_meta.index - state.last_record_number();
 
         // Replay the log entries that were written after the snapshot.
         let mut last_index = snapshot_meta.index;
@@ -258,8 +250,7 @@ impl World {
         }
     }
 
-    /// Creates the two replicas of a starting node: one in memory (volatile) and one on disk
-    /// (durable).
+    /// Creates the two replicas of a starting node: one in memory and one on disk.
     fn create_replicas(
         &self,
         host_index: u8,
@@ -268,12 +259,12 @@ impl World {
         saved_state: Option<SavedState>,
     ) -> PerReplica<Replica> {
         // The volatile replica lives in memory, so it always begins from scratch.
-        let options = self.start_options(host_index, metadata, ReplicaKind::Volatile);
-        let volatile = begin_empty_replica(options);
+        let volatile_options = self.start_options(host_index, metadata, ReplicaKind::Volatile);
+        let volatile = begin_empty_replica(volatile_options);
 
         // The durable replica starts from whatever data the host still has.
-        let options = self.start_options(host_index, metadata, ReplicaKind::Durable);
-        let durable = self.create_durable_replica(host_index, options, source, saved_state);
+        let durable_options = self.start_options(host_index, metadata, ReplicaKind::Durable);
+        let durable = self.create_durable_replica(host_index, durable_options, source, saved_state);
         PerReplica { volatile, durable }
     }
 
@@ -306,6 +297,7 @@ impl World {
         let last_incarnation =
             state_on_disk.as_ref().map_or(NO_INCARNATION, |state| state.author().incarnation);
 
+        // Begin with the data in the backup, or else with whatever is left on the disk.
         let saved_state = if source == DataSource::Backup {
             let backup = self.hosts[host_index].replicas.disk.backup.as_ref();
             backup.and_then(|bytes| self.decode_snapshot(bytes).ok())
@@ -361,16 +353,17 @@ impl World {
         }
     }
 
-    /// Starts the gossip node with its volatile and its durable replica.
+    /// Starts a host's gossip node with the given replicas.
     ///
-    /// `last_log_index` is the index of the last log entry that the node found on disk.
+    /// `last_log_index` is the last index that the node found on disk. It is only traced.
     fn run_replicas(
         &mut self,
         host_index: u8,
         replicas: PerReplica<Replica>,
         last_log_index: u64,
     ) -> Result<(), Violation> {
-        // Without a Raft member, the process begins here.
+        // Unless the host already runs a Raft member, a new process begins here. It must not
+        // receive the events that were scheduled for the old one.
         let host = &mut self.hosts[host_index];
         if !host.is_running() {
             host.cancel_scheduled_events();
@@ -455,10 +448,7 @@ fn damaged_disk(host_index: u8, error: &dyn Display) -> Violation {
     ))
 }
 
-/// Saves a starting node's state to disk. A node that may have lost data begins a new log.
-///
-/// In that case, this function also adjusts the index offset in `log`, and clears the disk failure
-/// flag in `metadata`.
+/// Saves a starting node's metadata. If the node may have lost data, first replaces its log.
 fn save_log_and_metadata(
     storage: &mut Storage<MemDisk>,
     source: DataSource,
@@ -470,7 +460,7 @@ fn save_log_and_metadata(
     if source != DataSource::IntactDisk {
         replace_log(storage, replica, log)?;
 
-        // An earlier disk failure affects only the old log.
+        // Any earlier disk failure has affected only the old log, so clear its flag.
         metadata.had_disk_failure = false;
     }
     metadata.save(storage)

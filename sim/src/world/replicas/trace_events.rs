@@ -13,25 +13,19 @@ use crate::trace::{CrdtMessage, EventKind};
 use crate::world::{HashedEvent, World};
 
 impl World {
-    /// Adds an event on one host to the trace.
-    ///
-    /// `hash_input` is mixed into a hash that shows whether two runs with the same seed are
-    /// identical.
+    /// Adds an event on one host to the trace, and mixes `hash_input` into the determinism check.
     fn trace_on_host(&mut self, host_index: u8, event: EventKind, hash_input: u64) {
         self.run.record_and_hash(Some(host_index), event, hash_input);
     }
 
-    /// Adds an event that concerns no single host to the trace.
-    ///
-    /// `hash_input` is mixed into a hash that shows whether two runs with the same seed are
-    /// identical.
+    /// Adds a cluster-wide event to the trace, and mixes `hash_input` into the determinism check.
     fn trace_on_cluster(&mut self, text: &'static str, hash_input: u64) {
         let no_single_host = None;
         self.run.record_text(no_single_host, text, hash_input);
     }
 
     pub(super) fn trace_start(&mut self, host_index: u8, node_seed: u64, last_log_index: u64) {
-        // A Raft member has already reported the start of the process.
+        // If the host also runs Raft, its Raft member has already traced the start of the process.
         let event = if self.run.plan.has_raft() {
             EventKind::Detail("starts its replicas")
         } else {
@@ -92,16 +86,15 @@ impl World {
         replica_kind: ReplicaKind,
         written: &WriteResult,
     ) {
-        let UnixMillis(wall_clock_ms) = written.stamp.time.wall;
-        let write_id = written.dot;
-
-        // The trace uses the `Put` event for every write, even a delete.
+        // The trace identifies a write by its wall clock time and its replica's write counter. It
+        // uses the `Put` event for every write, even a delete.
+        let UnixMillis(wall) = written.stamp.time.wall;
+        let counter = written.dot.counter;
         let is_durable = replica_kind == ReplicaKind::Durable;
-        let event = EventKind::Put { is_durable, wall: wall_clock_ms, counter: write_id.counter };
+        let event = EventKind::Put { is_durable, wall, counter };
 
         // Hash both numbers, so that we can compare two runs with the same seed.
-        let hash_input = wall_clock_ms ^ write_id.counter;
-        self.trace_on_host(host_index, event, hash_input);
+        self.trace_on_host(host_index, event, wall ^ counter);
     }
 
     pub(super) fn trace_acknowledgement(&mut self, host_index: u8, operation: Operation) {
@@ -109,9 +102,7 @@ impl World {
     }
 
     pub(super) fn trace_rejection(&mut self, host_index: u8, operation: Operation) {
-        // The run hashes its events, to check that a rerun with the same seed is identical. A
-        // success uses the operation number, so a rejection inverts the bits to give a different
-        // hash.
+        // A success hashes the operation number. Invert it, so that a rejection hashes differently.
         let hash_input = !operation.number;
         self.trace_on_host(host_index, operation.rejection_event(), hash_input);
     }

@@ -6,7 +6,6 @@
 
 use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::{ReplicaRejection, WriteResult};
-use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::QualifiedKey;
 use plimsoll::value::Encoded;
 
@@ -43,28 +42,27 @@ impl World {
         let replica_kind = operation.replica_kind;
         let now = self.read_clock(host_index);
         let node = self.hosts[host_index].running_node_mut();
-        let result = match &change {
+        let response = match &change {
             Change::Put { value, ttl } => node.put(replica_kind, key, value.clone(), *ttl, now),
             Change::Delete => node.delete(replica_kind, key, now),
         };
-        let write_result = match result {
-            Ok(write_result) => write_result,
+
+        match response {
+            Ok(result) => {
+                let timeout_at_ms = now.monotonic_ms + self.operation_timeout_ms();
+                let write = AcceptedWrite { operation, key: key.clone(), result, timeout_at_ms };
+                self.record_and_check_write(host_index, &write, change.value(), now.wall)?;
+                self.acknowledge_when_durable(host_index, write)?;
+                Ok(WriteDecision::Accepted)
+            }
             Err(rejection) => {
                 self.handle_rejection(host_index, operation, rejection)?;
                 if let Some(value) = change.value() {
                     self.check_rejected_put(operation, key, value)?;
                 }
-                return Ok(WriteDecision::Rejected(rejection));
+                Ok(WriteDecision::Rejected(rejection))
             }
-        };
-        self.record_write(host_index, replica_kind, key, change.value(), &write_result, now.wall)?;
-
-        // A write that waits too long for the disk times out.
-        let timeout_at_ms = now.monotonic_ms + self.operation_timeout_ms();
-        let write =
-            AcceptedWrite { operation, key: key.clone(), result: write_result, timeout_at_ms };
-        self.acknowledge_when_durable(host_index, write)?;
-        Ok(WriteDecision::Accepted)
+        }
     }
 
     fn check_rejected_put(
@@ -73,37 +71,39 @@ impl World {
         key: &QualifiedKey,
         value: &Encoded,
     ) -> Result<(), Violation> {
-        let write_log = &self.replicas.write_checkers[operation.replica_kind];
+        // A rejected value must not appear among the writes that the replicas have made.
+        let Operation { replica_kind, client_index, .. } = operation;
+        let write_checker = &self.replicas.write_checkers[replica_kind];
         let put_results = &mut self.replicas.clients.workload.put_results;
-        put_results.check_rejected(write_log, key, value, operation.client_index, self.run.time())
+        put_results.check_rejected(write_checker, key, value, client_index, self.run.time())
     }
 
-    /// Records and checks a write that a replica has accepted. A delete has no `value`.
-    fn record_write(
+    /// Records and checks a write that a replica has accepted. `value` is None for a delete.
+    fn record_and_check_write(
         &mut self,
         host_index: u8,
-        replica_kind: ReplicaKind,
-        key: &QualifiedKey,
+        write: &AcceptedWrite,
         value: Option<&Encoded>,
-        result: &WriteResult,
         written_at: UnixMillis,
     ) -> Result<(), Violation> {
-        self.trace_accepted_write(host_index, replica_kind, result);
-        let write_log = &mut self.replicas.write_checkers[replica_kind];
-        write_log.record_write(host_index, key, value.cloned(), result, self.run.time())?;
+        let AcceptedWrite { operation, key, result, .. } = write;
+        self.trace_accepted_write(host_index, operation.replica_kind, result);
+        let write_checker = &mut self.replicas.write_checkers[operation.replica_kind];
+        write_checker.record_write(host_index, key, value.cloned(), result, self.run.time())?;
 
+        // The remaining checks apply only to puts. A delete has no value.
         let Some(value) = value else { return Ok(()) };
-        self.replicas.clients.workload.put_results.check_accepted(write_log, key, value)?;
+        self.replicas.clients.workload.put_results.check_accepted(write_checker, key, value)?;
 
-        // A node that doubts its clock may count the time to live from another time.
-        if !self.trusts_own_clock(host_index) {
-            return Ok(());
+        // We can predict the value's expiry deadline only if the node trusts its own clock.
+        if self.trusts_own_clock(host_index) {
+            let workload = &self.replicas.clients.workload;
+            workload.check_put_deadline(key, value, result.deadline, written_at)?;
         }
-        self.replicas.clients.workload.check_put_deadline(key, value, result.deadline, written_at)
+        Ok(())
     }
 
-    /// Acknowledges a write once it is synced to disk, or at once if the replica doesn't use a
-    /// disk.
+    /// Acknowledges a write once it is synced to disk, or at once for an in-memory replica.
     fn acknowledge_when_durable(
         &mut self,
         host_index: u8,
@@ -140,18 +140,17 @@ impl World {
 
     /// Reports the success of a write to its client.
     fn acknowledge(&mut self, host_index: u8, write: &AcceptedWrite) -> Result<(), Violation> {
-        let operation = write.operation;
-        self.trace_acknowledgement(host_index, operation);
+        let AcceptedWrite { operation, key, result, .. } = write;
+        self.trace_acknowledgement(host_index, *operation);
         self.replicas.clients.finish(operation.number);
 
-        // From now on, the replica must keep the write.
+        // From now on, the replica must keep the write. The dot is the write's unique id.
         let write_checker = &mut self.replicas.write_checkers[operation.replica_kind];
-        write_checker.mark_acknowledged_and_check_kept(host_index, write.result.dot)?;
+        write_checker.mark_acknowledged_and_check_kept(host_index, result.dot)?;
 
         // A client must read its own writes, so later reads must not return an older value.
-        let source = ReadSource::Replica(write.result.dot.author);
-        let workload = &mut self.replicas.clients.workload;
-        workload.record_seen_write(operation, source, &write.key, write.result.stamp);
+        let source = ReadSource::Replica(result.dot.author);
+        self.replicas.clients.workload.record_seen_write(*operation, source, key, result.stamp);
         Ok(())
     }
 
