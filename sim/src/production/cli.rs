@@ -4,7 +4,7 @@
 //! go to stdout. Each failure report ends with the command that reproduces the failure.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,10 +25,10 @@ use crate::runner::{self, REPEATABLE};
 use crate::trace::Filter;
 use crate::world::Summary;
 
-/// Deliberate bugs in how a leader replaces unreachable voters. This simulator must find them.
+/// Names of the deliberate bugs in the replacement of unreachable voters that this simulator must
+/// find.
 ///
-/// The simulator cannot trigger the other deliberate bugs in that code. The unit tests in
-/// `src/node/membership` find those.
+/// The unit tests in `src/node/membership` find the other deliberate bugs in that code.
 const MEMBERSHIP_BUGS: &[&str] = &[
     "failure domains are ignored",
     "ineligible node becomes a voter",
@@ -46,9 +46,8 @@ const IS_BUILT_WITH_BUGS: bool = cfg!(deliberate_bugs);
 const TARGET_DIR_WITH_BUGS: &str = "target/madsim-mutants";
 /// Arguments that make cargo replace tokio with madsim, the simulated async runtime.
 const SIMULATED_RUNTIME_CARGO_ARGS: [&str; 2] = ["--config", "sim/madsim.toml"];
-/// Header of the Markdown table that shows which deliberate bugs the simulator has found.
-///
-/// A "mutant" is a deliberate bug, and a "broken promise" is the invariant that the bug violated.
+/// Header of the Markdown table that lists each deliberate bug ("mutant"), the number of seeds
+/// needed to find it, and the invariant ("promise") that it violated.
 const BUG_TABLE_HEADER: &str = "| mutant | seeds to catch | broken promise |\n|---|---|---|";
 /// Default number of simulation runs. Each run uses a different random seed.
 const DEFAULT_SEED_COUNT: u64 = 20;
@@ -66,9 +65,7 @@ const SEEDS_TO_COVER_DEMOTION: u64 = 60;
 ///
 /// A run is weak if it passes but proves little, for example because no fault occurred.
 const WEAK_RUNS_PERCENT_MAX: u64 = 5;
-/// Message that the simulator prints if its runs have not exercised the CRDT replicas enough.
-///
-/// Good runs include merged writes, writes lost in crashes, and garbage collection of tombstones.
+/// Warning that the simulator prints if its runs have not exercised the CRDT replicas enough.
 const REPLICA_COVERAGE_GAP: &str = "the replicas never merged a write, lost a write or collected \
                                     tombstones, or most calls to them have an unknown outcome";
 
@@ -113,7 +110,7 @@ struct Args {
     /// Check whether the simulator catches the bug in this file, such as sim/example.bug. Exits
     /// with 1 if it does, with 0 if it does not, and with 2 after an error.
     #[arg(long = "bug", value_name = "FILE", conflicts_with_all = ["mutant", "search_all_bugs"])]
-    own_bug: Option<PathBuf>,
+    bug_file: Option<PathBuf>,
     /// Run the nodes with this deliberate bug, which the checks must find.
     #[arg(long)]
     mutant: Option<String>,
@@ -128,19 +125,28 @@ struct Totals {
     runs: u64,
     /// Number of simulation runs that violated an invariant.
     failed: u64,
-    first_catch: Option<Catch>,
+    /// Invariant that was violated first, and the number of runs that it took to violate it.
+    first_violation: Option<Catch>,
     /// Number of weak simulation runs. A run is weak if it passes but proves little, for example
     /// because no fault occurred.
     weak_runs: u64,
     operations: u64,
-    faults: BTreeMap<FaultKind, u64>,
-    replicas: ReplicaCounts,
+    fault_counts: BTreeMap<FaultKind, u64>,
+    replica_counts: ReplicaCounts,
     /// Number of times that a leader demoted a voter to learner.
     demoted_voters: u64,
     simulated_time: Duration,
-    /// Real time of the runs, summed over all threads. Excludes the repeated runs that check
-    /// determinism.
+    /// Real time of the runs, summed over all threads. A seed that runs twice to check determinism
+    /// counts only once.
     real_time_of_all_threads: Duration,
+}
+
+/// State that the threads share while they simulate seeds in parallel.
+#[derive(Default)]
+struct Progress {
+    started_runs: AtomicU64,
+    should_stop: AtomicBool,
+    totals: Mutex<Totals>,
 }
 
 /// Result of a successful search for a deliberate bug.
@@ -164,14 +170,9 @@ pub fn main(arguments: impl Iterator<Item = String>) -> ExitCode {
     // A panic appears in the failure report of its seed, so don't also print it when it happens.
     runner::quiet_panics();
 
-    if let Some(path) = &args.own_bug {
-        let result = own_bug::try_bug(Simulator::Madsim, path, false, || run_and_summarize(&args));
-        return result.unwrap_or_else(|error| {
-            eprintln!("error: {error}");
-            ExitCode::from(EXIT_CANNOT_START)
-        });
+    if let Some(path) = &args.bug_file {
+        return simulate_bug_from_file(&args, path);
     }
-
     let has_passed = if args.search_all_bugs {
         let missed_bug_count = search_all_bugs(&args);
         missed_bug_count == 0
@@ -181,58 +182,64 @@ pub fn main(arguments: impl Iterator<Item = String>) -> ExitCode {
     if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
+/// Checks whether the simulator finds the bug that the user has described in a file.
+fn simulate_bug_from_file(args: &Args, path: &Path) -> ExitCode {
+    let prints_json = false;
+    let result = own_bug::try_bug(Simulator::Madsim, path, prints_json, || run_and_summarize(args));
+    result.unwrap_or_else(|error| {
+        eprintln!("error: {error}");
+        ExitCode::from(EXIT_CANNOT_START)
+    })
+}
+
 /// Simulates the selected seeds, and prints the summary.
 fn run_and_summarize(args: &Args) -> Verdict {
     let start = Instant::now();
     let totals = run_seeds(args);
     print_summary(&totals, start.elapsed());
     let has_failed = totals.failed > 0 || !test_coverage_warnings(&totals).is_empty();
-    Verdict { runs: totals.runs, first_catch: totals.first_catch, has_failed, is_replay: false }
+    Verdict { runs: totals.runs, first_catch: totals.first_violation, has_failed, is_replay: false }
 }
 
 /// Simulates the selected seeds on several threads, and prints the report of each failure.
 fn run_seeds(args: &Args) -> Totals {
-    let (first_seed, seed_count) = match args.seed {
-        Some(seed) => (seed, 1),
-        None => (args.start, args.seeds.unwrap_or(args.default_seed_count())),
-    };
-    let started_runs = AtomicU64::new(0);
-    let should_stop = AtomicBool::new(false);
-    let totals = Mutex::new(Totals::default());
-
-    // Each thread takes the next seed until all are taken, or until a failure stops the search.
-    let worker = || {
-        while !should_stop.load(Ordering::Relaxed) {
-            let offset = started_runs.fetch_add(1, Ordering::Relaxed);
-            if offset >= seed_count {
-                return;
-            }
-            let seed = first_seed + offset;
-            let report = run_and_check_determinism(args, seed);
-
-            // Discard the result if another thread has printed a failure meanwhile.
-            let mut totals = totals.lock().expect("the lock is not poisoned");
-            if should_stop.load(Ordering::Relaxed) {
-                return;
-            }
-            totals.add(&report);
-            if let Err(violation) = &report.result {
-                totals
-                    .first_catch
-                    .get_or_insert(Catch { invariant: violation.name, runs: offset + 1 });
-                print_failure(args, seed, &report);
-                if !args.keep_going {
-                    should_stop.store(true, Ordering::Relaxed);
-                }
-            }
-        }
-    };
+    let progress = Progress::default();
     thread::scope(|scope| {
         for _ in 0..args.thread_count() {
-            scope.spawn(worker);
+            scope.spawn(|| run_worker_thread(args, &progress));
         }
     });
-    totals.into_inner().expect("the lock is not poisoned")
+    progress.totals.into_inner().expect("the lock is not poisoned")
+}
+
+/// Simulates one seed after another, until all are taken or a failure stops all threads.
+fn run_worker_thread(args: &Args, progress: &Progress) {
+    let (first_seed, seed_count) = args.first_seed_and_count();
+    while !progress.should_stop.load(Ordering::Relaxed) {
+        // Take the next seed that no other thread has taken.
+        let run_index = progress.started_runs.fetch_add(1, Ordering::Relaxed);
+        if run_index >= seed_count {
+            return;
+        }
+        let seed = first_seed + run_index;
+        let report = run_and_check_determinism(args, seed);
+
+        // Discard the result if another thread has stopped the search meanwhile.
+        let mut totals = progress.totals.lock().expect("the lock is not poisoned");
+        if progress.should_stop.load(Ordering::Relaxed) {
+            return;
+        }
+        totals.add(&report);
+
+        if let Err(violation) = &report.result {
+            let runs = run_index + 1;
+            totals.first_violation.get_or_insert(Catch { invariant: violation.name, runs });
+            print_failure(args, seed, &report);
+            if !args.keep_going {
+                progress.should_stop.store(true, Ordering::Relaxed);
+            }
+        }
+    }
 }
 
 /// Searches for each deliberate bug, and returns the number of bugs that the simulator has missed.
@@ -266,11 +273,11 @@ fn search_all_bugs(args: &Args) -> usize {
 /// Returns None if no seed finds the bug.
 fn detect_bug(args: &Args, bug: &str, seeds_max: u64) -> Option<Detection> {
     // Enable the deliberate bug, and try seeds until a run violates an invariant.
-    let args = args.with_bug(bug);
+    let args_with_bug = args.with_bug(bug);
     let mut seeds = (args.start..).filter(|seed| can_trigger_bug(*seed, bug));
     for seeds_tried in 1..=seeds_max {
         let seed = seeds.next()?;
-        let report = run_once(&args, seed, args.trace_filter());
+        let report = run_once(&args_with_bug, seed, args.trace_filter());
         if let Err(violation) = report.result {
             return Some(Detection { seeds_tried, invariant: violation.name });
         }
@@ -330,12 +337,15 @@ impl Args {
         self.mutant.is_some() || self.search_all_bugs
     }
 
-    const fn default_seed_count(&self) -> u64 {
-        if self.own_bug.is_some() {
-            Simulator::Madsim.default_seed_count()
-        } else {
-            DEFAULT_SEED_COUNT
+    fn first_seed_and_count(&self) -> (u64, u64) {
+        if let Some(seed) = self.seed {
+            return (seed, 1);
         }
+        let default_count = match self.bug_file {
+            Some(_) => Simulator::Madsim.default_seed_count(),
+            None => DEFAULT_SEED_COUNT,
+        };
+        (self.start, self.seeds.unwrap_or(default_count))
     }
 
     /// Returns a copy of these options that enables one deliberate bug.
@@ -367,10 +377,10 @@ impl Totals {
         self.weak_runs += u64::from(is_weak_run(report));
 
         self.operations += report.result.as_ref().map_or(0, |summary| summary.operations);
-        for (kind, count) in &report.faults {
-            *self.faults.entry(*kind).or_default() += count;
+        for (kind, count) in &report.fault_counts {
+            *self.fault_counts.entry(*kind).or_default() += count;
         }
-        self.replicas.add(&report.replica_counts);
+        self.replica_counts.add(&report.replica_counts);
         self.demoted_voters += report.demoted_voters;
 
         self.simulated_time += report.simulated_time;
@@ -391,7 +401,9 @@ fn is_weak_run(report: &Report) -> bool {
         return false;
     };
     let are_most_outcomes_known = operations > 0 && known_outcomes * 2 >= operations;
-    report.faults.is_empty() || !are_most_outcomes_known || report.replica_counts.tests_too_little()
+    report.fault_counts.is_empty()
+        || !are_most_outcomes_known
+        || report.replica_counts.tests_too_little()
 }
 
 /// Prints the report of a failed seed, with the command that reproduces the failure.
@@ -400,20 +412,20 @@ fn print_failure(args: &Args, seed: u64, report: &Report) {
     let failure = report.failure.clone().unwrap_or_default();
     print!("{}", failure.report(&format!("seed {seed} of cargo madsim"), violation));
     let mutant = args.mutant.as_ref().map_or(String::new(), |name| format!(" --mutant {name:?}"));
-    let own_bug = args.own_bug.as_deref().map_or(String::new(), own_bug::argument);
+    let own_bug = args.bug_file.as_deref().map_or(String::new(), own_bug::argument);
     println!("all events: add --trace; limit them with --from STEP, --to STEP and --node NAME");
     println!("reproduce: cargo madsim --seed {seed}{mutant}{own_bug}");
 }
 
 /// Prints the statistics of all simulation runs, including any gaps in their test coverage.
 fn print_summary(totals: &Totals, wall_time: Duration) {
-    let mut fault_counts = Vec::new();
+    let mut fault_texts = Vec::new();
     for kind in FaultKind::all() {
-        let count = totals.faults.get(&kind).copied().unwrap_or(0);
-        fault_counts.push(format!("{} {count}", kind.as_str()));
+        let count = totals.fault_counts.get(&kind).copied().unwrap_or(0);
+        fault_texts.push(format!("{} {count}", kind.as_str()));
     }
-    println!("faults: {}", fault_counts.join(", "));
-    println!("replicas: {}", totals.replicas);
+    println!("faults: {}", fault_texts.join(", "));
+    println!("replicas: {}", totals.replica_counts);
     println!("voters made learners by leaders: {}", totals.demoted_voters);
 
     for warning in test_coverage_warnings(totals) {
@@ -421,7 +433,7 @@ fn print_summary(totals: &Totals, wall_time: Duration) {
     }
 
     // End with the totals. A weak run has passed but proves little.
-    let fault_count: u64 = totals.faults.values().sum();
+    let fault_count: u64 = totals.fault_counts.values().sum();
     let speedup = totals.speedup();
     println!(
         "seeds={} failed={} weak={} ops={} faults={fault_count} simulated={}s wall={:.1}s \
@@ -437,33 +449,34 @@ fn print_summary(totals: &Totals, wall_time: Duration) {
 
 /// Lists what the simulation runs have failed to test, such as a fault that never occurred.
 fn test_coverage_warnings(totals: &Totals) -> Vec<String> {
-    let mut gaps = Vec::new();
+    let mut warnings = Vec::new();
     if totals.runs == 0 {
-        gaps.push("no seed was run".to_owned());
+        warnings.push("no seed was run".to_owned());
     }
 
     // A few seeds may miss a rare fault by chance, so we expect all faults only after many seeds.
     if totals.runs >= SEEDS_TO_COVER_ALL_FAULTS {
-        let missing_faults = FaultKind::all().filter(|kind| !totals.faults.contains_key(kind));
+        let missing_faults =
+            FaultKind::all().filter(|kind| !totals.fault_counts.contains_key(kind));
         let names: Vec<_> = missing_faults.map(FaultKind::as_str).collect();
         if !names.is_empty() {
-            gaps.push(format!("faults that never fired: {}", names.join(", ")));
+            warnings.push(format!("faults that never fired: {}", names.join(", ")));
         }
-        if !totals.replicas.has_full_coverage() {
-            gaps.push(REPLICA_COVERAGE_GAP.to_owned());
+        if !totals.replica_counts.has_full_coverage() {
+            warnings.push(REPLICA_COVERAGE_GAP.to_owned());
         }
     }
 
     // After many seeds, some leader should also have demoted a voter to a learner.
     if totals.runs >= SEEDS_TO_COVER_DEMOTION && totals.demoted_voters == 0 {
-        gaps.push("no leader has made a voter a learner".to_owned());
+        warnings.push("no leader has made a voter a learner".to_owned());
     }
 
     // The run of a seed is "weak" if it tests too little, for example because no fault occurred. We
     // tolerate a small percentage of weak runs.
     let weak_runs = totals.weak_runs;
     if weak_runs * 100 > totals.runs * WEAK_RUNS_PERCENT_MAX {
-        gaps.push(format!("too many weak seeds: {weak_runs} of {}", totals.runs));
+        warnings.push(format!("too many weak seeds: {weak_runs} of {}", totals.runs));
     }
-    gaps
+    warnings
 }

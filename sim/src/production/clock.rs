@@ -8,9 +8,9 @@ use plimsoll::clock::{Clock, UnixMillis};
 
 /// Wall clock of a simulated machine: the correct simulated time plus an error offset.
 pub(super) struct HostClock {
-    /// Offset from the simulated time in milliseconds. A fault can change it.
+    /// Error of this clock in milliseconds; positive if the clock is ahead. Faults change it.
     pub offset_ms: AtomicI64,
-    /// Maximum of all readings of this clock so far, in milliseconds since the Unix epoch.
+    /// Highest time that this clock has ever shown, in milliseconds since the Unix epoch.
     pub highest_reading_unix_ms: AtomicU64,
 }
 
@@ -25,7 +25,7 @@ impl Clock for HostClock {
     }
 }
 
-/// Returns the simulated wall-clock time that a clock without any error shows.
+/// Returns the true wall-clock time of the simulation, unaffected by the error of any host's clock.
 pub(super) fn correct_wall_time() -> UnixMillis {
     let now = TimeHandle::current().now_time();
     let since_epoch = now.duration_since(UNIX_EPOCH).expect("a run starts after 1970");

@@ -24,14 +24,13 @@ struct LastLogIndexes {
 pub(super) enum DataLoss {
     /// The power fails, and all unsynced data is lost.
     AllUnsynced,
-    /// A random part of the unsynced data is lost, possibly none.
-    ///
-    /// `crash_seed` is the random seed that decides whether the power fails, and what is then lost.
-    Random { crash_seed: u64 },
+    /// The random `seed` decides whether the power fails, and which unsynced data is then lost.
+    Random { seed: u64 },
 }
 
 impl SharedState {
-    /// Kills the process of a host, in most cases together with a power failure.
+    /// Kills the process of a simulated host. `data_loss` decides which unsynced data its disks
+    /// lose.
     pub fn crash_host(&self, host_index: u8, data_loss: DataLoss) {
         let description = {
             let state = self.lock();
@@ -53,14 +52,15 @@ impl SharedState {
         self.take_node_down(host_index, "is killed: its disks kept everything written");
     }
 
-    /// Kills a node's process if it still runs, and records what the node loses with it.
+    /// Kills a node's process, which loses its pending requests, its in-memory replica and its
+    /// client connections. Logs `description` as the event.
     fn take_node_down(&self, host_index: u8, description: &str) {
         {
             let mut state = self.lock();
             state.host_mut(host_index).kill_process();
 
             // Pending requests and the in-memory replica die with the process.
-            state.deadlines.remove_requests(host_index);
+            state.deadlines.remove_requests_to(host_index);
             state.lose_replica(host_index, ReplicaKind::Volatile);
             state.event_log.add(Some(host_index), EventKind::Major, format_args!("{description}"));
         }
@@ -71,23 +71,25 @@ impl SharedState {
 }
 
 /// Applies a simulated crash to a node's Raft disk and CRDT disk. Returns the kind of crash.
-///
-/// A disk that is broken until the next reboot always loses power. Losing it twice changes nothing.
 fn crash_disks(disks: [&HostDisk; 2], data_loss: DataLoss) -> CrashKind {
     match data_loss {
         DataLoss::AllUnsynced => {
-            disks.into_iter().for_each(HostDisk::lose_power_and_all_unsynced_data);
+            for disk in disks {
+                disk.lose_power_and_all_unsynced_data();
+            }
             CrashKind::PowerFailure
         }
-        DataLoss::Random { crash_seed } => {
-            // Crash each disk. Depending on the seed and on its faults, a disk may lose power.
-            let crash_kinds = disks.map(|disk| disk.crash_and_maybe_lose_power(crash_seed));
+        DataLoss::Random { seed } => {
+            // Whether a disk loses power depends on the random seed and on the disk's faults.
+            let crash_kinds = disks.map(|disk| disk.crash_and_maybe_lose_power(seed));
             if !crash_kinds.contains(&CrashKind::PowerFailure) {
                 return CrashKind::ProcessOnly;
             }
 
-            // The disks share one computer, so if one has lost power, both must lose it.
-            disks.into_iter().for_each(|disk| disk.lose_power(crash_seed));
+            // The disks share one computer, so both must lose power. Losing it twice is harmless.
+            for disk in disks {
+                disk.lose_power(seed);
+            }
             CrashKind::PowerFailure
         }
     }

@@ -25,11 +25,12 @@ pub(super) struct Deadlines {
     last_call_id: u64,
 }
 
-/// Id of an operation whose deadline the simulator tracks: either a request inside a node's
-/// process, or a call in a remote client's process.
+/// Id of an operation whose deadline the simulator tracks.
 #[derive(Clone, Copy)]
 pub(super) enum DeadlineId {
+    /// A request that runs inside a node's process.
     Request(RequestId),
+    /// A call that runs in a remote client's process.
     Call(u64),
 }
 
@@ -64,15 +65,18 @@ impl RunState {
 
     /// Checks that no request to a running node is overdue.
     fn check_requests(&self) -> Result<(), Violation> {
-        for (id, request) in &self.deadlines.requests {
-            // A paused node cannot respond, so count from the end of its last pause.
+        for (RequestId(id), request) in &self.deadlines.requests {
+            // A paused node cannot respond, so skip it, and later count from the end of its pause.
             let host = self.host(request.node);
-            let started = Duration::from_micros(request.started_us.max(host.last_resumed_at_us));
-            if is_overdue(now().saturating_sub(started), request.timeout) && !host.is_paused {
+            if host.is_paused {
+                continue;
+            }
+            let waiting_since_us = request.started_us.max(host.last_resumed_at_us);
+            let waited = now().saturating_sub(Duration::from_micros(waiting_since_us));
+            if is_overdue(waited, request.timeout) {
                 return Err(ANSWERED_IN_TIME.broken(format!(
-                    "{} received request {} at {} and has not responded; the timeout was {:?}",
+                    "{} received request {id} at {} and has not responded; the timeout was {:?}",
                     NodeName(request.node),
-                    id.0,
                     Seconds(request.started_us),
                     request.timeout
                 )));
@@ -108,11 +112,8 @@ impl RunState {
         let Some(call) = self.deadlines.calls.remove(&id) else { return };
         if has_timed_out {
             let waited = now() - call.started;
-            self.record_any_violation(check_timeout_is_not_early(
-                &call.description,
-                waited,
-                call.timeout,
-            ));
+            let result = check_timeout_is_not_early(&call.description, waited, call.timeout);
+            self.record_any_violation(result);
         }
     }
 
@@ -139,11 +140,8 @@ impl RunState {
         if has_timed_out {
             let description = format!("request {} to {}", id.0, NodeName(request.node));
             let waited = now() - Duration::from_micros(request.started_us);
-            self.record_any_violation(check_timeout_is_not_early(
-                &description,
-                waited,
-                request.timeout,
-            ));
+            let result = check_timeout_is_not_early(&description, waited, request.timeout);
+            self.record_any_violation(result);
         }
     }
 }
@@ -154,8 +152,8 @@ impl Deadlines {
         self.requests.insert(id, PendingRequest { node, started_us: now_us(), timeout });
     }
 
-    /// Removes all requests to a node whose process has ended.
-    pub fn remove_requests(&mut self, node: u8) {
+    /// Stops tracking all requests to a node. Call this when the node's process ends.
+    pub fn remove_requests_to(&mut self, node: u8) {
         self.requests.retain(|_, request| request.node != node);
     }
 }

@@ -18,8 +18,8 @@ macro_rules! fault_kinds {
             $($(#[doc = $doc])+ $name,)+
         }
 
-        /// All kinds of faults, each with its usual rate: the probability, per million, that the
-        /// fault begins in a time slot of 100 ms.
+        /// Usual rate of each kind of fault. A rate is the probability, in parts per million, that
+        /// the fault begins within a given 100 ms of simulated time.
         const USUAL_RATES: &[(FaultKind, u32)] = &[$((FaultKind::$name, $per_million)),+];
 
         impl FaultKind {
@@ -60,7 +60,7 @@ fault_kinds! {
     LostReplicas, report_name: "lost-replicas", chance_ppm_per_100_ms: 4_000;
     /// The disks of a host are full for a while.
     FullDisk, report_name: "full-disk", chance_ppm_per_100_ms: 4_000;
-    /// A host loses its disks, and a new node with empty ones replaces the old node.
+    /// A host loses both disks. It restarts with empty ones, and joins the cluster as a new node.
     LostDisk, report_name: "lost-disk", chance_ppm_per_100_ms: 2_500;
     /// A node is down for so long that the leader may demote it from voter to learner.
     ///
@@ -71,13 +71,13 @@ fault_kinds! {
     /// A member is removed from the cluster for good. Skipped if fewer than three members would
     /// remain.
     RemoveMember, report_name: "remove", chance_ppm_per_100_ms: 10_000;
-    /// A host stops and restarts at another address.
+    /// A host crashes and restarts at another network address.
     MoveHost, report_name: "move", chance_ppm_per_100_ms: 8_000;
     /// A disk is slow for a while.
     SlowDisk, report_name: "slow-disk", chance_ppm_per_100_ms: 8_000;
     /// A process pauses for a while, but time continues.
     Pause, report_name: "pause", chance_ppm_per_100_ms: 8_000;
-    /// Two groups of hosts and clients are disconnected in both directions for a while.
+    /// The network splits in two for a while, and no messages cross the split.
     Partition, report_name: "partition", chance_ppm_per_100_ms: 8_000;
     /// The network splits in two for a while, and messages cross the split in only one direction.
     OneWayPartition, report_name: "one-way", chance_ppm_per_100_ms: 6_000;
@@ -90,9 +90,7 @@ fault_kinds! {
     TruncateConnection, report_name: "tear", chance_ppm_per_100_ms: 25_000;
     /// The wall clock of one machine jumps forward or backward.
     ClockJump, report_name: "clock-step", chance_ppm_per_100_ms: 8_000;
-    /// A node restarts with its wall clock set back.
-    ///
-    /// Its disk is slow before the restart, so the node may not have saved its latest clock value.
+    /// A node restarts with its wall clock set back, to test that it never reuses a timestamp.
     ClockSetBack, report_name: "set-back", chance_ppm_per_100_ms: 8_000;
     /// The leader transfers leadership to another node.
     TransferLeadership, report_name: "transfer", chance_ppm_per_100_ms: 10_000;

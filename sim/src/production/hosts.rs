@@ -36,9 +36,10 @@ use crate::promises::{NO_UNEXPECTED_STOP, start_violation};
 use crate::rng::Rng;
 use crate::scenario::Plan;
 
-/// Epoch of every simulated cluster. An epoch is a number that is part of each entry's version.
+/// Arbitrary number that is part of the version of every entry in a simulated cluster.
 ///
-/// A real cluster picks a random epoch, so that its versions differ from those of other clusters.
+/// A real cluster picks this number at random, so that its versions differ from those of other
+/// clusters.
 const CLUSTER_EPOCH: u64 = 0x006d_6164_7369_6d31;
 
 /// Simulated computer, on which at most one node runs.
@@ -47,14 +48,16 @@ pub(super) struct Host {
     /// Id of the simulated process in which the node runs. Unlike an operating system, the
     /// simulator reuses the id when it restarts the process.
     pub process: ProcessId,
-    /// Disk of the Raft engine.
+    /// Disk that stores the Raft log.
     pub raft_disk: HostDisk,
-    /// Disk of the CRDT replicas. It loses power together with the Raft disk.
+    /// Disk that stores the CRDT replicas. In a power failure, it fails together with the Raft
+    /// disk.
     pub replica_disk: HostDisk,
     pub process_state: ProcessState,
     /// Handle of the running node, or None if no node runs.
     pub node_handle: Option<NodeHandle>,
-    /// Newest copy of the node's state machine, from which clients read.
+    /// Copy of the node's state machine, from which simulated clients read. Each request updates
+    /// it.
     pub readable_state_machine: StateMachine,
     pub is_paused: bool,
     /// Simulated time at which the node's process last resumed after a pause, in microseconds.
@@ -91,7 +94,7 @@ pub(super) struct HostAndDisks {
     pub replaced_disks: u64,
 }
 
-/// Arguments with which a node is opened.
+/// Everything needed to start a node: its disks, its options, and its random ids and seed.
 struct NodeConfig {
     disks: Disks<HostDisk>,
     options: NodeOptions,
@@ -101,13 +104,13 @@ struct NodeConfig {
 /// Role of a host in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HostRole {
-    /// The host takes part in the bootstrap of the cluster.
+    /// The host is one of the initial members, which bootstrap the cluster together.
     Bootstrapper,
     /// The host joins the existing cluster.
     Joiner,
     /// The host is being removed from the cluster.
     Leaving,
-    /// The host is not used.
+    /// The host runs no node, but may join the cluster later.
     Spare,
 }
 
@@ -125,9 +128,9 @@ pub(super) enum ProcessState {
     Down,
     /// The node is starting or running.
     Up,
-    /// The node has stopped by itself. The simulator has yet to kill the process that ran the node.
+    /// The node has stopped by itself, for example after a disk error. Its process still exists.
     NodeStoppedByItself,
-    /// The node has shut down cleanly. The simulator has yet to kill the process that ran the node.
+    /// The node has shut down cleanly at the simulator's request. Its process still exists.
     NodeClosedOnRequest,
 }
 
@@ -136,7 +139,7 @@ impl Host {
     ///
     /// `clock_offset_ms` is the initial error of its wall clock in milliseconds.
     pub fn new(index: u8, role: HostRole, clock_offset_ms: i64) -> Self {
-        let network_endpoint = index;
+        let network_endpoint = index; // Determines the IP address of the process.
         Self {
             index,
             process: create_process(&format!("n{index}"), network_endpoint),
@@ -237,7 +240,7 @@ impl Host {
         UnixMillis(self.clock.highest_reading_unix_ms.load(Ordering::Relaxed))
     }
 
-    /// Sets whether the disks are full.
+    /// Begins or ends the injected "disk full" fault on both disks of this host.
     pub fn set_disk_full(&mut self, is_full: bool) {
         self.is_disk_full = is_full;
         self.has_disk_fault |= is_full;
@@ -246,8 +249,7 @@ impl Host {
         }
     }
 
-    /// Injects the "disk full" fault again if it should still be active. A simulated crash clears
-    /// all disk faults.
+    /// Injects the "disk full" fault again if it should still be active.
     fn restore_disk_full_fault(&mut self) {
         if self.is_disk_full {
             self.set_disk_full(true);
@@ -266,19 +268,19 @@ impl Host {
         self.clock.offset_ms.fetch_sub(by_ms, Ordering::Relaxed);
     }
 
-    /// Sets the wall clock to a time.
+    /// Makes the host's wall clock jump to the given time. The clock keeps running from there.
     pub fn set_wall_time(&mut self, time: UnixMillis) {
         self.has_changed_clock = true;
         let by_ms = time.0.cast_signed() - self.wall_time().0.cast_signed();
         self.clock.offset_ms.fetch_add(by_ms, Ordering::Relaxed);
     }
 
-    /// Sets the extra duration of each disk write in microseconds. 0 is a disk of normal speed.
+    /// Slows each disk write down by `delay_us` microseconds. 0 restores the normal speed.
     pub fn set_disk_delay(&self, delay_us: u64) {
         self.disk_delay_us.store(delay_us, Ordering::Relaxed);
     }
 
-    /// Asks the node to close. Does nothing if no node runs.
+    /// Asks the node to shut down cleanly. Does nothing if no node runs.
     pub fn close_node(&mut self) {
         if let Some(sender) = self.close_sender.take() {
             // The node may have ended in the meantime.
@@ -298,7 +300,7 @@ impl Host {
         let mut options = NodeOptions::alone(self.name(), self.clock.clone());
         options.network = Some(self.network_options(member_addresses));
 
-        // The initial nodes found (bootstrap) the cluster together. All other nodes join later.
+        // The initial nodes bootstrap ("found") the cluster together. All other nodes join later.
         options.bootstrap_expect = usize::try_from(plan.nodes).expect("a run has few hosts");
         options.may_found = self.role == HostRole::Bootstrapper;
 
@@ -312,7 +314,7 @@ impl Host {
         // The probe is the hook through which the simulator observes the node.
         options.probe = Some(Arc::new(observer));
 
-        // If the run has membership rules, they decide which nodes vote. Otherwise, all nodes do.
+        // With membership rules, the leader picks a limited number of voters. Otherwise, all vote.
         if let Some(rules) = membership_rules {
             options.is_eligible = rules.is_eligible(self.index);
             options.failure_domain = Some(rules.failure_domain(self.index));
@@ -347,8 +349,8 @@ impl Host {
             shared,
             host_index: self.index,
             // Besides observing the node, the observer delays its disk writes by a random latency.
-            write_latency_us_min: plan.disk_us_min,
-            write_latency_us_max: plan.disk_us_max,
+            disk_latency_us_min: plan.disk_us_min,
+            disk_latency_us_max: plan.disk_us_max,
             latency_seed,
             disk_delay_us: Arc::clone(&self.disk_delay_us),
             batch_count: AtomicU64::new(0),
@@ -393,11 +395,11 @@ impl SharedState {
         let state = &mut *self.lock();
         let host = &mut state.hosts[usize::from(host_index)];
         let is_already_started = host.process_state != ProcessState::Down;
-        let is_unused = host.role == HostRole::Spare;
-        if is_already_started || is_unused {
+        if is_already_started || host.role == HostRole::Spare {
             return;
         }
 
+        // A crash clears all disk faults, but a full disk must stay full across a restart.
         host.restore_disk_full_fault();
         host.process_state = ProcessState::Up;
         host.start_count += 1;
@@ -410,10 +412,9 @@ impl SharedState {
 
         // Restart the host's simulated process, and run the node in it.
         let process = host.process;
-        let shared_state = self.clone();
-        let config = state.configure_node(host_index, shared_state.clone());
+        let config = state.configure_node(host_index, self.clone());
         restart_process(process);
-        spawn_in(process, shared_state.run_node(host_index, config, close_receiver));
+        spawn_in(process, self.clone().run_node(host_index, config, close_receiver));
     }
 
     /// Runs a node until it stops by itself, or until `close_receiver` asks it to close.
@@ -456,21 +457,22 @@ impl SharedState {
 
 impl RunState {
     /// Returns the configuration of the node that is starting on a host.
-    fn configure_node(&mut self, host_index: u8, simulation: SharedState) -> NodeConfig {
+    fn configure_node(&mut self, host_index: u8, shared: SharedState) -> NodeConfig {
         // Draw the random numbers that a node needs, such as the id to use if its disks are empty.
         let host = &self.hosts[usize::from(host_index)];
         let mut rng = host.rng_for_current_start(&self.plan);
         let random_numbers = draw_random_numbers(&mut rng);
 
-        // Remember where the id belongs, so that failure reports can name the host.
+        // Remember the host of this id, so that failure reports can show its name instead.
         self.node_hosts.entry(random_numbers.id).or_insert(host.host_and_disks());
 
         // The node looks for its cluster at the addresses of all expected members.
         let expected_members = self.hosts.iter().filter(|host| host.role.should_be_member());
         let addresses = expected_members.map(Host::address).collect();
 
-        let disk_latency_seed = rng.next();
-        let observer = host.observer(simulation, &self.plan, disk_latency_seed);
+        // The observer reports the node's state changes, and simulates the latency of its disks.
+        let latency_seed = rng.next();
+        let observer = host.observer(shared, &self.plan, latency_seed);
         let options = host.node_options(&self.plan, self.membership_rules, addresses, observer);
 
         let disks = Disks { raft: host.raft_disk.clone(), crdt: Some(host.replica_disk.clone()) };
@@ -495,7 +497,7 @@ impl RunState {
         self.record_stopped_node(host_index, reason);
     }
 
-    /// Records that a node has closed as requested.
+    /// Records that a node has shut down cleanly, as the simulator requested.
     fn record_closed_node(&mut self, host_index: u8) {
         self.host_mut(host_index).process_state = ProcessState::NodeClosedOnRequest;
         let text = format_args!("has closed as requested");
@@ -522,7 +524,7 @@ impl RunState {
     pub fn replace_replica_disk(&mut self, host_index: u8) {
         self.host_mut(host_index).replica_disk = HostDisk::default();
         self.lose_replica(host_index, ReplicaKind::Durable);
-        self.replica_checker.forget_last_stamps(host_index);
+        self.replica_checker.forget_last_timestamps(host_index);
     }
 
     /// Pauses a process until [`Self::resume`].

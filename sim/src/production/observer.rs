@@ -21,15 +21,15 @@ pub(super) struct HostObserver {
     pub shared: SharedState,
     /// Index of the host on which the node runs.
     pub host_index: u8,
-    /// Extra duration of each disk write in microseconds, while a fault makes the disks slow.
+    /// Extra latency of each disk write in microseconds. It is 0 unless a fault slows the disk.
     pub disk_delay_us: Arc<AtomicU64>,
     /// Shortest duration of a write on a healthy disk, in microseconds.
-    pub write_latency_us_min: u64,
+    pub disk_latency_us_min: u64,
     /// Longest duration of a write on a healthy disk, in microseconds.
-    pub write_latency_us_max: u64,
+    pub disk_latency_us_max: u64,
     /// Random seed for the simulated latency of each disk write.
     pub latency_seed: u64,
-    /// Number of write batches that the node has sent to its disks.
+    /// Number of write batches so far. Each batch derives its random latency from this number.
     pub batch_count: AtomicU64,
 }
 
@@ -60,7 +60,7 @@ impl NodeObserver for HostObserver {
     fn disk_wait(&self) -> Duration {
         let batch = self.batch_count.fetch_add(1, Ordering::Relaxed);
         let write_us = Rng::for_purpose(self.latency_seed, batch)
-            .between(self.write_latency_us_min, self.write_latency_us_max);
+            .between(self.disk_latency_us_min, self.disk_latency_us_max);
         Duration::from_micros(write_us + self.disk_delay_us.load(Ordering::Relaxed))
     }
 }

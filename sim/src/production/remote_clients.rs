@@ -24,6 +24,7 @@ use plimsoll::kv::{Action, CommandResult, QualifiedKey, SessionId, SessionStamp}
 use super::event_log::EventKind;
 use super::hosts::secret;
 use super::proxy::{Endpoint, client_proxy_address, raft_client_endpoint};
+use super::remote_watches::Watcher;
 use super::state::{RunState, SharedState, create_process, spawn_in};
 use crate::clients::outside::RemoteOperation;
 use crate::promises::{FAILED_RETRY_LEAVES_OUTCOME_UNKNOWN, VALID_RESPONSE, Violation};
@@ -33,22 +34,20 @@ use crate::world::Workload;
 
 /// Arbitrary constant that is mixed into the simulation's seed to get a seed for each client.
 const SEED_SALT: u64 = 0x6361_6c6c_6572_7300;
-/// Arbitrary constant that is mixed into a client's seed. The result seeds the random choice of how
-/// many operations the client starts, and when.
+/// Constant that is mixed into a client's seed, so that the random sizes and times of its bursts
+/// are independent of its other choices.
 const BURST_SEED_SALT: u64 = 0;
 /// Simulated time at which the first client starts working, in milliseconds.
 pub(super) const CLIENT_START_MS: u64 = 1_500;
 /// Delay between the start of one client and the next, in milliseconds.
 const START_STAGGER_MS: u64 = 37;
-/// Shortest wait before a client asks for the outcome of a write, in milliseconds.
+/// Shortest backoff before a client retries a write whose outcome is unknown, in milliseconds.
 const RETRY_BACKOFF_MIN_MS: u64 = 50;
 /// Longest backoff before a client retries a write whose outcome is unknown, in milliseconds.
 const RETRY_BACKOFF_MAX_MS: u64 = 1_500;
-/// Longest retry backoff after the simulator has repaired all faults, in milliseconds.
-///
-/// It applies to writes whose outcome is unknown.
+/// Longest backoff before a client retries a write once all faults are repaired, in milliseconds.
 const RETRY_BACKOFF_MAX_AFTER_REPAIR_MS: u64 = 300;
-/// Shortest timeout of an operation, in milliseconds.
+/// Lower bound for the timeout of a simulated client's operation, in milliseconds.
 pub(super) const TIMEOUT_MIN_MS: u64 = 500;
 
 /// Simulated client that runs in its own process and connects to the nodes over the network.
@@ -57,17 +56,10 @@ pub(super) struct RemoteClient {
     pub index: u8,
     pub client: Client,
     session: ClusterSession,
-    /// Holds the Raft log position of the operation that this client has completed last.
+    /// Receives the Raft log position of each operation that this client completes.
     ///
-    /// The next operation overwrites the position, so [`Self::await_response`] takes it at once.
-    /// This is safe because the simulation has only one thread.
+    /// It holds only the latest position, so [`Self::await_response`] takes it at once.
     position_recorder: Arc<PositionRecorder>,
-    /// Largest number of operations that start at once.
-    operations_per_burst_max: u64,
-    /// Average time between two bursts of operations, in milliseconds.
-    burst_period_ms: u64,
-    /// Longest timeout of an operation, in milliseconds.
-    timeout_max_ms: u64,
     /// Seed for the random choices of this client.
     pub seed: u64,
 }
@@ -86,8 +78,8 @@ impl SharedState {
     pub fn start_remote_clients(&self, client_indexes: &[u8]) {
         let mut state = self.lock();
 
-        // Mark the clients as remote. From now on, we must run their key watches ourselves.
-        let watches_to_run = state.clients.make_remote(client_indexes);
+        // Mark the clients as remote. Their watches (subscriptions to key changes) are remote too.
+        let watches = state.clients.make_remote(client_indexes);
 
         for &index in client_indexes {
             // Give the client its own network endpoint, so that a fault can hit it alone.
@@ -97,8 +89,8 @@ impl SharedState {
 
             // Run each of the client's watches, and the client itself, as tasks in its process.
             let client = Arc::new(RemoteClient::new(self.clone(), index, endpoint, &state));
-            for watch in watches_to_run.iter().filter(|watch| watch.client == index) {
-                spawn_in(process, Arc::clone(&client).run_watch(watch.clone()));
+            for watch in watches.iter().filter(|watch| watch.client == index) {
+                spawn_in(process, Watcher::new(Arc::clone(&client), watch.clone()).run());
             }
             spawn_in(process, client.run());
         }
@@ -114,33 +106,27 @@ impl RemoteClient {
 
         // Writes go through a session, so that a retried write executes only once.
         let session = ClusterSession::new(ClusterAccess::Client(client.clone()));
-        Self {
-            shared,
-            index,
-            session,
-            client,
-            position_recorder,
-            operations_per_burst_max: locked_state.plan.burst_max,
-            burst_period_ms: locked_state.plan.burst_period_ms,
-            timeout_max_ms: locked_state.client_timeout_ms(),
-            seed: client_seed(&locked_state.plan, index),
-        }
+        let seed = client_seed(&locked_state.plan, index);
+        Self { shared, index, client, session, position_recorder, seed }
     }
 
     /// Runs this simulated client, which sends bursts of concurrent operations to the cluster.
     async fn run(self: Arc<Self>) {
         let mut rng = Rng::for_purpose(self.seed, BURST_SEED_SALT);
+        let Plan { burst_max, burst_period_ms, .. } = self.shared.lock().plan;
+
+        // Stagger the clients, so that they don't all start at the same moment.
         let start_ms = CLIENT_START_MS + u64::from(self.index) * START_STAGGER_MS;
         sleep(Duration::from_millis(start_ms)).await;
 
-        // Near the end of the run, the simulator repairs all faults and checks that the cluster
-        // settles. We must stop sending operations then.
+        // Send bursts of concurrent operations. Stop once all faults are repaired near the end of
+        // the run, so that the cluster can settle.
         while !self.shared.lock().are_faults_repaired {
-            let operation_count = rng.between(1, self.operations_per_burst_max);
+            let operation_count = rng.between(1, burst_max);
             for _ in 0..operation_count {
                 tokio::spawn(Arc::clone(&self).perform_operation());
             }
-            sleep(draw_burst_pause(&mut rng, self.burst_period_ms)).await;
+            sleep(draw_burst_pause(&mut rng, burst_period_ms)).await;
         }
     }
 
@@ -159,7 +145,7 @@ impl RemoteClient {
         let request_id = state.next_request_id();
         let RunState { clients, plan, random_choices, event_log, .. } = state;
 
-        // Generate a random operation that starts now.
+        // The operation starts with the next event of the log, which is added below.
         clients.set_time(event_log.next_time());
         let operation =
             clients.start_remote_operation(self.index, plan, random_choices, request_id);
@@ -173,9 +159,9 @@ impl RemoteClient {
     /// Performs a read and records its result.
     async fn read(&self, operation: &RemoteOperation) {
         let timeout = self.timeout_for(operation);
-        let request = self.send_read(operation, timeout);
-        let (result, position) = self.await_response(&describe(operation), timeout, request).await;
-        match result {
+        let call = self.send_read(operation, timeout);
+        let (response, position) = self.await_response(&describe(operation), timeout, call).await;
+        match response {
             // The linearizability check needs the Raft log position at which the read was executed.
             Ok(result) => self.finish_with_read_position(operation, result, log_position(position)),
             Err(error) => self.handle_failure(operation, &error),
@@ -225,19 +211,13 @@ impl RemoteClient {
         }
     }
 
-    /// Sends a write to the cluster, and records its result.
-    ///
-    /// `operation` is the simulator's record of the write, and `command` is what the client sends.
-    async fn write(&self, mut operation: RemoteOperation, command: Action) {
-        // Send the command. Along with the result, we learn where in the Raft log it was executed.
+    /// Sends a write to the cluster, and records its result for the linearizability check.
+    async fn write(&self, mut operation: RemoteOperation, action: Action) {
         let timeout = self.timeout_for(&operation);
-        let write = self.session.write(command, timeout);
-        let (result, position) = self.await_response(&describe(&operation), timeout, write).await;
+        let call = self.session.write(action, timeout);
+        let (result, position) = self.await_response(&describe(&operation), timeout, call).await;
         let error = match result {
-            Ok(response) => {
-                self.handle_write_response(&mut operation, &response, position);
-                return;
-            }
+            Ok(response) => return self.handle_write_response(&mut operation, &response, position),
             Err(error) => error,
         };
 
@@ -266,11 +246,11 @@ impl RemoteClient {
             sleep(self.draw_retry_backoff(&mut rng)).await;
 
             // Send the write again to learn its outcome. A successful response holds its result.
-            let request = self.session.resolve(write_id, timeout);
-            let (result, log_position) = self.await_response(&description, timeout, request).await;
+            let call = self.session.resolve(write_id, timeout);
+            let (result, position) = self.await_response(&description, timeout, call).await;
             match result {
                 Ok((_command, response)) => {
-                    return self.handle_write_response(&mut operation, &response, log_position);
+                    return self.handle_write_response(&mut operation, &response, position);
                 }
                 // The session no longer knows the write, so the outcome stays unknown for ever.
                 Err(error) if has_reason(&error, "forgotten") => {
@@ -302,9 +282,8 @@ impl RemoteClient {
         write_id: &str,
         error: &Error,
     ) {
-        // We retried a write because its outcome was unknown, and the retry has failed too. The
-        // first attempt may still have been executed, so the error must again report the outcome
-        // as unknown. Otherwise, an application would conclude that the write never happened.
+        // The first attempt may have been executed, so a failed retry must keep the outcome
+        // unknown. Otherwise, an application would conclude that the write never happened.
         let is_still_unknown = error.outcome() == Some(Outcome::Unknown);
 
         // The error must also contain the write's id, which an application needs to retry again.
@@ -329,49 +308,46 @@ impl RemoteClient {
         response: &CommandResult,
         position: Option<OperationPosition>,
     ) {
-        // The response must fit the request.
+        // The response must fit the type of the request.
         let Some(call_result) = answers::from_reply(&operation.request, response) else {
             return self.record_invalid_response(operation, &format!("{response:?}"));
         };
 
-        // The client must know the write's Raft log position and its stamp (a unique id).
-        let stamp = position.and_then(|position| position.stamp);
-        let (Some(log_position), Some(stamp)) = (log_position(position), stamp) else {
+        // The client must know where the write is in the Raft log, and its "stamp": the session id
+        // and sequence number that identify the write.
+        let Some(OperationPosition { label: log_position, stamp: Some(stamp) }) = position else {
             return self.record_invalid_response(operation, &format!("{response:?}"));
         };
 
-        // Check that the nodes really applied the write with this stamp at that position.
-        {
-            let mut state = self.shared.lock();
-            state.clients.record_remote_stamp(operation, stamp);
-            if let Err(violation) = state.clients.check_log_position(operation, log_position) {
-                state.record_violation(violation);
-            }
-        }
+        // Check that the nodes really applied this write at that position.
+        self.shared.lock().clients.record_remote_stamp(operation, stamp);
+        let result = self.shared.lock().clients.check_log_position(operation, log_position);
+        self.shared.lock().record_any_violation(result);
         self.finish(operation, call_result);
     }
 
     /// Records that the client does not know yet whether the cluster has executed a write.
     fn record_unknown_outcome(&self, operation: &mut RemoteOperation, write_id: &str) {
         let mut state = self.shared.lock();
-        let request = operation.request_id.0;
-        let text =
-            format_args!("the outcome of request {request} is unknown to client {}", self.index);
-        state.event_log.add_client_event(EventKind::Request(request), text);
+        let id = operation.request_id.0;
+        let text = format_args!("the outcome of request {id} is unknown to client {}", self.index);
+        state.event_log.add_client_event(EventKind::Request(id), text);
 
-        // The nodes may still apply the write. Keep its id, so that we can recognize it then.
-        let Some(parsed_id) = parse_write_id(write_id) else {
-            state.record_violation(malformed_write_id(request, write_id));
+        // The nodes may still apply the write. To recognize it then, record its "stamp": the
+        // session id and sequence number in the write's id.
+        let Some(stamp) = parse_write_id(write_id) else {
+            state.record_violation(malformed_write_id(id, write_id));
             return;
         };
         let clients = state.clients_at_current_time();
-        clients.record_remote_stamp(operation, parsed_id);
+        clients.record_remote_stamp(operation, stamp);
         clients.record_unknown_outcome(operation);
     }
 
-    /// Records a failed operation, and checks that the error is temporary and rules out any effect.
+    /// Records that an operation has failed for good.
+    ///
+    /// The error must be temporary, and for a write it must guarantee that the write had no effect.
     fn handle_failure(&self, operation: &RemoteOperation, error: &Error) {
-        // Faults justify only temporary errors, and a failed write must be known to have no effect.
         let is_write = operation.write_action.is_some();
         let may_have_effect = is_write && error.outcome() == Some(Outcome::Unknown);
         if may_have_effect || !is_temporary(error) {
@@ -407,9 +383,7 @@ impl RemoteClient {
     ) {
         self.log_result(operation, &result);
 
-        // The linearizability check examines a history of all operations. The history needs to know
-        // when the operation has ended, which is now. For a successful read, it also needs the read
-        // position: the last entry of the Raft log that the read has seen.
+        // Record the end of the operation in the history that the linearizability check examines.
         let mut state = self.shared.lock();
         state.clients_at_current_time().finish_remote_operation(operation, result, read_position);
     }
@@ -430,7 +404,7 @@ impl RemoteClient {
         // Vary the timeouts, so that some operations time out in the middle of a fault.
         let position_in_history = u64::from(operation.history_index());
         let quarters = 1 + position_in_history % 4;
-        let timeout_ms = self.timeout_max_ms * quarters / 4;
+        let timeout_ms = self.shared.lock().client_timeout_ms() * quarters / 4;
         Duration::from_millis(timeout_ms.max(TIMEOUT_MIN_MS))
     }
 
@@ -442,10 +416,10 @@ impl RemoteClient {
         timeout: Duration,
         call: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        // The call enforces its own timeout, and we only check that it does so correctly. While
-        // we track the deadline, the simulation fails if the call is still pending well after it.
-        let description = format!("{description} of client {}", self.index);
-        let deadline_id = self.shared.lock().track_call_deadline(description, timeout);
+        // The call must enforce its own timeout. The simulation fails if it is still pending long
+        // after its deadline.
+        let full_description = format!("{description} of client {}", self.index);
+        let deadline_id = self.shared.lock().track_call_deadline(full_description, timeout);
         let result = call.await;
 
         // The simulation also fails if the call has reported a timeout before its deadline.
@@ -478,10 +452,10 @@ fn write_id_from_error(error: &Error) -> Option<&str> {
     error.detail("operation")?.as_str()
 }
 
-/// Parses a write id into the client session and the sequence number that identify the write.
+/// Parses the id of a write into its client session and sequence number, or returns None if the id
+/// is malformed.
 ///
-/// For example, `1f-7-3` is write 3 of session 7 in cluster epoch 0x1f. Returns None if the id is
-/// malformed.
+/// For example, `1f-7-3` is write 3 of the session with the id (0x1f, 7).
 fn parse_write_id(id: &str) -> Option<SessionStamp> {
     let mut parts = id.split('-');
     let epoch = u64::from_str_radix(parts.next()?, 16).ok()?;
@@ -511,7 +485,7 @@ pub(super) fn is_temporary(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Unavailable | ErrorKind::RateLimited)
 }
 
-/// Returns true if the details of an error contain this reason.
+/// Returns true if the error's `reason` detail has the given value, such as `compacted`.
 pub(super) fn has_reason(error: &Error, reason: &str) -> bool {
     error.detail("reason").and_then(|detail| detail.as_str()) == Some(reason)
 }

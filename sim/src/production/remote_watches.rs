@@ -20,140 +20,130 @@ use crate::clients::outside::RemoteWatch;
 use crate::promises::VALID_RESPONSE;
 use crate::rng::Rng;
 
-/// Arbitrary constant that is mixed into a client's seed. The result seeds the random choice of
-/// when the client reopens its streams of key changes.
+/// Constant that is mixed into a client's seed, so that the random lifetimes of its watches are
+/// independent of its other choices.
 const WATCH_SEED_SALT: u64 = 1 << 40;
 /// Timeout for the start of a watch.
 const WATCH_TIMEOUT: Duration = Duration::from_millis(1_000);
-/// Delay that staggers the clients, in milliseconds. Each client starts to watch keys this much
-/// later than the previous client.
+/// Delay between the start of one client's watches and those of the next, in milliseconds.
 const WATCH_STAGGER_MS: u64 = 53;
-/// Length of one idle period, in which a watch receives no change.
+/// Time that a watch must go without a key change to count one idle period.
 ///
-/// A simulated client counts these periods to decide when to reopen its watch.
+/// A simulated client reopens its watch after a random number of idle periods.
 const IDLE_PERIOD: Duration = Duration::from_millis(300);
 /// Pause between the end of a watch and its restart.
 const RESTART_PAUSE: Duration = Duration::from_millis(300);
-/// Upper limit for how long a watch stays idle before the simulated client reopens it, as a
+/// Longest total time for which a watch is idle before the simulated client reopens it, as a
 /// multiple of `IDLE_PERIOD`.
 const IDLE_PERIODS_MAX: u64 = 60;
 
-impl RemoteClient {
+/// Task of a simulated client that watches keys for changes, and records what it receives.
+pub(super) struct Watcher {
+    owner: Arc<RemoteClient>,
+    watch: RemoteWatch,
+    /// Id of the watch in the log and in the final checks. Unlike `watch.id`, it never changes.
+    id: u64,
+    rng: Rng,
+}
+
+impl Watcher {
+    pub fn new(owner: Arc<RemoteClient>, watch: RemoteWatch) -> Self {
+        let rng = Rng::for_purpose(owner.seed, WATCH_SEED_SALT);
+        Self { owner, id: watch.id, watch, rng }
+    }
+
     /// Watches keys for changes until the simulation ends. Reopens the watch after each error, and
     /// also at random times.
-    pub async fn run_watch(self: Arc<Self>, mut watch: RemoteWatch) {
-        // The watch's id changes when we reset the watch, so the log uses the first id throughout.
-        let first_watch_id = watch.id;
-        let mut rng = Rng::for_purpose(self.seed, WATCH_SEED_SALT);
-        self.clear_watch_progress(first_watch_id);
-        let client_index = self.index;
-        let start_ms = CLIENT_START_MS + u64::from(client_index) * WATCH_STAGGER_MS;
+    pub async fn run(mut self) {
+        self.set_progress(None);
+        let start_ms = CLIENT_START_MS + u64::from(self.owner.index) * WATCH_STAGGER_MS;
         sleep(Duration::from_millis(start_ms)).await;
 
         // Open the watch again and again, to test that it resumes without missing a change.
         let mut resume_after = None;
         loop {
-            match self.watch_for_a_while(&mut watch, first_watch_id, resume_after, &mut rng).await {
-                // The changes that we missed are gone, so the watch cannot resume. Reset it.
+            match self.watch_for_a_while(resume_after).await {
+                // The cluster has discarded the changes that we missed, so we cannot resume.
                 Err(error) if has_reason(&error, "compacted") => {
                     resume_after = None;
-                    self.reset_watch(&mut watch, first_watch_id, &error);
+                    self.start_over(&error);
                 }
                 // Faults cause only temporary errors, so any other error is a bug.
-                Err(error) if !is_temporary(&error) => {
-                    let details = format!(
-                        "watch {first_watch_id} of client {client_index} resumed after version \
-                         {resume_after:?} and received: {error}"
-                    );
-                    self.shared.lock().record_violation(VALID_RESPONSE.broken(details));
-                }
+                Err(error) if !is_temporary(&error) => self.record_bug(resume_after, &error),
                 // Otherwise, resume where the watch left off.
-                Ok(()) | Err(_) => resume_after = self.watch_progress(first_watch_id),
+                Ok(()) | Err(_) => resume_after = self.progress(),
             }
             sleep(RESTART_PAUSE).await;
         }
     }
 
-    /// Makes a watch start afresh, after the cluster has discarded changes that the watch still
-    /// needed.
-    fn reset_watch(&self, watch: &mut RemoteWatch, first_watch_id: u64, cause: &Error) {
-        self.shared.lock().clients.restart_remote_watch(watch);
-        self.clear_watch_progress(first_watch_id);
-        self.log_watch_event(first_watch_id, format_args!("starts again: {cause}"));
-    }
-
     /// Opens a stream of key changes, and reads from it for a random time.
     ///
     /// If `resume_after` is a version, the stream begins with the first change after that version.
-    async fn watch_for_a_while(
-        &self,
-        watch: &mut RemoteWatch,
-        first_watch_id: u64,
-        resume_after: Option<Version>,
-        rng: &mut Rng,
-    ) -> Result<(), Error> {
+    async fn watch_for_a_while(&mut self, resume_after: Option<Version>) -> Result<(), Error> {
         // Open a stream of the changes to the watched keys.
-        let description = format!("watch {first_watch_id}");
-        let prefix = watch.prefix.clone();
-        let open = self.client.watch(&watch.keyspace, prefix, resume_after, WATCH_TIMEOUT);
-        let stream = self.await_and_check_timing(&description, WATCH_TIMEOUT, open).await?;
+        let description = format!("watch {}", self.id);
+        let RemoteWatch { keyspace, prefix, .. } = &self.watch;
+        let open = self.owner.client.watch(keyspace, prefix.clone(), resume_after, WATCH_TIMEOUT);
+        let stream = self.owner.await_and_check_timing(&description, WATCH_TIMEOUT, open).await?;
 
         // A new watch has no last received version yet, so use the stream's starting version.
-        watch.last.get_or_insert(stream.resume_version());
-
-        // Receive changes until the stream has been idle for a random number of short periods.
-        let idle_periods_max = rng.between(1, IDLE_PERIODS_MAX);
-        self.receive_changes(stream, watch, first_watch_id, idle_periods_max).await
+        self.watch.last.get_or_insert(stream.resume_version());
+        self.receive_changes(stream).await
     }
 
-    /// Receives and records key changes, until the stream has been idle `idle_periods_max` times
-    /// for the length of `IDLE_PERIOD`.
-    async fn receive_changes(
-        &self,
-        mut stream: ClientWatch,
-        watch: &mut RemoteWatch,
-        first_watch_id: u64,
-        idle_periods_max: u64,
-    ) -> Result<(), Error> {
-        // Count the periods in which no change arrives. They need not be consecutive.
-        let mut idle_periods = 0;
-        while idle_periods < idle_periods_max {
+    /// Receives and records key changes, until the stream has been idle for a random total time.
+    async fn receive_changes(&mut self, mut stream: ClientWatch) -> Result<(), Error> {
+        // Stop after a random number of periods without a change. They need not be consecutive.
+        let mut idle_periods_left = self.rng.between(1, IDLE_PERIODS_MAX);
+        while idle_periods_left > 0 {
             tokio::select! {
                 biased;
                 received = stream.next() => {
-                    let (cluster_epoch, change) = received?;
-                    let text = format_args!("receives revision {}", change.revision);
-                    self.log_watch_event(first_watch_id, text);
+                    // The cluster's epoch and the change's revision together form its version.
+                    let (epoch, change) = received?;
+                    self.log(format_args!("receives revision {}", change.revision));
 
                     // Record the change, to check later that the watch has missed none.
-                    let mut state = self.shared.lock();
+                    let mut state = self.owner.shared.lock();
                     let clients = state.clients_at_current_time();
-                    clients.record_remote_change(watch, cluster_epoch, &change);
+                    clients.record_remote_change(&mut self.watch, epoch, &change);
                 }
-                () = sleep(IDLE_PERIOD) => idle_periods += 1,
+                () = sleep(IDLE_PERIOD) => idle_periods_left -= 1,
             }
 
             // Remember how far we have got, so that the next stream can resume from here.
-            self.record_watch_progress(first_watch_id, stream.resume_version());
+            self.set_progress(Some(stream.resume_version()));
         }
         Ok(())
     }
 
-    /// Returns the version up to which a watch has received all changes, or None for a new watch.
-    fn watch_progress(&self, first_watch_id: u64) -> Option<Version> {
-        self.shared.lock().watch_versions[&first_watch_id]
+    /// Resets the watch, because the cluster has discarded changes that the watch still needed.
+    fn start_over(&mut self, cause: &Error) {
+        self.owner.shared.lock().clients.restart_remote_watch(&mut self.watch);
+        self.set_progress(None);
+        self.log(format_args!("starts again: {cause}"));
     }
 
-    fn record_watch_progress(&self, first_watch_id: u64, version: Version) {
-        self.shared.lock().watch_versions.insert(first_watch_id, Some(version));
+    fn record_bug(&self, resume_after: Option<Version>, error: &Error) {
+        let details = format!(
+            "watch {} of client {} resumed after version {resume_after:?} and received: {error}",
+            self.id, self.owner.index
+        );
+        self.owner.shared.lock().record_violation(VALID_RESPONSE.broken(details));
     }
 
-    fn clear_watch_progress(&self, first_watch_id: u64) {
-        self.shared.lock().watch_versions.insert(first_watch_id, None);
+    /// Returns the version up to which the watch has received all changes, or None if it is new.
+    fn progress(&self) -> Option<Version> {
+        self.owner.shared.lock().watch_versions[&self.id]
     }
 
-    fn log_watch_event(&self, first_watch_id: u64, text: std::fmt::Arguments<'_>) {
-        let text = format_args!("watch {first_watch_id} of client {} {text}", self.index);
-        self.shared.lock().event_log.add_client_event(EventKind::Normal, text);
+    fn set_progress(&self, version: Option<Version>) {
+        self.owner.shared.lock().watch_versions.insert(self.id, version);
+    }
+
+    fn log(&self, event: std::fmt::Arguments<'_>) {
+        let text = format_args!("watch {} of client {} {event}", self.id, self.owner.index);
+        self.owner.shared.lock().event_log.add_client_event(EventKind::Normal, text);
     }
 }

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use madsim::time::sleep;
 use plimsoll::cluster::{ClusterAccess, Replicas};
+use plimsoll::crdt::VisibleValue;
 use plimsoll::entry::ListQuery;
 use plimsoll::error::{Error, ErrorKind, Outcome};
 use plimsoll::keyspace::Keyspace;
-use plimsoll::kv::QualifiedKey;
+use plimsoll::kv::{KeyPage, QualifiedKey};
 use plimsoll::protocol::ReplicaWriteResult;
 use plimsoll::value::Encoded;
 use tokio::sync::oneshot;
@@ -57,8 +58,7 @@ pub(super) enum CallStatus {
 }
 
 impl ReplicaCall {
-    /// Performs this put, delete, get or list on a CRDT replica, and checks the response. Also
-    /// updates the simulation's statistics.
+    /// Performs this put, delete, get or list on a CRDT replica, and checks the response.
     pub async fn perform(self) -> CallStatus {
         let shared = self.shared.clone();
         let status = match self.route.clone() {
@@ -70,7 +70,7 @@ impl ReplicaCall {
         status
     }
 
-    /// Sends this client request directly to the node on the given host, without using the network.
+    /// Executes this call directly on the node of the given host, without using the network.
     async fn execute_on_host(self, host_index: u8) -> CallStatus {
         let process = self.shared.lock().host(host_index).process;
         let node = self.shared.lock().host(host_index).node_handle.clone();
@@ -93,11 +93,13 @@ impl ReplicaCall {
     }
 
     /// Sends this put, delete, get or list to a CRDT replica, and checks the response.
-    async fn execute(self, cluster: ClusterAccess) -> CallStatus {
+    async fn execute(self, access: ClusterAccess) -> CallStatus {
         let replica_kind = self.operation.replica_kind;
+
+        // All keys of a replica are in the same keyspace, so take its name from any of them.
         let any_key = self.shared.lock().replica_workload.keys(replica_kind)[0].clone();
         let keyspace = Keyspace::new(any_key.keyspace()).expect("the keyspace name is valid");
-        let replicas = Replicas::new(cluster, replica_kind, keyspace);
+        let replicas = Replicas::new(access, replica_kind, keyspace);
         match &self.request {
             ReplicaRequest::Write { key, change } => self.write(&replicas, key, change).await,
             ReplicaRequest::Get { key } => self.get(&replicas, key).await,
@@ -145,25 +147,28 @@ impl ReplicaCall {
                 Err(error) => return self.check_error(&error),
             };
 
-            // We list the keys only to check them, which requires knowing the replica that
-            // responded. If we don't know it, we stop early.
+            // Checking a page requires knowing which replica has sent it. If we don't, stop early.
             let Some(source) = self.responding_replica() else { return CallStatus::Succeeded };
-            let mut state = self.shared.lock();
-            match state.replica_workload.split_page_into_reads(self.operation, &start_after, &page)
-            {
-                Ok(reads) => {
-                    for (key, value) in reads {
-                        state.check_replica_read(self.operation, source, &key, value);
-                    }
-                }
-                Err(violation) => state.record_violation(violation),
-            }
+            self.check_page(source, &start_after, &page);
 
             // The next page, if there is one, starts after the last key of this page.
             match page.items.last() {
                 Some((last_key, _)) if page.has_more => start_after = last_key.key().to_owned(),
                 _ => return CallStatus::Succeeded,
             }
+        }
+    }
+
+    /// Checks a page of a key listing, as if the client had read each key in its range separately.
+    fn check_page(&self, source: ReadSource, start_after: &str, page: &KeyPage<VisibleValue>) {
+        let mut state = self.shared.lock();
+        match state.replica_workload.split_page_into_reads(self.operation, start_after, page) {
+            Ok(reads) => {
+                for (key, value) in reads {
+                    state.check_replica_read(self.operation, source, &key, value);
+                }
+            }
+            Err(violation) => state.record_violation(violation),
         }
     }
 
@@ -176,16 +181,17 @@ impl ReplicaCall {
         value: Option<&Encoded>,
         response: ReplicaWriteResult,
     ) -> CallStatus {
-        if let Some(source) = self.responding_replica() {
-            let ReplicaWriteResult { stamp, deadline, .. } = response;
-            let mut state = self.shared.lock();
-            let write_log = state.replica_checker.write_log_mut(self.operation.replica_kind);
-            let result = write_log.check_acknowledgement(key, value, (stamp, deadline));
-            state.record_any_violation(result);
+        let Some(source) = self.responding_replica() else { return CallStatus::Succeeded };
 
-            // This client's later reads from the same replica must return nothing older.
-            state.replica_workload.record_seen_write(self.operation, source, key, stamp);
-        }
+        // The response must have the timestamp and the expiry deadline that the replica has stored.
+        let ReplicaWriteResult { stamp, deadline, .. } = response;
+        let mut state = self.shared.lock();
+        let write_log = state.replica_checker.write_log_mut(self.operation.replica_kind);
+        let result = write_log.check_acknowledgement(key, value, (stamp, deadline));
+        state.record_any_violation(result);
+
+        // This client's later reads from the same replica must return nothing older.
+        state.replica_workload.record_seen_write(self.operation, source, key, stamp);
         CallStatus::Succeeded
     }
 
@@ -196,25 +202,30 @@ impl ReplicaCall {
         value: Option<&Encoded>,
         error: &Error,
     ) -> CallStatus {
-        // It is an invariant that the error states whether the write may have taken effect.
-        let Some(outcome) = error.outcome() else {
+        // The error must state the outcome: whether the write may have taken effect.
+        if error.outcome().is_none() {
             let details =
                 format!("the error of a failed write to {key:?} lacks its outcome: {error:?}");
             self.shared.lock().record_violation(VALID_RESPONSE.broken(details));
-            return self.check_error(error);
-        };
+        }
 
-        // No replica may accept a put whose error reports that it had no effect.
-        if let (Outcome::None, Some(value)) = (outcome, value) {
-            let Operation { client_index, replica_kind, .. } = self.operation;
-            let state = &mut *self.shared.lock();
-            let write_log = state.replica_checker.write_log(replica_kind);
-            let time = state.event_log.next_time();
-            let put_results = &mut state.replica_workload.put_results;
-            let result = put_results.check_rejected(write_log, key, value, client_index, time);
-            state.record_any_violation(result);
+        // Only a put can be checked further, because its unique value identifies it.
+        let claims_no_effect = error.outcome() == Some(Outcome::None);
+        if claims_no_effect && let Some(value) = value {
+            self.check_put_had_no_effect(key, value);
         }
         self.check_error(error)
+    }
+
+    /// Checks that no replica has accepted a put for which the client has received a rejection.
+    fn check_put_had_no_effect(&self, key: &QualifiedKey, value: &Encoded) {
+        let Operation { client_index, replica_kind, .. } = self.operation;
+        let state = &mut *self.shared.lock();
+        let write_log = state.replica_checker.write_log(replica_kind);
+        let time = state.event_log.next_time();
+        let put_results = &mut state.replica_workload.put_results;
+        let result = put_results.check_rejected(write_log, key, value, client_index, time);
+        state.record_any_violation(result);
     }
 
     /// Logs the error of a failed request. Fails the simulation unless the error is temporary.
@@ -223,8 +234,7 @@ impl ReplicaCall {
         let text = format_args!("replica client {} receives: {error}", self.operation.client_index);
         state.event_log.add_client_event(EventKind::Normal, text);
 
-        // The faults that we inject can cause temporary errors, such as a timeout. Any other error
-        // is a bug, so we report it as a violation of the invariant that responses are valid.
+        // Faults cause only temporary errors, such as a timeout. Any other error is a bug.
         if !is_temporary(error) {
             let details = format!("{} received an unexpected error: {error:?}", self.describe());
             state.record_violation(VALID_RESPONSE.broken(details));
@@ -246,6 +256,7 @@ impl ReplicaCall {
     /// Returns the replica that sent the latest response, or None if it is unknown.
     fn responding_replica(&self) -> Option<ReadSource> {
         match &self.route {
+            // A replica is identified by its "author": the id under which it makes writes.
             Route::Local { host_index } => {
                 let state = self.shared.lock();
                 let write_log = state.replica_checker.write_log(self.operation.replica_kind);
@@ -265,8 +276,8 @@ impl ReplicaCall {
         &self,
         request: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        // The request must enforce its own timeout. We register its deadline with the simulator,
-        // which fails the run if the request is still pending long after the deadline.
+        // The request must enforce its own timeout. The simulation fails if it is still pending
+        // long after its deadline.
         let deadline_id = self.track_deadline(self.timeout);
         let result = request.await;
 

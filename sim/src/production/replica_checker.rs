@@ -21,7 +21,7 @@ use super::state::RunState;
 use crate::clients::replicas::ReadSource;
 use crate::clients::replicas::requests::Operation;
 use crate::names::NodeName;
-use crate::promises::{MembersAndClocks, NO_INTERNAL_ERRORS, WriteLog};
+use crate::promises::{MembersAndClocks, NO_INTERNAL_ERRORS, Violation, WriteLog};
 use crate::world::replicas::{REPLICA_KINDS, replica_kind_index};
 
 /// Records all writes to the CRDT replicas, and checks the replicas against that record.
@@ -31,7 +31,7 @@ pub(super) struct ReplicaChecker {
     write_logs: [WriteLog; 2],
     /// Index of the simulated machine of each current or former member.
     host_by_member: BTreeMap<MemberId, u8>,
-    /// Version number (epoch) of the newest member list.
+    /// Version of the newest member list. The `crdt` module calls this number the list's epoch.
     member_list_version: u64,
     /// Hosts of the current cluster members, according to the newest member list.
     current_member_hosts: BTreeSet<u8>,
@@ -41,13 +41,13 @@ pub(super) struct ReplicaChecker {
 /// Counts of what happened to the CRDT replicas during a simulation, used to judge test coverage.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ReplicaCounts {
-    /// Number of client calls.
+    /// Number of client calls to the CRDT replicas.
     pub operations: u64,
     /// Number of client calls whose outcome the client knows.
     pub known_outcomes: u64,
     /// Number of client calls to the CRDT replicas that are still in progress.
     pub pending: u64,
-    /// Number of writes that were lost because only one replica had them.
+    /// Number of writes that a fault destroyed before they had reached a second replica.
     pub lost_writes: u64,
     /// Total number of writes that replicas have merged from their peers.
     pub merged_writes: u64,
@@ -66,10 +66,8 @@ impl ReplicaCounts {
         self.tombstone_collections += other.tombstone_collections;
     }
 
-    /// Returns true if the simulation has barely exercised the CRDT replicas.
-    ///
-    /// A useful simulation knows the outcome of most client calls. It also merges a write between
-    /// replicas, or at least loses a write in a crash.
+    /// Returns true if the simulation has barely exercised the CRDT replicas: most calls have an
+    /// unknown outcome, or no write was merged or lost.
     pub const fn tests_too_little(&self) -> bool {
         let are_most_outcomes_known =
             self.operations > 0 && self.known_outcomes * 2 >= self.operations;
@@ -125,11 +123,10 @@ impl ReplicaChecker {
         self.counts.merged_writes = merged as u64;
     }
 
-    /// Stops requiring that a host's new writes have greater timestamps than its earlier writes.
+    /// Allows the next timestamps of a host to be lower than its earlier ones.
     ///
-    /// Call this when the host loses its CRDT disk, which stored how far its timestamps had
-    /// advanced.
-    pub fn forget_last_stamps(&mut self, host_index: u8) {
+    /// Call this when the host loses its CRDT disk, because the disk stored its latest timestamp.
+    pub fn forget_last_timestamps(&mut self, host_index: u8) {
         for (member, host) in &self.host_by_member {
             if *host == host_index {
                 for write_log in &mut self.write_logs {
@@ -149,7 +146,7 @@ impl ReplicaChecker {
 
     /// Updates the current members from the member list that a node reports.
     fn update_current_members(&mut self, reporter: MemberId, list: &MemberList) {
-        // A newer list takes effect once one of its own members reports it.
+        // A newer list (one with a higher epoch) takes effect once one of its members reports it.
         let is_newer = list.epoch > self.member_list_version;
         if !is_newer || !list.members.contains(&reporter) {
             return;
@@ -185,26 +182,50 @@ impl RunState {
         // Recording the write also checks its timestamp and id.
         let now = self.event_log.step_and_time();
         let write_log = self.replica_checker.write_log_mut(replica_kind);
-        let check_result = write_log.record_write(host_index, key, value.cloned(), write, now);
-        self.record_any_violation(check_result);
+        let result = write_log.record_write(host_index, key, value.cloned(), write, now);
+        self.record_any_violation(result);
 
-        let Some(value) = value else { return };
-        let write_log = self.replica_checker.write_log(replica_kind);
-        let check_result = self.replica_workload.put_results.check_accepted(write_log, key, value);
-        self.record_any_violation(check_result);
+        if let Some(value) = value {
+            self.check_put_was_not_rejected(replica_kind, key, value);
+            self.check_expiry_time(host_index, key, value, write.deadline);
+        }
+    }
 
+    /// Checks that no client has received a rejection for a put that a replica has accepted.
+    fn check_put_was_not_rejected(
+        &mut self,
+        kind: ReplicaKind,
+        key: &QualifiedKey,
+        value: &Encoded,
+    ) {
+        let write_log = self.replica_checker.write_log(kind);
+        let result = self.replica_workload.put_results.check_accepted(write_log, key, value);
+        self.record_any_violation(result);
+    }
+
+    /// Checks that a value that was just put expires after the time to live that its client chose.
+    fn check_expiry_time(
+        &mut self,
+        host_index: u8,
+        key: &QualifiedKey,
+        value: &Encoded,
+        deadline: Option<UnixMillis>,
+    ) {
         // If a fault has changed the host's clock, the time of the write is unknown.
         let host = self.host(host_index);
         if host.has_changed_clock {
             return;
         }
 
-        // The node read its clock an instant ago, possibly in the previous millisecond.
+        // The deadline must be the time of the write plus the time to live. The node read its
+        // clock an instant ago, so the time of the write is this millisecond or the previous one.
         let now = host.wall_time();
-        let check_at =
-            |time| self.replica_workload.check_put_deadline(key, value, write.deadline, time);
-        let check_result = check_at(now).or_else(|_| check_at(UnixMillis(now.0 - 1)));
-        self.record_any_violation(check_result);
+        let workload = &self.replica_workload;
+        let mut result = workload.check_put_deadline(key, value, deadline, now);
+        if result.is_err() {
+            result = workload.check_put_deadline(key, value, deadline, UnixMillis(now.0 - 1));
+        }
+        self.record_any_violation(result);
     }
 
     /// Checks that a node's CRDT replicas are consistent with the recorded writes. The node calls
@@ -225,9 +246,11 @@ impl RunState {
         }
 
         // One fast clock can expire a value on all nodes, so judge expiry by the highest time.
-        let highest_time_on_any_clock = self.highest_clock_reading();
+        let highest_clock_reading = self.highest_clock_reading();
         for (replica_kind, replica) in replicas {
-            self.check_replica(host_index, *replica_kind, replica, highest_time_on_any_clock);
+            let result =
+                self.check_replica(host_index, *replica_kind, replica, highest_clock_reading);
+            self.record_any_violation(result);
         }
     }
 
@@ -237,35 +260,28 @@ impl RunState {
         host_index: u8,
         replica_kind: ReplicaKind,
         replica: &Replica,
-        highest_time_on_any_clock: UnixMillis,
-    ) {
+        highest_clock_reading: UnixMillis,
+    ) -> Result<(), Violation> {
         let host = &self.hosts[usize::from(host_index)];
         let checker = &mut self.replica_checker;
         let members = &checker.current_member_hosts;
         let write_log = &mut checker.write_logs[replica_kind_index(replica_kind)];
 
-        // Compare the replica with the log of all writes. We also learn whether it has changed.
-        let members_and_clocks = members_and_clocks(
-            members,
-            checker.member_list_version,
-            host,
-            highest_time_on_any_clock,
-        );
-        let changes = match write_log.check_replica(host_index, replica, &members_and_clocks) {
-            Ok(changes) => changes,
-            Err(violation) => return self.record_violation(violation),
-        };
+        // Compare the replica with the log of all writes. Which writes it may contain depends on
+        // the members and the clocks. We also learn what has changed since the previous check.
+        let members_and_clocks =
+            members_and_clocks(members, checker.member_list_version, host, highest_clock_reading);
+        let changes = write_log.check_replica(host_index, replica, &members_and_clocks)?;
 
         // If the replica assumes that all members have a write, they must really have it.
-        if let Err(violation) = write_log.check_assumed_replication(host_index, replica, members) {
-            return self.record_violation(violation);
-        }
+        write_log.check_assumed_replication(host_index, replica, members)?;
 
         if changes.has_changed {
             checker.counts.tombstone_collections += u64::from(changes.has_dropped_tombstone);
             self.log_replica_hash(host_index, replica_kind, replica);
-            self.check_self_reported_errors(host_index, replica_kind, replica);
+            check_self_reported_errors(host_index, replica_kind, replica)?;
         }
+        Ok(())
     }
 
     /// Adds the hash of a replica's contents to the trace.
@@ -275,23 +291,6 @@ impl RunState {
         let text =
             format_args!("its {} replica has the hash {hash:032x}{suffix}", replica_kind.as_str());
         self.event_log.add(Some(host_index), EventKind::Routine, text);
-    }
-
-    /// Records a violation if a replica's own consistency checks have failed.
-    fn check_self_reported_errors(
-        &mut self,
-        host_index: u8,
-        replica_kind: ReplicaKind,
-        replica: &Replica,
-    ) {
-        if has_inconsistency(replica) {
-            self.record_violation(NO_INTERNAL_ERRORS.broken(format!(
-                "the {} replica of {} reports {}",
-                replica_kind.as_str(),
-                NodeName(host_index),
-                describe_inconsistencies(replica)
-            )));
-        }
     }
 
     /// Records that a host has lost the data of a replica.
@@ -311,15 +310,14 @@ impl RunState {
         counts.operations
     }
 
-    /// Counts the end of a client's call to a CRDT replica, and whether the client knows the
-    /// outcome.
+    /// Updates the statistics after a client's call to a CRDT replica has ended.
     pub fn end_replica_call(&mut self, is_outcome_known: bool) {
         let counts = &mut self.replica_checker.counts;
         counts.pending -= 1;
         counts.known_outcomes += u64::from(is_outcome_known);
     }
 
-    /// Checks the result of a read: a value, or None if the read found no value.
+    /// Checks the result of a client's read from a CRDT replica. `value` is None for an absent key.
     pub fn check_replica_read(
         &mut self,
         operation: Operation,
@@ -327,6 +325,7 @@ impl RunState {
         key: &QualifiedKey,
         value: Option<&VisibleValue>,
     ) {
+        // One fast clock can expire a value on all nodes, so judge expiry by the highest time.
         let highest_time = self.highest_clock_reading();
         let write_log = self.replica_checker.write_log(operation.replica_kind);
         let workload = &mut self.replica_workload;
@@ -357,9 +356,25 @@ fn members_and_clocks<'a>(
         wall: wall_time,
         highest_on_node,
         highest_on_any_node,
-        // We don't track when writes arrive. The all-time high can cause no false alarm.
+        // This simulator does not know when writes arrive, so use the clock's highest reading ever.
+        // That makes the check more lenient, but never wrong.
         highest_since_write_arrival: highest_on_node,
     }
+}
+
+/// Checks that a CRDT replica has not detected an inconsistency in its own data.
+fn check_self_reported_errors(
+    host_index: u8,
+    replica_kind: ReplicaKind,
+    replica: &Replica,
+) -> Result<(), Violation> {
+    if has_inconsistency(replica) {
+        let (kind, node) = (replica_kind.as_str(), NodeName(host_index));
+        let errors = describe_inconsistencies(replica);
+        let details = format!("the {kind} replica of {node} reports {errors}");
+        return Err(NO_INTERNAL_ERRORS.broken(details));
+    }
+    Ok(())
 }
 
 /// Returns true if a replica has found its data to be inconsistent, which indicates a bug.

@@ -8,7 +8,6 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use madsim::task::NodeId as ProcessId;
 use madsim::time::sleep;
 use plimsoll::client::Client;
 use plimsoll::cluster::ClusterAccess;
@@ -24,6 +23,7 @@ use super::replica_calls::{CallStatus, ReplicaCall, Route};
 use super::state::{SharedState, create_process, now_us, spawn_in};
 use crate::clients::replicas::requests::{Change, Operation, ReplicaRequest, unique_value};
 use crate::rng::Rng;
+use crate::scenario::Plan;
 
 /// Number of simulated CRDT clients that connect to the nodes over the network.
 const REMOTE_REPLICA_CLIENTS: u8 = 2;
@@ -34,7 +34,7 @@ const TEST_WRITE_CLIENT: u8 = LOCAL_REPLICA_CLIENTS + REMOTE_REPLICA_CLIENTS;
 /// Timeout of a test write. At the end of a simulation, test writes check that each CRDT replica
 /// has recovered from the faults.
 const TEST_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Salt for the random seeds of the replica clients.
+/// Arbitrary constant that is mixed into the simulation's seed to get a seed for each CRDT client.
 const SEED_SALT: u64 = 0x7772_6974_6572;
 /// Delay between the start of one client and the next, in milliseconds.
 const START_STAGGER_MS: u64 = 41;
@@ -42,9 +42,6 @@ const START_STAGGER_MS: u64 = 41;
 const SWITCH_CHANCE_AFTER_SUCCESS: u32 = 20_000;
 /// Probability, per million, that a client switches to another host after a failed call.
 const SWITCH_CHANCE_AFTER_FAILURE: u32 = 300_000;
-/// Padding in the value of a test write, in bytes. A test write only checks that a replica accepts
-/// writes, so it needs no padding.
-const TEST_WRITE_PADDING_BYTES: usize = 0;
 
 /// Simulated client of the CRDT replicas.
 struct ReplicaClient {
@@ -55,19 +52,15 @@ struct ReplicaClient {
 }
 
 impl SharedState {
-    /// Starts the local and the remote clients of the CRDT replicas.
+    /// Starts the simulated clients of the CRDT replicas.
     pub fn start_replica_clients(&self, proxy: &Proxy, seed: u64) {
-        let start_client = |index: u8, process: ProcessId, route: Route| {
-            let rng = rng_for_client(seed, index);
-            let client = ReplicaClient { shared: self.clone(), index, route, rng };
-            spawn_in(process, client.run());
-        };
         let host_count = self.lock().host_count();
 
         // Local clients call a host's node directly. They share one process that never crashes.
         let client_process = self.lock().client_process;
         for index in 0..LOCAL_REPLICA_CLIENTS {
-            start_client(index, client_process, Route::Local { host_index: index % host_count });
+            let route = Route::Local { host_index: index % host_count };
+            spawn_in(client_process, ReplicaClient::new(self.clone(), index, route, seed).run());
         }
 
         // Each remote client has its own process and network endpoint, and connects via the proxy.
@@ -75,19 +68,21 @@ impl SharedState {
             let index = replica_client_index(endpoint);
             let process = create_process(&format!("replica client {index}"), endpoint);
             self.lock().remote_clients.push((endpoint, process));
-            let network_client = Client::new(client_options(endpoint, host_count));
-            let access = ClusterAccess::Client(network_client);
-            start_client(index, process, Route::Remote { endpoint, access, proxy: proxy.clone() });
+
+            let access = ClusterAccess::Client(Client::new(client_options(endpoint, host_count)));
+            let route = Route::Remote { endpoint, access, proxy: proxy.clone() };
+            spawn_in(process, ReplicaClient::new(self.clone(), index, route, seed).run());
         }
     }
 
     /// Writes a value to the volatile or durable replica of a host. Returns true if the replica
     /// accepts the write.
     pub async fn try_replica_write(&self, host_index: u8, replica_kind: ReplicaKind) -> bool {
-        // Put a unique value under any of the replica's keys.
+        // Put a value under the replica's first key. The call's number makes the value unique.
         let key = self.lock().replica_workload.keys(replica_kind)[0].clone();
         let number = self.lock().begin_replica_call();
-        let value = unique_value(number, TEST_WRITE_PADDING_BYTES);
+        let padding_bytes = 0;
+        let value = unique_value(number, padding_bytes);
         let call = ReplicaCall {
             shared: self.clone(),
             operation: Operation { number, client_index: TEST_WRITE_CLIENT, replica_kind },
@@ -101,10 +96,14 @@ impl SharedState {
 }
 
 impl ReplicaClient {
+    fn new(shared: SharedState, index: u8, route: Route, run_seed: u64) -> Self {
+        let rng = Rng::for_purpose(run_seed ^ SEED_SALT, u64::from(index));
+        Self { shared, index, route, rng }
+    }
+
     /// Runs this simulated client, which sends bursts of requests to the CRDT replicas.
     async fn run(mut self) {
-        let burst_max = self.shared.lock().plan.burst_max;
-        let burst_period_ms = self.shared.lock().plan.burst_period_ms;
+        let Plan { burst_max, burst_period_ms, .. } = self.shared.lock().plan;
 
         // Stagger the clients, so that they don't all start at the same moment.
         let start_ms = CLIENT_START_MS + u64::from(self.index) * START_STAGGER_MS;
@@ -163,9 +162,4 @@ impl ReplicaClient {
             timeout: Duration::from_millis(timeout_ms.max(TIMEOUT_MIN_MS)),
         }
     }
-}
-
-/// Returns a random number generator that differs for each client.
-fn rng_for_client(run_seed: u64, client_index: u8) -> Rng {
-    Rng::for_purpose(run_seed ^ SEED_SALT, u64::from(client_index))
 }

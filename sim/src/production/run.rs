@@ -13,8 +13,6 @@
 //! `setup` derives the settings from the seed. `inject`, `network_faults` and `membership_faults`
 //! begin the faults, and `membership_rules` checks the leader's own membership changes. `recovery`,
 //! `convergence` and `small_faults` contain the final checks, and `report` reports the result.
-//!
-//! A *crash seed* decides which unsynced data survives a power failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -67,7 +65,7 @@ const RESTART_MS_MIN: u64 = 100;
 const RESTART_MS_MAX: u64 = 2_000;
 /// Time within which a running node must return its status.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(50);
-/// Salt for the random seed from which a run draws its faults.
+/// Arbitrary constant that is mixed into the simulation's seed to get the seed for random faults.
 const FAULT_SEED_SALT: u64 = 0x6661_756c;
 
 /// One simulation: a cluster, its network, and the faults that are in effect.
@@ -76,18 +74,17 @@ struct Run {
     proxy: Proxy,
     fault_rates: FaultRates,
     rng: Rng,
-    /// Scheduled events, by time in microseconds and a sequence number.
+    /// Future events in the order in which they are due. The key is the due time in microseconds,
+    /// plus a sequence number that breaks ties.
     scheduled_events: BTreeMap<(u64, u64), ScheduledEvent>,
-    /// Number of events scheduled so far, which is also the last sequence number.
+    /// Number of events scheduled so far. It gives each event a unique sequence number.
     scheduled_count: u64,
     /// Network links that are currently blocked, grouped by the id of the partition that blocks
     /// them.
     blocked_links: BTreeMap<u64, BTreeSet<Link>>,
     /// Number of network partitions so far, which is also the id of the next one.
     partition_count: u64,
-    proxy_process: ProcessId,
-    /// Id of the simulated process that plays the cluster's administrator, who removes members.
-    operator_process: ProcessId,
+    helper_processes: HelperProcesses,
     /// Index of the only host whose wall clock the simulator disturbs. A cluster must tolerate one
     /// wrong clock, but not several.
     wrong_clock_host: u8,
@@ -99,14 +96,13 @@ struct Run {
 enum ScheduledEvent {
     /// Starts the node on the host with this index.
     StartNode(u8),
-    /// Crashes the host with this index. The random `crash_seed` decides whether the power fails
-    /// too.
-    Crash { host: u8, crash_seed: u64 },
+    /// Crashes a host, and restarts it after a random downtime.
+    Crash { host: u8, data_loss: DataLoss },
     /// Resumes the paused process of the host with this index.
     Resume(u8),
     /// Ends the network partition with this id.
     EndPartition(u64),
-    /// Makes the network deliver all traffic of this process again.
+    /// Ends the fault that blocks the network traffic of this simulated process.
     UnblockTraffic(ProcessId),
     /// Shuts down the host with this index, after its node was removed from the cluster.
     ShutDownRemoved(u8),
@@ -125,10 +121,12 @@ impl ScheduledEvent {
     }
 }
 
-/// Ids of the simulator's own processes. They run no node, and are never crashed or paused.
+/// Ids of the simulated processes that run no node: client timers, proxy and operator.
+///
+/// Faults never crash or pause these processes.
 struct HelperProcesses {
     /// Process that runs the timers of the simulated clients.
-    client_timers: ProcessId,
+    clients: ProcessId,
     /// Process of the network proxy, which forwards all connections to the hosts.
     proxy: ProcessId,
     /// Process that plays a human operator, and sends requests such as the removal of a member.
@@ -140,7 +138,7 @@ impl HelperProcesses {
         // madsim, the simulated runtime, calls a process a "node".
         let runtime = Handle::current();
         Self {
-            client_timers: runtime.create_node().name("clients").build().id(),
+            clients: runtime.create_node().name("clients").build().id(),
             proxy: runtime.create_node().name("proxy").ip(PROXY_IP).build().id(),
             operator: create_process("operator", OPERATOR),
         }
@@ -158,14 +156,14 @@ impl Run {
         let mut rng = Rng::for_purpose(seed, FAULT_SEED_SALT);
         let hosts = new_hosts(&plan, membership_rules, &mut rng);
         let host_count = u8::try_from(hosts.len()).expect("a run has few hosts");
-        let processes = HelperProcesses::create();
+        let helper_processes = HelperProcesses::create();
 
         // Decide at random which host gets the clock faults, and which clients use the network.
         let wrong_clock_host = random_host(&mut rng, host_count);
         let remote_clients = draw_remote_clients(&plan, seed);
 
-        let shared = SharedState::new(plan, hosts, processes.client_timers, trace_filter);
-        shared.lock().membership_rules = membership_rules;
+        let client_process = helper_processes.clients;
+        let shared = SharedState::new(plan, hosts, membership_rules, client_process, trace_filter);
         let run = Self {
             shared,
             proxy: Proxy::default(),
@@ -175,8 +173,7 @@ impl Run {
             scheduled_count: 0,
             blocked_links: BTreeMap::new(),
             partition_count: 0,
-            proxy_process: processes.proxy,
-            operator_process: processes.operator,
+            helper_processes,
             wrong_clock_host,
             monitor: MembershipMonitor::default(),
         };
@@ -201,7 +198,7 @@ impl Run {
     /// `host_address`.
     fn start_proxy(&self, host: u8, proxy_address: SocketAddr, host_address: SocketAddr) {
         let task = self.proxy.clone().accept_connections(host, proxy_address, host_address);
-        spawn_in(self.proxy_process, task);
+        spawn_in(self.helper_processes.proxy, task);
     }
 
     /// Runs the whole simulation: injects faults into a cluster, repairs the faults, and checks
@@ -228,8 +225,7 @@ impl Run {
         let revision = self.expect_equal_state_machines().await?;
         self.expect_watches_to_catch_up(revision).await?;
         self.expect_equal_replicas().await?;
-        self.shared.lock().replica_checker.update_merge_statistics();
-        self.check_replica_calls()?;
+        self.check_no_replica_call_is_pending()?;
         self.expect_stable_voters().await?;
         self.expect_tolerance_of_small_faults().await?;
 
@@ -246,10 +242,10 @@ impl Run {
         sleep(TIME_SLOT).await;
         self.shared.lock().check_violations()?;
         self.restart_exited_nodes();
-        self.schedule_shutdowns();
+        self.schedule_shutdown_of_removed_hosts();
         self.handle_due_events();
         self.record_host_and_network_health();
-        self.update_leader().await
+        self.update_leader_and_check_membership().await
     }
 
     fn handle_due_events(&mut self) {
@@ -274,44 +270,44 @@ impl Run {
                 ProcessState::Down => continue,
                 // The node has hit a disk error, so it may lose unsynced data.
                 ProcessState::NodeStoppedByItself => self.random_loss_of_unsynced_data(),
-                // A node that closes must sync all its data. We test that by dropping all unsynced
-                // data: a correct node has none, and so loses nothing.
+                // A node must sync all its data when it closes. Test that by dropping the rest.
                 ProcessState::NodeClosedOnRequest => DataLoss::AllUnsynced,
             };
 
-            // Take the host down with that data loss, and restart its node after a random downtime.
-            self.shared.crash_host(host_index, data_loss);
             let downtime_ms = self.rng.between(RESTART_MS_MIN, RESTART_MS_MAX);
-            self.schedule(downtime_ms, ScheduledEvent::StartNode(host_index));
+            self.crash_and_schedule_restart(host_index, data_loss, downtime_ms);
         }
     }
 
     /// Records which host is the leader, and checks the membership that the leader reports.
-    async fn update_leader(&mut self) -> Result<(), Violation> {
-        // An isolated node may still believe that it leads, so take the leader of the highest term.
-        let mut leader: Option<(u8, MemberStatus)> = None;
-        for host_index in self.host_indexes() {
-            let Some(status) = self.status(host_index).await else { continue };
-            self.observe_node(host_index, status.raft.id);
-            let highest_term = leader.as_ref().map_or(0, |(_, leader)| leader.raft.term);
-            if status.raft.role == Role::Leader && status.raft.term > highest_term {
-                leader = Some((host_index, status));
-            }
-        }
-
-        let Some((host_index, status)) = leader else {
+    async fn update_leader_and_check_membership(&mut self) -> Result<(), Violation> {
+        let Some((host_index, status)) = self.find_leader().await else {
             self.shared.lock().leader = None;
             return Ok(());
         };
-        {
-            let mut state = self.shared.lock();
-            if state.leader != Some(host_index) {
-                let text = format_args!("is the leader of term {}", status.raft.term);
-                state.event_log.add(Some(host_index), EventKind::Major, text);
-            }
-            state.leader = Some(host_index);
+
+        let previous_leader = self.shared.lock().leader.replace(host_index);
+        if previous_leader != Some(host_index) {
+            let text = format_args!("is the leader of term {}", status.raft.term);
+            self.shared.lock().event_log.add(Some(host_index), EventKind::Major, text);
         }
         self.check_membership(&status)
+    }
+
+    /// Asks all nodes for their status, and returns the leader's host index and status.
+    async fn find_leader(&mut self) -> Option<(u8, MemberStatus)> {
+        // An isolated node may still believe that it leads, so take the leader of the highest term.
+        let mut leader = None;
+        let mut leader_term = 0;
+        for host_index in self.host_indexes() {
+            let Some(status) = self.status(host_index).await else { continue };
+            self.record_raft_id(host_index, status.raft.id); // The membership checks need it.
+            if status.raft.role == Role::Leader && status.raft.term > leader_term {
+                leader_term = status.raft.term;
+                leader = Some((host_index, status));
+            }
+        }
+        leader
     }
 
     /// Returns the status of the node on a host, or None if it is not a running member or does not
@@ -340,13 +336,22 @@ impl Run {
         self.shared.lock().host_count()
     }
 
-    /// Picks the random seed for a crash. The seed later decides which unsynced data the crash
-    /// destroys.
+    /// Decides at random which unsynced data a simulated crash will destroy.
     fn random_loss_of_unsynced_data(&mut self) -> DataLoss {
-        DataLoss::Random { crash_seed: self.rng.next() }
+        DataLoss::Random { seed: self.rng.next() }
     }
 
-    /// Returns the indexes of all hosts.
+    /// Crashes a simulated host now, and schedules its node to start again after `downtime_ms`.
+    fn crash_and_schedule_restart(&mut self, host_index: u8, loss: DataLoss, downtime_ms: u64) {
+        self.shared.crash_host(host_index, loss);
+        self.schedule(downtime_ms, ScheduledEvent::StartNode(host_index));
+    }
+
+    /// Counts and logs a fault that the simulator injects on a host. `details` may be empty.
+    fn record_fault(&self, kind: FaultKind, host_index: u8, details: &str) {
+        self.shared.lock().record_fault(kind, Some(host_index), details);
+    }
+
     fn host_indexes(&self) -> std::ops::Range<u8> {
         0..self.host_count()
     }
@@ -365,7 +370,8 @@ impl Run {
         self.schedule(delay_ms, ScheduledEvent::StartNode(host_index));
     }
 
-    /// Schedules an event. The delay is rounded up to the end of a 100 ms time slot.
+    /// Schedules an event to happen after `delay_ms`. It can be up to 100 ms late, because the
+    /// simulator handles due events only that often.
     fn schedule(&mut self, delay_ms: u64, event: ScheduledEvent) {
         self.scheduled_count += 1;
         let at_us = now_us() + delay_ms * 1_000;
@@ -375,24 +381,23 @@ impl Run {
 
 /// Creates the hosts of a run, with slightly different wall clocks.
 fn new_hosts(plan: &Plan, membership_rules: Option<MembershipRules>, rng: &mut Rng) -> Vec<Host> {
-    let (initial_count, extra_count) = (plan.nodes, plan.spares);
-
-    // If the leader picks voters by rules, extra hosts join at once. Otherwise, they are spares
-    // until a fault adds them.
-    let extra_role = if membership_rules.is_some() { HostRole::Joiner } else { HostRole::Spare };
-
-    let host_count = u8::try_from(initial_count + extra_count).expect("a run has few hosts");
+    let host_count = u8::try_from(plan.nodes + plan.spares).expect("a run has few hosts");
     let mut hosts = Vec::new();
     for host_index in 0..host_count {
-        let is_initial = u64::from(host_index) < initial_count;
-        let role = if is_initial { HostRole::Bootstrapper } else { extra_role };
+        let role = if u64::from(host_index) < plan.nodes {
+            HostRole::Bootstrapper
+        } else if membership_rules.is_some() {
+            // The leader replaces failed voters with learners, so the spare hosts join at once.
+            HostRole::Joiner
+        } else {
+            HostRole::Spare
+        };
         hosts.push(Host::new(host_index, role, draw_clock_offset_ms(plan, rng)));
     }
     hosts
 }
 
-/// Returns a random offset between a new machine's wall clock and the correct time, in
-/// milliseconds. The offset is never negative.
+/// Picks at random how far a new host's wall clock is ahead of the correct time, in milliseconds.
 fn draw_clock_offset_ms(plan: &Plan, rng: &mut Rng) -> i64 {
     // Take a random fraction of half the clock skew that the cluster tolerates.
     let offset_max_ms = plan.clock_bound_ms / 2;

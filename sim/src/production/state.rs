@@ -12,7 +12,6 @@
 //! the lock is always free.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -65,15 +64,16 @@ pub(super) struct RunState {
     pub fault_counts: BTreeMap<FaultKind, u64>,
     pub event_log: EventLog,
     pub random_choices: Choices,
-    coverage: Coverage,
+    test_coverage: Coverage,
     /// Number of requests so far, which is also the id of the latest one.
     request_count: u64,
     pub deadlines: Deadlines,
-    /// Last version that each watch of a remote client has received, by the id of the watch.
+    /// Progress of each remote client's watch, by watch id: the version up to which it has received
+    /// all key changes, or None for a new watch.
     pub watch_versions: BTreeMap<u64, Option<Version>>,
-    /// Hosts whose removal from the cluster is complete.
+    /// Hosts that were removed from the cluster, and whose shutdown has yet to be scheduled.
     pub removed_hosts: Vec<u8>,
-    /// Network identity and simulated process of each remote client.
+    /// Network endpoint and simulated process of each client that connects over the network.
     pub remote_clients: Vec<(Endpoint, ProcessId)>,
     /// True once all faults are repaired, at the end of the run.
     pub are_faults_repaired: bool,
@@ -83,12 +83,12 @@ pub(super) struct RunState {
     /// Id of the simulated process that runs the clients' timers.
     pub client_process: ProcessId,
     pub replica_checker: ReplicaChecker,
-    /// Rules by which the leader replaces unreachable voters, or None if it never replaces voters
-    /// in this simulation.
+    /// Rules by which the leader replaces unreachable voters, or None if this feature is off.
     pub membership_rules: Option<MembershipRules>,
     /// Number of times that a leader demoted a voter to learner.
     pub demoted_voters: u64,
-    /// Maps each node's Raft id to the simulated host and the disks that the node ran on.
+    /// Host on which each current or former node runs or ran, by Raft id. Failure reports use it to
+    /// replace ids with host names.
     pub node_hosts: BTreeMap<RaftId, HostAndDisks>,
     /// Simulated wall-clock time at the start of the run.
     pub clock_start: UnixMillis,
@@ -103,6 +103,7 @@ impl SharedState {
     pub fn new(
         plan: Plan,
         hosts: Vec<Host>,
+        membership_rules: Option<MembershipRules>,
         client_process: ProcessId,
         trace_filter: Option<Filter>,
     ) -> Self {
@@ -123,7 +124,7 @@ impl SharedState {
             leader: None,
             node_hosts: BTreeMap::new(),
             removed_hosts: Vec::new(),
-            membership_rules: None,
+            membership_rules,
 
             // The checks.
             replica_checker,
@@ -139,7 +140,7 @@ impl SharedState {
             are_faults_repaired: false,
             fault_counts: BTreeMap::new(),
             demoted_voters: 0,
-            coverage: Coverage::default(),
+            test_coverage: Coverage::default(),
         })))
     }
 
@@ -155,7 +156,7 @@ impl SharedState {
     /// Delivers an event to the simulated clients, then sends their requests and sets their timers.
     pub fn notify_clients(&self, deliver_event: impl FnOnce(&mut Clients, &mut Context<'_>)) {
         // The simulated clients do no IO. They react to the event with actions, which we perform.
-        let actions = self.lock().deliver_event_and_collect_actions(deliver_event);
+        let actions = self.lock().deliver_event_to_clients(deliver_event);
         for action in actions {
             match action {
                 // A client sets a timer. The token tells the client later which timer has fired.
@@ -182,11 +183,10 @@ impl SharedState {
     /// Sends the request of a client to a node. The client receives the response later.
     fn send_request(&self, node: u8, id: RequestId, request: Request, timeout: Duration) {
         let mut state = self.lock();
-        // The request arrives at once, so log it as an event of the node.
         let text = format_args!("receives request {}: {}", id.0, state.describe_request(id));
         state.event_log.add(Some(node), EventKind::Request(id.0), text);
 
-        // If the node is down, refuse the request from the clients' simulated process instead.
+        // A node that is down refuses the request. It has no process, so use that of the clients.
         let host = state.host(node);
         let Some(handle) = host.node_handle.clone() else {
             spawn_in(state.client_process, self.clone().refuse_request(node, id));
@@ -216,12 +216,10 @@ impl SharedState {
     ) {
         let mut result = handle.request(request, timeout).await;
 
-        // A read returns only a log index. The client will fetch the data from
-        // `readable_state_machine`, so bring that up to date.
+        // A read returns a log index, but no data. The simulated client takes the data from a copy
+        // of the node's state machine. So refresh that copy, and return the index of the copy.
         let latest_state = handle.published().borrow().clone();
         self.lock().host_mut(node).readable_state_machine = latest_state.machine;
-
-        // That state may be newer than the read requires. Report its actual index.
         if let Ok(Success::Read { index }) = &mut result {
             *index = latest_state.applied;
         }
@@ -231,11 +229,9 @@ impl SharedState {
         self.notify_clients(|clients, context| clients.respond(node, response, context));
     }
 
-    /// Records that a node has applied a command or installed a snapshot. Also reports this
-    /// progress to all simulated clients.
+    /// Records that a node has applied a command or installed a snapshot, and notifies the
+    /// simulated clients.
     pub fn handle_state_change(&self, node: u8, change: &StateChange) {
-        // A node's state machine changes when it applies a command or installs a snapshot. Every
-        // node applies each command, so we note whether this node is the first to do so.
         let is_first_to_apply = match change {
             StateChange::Applied(command) => {
                 let mut state = self.lock();
@@ -250,8 +246,7 @@ impl SharedState {
             }
         };
 
-        // Report the node's progress to the clients. They hear of each command from every node, so
-        // they need `is_first_to_apply` to record the command only once.
+        // Every node applies every command. The flag lets the clients record a command only once.
         self.notify_clients(|clients, context| {
             clients.progress(node, change, is_first_to_apply, context);
         });
@@ -281,7 +276,8 @@ impl RunState {
         self.plan.patience_ms
     }
 
-    /// Returns the clients, after setting the time for new entries in their history to now.
+    /// Returns the simulated clients, after advancing their clock to the current simulated time.
+    /// The clock timestamps the events that they record next.
     pub fn clients_at_current_time(&mut self) -> &mut Clients {
         self.clients.set_time(self.event_log.step_and_time());
         &mut self.clients
@@ -289,24 +285,24 @@ impl RunState {
 
     /// Lets the simulated clients react to an event, and collects their actions. An action sends a
     /// request or sets a timer.
-    fn deliver_event_and_collect_actions(
+    fn deliver_event_to_clients(
         &mut self,
         deliver_event: impl FnOnce(&mut Clients, &mut Context<'_>),
     ) -> Vec<ClientAction> {
-        let mut actions = Vec::new();
-        let cluster_view = ClusterView { hosts: &self.hosts, leader: self.leader };
+        // The clients do no IO. They add each request to send and each timer to set to this list.
+        let mut orders = Vec::new();
         let mut context = Context {
+            orders: &mut orders,
             now_us: now_us(),
             step: self.event_log.step_and_time().step, // The number of events so far.
             plan: &self.plan,
-            nodes: &cluster_view,
+            nodes: &ClusterView { hosts: &self.hosts, leader: self.leader },
             choices: &mut self.random_choices,
-            coverage: &mut self.coverage,
-            orders: &mut actions, // The clients append their actions here.
+            coverage: &mut self.test_coverage,
             requests: &mut self.request_count,
         };
         deliver_event(&mut self.clients, &mut context);
-        actions
+        orders
     }
 
     /// Describes a client's request for the event log.
@@ -338,12 +334,12 @@ impl RunState {
         self.record_any_violation(result);
     }
 
-    /// Records a violation, unless the run already has one.
+    /// Records the violation of an invariant, which fails the run. Only the first one is kept.
     pub fn record_violation(&mut self, violation: Violation) {
         self.violation.get_or_insert(violation);
     }
 
-    /// Records the violation if a check has failed.
+    /// Takes the result of an invariant check. If it is an error, records the violation.
     pub fn record_any_violation(&mut self, result: Result<(), Violation>) {
         if let Err(violation) = result {
             self.record_violation(violation);
@@ -370,21 +366,15 @@ impl RunState {
     /// Counts an injected fault, and adds it to the trace.
     ///
     /// `endpoint` is the affected host or client. `details` may be empty.
-    pub fn record_fault(
-        &mut self,
-        kind: FaultKind,
-        endpoint: Option<Endpoint>,
-        details: fmt::Arguments<'_>,
-    ) {
+    pub fn record_fault(&mut self, kind: FaultKind, endpoint: Option<Endpoint>, details: &str) {
         *self.fault_counts.entry(kind).or_default() += 1;
 
         // Connections break so often that they would flood a failure report as major events.
         let is_frequent = matches!(kind, FaultKind::TruncateConnection | FaultKind::CutConnections);
         let event_kind = if is_frequent { EventKind::Normal } else { EventKind::Major };
 
-        // The fault may have hit a host or a client. Only a host has an index in the log.
+        // The affected endpoint is a host or a client. The log assigns events only to hosts.
         let host_index = endpoint.filter(|endpoint| self.is_host(*endpoint));
-        let details = details.to_string();
         let separator = if details.is_empty() { "" } else { " " };
         let text = format_args!("fault: {}{separator}{details}", kind.as_str());
         self.event_log.add(host_index, event_kind, text);
@@ -417,7 +407,7 @@ impl Nodes for ClusterView<'_> {
     }
 }
 
-/// Returns the random generator (`Choices`) with which the simulated clients pick their operations.
+/// Returns the random number generator with which the simulated clients pick their operations.
 const fn random_client_choices(plan: &Plan) -> Choices {
     // `Choices` takes a second seed for faults. This simulator draws its faults elsewhere, so any
     // value will do.
@@ -440,7 +430,7 @@ pub(super) fn create_process(name: &str, endpoint: Endpoint) -> ProcessId {
     Handle::current().create_node().name(name).ip(ip_address(endpoint)).build().id()
 }
 
-/// Restarts a simulated process, which comes back without tasks.
+/// Restarts a simulated process. The process then has no tasks.
 pub(super) fn restart_process(process: ProcessId) {
     Handle::current().restart(process);
 }

@@ -10,7 +10,6 @@ use std::time::Duration;
 use plimsoll::crdt::{MemberId, Replica};
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::limits::CLOCK_RESERVE_MS;
-use plimsoll::node::CrdtHandle;
 use plimsoll::protocol::CrdtStatus;
 
 use super::Run;
@@ -19,21 +18,21 @@ use crate::production::event_log::EventKind;
 use crate::production::replica_checker::{describe_inconsistencies, has_inconsistency};
 use crate::production::state::now;
 use crate::promises::{self, Violation};
-use crate::world::replicas::{REPLICA_KINDS, replica_kind_index};
+use crate::world::replicas::REPLICA_KINDS;
 
-/// Time within which all nodes must accept writes again at the end of a simulation.
+/// Time within which all CRDT replicas must accept writes again, once all faults are repaired.
 ///
-/// The simulator first moves all clocks past every timestamp, to undo the effects of clock faults.
-/// A node may reject writes until it learns that the clocks of its peers have moved too.
+/// The repair makes all clocks jump forward, and a node may reject writes until it learns that the
+/// clocks of its peers have jumped too.
 const ACCEPT_WRITES_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time within which all writes must reach all replicas, and the tombstones must be deleted.
 const SETTLE_TIME: Duration = Duration::from_secs(40);
 
-/// Replicas and statistics of one node.
+/// Copy of one node's CRDT replicas and their status, for the final checks.
 struct NodeReplicas {
     host_index: u8,
-    /// The node's two CRDT replicas: first the in-memory replica, then the on-disk replica.
-    replicas: [Replica; 2],
+    volatile: Replica,
+    durable: Replica,
     status: CrdtStatus,
 }
 
@@ -43,20 +42,20 @@ impl Run {
     /// Each replica must accept writes again. The replicas must then become equal and drop all
     /// tombstones.
     pub(super) async fn expect_equal_replicas(&mut self) -> Result<(), Violation> {
-        // Clock faults may have left writes with timestamps far in the future, which other replicas
-        // reject until their own clocks get there. We advance the clocks instead of waiting that
-        // long.
+        // Clock faults may have left writes with timestamps far in the future. Other replicas
+        // reject them until their own clocks get there, so advance the clocks instead of waiting.
         self.advance_clocks_past_all_writes();
         self.wait_until_replicas_accept_writes().await?;
         self.wait_until_replicas_converge().await?;
 
         let mut state = self.shared.lock();
         state.event_log.add(None, EventKind::Major, format_args!("all replicas are equal"));
+        state.replica_checker.update_merge_statistics();
         Ok(())
     }
 
     /// Checks that all client calls to the CRDT replicas have ended.
-    pub(super) fn check_replica_calls(&self) -> Result<(), Violation> {
+    pub(super) fn check_no_replica_call_is_pending(&self) -> Result<(), Violation> {
         let state = self.shared.lock();
         let pending_calls = state.replica_checker.counts.pending;
         if pending_calls > 0 {
@@ -102,11 +101,8 @@ impl Run {
                 while !self.shared.try_replica_write(host_index, replica_kind).await {
                     self.run_cluster_briefly().await?;
                     if now() > deadline {
-                        let name = NodeName(host_index);
-                        let details = format!(
-                            "the {} replica of {name} rejects writes",
-                            replica_kind.as_str()
-                        );
+                        let (kind, node) = (replica_kind.as_str(), NodeName(host_index));
+                        let details = format!("the {kind} replica of {node} rejects writes");
                         return Err(promises::AVAILABLE_AFTER_HEALING.broken(details));
                     }
                 }
@@ -120,12 +116,7 @@ impl Run {
         // Fetch a copy of the volatile and the durable replica from every member.
         let mut nodes = Vec::new();
         for host_index in self.expected_member_hosts() {
-            let handle = self.shared.lock().host(host_index).node_handle.clone();
-            let node = match &handle {
-                Some(handle) => NodeReplicas::read(host_index, handle.crdt()).await,
-                None => None,
-            };
-            let Some(node) = node else {
+            let Some(node) = self.fetch_replicas(host_index).await else {
                 let details = format!("the replicas of {} do not respond", NodeName(host_index));
                 return Err(promises::AVAILABLE_AFTER_HEALING.broken(details));
             };
@@ -142,26 +133,34 @@ impl Run {
         // Compare the replicas with each other, and with all recorded writes.
         let state = self.shared.lock();
         for replica_kind in REPLICA_KINDS {
-            let index = replica_kind_index(replica_kind);
-            let replicas = nodes.iter().map(|node| (node.host_index, &node.replicas[index]));
-            let replicas: Vec<_> = replicas.collect();
+            let replicas: Vec<_> =
+                nodes.iter().map(|node| (node.host_index, node.replica(replica_kind))).collect();
             state.replica_checker.write_log(replica_kind).check_converged(&replicas)?;
         }
         Ok(())
     }
+
+    /// Fetches a copy of a node's CRDT replicas, or None if the node does not respond.
+    async fn fetch_replicas(&self, host_index: u8) -> Option<NodeReplicas> {
+        let node = self.shared.lock().host(host_index).node_handle.clone()?;
+        let volatile = node.crdt().replica(ReplicaKind::Volatile).await.ok()?;
+        let durable = node.crdt().replica(ReplicaKind::Durable).await.ok()?;
+        Some(NodeReplicas { host_index, volatile, durable, status: node.crdt().status().await? })
+    }
 }
 
 impl NodeReplicas {
-    /// Fetches a copy of a node's CRDT replicas, or None if the node does not respond.
-    async fn read(host_index: u8, crdt: &CrdtHandle) -> Option<Self> {
-        let volatile = crdt.replica(ReplicaKind::Volatile).await.ok()?;
-        let durable = crdt.replica(ReplicaKind::Durable).await.ok()?;
-        Some(Self { host_index, replicas: [volatile, durable], status: crdt.status().await? })
+    /// Returns the node's in-memory or on-disk replica.
+    const fn replica(&self, kind: ReplicaKind) -> &Replica {
+        match kind {
+            ReplicaKind::Volatile => &self.volatile,
+            ReplicaKind::Durable => &self.durable,
+        }
     }
 
     /// Returns this node's member id, as its CRDT replicas know it.
     fn member(&self) -> MemberId {
-        self.replicas[0].author().member
+        self.volatile.author().member
     }
 
     /// Checks that this node considers all other members alive.
@@ -186,15 +185,16 @@ impl NodeReplicas {
     /// Checks that the node reports no malformed messages and no inconsistencies in its replicas.
     fn check_error_counters(&self) -> Result<(), Violation> {
         let malformed_messages = self.status.malformed;
-        if malformed_messages == 0 && !self.replicas.iter().any(has_inconsistency) {
-            return Ok(());
+        let is_inconsistent = has_inconsistency(&self.volatile) || has_inconsistency(&self.durable);
+        if malformed_messages > 0 || is_inconsistent {
+            return Err(promises::NO_INTERNAL_ERRORS.broken(format!(
+                "{} reports {malformed_messages} malformed messages, {} in its volatile replica, \
+                 and {} in its durable one",
+                NodeName(self.host_index),
+                describe_inconsistencies(&self.volatile),
+                describe_inconsistencies(&self.durable)
+            )));
         }
-
-        let [volatile, durable] = self.replicas.each_ref().map(describe_inconsistencies);
-        Err(promises::NO_INTERNAL_ERRORS.broken(format!(
-            "{} reports {malformed_messages} malformed messages, {volatile} in its volatile \
-             replica, and {durable} in its durable one",
-            NodeName(self.host_index)
-        )))
+        Ok(())
     }
 }

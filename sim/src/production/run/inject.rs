@@ -3,8 +3,6 @@
 //! The cluster can recover from every combination of faults. Only one host has a wrong clock. A
 //! disk is lost, or a member added, removed or moved, only while the members are the expected
 //! hosts, so that the cluster has only one such change to handle at a time.
-//!
-//! A *crash seed* decides which unsynced data survives a power failure.
 
 use std::time::Duration;
 
@@ -24,10 +22,10 @@ use crate::world::Workload;
 const CRASH_ALL_WITHIN_MS: u64 = 300;
 /// Shortest time for which a crashed host is down, in milliseconds.
 const DOWNTIME_MS_MIN: u64 = 50;
-/// Upper bounds for the downtime after a crash, in milliseconds. Each crash picks one bound at random.
+/// Possible upper bounds for the random downtime after a crash, in milliseconds.
 const DOWNTIME_MS_BOUNDS: [u64; 3] = [500, 2_000, 8_000];
-/// Limit for how late an injected disk failure strikes. The disk first completes a random number of
-/// operations, which is below this limit.
+/// Upper bound for the random number of operations that a disk still completes before an injected
+/// failure.
 const DISK_OPERATIONS_MAX: u64 = 12;
 /// Shortest and longest time for which a disk is slow or full, in milliseconds.
 const DISK_FAULT_MS: (u64, u64) = (500, 4_000);
@@ -38,15 +36,14 @@ const PAUSE_MS: (u64, u64) = (100, 4_000);
 /// Possible errors of a wall clock after a clock fault, in milliseconds. A negative error means
 /// that the clock is behind.
 const CLOCK_OFFSETS_MS: [i64; 7] = [-600_000, -20_000, -1_500, 0, 1_500, 20_000, 600_000];
-/// Shortest and longest delay between slowing down a node's disk and restarting the node, in
-/// milliseconds. The fault that sets a clock back uses this delay.
+/// Shortest and longest time for which a node runs on a slow disk before the simulator restarts it
+/// with an earlier clock, in milliseconds.
 const RESTART_DELAY_MS: (u64, u64) = (200, 1_500);
 /// Timeout of a request to transfer leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Extra latency of each disk write while a node is about to be restarted, in microseconds.
+/// Extra latency of each disk write before a node restarts with an earlier clock, in microseconds.
 ///
-/// The restart sets the node's clock back. With a slow disk, the node has probably not yet saved
-/// its latest clock value.
+/// The slow disk makes it likely that the node has not saved its latest timestamp by then.
 const DISK_DELAY_BEFORE_RESTART_US: u64 = 700_000;
 /// Amount by which the simulator sets a node's wall clock back at a restart, in milliseconds.
 ///
@@ -74,8 +71,8 @@ impl Run {
         }
     }
 
-    /// Injects one fault on the given host. Some faults ignore `host_index`, such as a crash of the
-    /// leader.
+    /// Injects one fault on the given host. Some faults choose their own target and ignore
+    /// `host_index`, such as a crash of the leader.
     async fn inject_fault(&mut self, kind: FaultKind, host_index: u8) {
         match kind {
             // Faults of processes.
@@ -123,13 +120,8 @@ impl Run {
         }
         let data_loss = self.random_loss_of_unsynced_data();
         let downtime_ms = self.random_downtime_ms();
-        self.shared.lock().record_fault(
-            kind,
-            Some(host_index),
-            format_args!("for {downtime_ms} ms"),
-        );
-        self.shared.crash_host(host_index, data_loss);
-        self.schedule(downtime_ms, ScheduledEvent::StartNode(host_index));
+        self.record_fault(kind, host_index, &format!("for {downtime_ms} ms"));
+        self.crash_and_schedule_restart(host_index, data_loss, downtime_ms);
     }
 
     fn crash_leader(&mut self) {
@@ -141,11 +133,11 @@ impl Run {
 
     /// Crashes all hosts within a short time.
     fn crash_all(&mut self) {
-        self.shared.lock().record_fault(FaultKind::CrashAll, None, format_args!(""));
+        self.shared.lock().record_fault(FaultKind::CrashAll, None, "");
         for host in self.host_indexes() {
             let delay_ms = self.rng.below(CRASH_ALL_WITHIN_MS);
-            let crash_seed = self.rng.next();
-            self.schedule(delay_ms, ScheduledEvent::Crash { host, crash_seed });
+            let data_loss = self.random_loss_of_unsynced_data();
+            self.schedule(delay_ms, ScheduledEvent::Crash { host, data_loss });
         }
     }
 
@@ -164,7 +156,7 @@ impl Run {
             FaultKind::SlowDisk => self.slow_down_disks(host, delay_us, duration_ms),
             FaultKind::FullDisk => self.fill_disks(host, duration_ms),
 
-            // These faults break one disk, which stops the node as if it had crashed.
+            // These faults break one disk. The node stops when it gets the disk error.
             FaultKind::RaftSyncError => self.fail_next_sync(kind, host, DiskKind::Raft),
             FaultKind::ReplicaSyncError => self.fail_next_sync(kind, host, DiskKind::Replica),
             FaultKind::CrashInRaftWrite => {
@@ -178,36 +170,35 @@ impl Run {
     }
 
     fn slow_down_disks(&mut self, host_index: u8, delay_us: u64, duration_ms: u64) {
-        let details = format_args!("by {delay_us} µs for {duration_ms} ms");
-        self.shared.lock().record_fault(FaultKind::SlowDisk, Some(host_index), details);
+        let details = format!("by {delay_us} µs for {duration_ms} ms");
+        self.record_fault(FaultKind::SlowDisk, host_index, &details);
         self.shared.lock().host(host_index).set_disk_delay(delay_us);
         self.schedule(duration_ms, ScheduledEvent::EndSlowDisk(host_index));
     }
 
     fn fill_disks(&mut self, host_index: u8, duration_ms: u64) {
-        let details = format_args!("for {duration_ms} ms");
-        self.shared.lock().record_fault(FaultKind::FullDisk, Some(host_index), details);
+        self.record_fault(FaultKind::FullDisk, host_index, &format!("for {duration_ms} ms"));
         self.shared.lock().host_mut(host_index).set_disk_full(true);
         self.schedule(duration_ms, ScheduledEvent::EndFullDisk(host_index));
     }
 
     /// Makes the next fsync on a simulated disk fail, which stops the node. The simulator clears
     /// the fault when it restarts the node.
-    fn fail_next_sync(&self, fault: FaultKind, host_index: u8, disk_kind: DiskKind) {
+    fn fail_next_sync(&self, fault_kind: FaultKind, host_index: u8, disk_kind: DiskKind) {
         let mut state = self.shared.lock();
         let host = state.host_mut(host_index);
         select_disk(host, disk_kind).fail_next_sync();
 
         // Mark the host as faulty, so that the checks allow its node to stop.
         host.has_disk_fault = true;
-        state.record_fault(fault, Some(host_index), format_args!("at the next sync"));
+        state.record_fault(fault_kind, Some(host_index), "at the next sync");
     }
 
     /// Makes a simulated disk fail after `operations_left` more operations, which stops the node.
     /// The simulator clears the fault when it restarts the node.
     fn fail_disk_after(
         &self,
-        fault: FaultKind,
+        fault_kind: FaultKind,
         host_index: u8,
         disk_kind: DiskKind,
         operations_left: u64,
@@ -219,29 +210,27 @@ impl Run {
 
         // Mark the host as faulty, so that the checks allow its node to stop.
         host.has_disk_fault = true;
-        let details = format_args!("after {operations_left} operations");
-        state.record_fault(fault, Some(host_index), details);
+        let details = format!("after {operations_left} operations");
+        state.record_fault(fault_kind, Some(host_index), &details);
     }
 
     /// Kills a node's process, and schedules its restart. The machine keeps running, so even
     /// unsynced data survives.
     fn kill_process(&mut self, host_index: u8) {
-        // A disk fault outlasts a process kill, and could keep the node from restarting. So we skip
-        // a host that has one.
+        // Skip a host with a disk fault, which would outlast the kill and may prevent the restart.
         if !self.is_up(host_index) || self.shared.lock().host(host_index).has_disk_fault {
             return;
         }
         let downtime_ms = self.random_downtime_ms();
-        let details = format_args!("for {downtime_ms} ms");
-        self.shared.lock().record_fault(FaultKind::KillProcess, Some(host_index), details);
+        self.record_fault(FaultKind::KillProcess, host_index, &format!("for {downtime_ms} ms"));
         self.shared.kill_process(host_index);
         self.schedule(downtime_ms, ScheduledEvent::StartNode(host_index));
     }
 
     /// Crashes a host, and deletes the data of its CRDT replicas.
     ///
-    /// Writes that only this host had are lost. The simulator tracks such losses, so it can safely
-    /// inject this fault on every host.
+    /// Writes that no other host has received are lost. The checks track these writes, and accept
+    /// their loss.
     fn lose_replicas(&mut self, host_index: u8) {
         if self.is_up(host_index) {
             self.crash(FaultKind::LostReplicas, host_index);
@@ -249,9 +238,8 @@ impl Run {
         }
     }
 
-    /// Schedules a restart with an earlier wall clock, to test that the node reuses no timestamp.
-    ///
-    /// A node must save a range of timestamps on disk before it uses them.
+    /// Schedules a node to restart with its wall clock set back. This tests that the node never
+    /// reuses a timestamp.
     fn schedule_restart_with_earlier_clock(&mut self) {
         // A cluster tolerates only one wrong clock, so we always pick the same host.
         let host = self.wrong_clock_host;
@@ -261,8 +249,7 @@ impl Run {
 
         let seed = self.rng.next();
         let restart_delay_ms = self.random_duration_ms(RESTART_DELAY_MS);
-        let details = format_args!("in {restart_delay_ms} ms");
-        self.shared.lock().record_fault(FaultKind::ClockSetBack, Some(host), details);
+        self.record_fault(FaultKind::ClockSetBack, host, &format!("in {restart_delay_ms} ms"));
 
         // Slow the disk down until the restart, so that the restart likely interrupts a write.
         self.shared.lock().host(host).set_disk_delay(DISK_DELAY_BEFORE_RESTART_US);
@@ -277,14 +264,14 @@ impl Run {
         }
         self.shared.lock().host_mut(host_index).set_clock_back(CLOCK_STEP_BACK_MS);
 
-        // Flip a coin to decide between a clean close and a crash.
+        // The random seed decides between a clean shutdown and a crash, with equal chances.
         let should_close = seed % 2 == 1;
         if should_close && self.shared.lock().host(host_index).can_close() {
             // Closing takes time. Once it is done, `restart_exited_nodes` schedules the restart.
             self.shared.lock().host_mut(host_index).close_node();
         } else {
-            self.shared.crash_host(host_index, DataLoss::Random { crash_seed: seed });
-            self.schedule(RESTART_DOWNTIME_MS, ScheduledEvent::StartNode(host_index));
+            let data_loss = DataLoss::Random { seed };
+            self.crash_and_schedule_restart(host_index, data_loss, RESTART_DOWNTIME_MS);
         }
     }
 
@@ -294,22 +281,18 @@ impl Run {
         let host = state.host_mut(host_index);
         if host.can_close() {
             host.close_node();
-            state.record_fault(FaultKind::CloseNode, Some(host_index), format_args!(""));
+            state.record_fault(FaultKind::CloseNode, Some(host_index), "");
         }
     }
 
     /// Pauses the process of a host for a while. Another node may lead when the process resumes.
     fn pause(&mut self, host_index: u8) {
         let duration_ms = self.random_duration_ms(PAUSE_MS);
-        {
-            let mut state = self.shared.lock();
-            if !state.host(host_index).can_respond() {
-                return;
-            }
-            state.pause(host_index);
-            let details = format_args!("for {duration_ms} ms");
-            state.record_fault(FaultKind::Pause, Some(host_index), details);
+        if !self.shared.lock().host(host_index).can_respond() {
+            return;
         }
+        self.shared.lock().pause(host_index);
+        self.record_fault(FaultKind::Pause, host_index, &format!("for {duration_ms} ms"));
         self.schedule(duration_ms, ScheduledEvent::Resume(host_index));
     }
 
@@ -320,13 +303,13 @@ impl Run {
         let offset_ms = self.rng.pick(&CLOCK_OFFSETS_MS);
         let mut state = self.shared.lock();
         state.host_mut(host).set_clock_offset(offset_ms);
-        let details = format_args!("to an error of {offset_ms} ms");
-        state.record_fault(FaultKind::ClockJump, Some(host), details);
+        let details = format!("to an error of {offset_ms} ms");
+        state.record_fault(FaultKind::ClockJump, Some(host), &details);
     }
 
     /// Requests that the leader transfers leadership to another node.
     async fn transfer_leadership(&mut self, target_host: u8) {
-        // We skip the transfer unless the target responds and another, running node is the leader.
+        // A transfer needs a target that responds, and a running leader on another host.
         let Some(target_status) = self.status(target_host).await else { return };
         let mut state = self.shared.lock();
         let Some(leader_host) = state.leader else { return };
@@ -335,9 +318,8 @@ impl Run {
         }
         let Some(leader_node) = state.host(leader_host).node_handle.clone() else { return };
 
-        // Send the request from a background task in the leader's simulated process, so that a
-        // crash of the leader aborts it. We ignore the result, since the transfer may fail under
-        // faults.
+        // Send the request from the leader's process, so that a crash of the leader aborts it.
+        // Faults may make the transfer fail, so ignore the result.
         let leader_process = state.host(leader_host).process;
         let request = Request::Transfer(target_status.raft.id);
         spawn_in(leader_process, async move {
@@ -345,8 +327,8 @@ impl Run {
         });
 
         // A transfer disturbs the cluster, so we record it like any other injected fault.
-        let details = format_args!("to {}", NodeName(target_host));
-        state.record_fault(FaultKind::TransferLeadership, Some(leader_host), details);
+        let details = format!("to {}", NodeName(target_host));
+        state.record_fault(FaultKind::TransferLeadership, Some(leader_host), &details);
     }
 
     /// Handles a scheduled event, such as the end of a fault.
@@ -354,11 +336,10 @@ impl Run {
         match event {
             // These events start and stop nodes.
             ScheduledEvent::StartNode(host) => self.shared.start_node(host),
-            ScheduledEvent::Crash { host, crash_seed } => {
+            ScheduledEvent::Crash { host, data_loss } => {
                 if self.is_up(host) {
-                    self.shared.crash_host(host, DataLoss::Random { crash_seed });
                     let downtime_ms = self.random_downtime_ms();
-                    self.schedule(downtime_ms, ScheduledEvent::StartNode(host));
+                    self.crash_and_schedule_restart(host, data_loss, downtime_ms);
                 }
             }
             ScheduledEvent::RestartWithEarlierClock { host, seed } => {
@@ -384,8 +365,8 @@ impl Run {
         let text = format_args!("all faults are repaired");
         self.shared.lock().event_log.add(None, EventKind::Major, text);
 
-        // Most scheduled events end a fault or restart a node, so we handle them now instead of
-        // waiting for their time. We drop the events that would begin a new fault.
+        // Most scheduled events end a fault or restart a node, so handle them now. Drop the events
+        // that would begin a new fault.
         for event in std::mem::take(&mut self.scheduled_events).into_values() {
             if !event.begins_fault() {
                 self.handle_event(event);

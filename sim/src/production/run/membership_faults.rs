@@ -28,12 +28,12 @@ const MEMBERS_MIN: usize = 3;
 const SHUTDOWN_AFTER_MS: [u64; 3] = [0, 300, 5_000];
 /// Timeout of one attempt to change the membership.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time between a failed attempt to change the membership and the next one.
+/// Pause before the simulated operator retries a failed membership change.
 const CHANGE_PAUSE: Duration = Duration::from_millis(500);
 
 /// State of a cluster that has completed all membership changes.
 pub(super) struct SettledCluster {
-    /// Status of the leader.
+    /// Status that the Raft leader has reported.
     pub leader: MemberStatus,
     /// True if all members have applied the same log index and have the same state.
     pub has_equal_state_machines: bool,
@@ -42,16 +42,16 @@ pub(super) struct SettledCluster {
 impl Run {
     /// Returns the state of the cluster, or None while a membership change is incomplete.
     pub(super) async fn settled_cluster(&self) -> Option<SettledCluster> {
-        // Ask each intended member for its status, and build the expected member list.
+        // Ask each host that should be a member for its status, and list the expected members.
         let mut statuses = Vec::new();
-        let mut expected_list = BTreeMap::new();
+        let mut expected_members = BTreeMap::new();
         let mut host_by_member = BTreeMap::new();
         for host_index in self.expected_member_hosts() {
             let status = self.status(host_index).await?;
             let id = status.raft.id;
             let state = self.shared.lock();
             let host = state.host(host_index);
-            expected_list.insert(id, Member { id, name: host.name(), address: host.address() });
+            expected_members.insert(id, Member { id, name: host.name(), address: host.address() });
             host_by_member.insert(id, host_index);
             statuses.push(status);
         }
@@ -60,9 +60,10 @@ impl Run {
         let leader = statuses.iter().rfind(|status| status.raft.role == Role::Leader)?;
 
         // The cluster is settled when no membership change is in progress.
-        let all_know_members = statuses.iter().all(|status| status.members == expected_list);
+        let all_agree_on_members = statuses.iter().all(|status| status.members == expected_members);
         let has_expected_voters = self.has_expected_voters(&leader.raft, &host_by_member);
-        if !all_know_members || !has_expected_voters || self.has_leaving_host() {
+        let is_settled = all_agree_on_members && has_expected_voters && !self.has_leaving_host();
+        if !is_settled {
             return None;
         }
 
@@ -84,8 +85,7 @@ impl Run {
             return;
         }
 
-        // The cluster only survives if the members that keep their disks are a majority, so we skip
-        // the fault in a cluster of one or two members.
+        // The members that keep their disks must be a majority, or the cluster cannot recover.
         let member_count = self.expected_member_hosts().len();
         let intact_member_count = member_count - 1;
         let is_majority_intact = intact_member_count > member_count / 2;
@@ -99,8 +99,7 @@ impl Run {
         }
 
         let downtime_ms = self.random_downtime_ms();
-        let details = format_args!("for {downtime_ms} ms");
-        self.shared.lock().record_fault(FaultKind::LostDisk, Some(host_index), details);
+        self.record_fault(FaultKind::LostDisk, host_index, &format!("for {downtime_ms} ms"));
 
         // Cut the power, and restart the host later with empty disks.
         self.shared.crash_host(host_index, DataLoss::AllUnsynced);
@@ -120,12 +119,13 @@ impl Run {
 
         // Start a node on the host. As a joiner, the node asks the cluster to add it as a member.
         self.shared.lock().host_mut(host_index).role = HostRole::Joiner;
-        self.record_injected_fault(FaultKind::AddMember, host_index);
+        self.record_fault(FaultKind::AddMember, host_index, "");
         self.start_node_soon(host_index);
     }
 
-    /// Starts to remove a random member, as an operator would: the request is repeated until it
-    /// succeeds, and the host is shut down later.
+    /// Starts to remove a random member from the cluster, as an operator would.
+    ///
+    /// A background task repeats the request until it succeeds. The host is shut down afterwards.
     pub(super) async fn remove_member(&mut self) {
         // Keep a minimum number of members, and make only one membership change at a time.
         let member_hosts = self.expected_member_hosts();
@@ -138,21 +138,16 @@ impl Run {
         let Some(status) = self.status(host_index).await else { return };
         let raft_id = status.raft.id;
         self.shared.lock().host_mut(host_index).role = HostRole::Leaving;
-        self.record_injected_fault(FaultKind::RemoveMember, host_index);
+        self.record_fault(FaultKind::RemoveMember, host_index, "");
 
         // Request the removal in the background, with a client that plays the cluster's operator.
         let operator = Client::new(client_options(OPERATOR, self.host_count()));
         let task = request_removal(self.shared.clone(), operator, host_index, raft_id);
-        spawn_in(self.operator_process, task);
-    }
-
-    fn record_injected_fault(&self, kind: FaultKind, host_index: u8) {
-        let no_details = format_args!("");
-        self.shared.lock().record_fault(kind, Some(host_index), no_details);
+        spawn_in(self.helper_processes.operator, task);
     }
 
     /// Schedules the shutdown of hosts whose removal from the cluster is complete.
-    pub(super) fn schedule_shutdowns(&mut self) {
+    pub(super) fn schedule_shutdown_of_removed_hosts(&mut self) {
         let removed_hosts = std::mem::take(&mut self.shared.lock().removed_hosts);
         for host_index in removed_hosts {
             // A removed node may keep running for a while, and must do no harm.
@@ -179,15 +174,14 @@ impl Run {
         // Other members reach the host through a proxy, so the host's address is a proxy address.
         let old_address = self.shared.lock().host(host_index).member_proxy_address();
         let new_address = self.assign_new_address(host_index);
-        let details = format_args!("to {new_address}");
-        self.shared.lock().record_fault(FaultKind::MoveHost, Some(host_index), details);
+        self.record_fault(FaultKind::MoveHost, host_index, &format!("to {new_address}"));
 
         // A node reads its address only at startup, so crash the node and restart it later.
         let data_loss = self.random_loss_of_unsynced_data();
         let downtime_ms = self.random_downtime_ms();
-        self.shared.crash_host(host_index, data_loss);
-        self.schedule(downtime_ms, ScheduledEvent::StartNode(host_index));
+        self.crash_and_schedule_restart(host_index, data_loss, downtime_ms);
 
+        // Make the proxy forward connections from the new address instead of the old one.
         self.proxy.close_address(old_address);
         self.start_proxy(host_index, new_address, member_listen_address(host_index));
     }
@@ -217,7 +211,6 @@ impl Run {
 
 /// Repeats the request to remove a member until it succeeds.
 async fn request_removal(shared: SharedState, operator: Client, host_index: u8, raft_id: RaftId) {
-    // The cluster knows the member by its Raft id, while the simulator knows it by its host index.
     loop {
         let result = operator.change(vec![MemberChange::Remove(raft_id)], CHANGE_TIMEOUT).await;
         let (is_removed, outcome) = match result {
@@ -225,11 +218,7 @@ async fn request_removal(shared: SharedState, operator: Client, host_index: u8, 
             // An earlier attempt may have removed the member, although we got no response.
             Err(error) => (is_already_removed(&error), error.to_string()),
         };
-        shared.lock().event_log.add(
-            Some(host_index),
-            EventKind::Normal,
-            format_args!("the operator removes this member: {outcome}"),
-        );
+        log_removal_attempt(&shared, host_index, &outcome);
 
         // Once the member is removed, the simulator can shut down its host. Until then, we retry.
         if is_removed {
@@ -238,6 +227,11 @@ async fn request_removal(shared: SharedState, operator: Client, host_index: u8, 
         }
         sleep(CHANGE_PAUSE).await;
     }
+}
+
+fn log_removal_attempt(shared: &SharedState, host_index: u8, outcome: &str) {
+    let text = format_args!("the operator removes this member: {outcome}");
+    shared.lock().event_log.add(Some(host_index), EventKind::Normal, text);
 }
 
 /// Returns true if the removal of a member failed only because the member was already removed.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use plimsoll::protocol::MemberStatus;
 use plimsoll::raft::{RaftId, Status};
 
-use super::{FaultKind, Run, ScheduledEvent};
+use super::{FaultKind, Run};
 use crate::names::member_names;
 use crate::production::event_log::EventKind;
 use crate::production::hosts::HostAndDisks;
@@ -28,14 +28,11 @@ const TWO_RACKS_CHANCE: u32 = 300_000;
 /// Failure timeouts from which a simulation picks one, in milliseconds. The leader may demote a
 /// voter that is unreachable for this long.
 const FAILURE_TIMEOUTS_MS: [u64; 2] = [3_000, 6_000];
-/// Shortest extra downtime in a long outage, in milliseconds. In a long outage, a node is down for
-/// the leader's failure timeout plus a random extra time.
-const EXTRA_OUTAGE_MS_MIN: u64 = 6_000;
-/// Longest extra downtime in a long outage, in milliseconds. In a long outage, a node is down for
-/// the leader's failure timeout plus a random extra time.
-const EXTRA_OUTAGE_MS_MAX: u64 = 14_000;
-/// Chance that a new fault is really injected while a node is in a long outage, in parts per
-/// million. The simulator skips all other faults during that time.
+/// Shortest and longest time for which a node stays down beyond the leader's failure timeout, in
+/// milliseconds. The leader uses this time to demote the node.
+const EXTRA_OUTAGE_MS: (u64, u64) = (6_000, 14_000);
+/// Probability, per million, that the simulator still injects a fault while it keeps a node down
+/// for the leader to demote. It skips most faults then, because they could depose the leader.
 const FAULT_DURING_OUTAGE_CHANCE: u32 = 150_000;
 /// Longest time that the leader may need to notice that a voter has stopped, in microseconds.
 const FAILURE_DETECTION_MAX_US: u64 = 10_000_000;
@@ -48,7 +45,7 @@ const TIME_TO_REACH_HOST_US: u64 = 7_000_000;
 pub(in crate::production) struct MembershipRules {
     /// Time after which the leader may demote an unreachable voter, in milliseconds.
     pub failure_timeout_ms: u64,
-    /// Largest number of voters.
+    /// Largest number of Raft voters. Further members stay learners.
     pub voters_max: usize,
     /// Index of a host that is configured to stay a learner, if any. It tests that the leader never
     /// promotes an ineligible node.
@@ -68,12 +65,11 @@ pub(super) struct MembershipMonitor {
     removed: BTreeSet<RaftId>,
     /// Index of the simulated host on which each current or former member runs or ran.
     host_by_member: BTreeMap<RaftId, u8>,
-    /// Raft id of every node seen so far, by host and set of disks. A host with new disks runs a
-    /// new node with a new id.
+    /// Raft id of every node seen so far. The key includes the host's disks, because a host with
+    /// new disks runs a new node with a new id.
     raft_ids: BTreeMap<HostAndDisks, RaftId>,
-    /// Simulated time until which a node is kept down on purpose, in microseconds.
-    ///
-    /// This "long outage" gives the leader time to demote the node from voter to learner.
+    /// Simulated time until which a node is kept down so that the leader demotes it, in
+    /// microseconds.
     long_outage_until_us: u64,
     /// Last time at which the network had a fault, in microseconds.
     last_network_fault_us: u64,
@@ -108,7 +104,7 @@ impl MembershipRules {
         self.ineligible_host != Some(host)
     }
 
-    /// Returns the failure domain of a host.
+    /// Returns the name of the rack (failure domain) that a host is in.
     pub fn failure_domain(&self, host: u8) -> String {
         format!("rack {}", if self.has_two_racks { host % 2 } else { host / 2 })
     }
@@ -122,9 +118,9 @@ impl MembershipRules {
     /// Returns true if the cluster has as many voters as allowed, spread over as many racks as
     /// possible. All other members must be learners.
     fn has_optimal_voters(&self, status: &Status, host_by_member: &BTreeMap<RaftId, u8>) -> bool {
-        // Ideally, as many eligible members vote as the limit permits, each in its own failure
-        // domain (rack). For example, with a limit of 3 and 5 eligible members in 2 racks, the best
-        // that we can get is 3 voters in 2 racks.
+        // Ideally, as many eligible members vote as the limit permits, each in its own rack
+        // (failure domain). For example, 5 members in 2 racks with a limit of 3 give 3 voters in 2
+        // racks.
         let eligible_hosts: Vec<u8> =
             host_by_member.values().copied().filter(|host| self.is_eligible(*host)).collect();
         let best_voter_count = eligible_hosts.len().min(self.voters_max);
@@ -170,17 +166,18 @@ impl MembershipMonitor {
         self.removed.extend(newly_removed);
     }
 
-    /// Returns how long a member's machine has been down or paused, in microseconds.
+    /// Returns the time since a member's host was last seen running, in microseconds.
     ///
-    /// The result is close to 0 for a running machine, and None for one that has never run.
-    fn down_us(&self, id: RaftId) -> Option<u64> {
+    /// The result is close to 0 if the host still runs, and None if it has never run.
+    fn downtime_us(&self, id: RaftId) -> Option<u64> {
         let last_running_us = self.last_running_us.get(&self.host_by_member[&id])?;
         Some(now_us() - last_running_us)
     }
 
-    /// Returns the hosts of the given members.
-    fn hosts_for(&self, members: &BTreeSet<RaftId>) -> Vec<u8> {
-        members.iter().map(|id| self.host_by_member[id]).collect()
+    /// Returns the number of racks (failure domains) that the given members are in.
+    fn count_domains(&self, rules: &MembershipRules, members: &BTreeSet<RaftId>) -> usize {
+        let hosts: Vec<u8> = members.iter().map(|id| self.host_by_member[id]).collect();
+        rules.count_domains(&hosts)
     }
 }
 
@@ -196,8 +193,8 @@ impl Run {
             return false;
         }
 
-        // In some simulations, the leader chooses the voters by a set of rules: as many voters as
-        // permitted, spread over as many failure domains as possible.
+        // With automatic membership, the leader picks as many voters as permitted, and spreads them
+        // over as many racks as possible.
         if let Some(rules) = self.automatic_membership_rules() {
             return rules.has_optimal_voters(status, host_by_member);
         }
@@ -215,9 +212,7 @@ impl Run {
 
     /// Crashes a host, and keeps it down long enough for the leader to demote it to a non-voter.
     pub(super) fn begin_long_outage(&mut self, host_index: u8) {
-        // This fault keeps a host down for longer than the leader's failure timeout, so that the
-        // leader demotes it from voter to learner. That only happens with automatic membership
-        // changes.
+        // The outage is meant to make the leader demote the host, which needs automatic membership.
         let Some(rules) = self.automatic_membership_rules() else { return };
 
         // With a second host down, the leader might lack the majority to commit the demotion.
@@ -228,22 +223,20 @@ impl Run {
 
         // Crash the host, and restart it well after the failure timeout.
         let data_loss = self.random_loss_of_unsynced_data();
-        let extra_ms = self.rng.between(EXTRA_OUTAGE_MS_MIN, EXTRA_OUTAGE_MS_MAX);
+        let extra_ms = self.random_duration_ms(EXTRA_OUTAGE_MS);
         let downtime_ms = rules.failure_timeout_ms + extra_ms;
-        let details = format_args!("for {downtime_ms} ms");
-        self.shared.lock().record_fault(FaultKind::LongOutage, Some(host_index), details);
-        self.shared.crash_host(host_index, data_loss);
-        self.schedule(downtime_ms, ScheduledEvent::StartNode(host_index));
+        self.record_fault(FaultKind::LongOutage, host_index, &format!("for {downtime_ms} ms"));
+        self.crash_and_schedule_restart(host_index, data_loss, downtime_ms);
 
         // Remember when the outage ends. Until then we skip most other faults, which could depose
         // the leader before it demotes the host.
         self.monitor.long_outage_until_us = now_us() + downtime_ms * 1_000;
     }
 
-    /// Decides at random whether to skip a new fault. Most faults are skipped during a long outage.
+    /// Decides at random whether to skip a new fault.
     ///
-    /// A long outage keeps a node down until the leader demotes it. Other faults would often depose
-    /// the leader first.
+    /// Most faults are skipped while a node is kept down for the leader to demote, because they
+    /// would often depose the leader first.
     pub(super) fn should_skip_fault(&mut self) -> bool {
         let has_long_outage = now_us() < self.monitor.long_outage_until_us;
         has_long_outage && !self.rng.chance(FAULT_DURING_OUTAGE_CHANCE)
@@ -254,8 +247,7 @@ impl Run {
         // This check only applies to runs in which the leader replaces voters automatically.
         let Some(rules) = self.automatic_membership_rules() else { return Ok(()) };
 
-        // All faults are repaired by now, and the right members are voters. The leader therefore
-        // has no reason to change the voters.
+        // All faults are repaired and the voters are optimal, so the leader must not change them.
         let voters_before = self.monitor.voters.clone();
 
         // Wait long enough for the leader to contact every host, and for a failure timeout to pass.
@@ -290,7 +282,7 @@ impl Run {
     }
 
     /// Records the Raft id of the node that runs on a simulated machine.
-    pub(super) fn observe_node(&mut self, host_index: u8, id: RaftId) {
+    pub(super) fn record_raft_id(&mut self, host_index: u8, id: RaftId) {
         let host_and_disks = self.shared.lock().host(host_index).host_and_disks();
         self.monitor.raft_ids.insert(host_and_disks, id);
     }
@@ -306,6 +298,7 @@ impl Run {
             return Ok(());
         }
 
+        // The monitor holds the membership of the previous check. Compare the leader's with that.
         self.monitor.record_member_hosts(leader);
         self.check_members(&rules, leader)?;
         let removed = self.monitor.removed_since_last_check(leader);
@@ -354,16 +347,15 @@ impl Run {
     /// Checks that each removed member was either removed by the operator, or replaced after losing
     /// its disks.
     fn check_removals(&self, removed: &[RaftId], leader: &MemberStatus) -> Result<(), Violation> {
-        let host_of = |member: &RaftId| self.monitor.host_by_member[member];
+        let host_by_member = &self.monitor.host_by_member;
         for member in removed {
-            let host = host_of(member);
+            let host = host_by_member[member];
 
-            // A removal is fine if the operator asked for it. We then no longer expect the host to
-            // be in the cluster.
+            // The operator may remove a member. Its host is then no longer an expected member.
             let was_removed_by_operator = !self.expected_member_hosts().contains(&host);
 
-            // It is also fine if the host lost its disks and has rejoined as a new member.
-            let was_replaced = leader.members.keys().any(|other| host_of(other) == host);
+            // A host that has lost its disks rejoins as a new member, which replaces the old one.
+            let was_replaced = leader.members.keys().any(|other| host_by_member[other] == host);
 
             if !was_removed_by_operator && !was_replaced {
                 let details = format!("the leader removed the member {member} by itself");
@@ -373,61 +365,77 @@ impl Run {
         Ok(())
     }
 
-    /// Checks that a change of the voters follows the membership rules.
-    ///
-    /// - A majority of the new voters must be reachable.
-    /// - A reachable voter may only be demoted to spread the voters over more failure domains.
-    /// - A demoted voter must be replaced if an eligible learner is reachable.
-    fn check_voter_change(&self, rules: &MembershipRules, raft: &Status) -> Result<(), Violation> {
-        let monitor = &self.monitor;
-        let before = &monitor.voters;
-        let after = &raft.voters;
+    /// Checks that the leader's latest change of the voters follows the membership rules.
+    fn check_voter_change(&self, rules: &MembershipRules, new: &Status) -> Result<(), Violation> {
+        self.check_majority_was_reachable(&new.voters)?;
 
-        // A majority of the new voters must be reachable, or the cluster would stop.
-        let was_reachable = |id: &&RaftId| {
-            monitor.down_us(**id).is_some_and(|down_us| down_us <= FAILURE_DETECTION_MAX_US)
-        };
-        if after.iter().filter(was_reachable).count() * 2 <= after.len() {
-            let names = member_list_text(after);
-            let details = format!("no majority of the new voters was reachable: {names}");
-            return Err(MEMBERSHIP_RULES.broken(details));
+        let old_voters = &self.monitor.voters;
+        let demoted: Vec<RaftId> = old_voters.intersection(&new.learners).copied().collect();
+        let lacks_replacement = !demoted.is_empty() && new.voters.len() < old_voters.len();
+
+        // The leader may demote a reachable voter only to swap in a voter from another rack, so
+        // that the voters cover more racks (failure domains).
+        let old_domain_count = self.monitor.count_domains(rules, old_voters);
+        let new_domain_count = self.monitor.count_domains(rules, &new.voters);
+        if lacks_replacement || new_domain_count <= old_domain_count {
+            self.check_demoted_were_unreachable(&demoted)?;
         }
+        self.count_demotions_after_failure(rules, &demoted);
 
-        // A reachable voter may be demoted only in a swap that covers more failure domains.
-        let demoted: Vec<RaftId> = before.intersection(&raft.learners).copied().collect();
-        let lacks_replacement = !demoted.is_empty() && after.len() < before.len();
-        let domains_before = rules.count_domains(&monitor.hosts_for(before));
-        let domains_after = rules.count_domains(&monitor.hosts_for(after));
-        let is_better_spread = !lacks_replacement && domains_after > domains_before;
-        let demoted_reachable = demoted.iter().find(|id| self.is_reachable(**id));
-        if !is_better_spread && let Some(id) = demoted_reachable {
-            let details = format!("the leader took the vote of {id}, which was reachable");
-            return Err(MEMBERSHIP_RULES.broken(details));
-        }
-
-        // Count the demotions of failed voters, to show that the runs test these rules.
-        let timeout_us = rules.failure_timeout_ms * 1_000;
-        let has_failed =
-            |id: &&RaftId| monitor.down_us(**id).is_some_and(|down_us| down_us >= timeout_us);
-        let failed_count = demoted.iter().filter(has_failed).count() as u64;
-        self.shared.lock().demoted_voters += failed_count;
-
-        // A demoted voter must be replaced at once if an eligible learner is reachable.
-        let is_ready_standby = |id: &&RaftId| {
-            rules.is_eligible(monitor.host_by_member[*id]) && self.is_reachable(**id)
-        };
-        if lacks_replacement && let Some(standby) = monitor.learners.iter().find(is_ready_standby) {
-            return Err(MEMBERSHIP_RULES.broken(format!(
-                "the voters changed from {} to {}, although the standby {standby} was reachable",
-                member_list_text(before),
-                member_list_text(after)
-            )));
+        // The leader may leave a vacancy only if it has no learner to promote.
+        if lacks_replacement {
+            self.check_no_learner_was_promotable(rules, &new.voters)?;
         }
         Ok(())
     }
 
-    /// Returns true if a member and the network have been healthy for so long that the leader must
-    /// be able to reach the member.
+    fn check_majority_was_reachable(&self, voters: &BTreeSet<RaftId>) -> Result<(), Violation> {
+        // The leader needs time to notice a failure, so a short downtime still counts as reachable.
+        let downtimes_us = voters.iter().filter_map(|id| self.monitor.downtime_us(*id));
+        let reachable_count = downtimes_us.filter(|us| *us <= FAILURE_DETECTION_MAX_US).count();
+        if reachable_count > voters.len() / 2 {
+            return Ok(());
+        }
+        let names = member_list_text(voters);
+        let details = format!("no majority of the new voters was reachable: {names}");
+        Err(MEMBERSHIP_RULES.broken(details))
+    }
+
+    fn check_demoted_were_unreachable(&self, demoted: &[RaftId]) -> Result<(), Violation> {
+        let Some(id) = demoted.iter().find(|id| self.is_reachable(**id)) else { return Ok(()) };
+        let details = format!("the leader took the vote of {id}, which was reachable");
+        Err(MEMBERSHIP_RULES.broken(details))
+    }
+
+    /// Counts the demoted voters that were down for the failure timeout, for the run's statistics.
+    fn count_demotions_after_failure(&self, rules: &MembershipRules, demoted: &[RaftId]) {
+        let downtimes_us = demoted.iter().filter_map(|id| self.monitor.downtime_us(*id));
+        let count = downtimes_us.filter(|us| *us >= rules.failure_timeout_ms * 1_000).count();
+        self.shared.lock().demoted_voters += count as u64;
+    }
+
+    fn check_no_learner_was_promotable(
+        &self,
+        rules: &MembershipRules,
+        new_voters: &BTreeSet<RaftId>,
+    ) -> Result<(), Violation> {
+        // A learner that may become a voter is called a standby.
+        for learner in &self.monitor.learners {
+            let is_standby = rules.is_eligible(self.monitor.host_by_member[learner]);
+            if is_standby && self.is_reachable(*learner) {
+                return Err(MEMBERSHIP_RULES.broken(format!(
+                    "the voters changed from {} to {}, although the standby {learner} was \
+                     reachable",
+                    member_list_text(&self.monitor.voters),
+                    member_list_text(new_voters)
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns true if the leader must be able to reach a member, because both the member and the
+    /// network have been healthy for long enough.
     fn is_reachable(&self, member: RaftId) -> bool {
         // A member is gone for good if its host has lost its disks and now runs a new member.
         let host = self.monitor.host_by_member[&member];
@@ -447,8 +455,7 @@ impl Run {
         healthy_for_us > TIME_TO_REACH_HOST_US
     }
 
-    /// Returns the Raft id of the member on a host, or None if the simulator has not seen the id
-    /// yet.
+    /// Returns the Raft id of the node on a host, or None if the node has not reported it yet.
     fn current_member_on(&self, host: u8) -> Option<RaftId> {
         // Each time a host gets empty disks, it runs a new node with a new Raft id.
         let host_and_disks = self.shared.lock().host(host).host_and_disks();

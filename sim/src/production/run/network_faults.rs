@@ -18,8 +18,8 @@ const PARTITION_MS: (u64, u64) = (200, 6_000);
 const CLOSING_PARTITION_CHANCE: u32 = 500_000;
 /// Shortest and longest time for which the traffic of a host or client is blocked, in milliseconds.
 const BLOCKED_TRAFFIC_MS: (u64, u64) = (200, 3_000);
-/// Limit for how late an injected fault breaks a connection. The connection first carries a random
-/// number of bytes, which is below this limit.
+/// Upper bound for the random number of bytes that a connection still carries before an injected
+/// fault closes it.
 const TRUNCATE_AFTER_BYTES_MAX: u64 = 600;
 /// Probability of 50 %, in parts per million.
 const EVEN_CHANCE: u32 = 500_000;
@@ -27,28 +27,20 @@ const EVEN_CHANCE: u32 = 500_000;
 impl Run {
     /// Disconnects two groups of hosts and clients for a while, in both directions or in one.
     pub(super) fn begin_partition(&mut self, kind: FaultKind) {
-        // Pick a random group of hosts and clients, and find its links to all others. A one-way
-        // partition only blocks the links from the group. If either side is empty, we have no links
-        // to block.
         let (group, others) = self.split_endpoints_randomly();
-        let is_one_way = kind == FaultKind::OneWayPartition;
-        let mut links = links_between(&group, &others);
-        if !is_one_way {
-            links.extend(links_between(&others, &group));
-        }
-        if links.is_empty() {
+        if group.is_empty() || others.is_empty() {
             return;
         }
-
         let duration_ms = self.random_duration_ms(PARTITION_MS);
         let closes_connections = self.rng.chance(CLOSING_PARTITION_CHANCE);
+        let details = describe_partition(kind, &group, duration_ms, closes_connections);
+        self.shared.lock().record_fault(kind, None, &details);
 
-        // Log a line such as "partition of n0, n2 from the others for 900 ms; connections close".
-        let names = group.into_iter().map(endpoint_name).collect::<Vec<_>>().join(", ");
-        let direction = if is_one_way { "to the others" } else { "from the others" };
-        let effect = if closes_connections { "connections close" } else { "connections stay open" };
-        let details = format_args!("of {names} {direction} for {duration_ms} ms; {effect}");
-        self.shared.lock().record_fault(kind, None, details);
+        // A one-way partition affects only the links that lead out of the group.
+        let mut links = links_between(&group, &others);
+        if kind != FaultKind::OneWayPartition {
+            links.extend(links_between(&others, &group));
+        }
         if closes_connections {
             self.proxy.cut(links.clone());
         }
@@ -87,8 +79,10 @@ impl Run {
         let (endpoint, process) = self.random_endpoint();
 
         let name = endpoint_name(endpoint);
-        let details = format_args!("{direction} traffic of {name} for {duration_ms} ms");
-        self.shared.lock().record_fault(FaultKind::BlockTraffic, Some(endpoint), details);
+        let details = format!("{direction} traffic of {name} for {duration_ms} ms");
+        self.shared.lock().record_fault(FaultKind::BlockTraffic, Some(endpoint), &details);
+
+        // The simulated network calls a process a "node", and blocking its traffic "clogging".
         match direction {
             "incoming" => NetSim::current().clog_node_in(process),
             "outgoing" => NetSim::current().clog_node_out(process),
@@ -101,30 +95,26 @@ impl Run {
     ///
     /// Depending on `kind`, all their connections close now, or one closes after some more bytes.
     pub(super) fn break_connections(&mut self, kind: FaultKind, host: Endpoint) {
-        // Pick a random peer. A host has no connection to itself.
+        // Pick a random peer and a random direction. A host has no connection to itself.
         let (peer, _peer_process) = self.random_endpoint();
         if peer == host {
             return;
         }
-
         let byte_limit = self.rng.below(TRUNCATE_AFTER_BYTES_MAX); // Only a truncation uses this.
         let outgoing = Link { from: host, to: peer };
         let link = if self.rng.chance(EVEN_CHANCE) { outgoing } else { outgoing.reversed() };
-        let from = endpoint_name(link.from);
-        let to = endpoint_name(link.to);
+        let (from, to) = (endpoint_name(link.from), endpoint_name(link.to));
 
         if kind == FaultKind::CutConnections {
             // A cut closes all connections between the two right now, in both directions.
-            let details = format_args!("the connections between {from} and {to}");
-            self.shared.lock().record_fault(kind, Some(host), details);
+            self.record_fault(kind, host, &format!("the connections between {from} and {to}"));
             self.proxy.cut([link, link.reversed()].into());
         } else {
             // A truncation lets some more bytes pass, and then closes one connection mid-stream.
             debug_assert_eq!(kind, FaultKind::TruncateConnection);
-            let details = format_args!("a connection from {from} to {to} after {byte_limit} bytes");
-            self.shared.lock().record_fault(kind, Some(host), details);
-            self.proxy
-                .truncate_after(link, usize::try_from(byte_limit).expect("the limit is small"));
+            let details = format!("a connection from {from} to {to} after {byte_limit} bytes");
+            self.record_fault(kind, host, &details);
+            self.proxy.truncate_after(link, byte_limit.try_into().expect("the limit is small"));
         }
     }
 
@@ -156,6 +146,19 @@ impl Run {
 pub(super) fn unblock_traffic(process: ProcessId) {
     // madsim, the simulated runtime, calls a process a "node" and blocked traffic "clogged".
     NetSim::current().unclog_node(process);
+}
+
+/// Returns a text for the log, such as "of n0, n2 from the others for 900 ms; connections close".
+fn describe_partition(
+    kind: FaultKind,
+    group: &[Endpoint],
+    duration_ms: u64,
+    closes_connections: bool,
+) -> String {
+    let names: Vec<String> = group.iter().copied().map(endpoint_name).collect();
+    let direction = if kind == FaultKind::OneWayPartition { "to" } else { "from" };
+    let effect = if closes_connections { "connections close" } else { "connections stay open" };
+    format!("of {} {direction} the others for {duration_ms} ms; {effect}", names.join(", "))
 }
 
 /// Returns the links from each of the senders to each of the receivers.

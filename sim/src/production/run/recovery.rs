@@ -19,10 +19,10 @@ const REPORTED_OPERATIONS_MAX: usize = 5;
 /// Number of attempts within which the cluster must elect a leader after all faults are repaired.
 /// Each attempt is given one election timeout.
 const ELECTION_ATTEMPTS_MAX: u32 = 10;
-/// Number of retries within which a client must learn whether a write took effect, after all faults
+/// Number of retries that a client may need to learn whether a write took effect, once all faults
 /// are repaired.
 const OUTCOME_QUERIES_MAX: u32 = 3;
-/// Total time that the recovery check allows for a client's pauses between retries of a write.
+/// Extra time that a client gets for its pauses between retries, once all faults are repaired.
 const TIME_FOR_BACKOFFS: Duration = Duration::from_secs(5);
 /// Time within which all nodes must reach the same state after all faults are repaired.
 ///
@@ -38,11 +38,11 @@ const WATCH_TIME: Duration = Duration::from_secs(15);
 type Revision = u64;
 
 impl Run {
-    /// Waits for some election timeouts, and checks that the members then have a common leader.
+    /// Runs the cluster for several election timeouts, and then checks that all members follow the
+    /// same leader.
     pub(super) async fn expect_leader(&mut self) -> Result<(), Violation> {
-        // We have just repaired all injected faults, so the cluster must be able to elect a leader.
-        // An election can fail, for example with a split vote, so we allow time for several
-        // attempts.
+        // All faults are repaired, so the cluster must elect a leader. An election can fail, for
+        // example with a split vote, so allow time for several attempts.
         let election_timeout = Duration::from_micros(self.shared.lock().plan.election_us());
         let allowed_time = election_timeout * ELECTION_ATTEMPTS_MAX;
         let deadline = now() + allowed_time;
@@ -101,13 +101,13 @@ impl Run {
     /// Waits until the clients know for every operation whether it took effect. Fails if that takes
     /// too long.
     pub(super) async fn expect_known_outcomes(&mut self) -> Result<(), Violation> {
-        // Clients must learn whether their operations took effect. Allow for several queries.
+        // After a failed write, a client queries whether it took effect. Allow for several queries.
         let query_timeout = Duration::from_millis(self.shared.lock().client_timeout_ms());
         let deadline = now() + query_timeout * OUTCOME_QUERIES_MAX + TIME_FOR_BACKOFFS;
         while self.shared.lock().clients.pending() > 0 {
             self.run_cluster_briefly().await?;
             if now() > deadline {
-                return Err(self.unresolved_operations());
+                return Err(self.unresolved_operations_violation());
             }
         }
         Ok(())
@@ -115,7 +115,7 @@ impl Run {
 
     /// Builds the error that lists client operations which are still unfinished long after all
     /// faults were repaired.
-    fn unresolved_operations(&self) -> Violation {
+    fn unresolved_operations_violation(&self) -> Violation {
         let state = self.shared.lock();
         let mut details = format!("{} operations have no outcome", state.clients.pending());
         for operation in state.clients.describe_pending().iter().take(REPORTED_OPERATIONS_MAX) {
@@ -162,13 +162,12 @@ impl Run {
 
     /// Describes how the members differ from each other, for a failure report.
     async fn describe_members(&self) -> String {
-        // The first line says what we expected.
+        // The first line describes the expected state.
         let expected = self.expected_member_hosts();
-        let names = expected.iter().map(|host_index| NodeName(*host_index).to_string());
-        let names = names.collect::<Vec<_>>().join(", ");
-        let mut text = format!("the members should be {names}, with equal states");
+        let names: Vec<_> = expected.iter().map(|host| NodeName(*host).to_string()).collect();
+        let mut text = format!("the members should be {}, with equal states", names.join(", "));
 
-        // Each further line says what one member actually reports.
+        // Each further line describes the actual state of one member.
         for host_index in expected {
             let name = NodeName(host_index);
             let Some(status) = self.status(host_index).await else {
@@ -220,15 +219,14 @@ impl Run {
 
     /// Checks that every watch has caught up with the cluster's latest revision.
     fn check_watches_caught_up(&self, cluster_revision: Revision) -> Result<(), Violation> {
-        for (watch_id, last_version) in &self.shared.lock().watch_versions {
-            let revision = match last_version {
-                Some(Version::Numbered { revision, .. }) => Some(*revision),
-                _ => None,
+        for (watch_id, last_received) in &self.shared.lock().watch_versions {
+            let received = match *last_received {
+                Some(Version::Numbered { revision, .. }) if revision >= cluster_revision => {
+                    continue;
+                }
+                Some(Version::Numbered { revision, .. }) => format!("revision {revision}"),
+                _ => "no revision".to_owned(),
             };
-            if revision.is_some_and(|revision| revision >= cluster_revision) {
-                continue;
-            }
-            let received = revision.map_or("no revision".to_owned(), |n| format!("revision {n}"));
             return Err(promises::WATCHES_CATCH_UP.broken(format!(
                 "watch {watch_id} has received {received}, and the cluster is at revision \
                  {cluster_revision}"

@@ -34,7 +34,7 @@ pub(in crate::production) struct Report {
     /// Real time that the run took.
     pub real_time: Duration,
     /// Number of injected faults of each kind.
-    pub faults: BTreeMap<FaultKind, u64>,
+    pub fault_counts: BTreeMap<FaultKind, u64>,
     pub replica_counts: ReplicaCounts,
     /// Number of times that a leader demoted a voter to learner.
     pub demoted_voters: u64,
@@ -88,8 +88,7 @@ fn block_on_and_catch_panic(
     }))
 }
 
-/// Returns the configuration of the simulated runtime. The network latency comes from `plan`, which
-/// holds the settings of the simulation.
+/// Returns the configuration of the simulated runtime, with the network latency of this run.
 fn runtime_config(plan: &Plan) -> Config {
     // This is the latency of one hop. Each message takes two, because it passes through the proxy.
     let latency_min = Duration::from_micros(plan.link_us_min);
@@ -120,7 +119,7 @@ fn report_panic_during_setup(panic: &(dyn Any + Send)) -> Report {
         hash: 0,
         simulated_time: Duration::ZERO,
         real_time: Duration::ZERO,
-        faults: BTreeMap::new(),
+        fault_counts: BTreeMap::new(),
         replica_counts: ReplicaCounts::default(),
         demoted_voters: 0,
     }
@@ -163,28 +162,28 @@ impl Run {
 }
 
 impl RunState {
-    /// Builds the report of a finished simulation. `end` is the simulated time at which it ended.
-    fn report(&self, result: Result<Summary, Violation>, end: Duration) -> Report {
+    /// Builds the report of a simulation that has ended at the simulated time `end_time`.
+    fn report(&self, result: Result<Summary, Violation>, end_time: Duration) -> Report {
         // To make the report readable, we replace long node ids by names such as `n1`.
-        let replacements = self.text_substitutions();
+        let readable_names = self.readable_names();
         let result = result.map_err(|violation| Violation {
-            details: replacements.apply(&violation.details),
+            details: readable_names.apply(&violation.details),
             ..violation
         });
 
         // If an invariant was violated, we add the events and host states that explain the failure.
         let failure = match &result {
             Ok(_) => None,
-            Err(violation) => Some(self.explain_failure(violation, end, &replacements)),
+            Err(violation) => Some(self.explain_failure(violation, end_time, &readable_names)),
         };
         Report {
             result,
             failure,
             hash: self.event_log.hash(),
-            simulated_time: end,
+            simulated_time: end_time,
             // The caller measures the real time, and fills it in.
             real_time: Duration::ZERO,
-            faults: self.fault_counts.clone(),
+            fault_counts: self.fault_counts.clone(),
             replica_counts: self.replica_checker.counts,
             demoted_voters: self.demoted_voters,
         }
@@ -197,12 +196,14 @@ impl RunState {
         readable_names: &Replacements,
     ) -> Failure {
         // Describe each host, with readable names such as "n1" in place of long node ids.
-        let describe = |host| readable_names.apply(&describe_host(host, end_time));
-        let host_descriptions = self.hosts.iter().map(describe).collect();
+        let mut host_descriptions = Vec::new();
+        for host in &self.hosts {
+            host_descriptions.push(readable_names.apply(&describe_host(host, end_time)));
+        }
         let end_us =
             u64::try_from(end_time.as_micros()).expect("the simulated time fits into 64 bits");
 
-        // Only the check of the clients' history examines the whole run at its end.
+        // Only the linearizability check finds a violation at the end, long after it has happened.
         let is_found_at_end_of_run = self.is_checking_history;
         self.event_log.failure_report(
             violation,
@@ -215,7 +216,7 @@ impl RunState {
 
     /// Returns the text substitutions that make a failure report readable. For example, a long node
     /// id becomes `n1`.
-    fn text_substitutions(&self) -> Replacements {
+    fn readable_names(&self) -> Replacements {
         // Long numbers make the text of a report hard to read. We replace each Raft id with the
         // name of its host.
         let mut names = BTreeMap::new();
@@ -241,25 +242,21 @@ impl RunState {
 fn describe_host(host: &Host, run_end_time: Duration) -> String {
     let name = NodeName(host.index);
     let state = match host.process_state {
-        ProcessState::Down => "down",
-        ProcessState::NodeStoppedByItself => "stopped",
-        ProcessState::NodeClosedOnRequest => "closed",
+        ProcessState::Down => return format!("{name}: down"),
+        ProcessState::NodeStoppedByItself => return format!("{name}: stopped"),
+        ProcessState::NodeClosedOnRequest => return format!("{name}: closed"),
         ProcessState::Up if host.is_paused => "paused",
         ProcessState::Up => "running",
     };
 
-    // If the node is up, we add the last Raft status that it has reported.
-    match &host.status {
-        Some((reported_at, status)) if host.process_state == ProcessState::Up => {
-            // A responsive node reports its status as the run ends, so the age is about zero. A
-            // paused node can't do that, in which case we show how old its status is.
-            let age = run_end_time.saturating_sub(*reported_at);
-            let is_up_to_date = age < Duration::from_millis(1);
-            let age_note =
-                if is_up_to_date { String::new() } else { format!(" {age:.1?} before the end") };
-            format!("{name}: {state}{age_note}, {}", status_text(&status.raft))
-        }
-        _ => format!("{name}: {state}"),
+    // Add the last Raft status that the node has reported. If it is outdated, add its age too.
+    let Some((reported_at, status)) = &host.status else { return format!("{name}: {state}") };
+    let raft_status = status_text(&status.raft);
+    let age = run_end_time.saturating_sub(*reported_at);
+    if age < Duration::from_millis(1) {
+        format!("{name}: {state}, {raft_status}")
+    } else {
+        format!("{name}: {state} {age:.1?} before the end, {raft_status}")
     }
 }
 

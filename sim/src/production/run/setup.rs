@@ -5,18 +5,19 @@ use crate::faults::Rates;
 use crate::rng::Rng;
 use crate::scenario::{Plan, Scenario};
 
-/// Arbitrary constant that is mixed into the simulation's seed. The result decides at random which
-/// clients connect over the network.
+/// Constant that is mixed into the simulation's seed, so that the random choice of remote clients
+/// is independent of all other choices.
 const REMOTE_CLIENTS_SEED_SALT: u64 = 0x6361_6c6c;
-/// Arbitrary constant that is mixed into the simulation's seed. The result seeds the random choice
-/// of settings, such as the cluster size.
+/// Constant that is mixed into the simulation's seed, so that the random settings, such as the
+/// cluster size, are independent of all other choices.
 const SETTINGS_SEED_SALT: u64 = 0x6d61_6473;
 
 /// Picks random settings for a simulation, and returns them as a `Plan`.
 ///
 /// Also returns [`MembershipRules`] if the leader is to replace failed voters automatically.
 pub(super) fn draw_settings(seed: u64) -> (Plan, Option<MembershipRules>) {
-    // Start with the settings (the plan) of a scenario without faults. We draw faults later.
+    // Start with the default settings (the "plan") of a scenario without faults. This simulator
+    // draws its faults separately.
     let (name, description) = ("production", "the production node");
     let scenario = Scenario::custom(name, description, Rates::none());
     let requested_node_count = None;
@@ -53,11 +54,10 @@ pub(in crate::production) fn has_automatic_membership(seed: u64) -> bool {
     membership_rules.is_some()
 }
 
-/// Chooses the simulated clients that connect to the nodes over the network, instead of calling the
-/// nodes directly.
+/// Picks the *remote* clients at random: those that reach the nodes over the simulated network. All
+/// other clients call the nodes directly.
 ///
-/// A quarter of the runs have no remote client, a quarter have only remote clients, and the rest
-/// have a mix.
+/// In a quarter of the runs no client is remote, in a quarter all are, and otherwise about half.
 pub(super) fn draw_remote_clients(plan: &Plan, seed: u64) -> Vec<u8> {
     let mut rng = Rng::for_purpose(seed, REMOTE_CLIENTS_SEED_SALT);
     let percent = rng.pick(&[0, 50, 50, 100]);

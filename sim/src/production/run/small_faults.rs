@@ -24,14 +24,14 @@ use crate::promises::{CALLS_SURVIVE_BROKEN_CONNECTIONS, ELECTIONS_HAVE_A_CAUSE, 
 /// Number of client calls that the simulator interrupts on purpose, to test that the client
 /// reconnects.
 const INTERRUPTED_CALL_COUNT: u32 = 4;
-/// Longest time that the simulator lets a client call run before it cuts the connection on purpose,
-/// in microseconds.
+/// Longest time from the start of a client's call until the simulator cuts its connection, in
+/// microseconds.
 const CUT_WITHIN_US: u64 = 30_000;
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 /// Time for which the simulator pauses the leader, to test that a short pause causes no election.
 ///
-/// The pause is shorter than any election timeout. It is also shorter than the tolerated clock
-/// skew: messages wait during the pause, and the leader would mistake their delay for skew.
+/// It is shorter than any election timeout. It is also below the tolerated clock skew, because the
+/// leader would mistake messages that waited longer for a sign of a wrong clock.
 const LEADER_PAUSE: Duration = Duration::from_millis(200);
 /// Time for which the simulator pauses a follower, to test that the follower starts no election.
 ///
@@ -50,7 +50,7 @@ impl Run {
         self.check_calls_over_cut_connections().await?;
         self.check_pauses_cause_no_election(election_count_before).await?;
 
-        // If the cluster was too small for pauses, only the broken connections can be the cause.
+        // A small cluster skips the pauses and their checks, so check for elections here too.
         self.check_no_election_since(election_count_before, "some connections of a client broke")
     }
 
@@ -58,7 +58,7 @@ impl Run {
         &mut self,
         election_count_before: u64,
     ) -> Result<(), Violation> {
-        // A cluster of one or two members has no majority while a member pauses.
+        // A cluster of one or two members loses its majority if a member pauses, so skip it.
         let members = self.expected_member_hosts();
         if members.len() <= 2 {
             return Ok(());
@@ -68,6 +68,7 @@ impl Run {
             return Ok(());
         };
 
+        // Pause the leader, and then a follower. Neither pause may cause an election.
         for (host_index, pause) in [(leader, LEADER_PAUSE), (follower, FOLLOWER_PAUSE)] {
             self.pause_for(host_index, pause).await?;
             let cause = format!("{} paused for {pause:?}", NodeName(host_index));
@@ -104,8 +105,7 @@ impl Run {
         sleep(pause).await;
         self.shared.lock().resume(host_index);
 
-        // Give the nodes time to react to the pause, for example by starting an election. Each
-        // iteration runs the cluster for one time slot of 100 ms.
+        // Give the nodes time to react to the pause, for example by starting an election.
         let time_slot_count = REACTION_TIME_MS / TIME_SLOT.as_millis();
         for _ in 0..time_slot_count {
             self.run_cluster_briefly().await?;
@@ -133,7 +133,7 @@ impl Run {
         Ok(())
     }
 
-    /// Starts one read or write to the cluster as a background task. Returns a channel that
+    /// Sends one read or write to the cluster from a background task. Returns a channel that
     /// receives the result.
     fn start_call_in_background(
         &self,
@@ -141,7 +141,7 @@ impl Run {
         call_number: u32,
     ) -> oneshot::Receiver<Result<(), String>> {
         let (result_sender, result_receiver) = oneshot::channel();
-        spawn_in(self.operator_process, async move {
+        spawn_in(self.helper_processes.operator, async move {
             let call_result = perform_call(&client, call_number).await;
             // Sending only fails if the receiver was dropped, which we can ignore.
             let _ = result_sender.send(call_result);

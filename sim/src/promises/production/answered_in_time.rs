@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Promise;
 
-/// Time after its timeout for which an operation may still be pending.
+/// Extra time that an operation gets after its timeout, before it counts as overdue.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 pub(crate) const ANSWERED_IN_TIME: Promise = Promise {

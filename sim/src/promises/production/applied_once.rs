@@ -14,7 +14,7 @@ const APPLIED_ONCE: Promise = Promise {
     sentence: "all nodes apply the same command at a log index, with the same outcome",
 };
 
-/// Command at each log index, as reported by the first node to apply it.
+/// Command at each Raft log index, as reported by the first node that applied it.
 #[derive(Default)]
 pub(crate) struct AppliedCommands {
     by_index: BTreeMap<u64, AppliedCommand>,
@@ -31,6 +31,8 @@ impl AppliedCommands {
         applied: &AppliedCommand,
     ) -> Result<(), Violation> {
         let AppliedCommand { index, term, .. } = *applied;
+
+        // The first node to apply an index sets the expectation for all other nodes.
         let first = self.by_index.entry(index).or_insert_with(|| applied.clone());
         if first == applied {
             return Ok(());
