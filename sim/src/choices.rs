@@ -65,9 +65,7 @@ pub enum Subject {
         /// Index of a 100 ms interval of simulated time, counted from the start of the simulation.
         n: u32,
     },
-    /// A change of the cluster's members, among Raft nodes or CRDT nodes.
-    ///
-    /// The variant is named after joint consensus, Raft's method for changing members.
+    /// A membership change in a Raft or CRDT cluster, named after Raft's joint consensus.
     Joint {
         /// Sequence number of the membership change, counted from the start of the simulation.
         n: u32,
@@ -176,8 +174,8 @@ impl FromStr for Schedule {
 
     /// Parses a schedule file, ignoring empty lines and `#` comments.
     fn from_str(text: &str) -> Result<Self, String> {
-        let is_content = |line: &&str| !line.is_empty() && !line.starts_with('#');
-        let mut lines = text.lines().map(str::trim).filter(is_content);
+        let mut lines =
+            text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         if lines.next() != Some(FILE_HEADER) {
             return Err(format!("a schedule file must begin with `{FILE_HEADER}`"));
         }
@@ -185,9 +183,10 @@ impl FromStr for Schedule {
         let mut setting_lines = Vec::new();
         let mut faults = BTreeMap::new();
         for line in lines {
-            // A fault looks like `slot 30: crash node=n2`, a setting like `nodes 3`.
-            if let Some((target, fault)) = line.split_once(": ") {
-                faults.insert(target.parse()?, fault.parse()?);
+            // A fault looks like `message n0>n2 17: drop`: the event that it hits, and its kind.
+            // A setting looks like `nodes 3`.
+            if let Some((subject, fault)) = line.split_once(": ") {
+                faults.insert(subject.parse()?, fault.parse()?);
             } else {
                 setting_lines.push(line);
             }
@@ -201,7 +200,7 @@ impl FromStr for Schedule {
 enum FaultMode {
     /// Faults are drawn at random from this seed.
     Random { seed: u64 },
-    /// Faults come from a recorded run. `remaining` has the faults not yet replayed.
+    /// Faults come from a recorded run. `remaining` holds those that are still to be replayed.
     Replay { remaining: BTreeMap<Subject, Fault> },
 }
 
@@ -210,7 +209,7 @@ enum FaultMode {
 /// It records each injected fault, so that the simulation can be replayed.
 #[derive(Clone, Debug)]
 pub struct Choices {
-    /// Seed for random choices such as message delays. Faults do not use this seed.
+    /// Seed for ordinary random choices, such as message delays. Faults have their own seed.
     seed: u64,
     fault_mode: FaultMode,
     /// Faults injected so far. The key is the event that the fault hit, such as one message.
@@ -246,8 +245,8 @@ impl Choices {
 
     /// Returns the random number generator for one simulated event, such as a message.
     ///
-    /// It decides details such as the message's delay, but not faults. It depends only on the seed
-    /// and the event, so it stays the same if a replay leaves out a fault.
+    /// It decides ordinary details, such as the message's delay. The same seed and event always
+    /// give the same generator, regardless of faults.
     #[must_use]
     pub const fn rng_for(&self, subject: Subject) -> Rng {
         Rng::for_purpose(self.seed, subject.id())
@@ -261,8 +260,7 @@ impl Choices {
         subject: Subject,
         draw_random_fault: impl FnOnce(&mut Rng) -> Option<Fault>,
     ) -> Option<Fault> {
-        // Decide whether a fault hits the subject, such as a message or a disk operation. A random
-        // run draws the fault, while a replay looks it up among the recorded faults.
+        // The subject is the event that a fault may hit, such as one message or disk operation.
         let fault = match &mut self.fault_mode {
             FaultMode::Random { seed } => draw_random_fault(&mut fault_rng(*seed, subject)),
             FaultMode::Replay { remaining } => remaining.remove(&subject),
@@ -275,7 +273,7 @@ impl Choices {
         fault
     }
 
-    /// Cancels the fault that `choose_fault` returned for the event `subject`.
+    /// Cancels the fault that was chosen for an event, and counts it as skipped.
     ///
     /// The simulator skips a fault that is impossible, such as a crash of a node that is down.
     pub fn skip(&mut self, subject: Subject) {

@@ -28,16 +28,16 @@ use crate::runner::{self, Job, RunOptions};
 use crate::scenario::Scenario;
 use crate::trace::Filter;
 use mutants::{rebuild_with_bugs_and_rerun, search_for_deliberate_bugs};
-use own_bug::{Catch, Simulator, Verdict};
+use own_bug::{Simulator, Verdict};
 use totals::Totals;
 
 /// Number of seeds to run if the command line sets no limit.
 const DEFAULT_SEED_COUNT: u64 = 20;
 /// Exit code if the simulations could not start, for example because of an invalid argument.
 pub(crate) const EXIT_CANNOT_START: u8 = 2;
-/// True if this build of the engine contains the deliberate bugs.
+/// True if this build contains the deliberate bugs, which test the simulator itself.
 const IS_BUILT_WITH_BUGS: bool = cfg!(deliberate_bugs);
-/// Directory for the build that contains the deliberate bugs.
+/// Cargo's target directory for the build with deliberate bugs, which test the simulator itself.
 const TARGET_DIR_WITH_BUGS: &str = "target/mutants";
 const NO_EXTRA_CARGO_ARGS: &[&str] = &[];
 
@@ -48,17 +48,16 @@ const NO_EXTRA_CARGO_ARGS: &[&str] = &[];
     about = "Runs simulated clusters under all kinds of faults, and checks every invariant"
 )]
 pub(crate) struct Args {
-    /// Run this one seed.
+    /// Run only the simulation with this seed.
     #[arg(long = "seed", value_name = "SEED", conflicts_with_all = ["seed_count", "replay"])]
     only_seed: Option<u64>,
-    /// Number of seeds to run (default 20, with --bug 200), or with --mutants, to try on each
-    /// deliberate bug (default 3,000).
+    /// Number of seeds to run. The default is 20, 200 with --bug, and 3,000 per bug with --mutants.
     #[arg(long = "seeds", value_name = "SEEDS")]
     seed_count: Option<u64>,
-    /// First of the seeds to run.
+    /// First seed to run. Further runs count up from this seed.
     #[arg(long = "start", value_name = "START", default_value_t = 1)]
     first_seed: u64,
-    /// Run only this scenario; by default, all of them take turns.
+    /// Run only this scenario, such as elections. By default, the runs cycle through all scenarios.
     #[arg(long)]
     scenario: Option<String>,
     /// Number of nodes that bootstrap the cluster. By default, the seed decides.
@@ -76,37 +75,37 @@ pub(crate) struct Args {
     /// Print all events.
     #[arg(long)]
     trace: bool,
-    /// With --trace: first step to print.
+    /// With --trace: first simulation step to print.
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// With --trace: last step to print.
+    /// With --trace: last simulation step to print.
     #[arg(long, default_value_t = u64::MAX)]
     to: u64,
     /// With --trace: print only events of this node, such as n1.
     #[arg(long, value_parser = parse_node)]
     node: Option<u8>,
-    /// Replay a run from its schedule, the file with its settings and faults.
+    /// Replay the run that is recorded in this file.
     #[arg(long)]
     replay: Option<PathBuf>,
     /// Folder in which each failed run saves a file for --replay.
-    #[arg(long, default_value = "target/sim")]
-    schedules: PathBuf,
+    #[arg(long = "schedules", value_name = "SCHEDULES", default_value = "target/sim")]
+    schedule_folder: PathBuf,
     /// Check whether the simulator catches the bug in this file, such as sim/example.bug. Exits
     /// with 1 if it does, with 0 if it does not, and with 2 after an error.
     #[arg(long = "bug", value_name = "FILE")]
     #[arg(conflicts_with_all = ["deliberate_bug", "search_for_deliberate_bugs"])]
-    own_bug: Option<PathBuf>,
-    /// Enable this deliberate bug.
+    bug_file: Option<PathBuf>,
+    /// Enable the deliberate bug with this name, to check that the simulator finds it.
     #[arg(long = "mutant", value_name = "MUTANT")]
     deliberate_bug: Option<String>,
     /// Enable one deliberate bug after the other, and print how many seeds it takes to find each.
     #[arg(long = "mutants", conflicts_with = "deliberate_bug")]
     search_for_deliberate_bugs: bool,
-    /// Run each seed only once. By default, it runs twice, to check that both runs are equal.
+    /// Run each seed only once. By default, each seed runs twice to check determinism.
     #[arg(long)]
     once: bool,
-    /// Print how often each fault and notable situation (such as a change of leader) occurred, and
-    /// fail if one never did.
+    /// Print how often each fault and notable event, such as a change of leader, occurred. Fail if
+    /// any of them never occurred.
     #[arg(long)]
     coverage: bool,
     /// With --coverage: also print untested combinations, such as a full disk and a snapshot in the
@@ -141,27 +140,26 @@ impl Args {
 
     /// Returns the n-th simulation to run, counted from 0, or None after the last one.
     fn nth_job(&self, scenarios: &[Scenario], n: u64) -> Option<Job> {
-        let seed = if let Some(only_seed) = self.only_seed {
-            if n > 0 {
-                return None;
-            }
-            only_seed
-        } else {
-            // With a time limit, the number of seeds is unlimited.
-            let has_time_limit = self.duration.is_some();
-            if !has_time_limit && n >= self.seed_count.unwrap_or(self.default_seed_count()) {
-                return None;
-            }
-            self.first_seed + n
-        };
+        let seed = self.nth_seed(n)?;
 
         // Consecutive seeds cycle through the scenarios.
         let index = usize::try_from(seed % scenarios.len() as u64).expect("an index fits in usize");
         Some(Job::Seed { scenario: scenarios[index].clone(), seed, nodes: self.nodes })
     }
 
+    fn nth_seed(&self, n: u64) -> Option<u64> {
+        if let Some(only_seed) = self.only_seed {
+            return (n == 0).then_some(only_seed);
+        }
+
+        // With a time limit, the number of seeds is unlimited.
+        let has_time_limit = self.duration.is_some();
+        let seed_count = self.seed_count.unwrap_or(self.default_seed_count());
+        if has_time_limit || n < seed_count { Some(self.first_seed + n) } else { None }
+    }
+
     const fn default_seed_count(&self) -> u64 {
-        if self.own_bug.is_some() {
+        if self.bug_file.is_some() {
             Simulator::Sim.default_seed_count()
         } else {
             DEFAULT_SEED_COUNT
@@ -213,42 +211,32 @@ pub fn main() -> ExitCode {
 
 /// Runs the simulations that the arguments select. Returns an error if the arguments are invalid.
 fn run(args: &Args) -> Result<ExitCode, String> {
-    // With `--replay`, we only repeat the run that is recorded in the given file.
+    // With `--replay`, the only job is the run that is recorded in the given file.
     if let Some(path) = &args.replay {
-        let recorded_run = read_schedule(path)?;
-        return conclude(args, || replay(args, recorded_run));
+        let recorded_run = Job::Schedule(Box::new(read_schedule(path)?));
+        return run_jobs_to_exit_code(args, |n| (n == 0).then(|| recorded_run.clone()));
     }
 
-    let scenarios = args.selected_scenarios()?;
-
     // The user can test the simulator itself, by letting it search for bugs that we've planted.
+    let scenarios = args.selected_scenarios()?;
     if args.search_for_deliberate_bugs {
         return Ok(search_for_deliberate_bugs(args, &scenarios));
     }
 
     // By default, we test the engine with one random run for each seed.
-    conclude(args, || run_seeds(args, &scenarios))
+    run_jobs_to_exit_code(args, |n| args.nth_job(&scenarios, n))
 }
 
-/// Calls `simulate`, with the user's bug if there is one, and returns the exit code.
-fn conclude(args: &Args, simulate: impl FnOnce() -> Verdict) -> Result<ExitCode, String> {
-    match &args.own_bug {
+/// Runs the simulations and returns the exit code. With `--bug`, the engine gets that bug first.
+fn run_jobs_to_exit_code(
+    args: &Args,
+    nth_job: impl Fn(u64) -> Option<Job> + Sync,
+) -> Result<ExitCode, String> {
+    let simulate = || run_jobs(args, nth_job);
+    match &args.bug_file {
         Some(path) => own_bug::try_bug(Simulator::Sim, path, args.json, simulate),
-        None => Ok(if simulate().has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }),
+        None => Ok(simulate().exit_code()),
     }
-}
-
-/// Repeats one recorded run.
-fn replay(args: &Args, recorded_run: Schedule) -> Verdict {
-    let only_job = Job::Schedule(Box::new(recorded_run));
-    let nth_job = |n| (n == 0).then(|| only_job.clone());
-    run_jobs(args, nth_job)
-}
-
-/// Runs one simulation for each seed that the arguments select.
-fn run_seeds(args: &Args, scenarios: &[Scenario]) -> Verdict {
-    let nth_job = |n| args.nth_job(scenarios, n);
-    run_jobs(args, nth_job)
 }
 
 fn read_schedule(path: &Path) -> Result<Schedule, String> {
@@ -279,17 +267,11 @@ fn run_jobs(args: &Args, nth_job: impl Fn(u64) -> Option<Job> + Sync) -> Verdict
                 // Another thread has already printed a failure.
                 return;
             }
-            if let Err(violation) = &report.result {
-                output::print_failure(args, &job, &report, violation);
-                totals
-                    .first_catch
-                    .get_or_insert(Catch { invariant: violation.name, runs: job_index + 1 });
-                is_aborted.store(!args.keep_going, Ordering::Relaxed);
+            output::print_run(args, &job, &report);
+            if report.result.is_err() && !args.keep_going {
+                is_aborted.store(true, Ordering::Relaxed);
             }
-            if args.print_hashes {
-                output::print_hash(args, &job, &report);
-            }
-            totals.add(&job, &report);
+            totals.add(job_index, &job, &report);
             output::print_progress(args, &totals, start.elapsed());
         }
     };
@@ -331,7 +313,7 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_secs(number * unit_seconds))
 }
 
-/// Returns the name of a run in reports, which consists of its seed and its scenario.
+/// Returns the name of a run for reports, such as `seed 7 of elections`.
 fn run_name(job: &Job) -> String {
     match job {
         Job::Seed { scenario, seed, .. } => format!("seed {seed} of {}", scenario.name),

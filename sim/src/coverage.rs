@@ -20,8 +20,7 @@ macro_rules! situations {
             /// All variants, in the order of their declaration.
             pub const ALL: &[Self] = &[$(Self::$name),+];
 
-            /// Returns the description of this situation for reports, such as
-            /// `a replica drops a tombstone`.
+            /// Returns a description for reports, such as `a second leader is elected`.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self {
@@ -41,15 +40,11 @@ situations! {
     SnapshotInstalled = "a snapshot is installed",
     StartedFromBoth = "a node starts from a snapshot and the log entries after it",
     CrashInFounding = "a node stops before it belongs to a cluster",
-    /// A node promises on disk to start a new cluster, and restarts before that cluster exists.
-    ///
-    /// This promise is called a pledge.
+    /// A node records on disk that it will start a cluster, and restarts before the cluster exists.
     PledgedStart = "a node restarts after its pledge to start a cluster",
     MemberTellsFounder = "a node that waits to start a cluster learns of an existing one",
     JoinsInstead = "a node that waits to start a cluster joins an existing one",
-    /// Nodes try to start a new cluster, but commit themselves to different clusters.
-    ///
-    /// To resolve this, an operator must wipe their disks and start them again.
+    /// Nodes have agreed to start different clusters, so an operator must wipe their disks.
     FoundersSplit = "nodes have pledged to start different clusters, and must start again",
     UnsyncedLost = "an unsynced batch is lost in a crash",
     UnsyncedSurvived = "an unsynced batch survives a crash",
@@ -61,17 +56,13 @@ situations! {
     StorageStopped = "a failed disk stops a node",
     StartRefusedFull = "a node cannot start because its disk is full",
     DamageRefused = "a node refuses to start on a damaged log",
-    /// A client repeats a command. The state machine returns the stored result and does not
-    /// execute it again.
+    /// A client repeats a command, and gets the stored result instead of a second execution.
     RepeatAnswered = "a repeated command gets the stored result",
-    /// A client does not know whether its command was applied, so it sends the command again. The
-    /// response shows that the first attempt was applied.
+    /// A client retries a command with an unknown outcome. The first attempt had been applied.
     ResolvedApplied = "an unknown outcome is resolved: the first attempt was applied",
-    /// A client does not know whether its command was applied, so it sends the command again. The
-    /// first attempt had no effect, and the command is applied now.
+    /// A client retries a command with an unknown outcome. Only the retry is applied.
     ResolvedNow = "an unknown outcome is resolved: only the repetition is applied",
-    /// A client learns that its command was not executed. It sends the command again, with the same
-    /// sequence number.
+    /// A client learns that its command had no effect, and retries with the same sequence number.
     SentAgain = "a command without effect is sent again with its sequence number",
     Forwarded = "a request is forwarded to the leader",
     /// A leader rejects a request that another node has forwarded to it.
@@ -98,22 +89,16 @@ situations! {
     ChangeRefused = "a membership change is rejected",
     Recovered = "after the loss of a majority, one node continues as a new cluster",
     RecoveredInNewerTerm = "a recovered node knows a newer term than that of its last log entry",
-    /// A new CRDT replica joins the cluster, which means that it begins to serve clients.
-    ///
-    /// It had to copy the data of only one peer, because that peer had already joined.
+    /// A new CRDT replica copies the data of one peer that serves clients, and then serves too.
     JoinedThroughOne = "a replica joins after copying the data of a joined replica",
-    /// A new CRDT replica joins the cluster, which means that it begins to serve clients.
-    ///
-    /// It had to copy the data of every peer, because it found no peer that had already joined.
+    /// A new CRDT replica finds no peer that serves clients, so it copies the data of all peers.
     JoinedWithEveryone = "a replica joins after copying the data of all others",
     /// A CRDT replica garbage-collects a tombstone, the marker of a deleted key.
     ///
     /// This is safe because all other replicas know of the delete.
     Collected = "a replica drops a tombstone",
     CollectedAfterRestart = "a replica drops a tombstone after a restart",
-    /// Two CRDT replicas exchange their data, and one of them drops an entry.
-    ///
-    /// The other replica has deleted the entry earlier, and no longer has its tombstone.
+    /// A CRDT replica drops an entry that a peer has deleted and already garbage-collected.
     DroppedInExchange = "a replica drops an entry because another one has dropped its tombstone",
     FutureRefused = "a write with a timestamp too far in the future is rejected",
     RefusedByClock = "a write is rejected because a clock may be wrong",
@@ -141,7 +126,7 @@ situations! {
 }
 
 impl Situation {
-    /// Returns true if the situation occurs among CRDT replicas rather than Raft nodes.
+    /// Returns true if this event can occur only on CRDT replicas, and false if it needs Raft.
     #[must_use]
     pub const fn is_crdt(self) -> bool {
         // The CRDT variants are declared last.
@@ -158,7 +143,7 @@ pub struct Coverage {
     faults: Vec<u64>,
     situations: Vec<u64>,
     operations: Vec<u64>,
-    /// For each pair of a fault kind and a [`Situation`], the number of simulations in which both occurred.
+    /// Number of runs for each combination of a fault and an event, such as a crash and a snapshot.
     pairs: Vec<u64>,
 }
 
@@ -174,7 +159,7 @@ impl Default for Coverage {
 }
 
 impl Coverage {
-    /// Counts a fault.
+    /// Counts one injected fault of the given kind.
     pub fn count_fault(&mut self, kind: FaultKind) {
         self.faults[kind as usize] += 1;
     }
@@ -184,7 +169,7 @@ impl Coverage {
         self.situations[situation as usize] += 1;
     }
 
-    /// Counts one finished client operation. A `Cell` names the kind of call and how it ended.
+    /// Counts one finished client operation by its kind and outcome, such as a successful `put`.
     pub fn count_operation(&mut self, operation: Cell) {
         self.operations[operation.counter_index()] += 1;
     }
@@ -211,7 +196,7 @@ impl Coverage {
         self.operations[operation.counter_index()]
     }
 
-    /// Adds the counts of another run.
+    /// Adds the counters of one simulation run to these totals.
     pub fn add(&mut self, run: &Self) {
         add_counts(&mut self.faults, &run.faults);
         add_counts(&mut self.situations, &run.situations);
@@ -219,10 +204,10 @@ impl Coverage {
 
         // Count each pair of a fault (such as a crash) and a situation (such as a change of leader)
         // that occurred in this run.
-        for kind in FaultKind::ALL {
-            for situation in Situation::ALL {
-                let has_both = run.fault_count(*kind) > 0 && run.situation_count(*situation) > 0;
-                self.pairs[pair_index(*kind, *situation)] += u64::from(has_both);
+        for &fault in FaultKind::ALL {
+            for &situation in Situation::ALL {
+                let has_both = run.fault_count(fault) > 0 && run.situation_count(situation) > 0;
+                self.pairs[pair_index(fault, situation)] += u64::from(has_both);
             }
         }
     }
@@ -247,8 +232,7 @@ impl Coverage {
         is_expected_situation: impl Fn(Situation) -> bool,
         expects_operations: bool,
     ) -> Vec<String> {
-        // A coverage gap is something that the caller expects the runs to test, but that never
-        // occurred: a kind of fault, a situation such as a change of leader, or a client operation.
+        // A gap is a fault, situation (such as a leader change) or operation that never occurred.
         let mut gaps = self.missing_faults(is_expected_fault);
         gaps.extend(self.missing_situations(is_expected_situation));
         if expects_operations {
@@ -281,12 +265,9 @@ impl Coverage {
             .collect()
     }
 
-    /// Lists the untested outcomes of client operations, such as a `put` that fails with a
-    /// conflict.
-    ///
-    /// Impossible outcomes are left out.
+    /// Lists the possible outcomes of operations that never occurred, such as a conflicting `put`.
     fn missing_operations(&self) -> Vec<String> {
-        all_operations_with_outcomes()
+        Cell::all()
             .filter(|operation| operation.why_impossible().is_none())
             .filter(|operation| self.operation_count(*operation) == 0)
             .map(|operation| format!("operation {operation}"))
@@ -302,16 +283,17 @@ impl Coverage {
         &self,
         is_possible: impl Fn(FaultKind, Situation) -> bool,
     ) -> Vec<String> {
-        let mut missing = Vec::new();
-        for kind in FaultKind::ALL {
-            for situation in Situation::ALL {
-                let runs = self.pairs[pair_index(*kind, *situation)];
-                if is_possible(*kind, *situation) && runs == 0 {
-                    missing.push(format!("{} with: {}", kind.as_str(), situation.as_str()));
+        // Find each fault (a full disk) and situation (a snapshot) that never met in one run.
+        let mut untested = Vec::new();
+        for &fault in FaultKind::ALL {
+            for &situation in Situation::ALL {
+                let runs_with_both = self.pairs[pair_index(fault, situation)];
+                if is_possible(fault, situation) && runs_with_both == 0 {
+                    untested.push(format!("{} with: {}", fault.as_str(), situation.as_str()));
                 }
             }
         }
-        missing
+        untested
     }
 
     /// Returns a text table of what the simulations have tested, and how often.
@@ -319,17 +301,18 @@ impl Coverage {
     pub fn report(&self) -> String {
         // List how often each fault, situation (such as a change of leader) and operation occurred.
         let mut text = String::from("faults\n");
-        for kind in FaultKind::ALL {
-            text += &format!("  {:>9}  {}\n", self.fault_count(*kind), kind.as_str());
+        for &fault in FaultKind::ALL {
+            text += &format!("  {:>9}  {}\n", self.fault_count(fault), fault.as_str());
         }
 
         text += "situations\n";
-        for situation in Situation::ALL {
-            text += &format!("  {:>9}  {}\n", self.situation_count(*situation), situation.as_str());
+        for &situation in Situation::ALL {
+            text += &format!("  {:>9}  {}\n", self.situation_count(situation), situation.as_str());
         }
 
+        // Each cell is one kind of operation with one outcome, such as a `put` that has a conflict.
         text += "operations\n";
-        for operation in all_operations_with_outcomes() {
+        for operation in Cell::all() {
             let count = self.operation_count(operation);
             text += &match operation.why_impossible() {
                 None => format!("  {count:>9}  {operation}\n"),
@@ -343,20 +326,13 @@ impl Coverage {
     }
 }
 
-/// Returns every pair of a client operation and an outcome, such as a `put` and a conflict.
-///
-/// Each pair is one `Cell` of the coverage table, even if the operation can never end that way.
-fn all_operations_with_outcomes() -> impl Iterator<Item = Cell> {
-    Cell::all()
-}
-
 fn add_counts(sums: &mut [u64], counts: &[u64]) {
     for (sum, count) in sums.iter_mut().zip(counts) {
         *sum += count;
     }
 }
 
-/// Returns the position of the counter for a fault and a situation in [`Coverage::pairs`].
+/// Returns the index of a (fault, situation) pair in the flattened matrix [`Coverage::pairs`].
 const fn pair_index(kind: FaultKind, situation: Situation) -> usize {
     kind as usize * Situation::ALL.len() + situation as usize
 }

@@ -11,10 +11,10 @@ use crate::world::host_of;
 
 /// Maximum number of nodes in a simulated cluster.
 pub(crate) const NODES_MAX: u8 = 8;
-/// A node's first disk has the number 1, its replacement 2, and so on, up to this limit.
+/// Highest number of a simulated node's disk. The first disk is number 1, its replacement 2.
 const DISK_NUMBER_MAX: u64 = 0xffff;
 
-/// Displays the name of the node with this index.
+/// Displays the index of a simulated node as its name, such as `n1`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NodeName(pub u8);
 
@@ -33,9 +33,7 @@ pub(crate) struct MemberName(pub u64);
 
 impl fmt::Display for MemberName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A node that loses its disk rejoins the cluster as a new member, with a new id. A
-        // simulated id therefore encodes both the node and which of its disks it uses, counted from
-        // 1.
+        // A node that loses its disk rejoins with a new id, so an id encodes node and disk number.
         let Self(id) = *self;
         match decode_node_and_disk(id) {
             Some((node, 1)) => write!(f, "{node}"),
@@ -50,8 +48,7 @@ impl fmt::Display for MemberName {
 ///
 /// Returns None if the id does not have the simulator's format.
 fn decode_node_and_disk(id: u64) -> Option<(NodeName, u64)> {
-    // The lowest byte identifies the simulated host, whose index is also that of its only node. The
-    // higher bytes count the disks that the node has had, because each new disk gets a new id.
+    // The lowest byte is the index of the node. The higher bytes count the disks that it has had.
     let node_index = host_of(RaftId(id));
     let disk_number = id >> 8;
     let is_simulated_id = node_index < NODES_MAX && (1..=DISK_NUMBER_MAX).contains(&disk_number);

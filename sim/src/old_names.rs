@@ -26,7 +26,7 @@ pub use crate::trace::EventKind as What;
 #[deprecated(note = "renamed to `RunOptions`")]
 pub type Manner = RunOptions;
 
-/// Deprecated name of [`RaftMessage`], which describes a message between simulated Raft nodes.
+/// Deprecated alias of [`RaftMessage`].
 #[deprecated(note = "renamed to `RaftMessage`")]
 pub type Said = RaftMessage;
 
@@ -78,7 +78,7 @@ impl Scenario {
 }
 
 impl RaftMessage {
-    /// Returns a cheap hash of the message. Deprecated: use [`RaftMessage::fingerprint`].
+    /// Deprecated alias of [`RaftMessage::fingerprint`].
     #[must_use]
     #[deprecated(note = "renamed to `fingerprint`")]
     pub const fn number(&self) -> u64 {
@@ -102,17 +102,13 @@ impl Coverage {
         self.count_fault(kind);
     }
 
-    /// Records that a simulation has reached a noteworthy situation, such as a change of leader.
-    ///
-    /// Deprecated: use [`Coverage::count_situation`].
+    /// Deprecated alias of [`Coverage::count_situation`].
     #[deprecated(note = "renamed to `count_situation`")]
     pub fn mark(&mut self, situation: Situation) {
         self.count_situation(situation);
     }
 
-    /// Counts one client operation in its cell of the coverage table.
-    ///
-    /// Deprecated: use [`Coverage::count_operation`].
+    /// Deprecated alias of [`Coverage::count_operation`].
     #[deprecated(note = "renamed to `count_operation`")]
     pub fn cell(&mut self, operation: Cell) {
         self.count_operation(operation);
@@ -132,18 +128,14 @@ impl Coverage {
         self.situation_count(situation)
     }
 
-    /// Lists everything that occurred zero times in the simulations, such as a kind of fault.
-    ///
-    /// Deprecated: use [`Coverage::find_all_gaps`].
+    /// Deprecated alias of [`Coverage::find_all_gaps`].
     #[must_use]
     #[deprecated(note = "renamed to `find_all_gaps`")]
     pub fn zeros(&self) -> Vec<String> {
         self.find_all_gaps()
     }
 
-    /// Lists what was expected in the simulations but occurred zero times, such as a kind of fault.
-    ///
-    /// Deprecated: use [`Coverage::find_gaps`].
+    /// Deprecated alias of [`Coverage::find_gaps`].
     #[must_use]
     #[deprecated(note = "renamed to `find_gaps`")]
     pub fn zeros_among(
@@ -164,9 +156,7 @@ impl Coverage {
 }
 
 impl Cell {
-    /// Returns the reason why this outcome of a client operation is impossible, or None.
-    ///
-    /// Deprecated: use [`Cell::why_impossible`].
+    /// Deprecated alias of [`Cell::why_impossible`].
     #[must_use]
     #[deprecated(note = "renamed to `why_impossible`")]
     pub fn excluded(self) -> Option<&'static str> {
@@ -191,16 +181,14 @@ impl Choices {
         Self::random(seed, fault_seed)
     }
 
-    /// Prepares the replay of a recorded simulation. Deprecated: use [`Choices::replay`].
+    /// Deprecated alias of [`Choices::replay`].
     #[must_use]
     #[deprecated(note = "renamed to `replay`")]
     pub fn recorded(schedule: &Schedule) -> Self {
         Self::replay(schedule)
     }
 
-    /// Returns the random number generator for the natural, fault-free course of one event.
-    ///
-    /// Deprecated: use [`Choices::rng_for`].
+    /// Deprecated alias of [`Choices::rng_for`].
     #[must_use]
     #[deprecated(note = "renamed to `rng_for`")]
     pub const fn natural(&self, subject: Subject) -> Rng {
@@ -226,23 +214,21 @@ impl Choices {
 }
 
 impl HostClock {
-    /// Returns clocks that show the right time. Deprecated: use [`HostClock::accurate`].
+    /// Deprecated alias of [`HostClock::accurate`].
     #[must_use]
     #[deprecated(note = "renamed to `accurate`")]
     pub const fn right() -> Self {
         Self::accurate()
     }
 
-    /// Returns the simulated time at which a timer fires, given its start and its duration.
-    ///
-    /// Deprecated: use [`HostClock::timer_expiry_us`].
+    /// Deprecated alias of [`HostClock::timer_expiry_us`].
     #[must_use]
     #[deprecated(note = "renamed to `timer_expiry_us`")]
     pub fn after(&self, true_us: u64, monotonic_us: u64) -> u64 {
         self.timer_expiry_us(true_us, monotonic_us)
     }
 
-    /// Makes the clocks run fast or slow. Deprecated: use [`HostClock::set_drift`].
+    /// Deprecated alias of [`HostClock::set_drift`].
     #[deprecated(note = "renamed to `set_drift`")]
     pub fn drift(&mut self, true_us: u64, ppm: i64) {
         self.set_drift(true_us, ppm);
@@ -255,17 +241,13 @@ impl Situation {
     /// Deprecated alias of [`Situation::KeyHashesCompared`].
     #[deprecated(note = "renamed to `KeyHashesCompared`")]
     pub const WalkTaken: Self = Self::KeyHashesCompared;
-    /// A replica fetches a large value from a peer.
-    ///
-    /// Deprecated: use [`Situation::LargeValueFetched`].
+    /// Deprecated alias of [`Situation::LargeValueFetched`].
     #[deprecated(note = "renamed to `LargeValueFetched`")]
     pub const LargeBrought: Self = Self::LargeValueFetched;
     /// Deprecated alias of [`Situation::StartedFromOldSnapshot`].
     #[deprecated(note = "renamed to `StartedFromOldSnapshot`")]
     pub const BegunOlder: Self = Self::StartedFromOldSnapshot;
-    /// A replica restarts from doubtful data, because its disk had failed.
-    ///
-    /// Deprecated: use [`Situation::StartedFromFailedDisk`].
+    /// Deprecated alias of [`Situation::StartedFromFailedDisk`].
     #[deprecated(note = "renamed to `StartedFromFailedDisk`")]
     pub const BegunDoubtful: Self = Self::StartedFromFailedDisk;
     /// Deprecated alias of [`Situation::DurableReplicaStopped`].
@@ -281,18 +263,13 @@ impl Situation {
 }
 
 impl ReplicaPair {
-    /// Lets a replica miss `differing` writes, and measures the cost of catching up.
-    ///
-    /// Deprecated: use [`ReplicaPair::measure_repair_of_missed_writes`].
+    /// Deprecated alias of [`ReplicaPair::measure_repair_of_missed_writes`].
     #[deprecated(note = "renamed to `measure_repair_of_missed_writes`")]
     pub fn by_coverage(&mut self, differing: usize) -> Repair {
         self.measure_repair_of_missed_writes(differing)
     }
 
-    /// Measures the cost of repairing a replica that was restored from an old snapshot.
-    ///
-    /// `differing` is the number of keys that were deleted after the snapshot. Deprecated: use
-    /// [`ReplicaPair::measure_repair_after_restore`].
+    /// Deprecated alias of [`ReplicaPair::measure_repair_after_restore`].
     #[deprecated(note = "renamed to `measure_repair_after_restore`")]
     pub fn by_trie(&mut self, differing: usize) -> Repair {
         self.measure_repair_after_restore(differing)
@@ -300,24 +277,20 @@ impl ReplicaPair {
 }
 
 impl Swarm {
-    /// Starts each node alone, and then puts all nodes together into one cluster.
-    ///
-    /// Deprecated: use [`Swarm::from_single_nodes`].
+    /// Deprecated alias of [`Swarm::from_single_nodes`].
     #[must_use]
     #[deprecated(note = "renamed to `from_single_nodes`")]
     pub fn put_together(nodes: u64, seed: u64) -> Self {
         Self::from_single_nodes(nodes, seed)
     }
 
-    /// Gives all nodes a new list of members. Deprecated: use [`Swarm::set_members`].
+    /// Deprecated alias of [`Swarm::set_members`].
     #[deprecated(note = "renamed to `set_members`")]
     pub fn relist(&mut self, members: impl IntoIterator<Item = u64>) {
         self.set_members(members);
     }
 
-    /// Returns the options for starting the in-memory replica of the node `id`.
-    ///
-    /// Deprecated: use [`Swarm::start_parameters`].
+    /// Deprecated alias of [`Swarm::start_parameters`].
     #[must_use]
     #[deprecated(note = "renamed to `start_parameters`")]
     pub fn start_of(&self, id: u64, number: u64) -> StartOptions {
@@ -325,12 +298,12 @@ impl Swarm {
     }
 }
 
-/// Former modules, which the root of the crate re-exports.
+/// Old module paths, kept for compatibility. The root of the crate re-exports them.
 pub mod modules {
     pub use crate::clients as client;
     pub use crate::promises as invariants;
 
-    /// Former simulator of CRDT replicas. [`World`](crate::world::World) simulates them too.
+    /// Old API of the CRDT simulator, kept for compatibility. Use [`World`](crate::world::World).
     pub mod crdt {
         #![allow(deprecated)]
 

@@ -33,8 +33,7 @@ thread_local! {
 
 /// Installs a panic hook that records each panic for the failure report instead of printing it.
 pub fn quiet_panics() {
-    // Replace the default hook, which prints the panic. Instead, we save the panic's location and
-    // backtrace for the failure report, because `catch_unwind` returns only the message.
+    // Save the location and backtrace for the report, as `catch_unwind` returns only the message.
     panic::set_hook(Box::new(|info| {
         let location = info.location().map(ToString::to_string).unwrap_or_default();
         let backtrace = Backtrace::force_capture().to_string();

@@ -92,7 +92,7 @@ impl Scenario {
     /// Returns true if the scenario runs CRDT replicas without Raft.
     #[must_use]
     pub fn is_crdt(&self) -> bool {
-        // All seeds of a scenario run the same parts.
+        // The scenario alone decides whether nodes run Raft, CRDT replicas or both.
         let any_seed = 0;
         !self.plan_for_seed(any_seed).has_raft()
     }
@@ -101,10 +101,9 @@ impl Scenario {
         self.rates.per_million(fault) > 0
     }
 
-    /// Returns true if a situation, such as a change of leader, can occur in this kind of
-    /// simulation.
+    /// Returns true if this scenario can produce a situation, such as a change of leader.
     pub(crate) fn can_reach(&self, situation: Situation) -> bool {
-        // All seeds of a scenario run the same parts, and each situation needs one of the two.
+        // The scenario alone decides whether nodes run Raft, CRDT replicas or both.
         let any_seed = 0;
         let plan = self.plan_for_seed(any_seed);
         if situation.is_crdt() { plan.has_replicas() } else { plan.has_raft() }
@@ -127,8 +126,12 @@ impl Scenario {
         let mut plan = self.draw_default_plan(requested_nodes, &mut rng);
         (self.override_default_settings)(&mut plan, &mut rng);
 
-        // A request for three or more nodes wins over the scenario.
-        plan.nodes = choose_node_count(requested_nodes, plan.nodes);
+        // The requested cluster size wins, unless it is too small to tolerate a failed node.
+        if let Some(nodes) = requested_nodes
+            && nodes >= FAULT_TOLERANT_NODES_MIN
+        {
+            plan.nodes = nodes;
+        }
 
         // Spare nodes may join during the run, and each needs a free host.
         let free_hosts = HOSTS_MAX - plan.nodes;
@@ -145,9 +148,9 @@ impl Scenario {
         let link_us_min = rng.pick(&[100, 300, 1_000]);
         let disk_us_min = rng.pick(&[100, 500, 2_000]);
 
-        // This seed drives the run's random choices other than faults, such as message delays.
-        let fault_free_seed = rng.next();
-        let plan = Plan {
+        Plan {
+            // This seed drives the run's random choices other than faults, such as message delays.
+            natural: rng.next(),
             scenario: self.name.to_owned(),
             nodes: requested_nodes.unwrap_or_else(|| draw_node_count(rng)),
             duration_ms: 60_000,
@@ -185,14 +188,13 @@ impl Scenario {
 
             // All other settings are 0, which turns off optional features such as CRDT replicas.
             ..Plan::zeroed()
-        };
-        plan.with_fault_free_seed(fault_free_seed)
+        }
     }
 }
 
 fn build(
     name: &'static str,
-    description: &'static str,
+    about: &'static str,
     fault_rates: &[(FaultKind, u32)],
     override_default_settings: fn(&mut Plan, &mut Rng),
 ) -> Scenario {
@@ -200,17 +202,7 @@ fn build(
     for &(kind, per_million) in fault_rates {
         rates = rates.with(kind, per_million);
     }
-    Scenario { name, about: description, rates, override_default_settings }
-}
-
-/// Returns the cluster size that the user has requested if it is 3 or more, else `scenario_nodes`.
-const fn choose_node_count(requested_nodes: Option<u64>, scenario_nodes: u64) -> u64 {
-    // The user's request wins if it is large enough for every scenario. Some scenarios need a
-    // cluster that survives the failure of a node, so the scenario may overrule a smaller request.
-    match requested_nodes {
-        Some(nodes) if nodes >= FAULT_TOLERANT_NODES_MIN => nodes,
-        _ => scenario_nodes,
-    }
+    Scenario { name, about, rates, override_default_settings }
 }
 
 /// Picks a random cluster size: usually 3 nodes, and sometimes 5 nodes or a single node.
@@ -242,8 +234,7 @@ mod tests {
                 let plan = scenario.plan_for_seed(seed);
                 assert!(plan.duration_ms >= 60_000 && plan.clients >= 5);
 
-                // Clients send their operations in bursts, which on average have half the maximum
-                // size.
+                // Clients send operations in bursts, of half the maximum size on average.
                 let operations_per_burst = plan.burst_max / 2;
                 let operations_per_second =
                     plan.clients * operations_per_burst * 1_000 / plan.burst_period_ms;

@@ -1,6 +1,6 @@
 //! Facts about the deliberate bugs: which scenario finds each bug, and which bugs no scenario finds.
 
-/// Name of the scenario with CRDT nodes.
+/// Name of the simulation scenario in which the nodes run CRDT replicas instead of Raft.
 pub(super) const CRDT_SCENARIO: &str = "crdt";
 
 /// Maps the name of a deliberate bug to the simulation scenario that finds the bug fastest.
@@ -26,18 +26,15 @@ const FASTEST_SCENARIOS: &[(&str, &str)] = &[
     ("unknown session is opened silently", "lost-majority"),
 ];
 
-/// Bug that we planted to check our tests, but that the simulator cannot find.
-///
-/// The bug has no visible effect in a simulated cluster, so another test must find it.
+/// Deliberately planted bug that has no visible effect in a simulation. Another test must find it.
 pub(super) struct InvisibleBug {
     pub name: &'static str,
     pub why_invisible: &'static str,
-    /// Test that finds this deliberate bug, which the simulator misses. The form is
-    /// `file::function`.
+    /// Test that finds the bug, as `file::function`.
     pub test: &'static str,
 }
 
-/// Deliberate bugs that the simulator cannot find.
+/// Deliberately planted bugs that the simulator cannot find, each with the test that finds it.
 pub(super) const INVISIBLE_BUGS: &[InvisibleBug] = &[
     InvisibleBug {
         name: "announced writes are not requested",
@@ -184,16 +181,18 @@ mod tests {
         test_exists && (names_bug || mentions_list_with_bug(&source, bug))
     }
 
-    /// Returns true if `source` mentions a list of bugs, such as `mutant::RAFT`, that contains
-    /// `bug`.
+    /// Returns true if `source` mentions a bug list that contains `bug`, such as `mutant::RAFT`.
     fn mentions_list_with_bug(source: &str, bug: &str) -> bool {
         let bug_file = format!("{}.bug", bug.replace(' ', "-"));
         let folders = workspace_root().join("bugs").read_dir().expect("the folder `bugs` exists");
-        folders.map_while(Result::ok).any(|folder| {
+        for folder in folders.map_while(Result::ok) {
             // For example, `mutant::RAFT` lists all bugs in the folder `bugs/raft`.
             let list = format!("mutant::{}", folder.file_name().to_string_lossy().to_uppercase());
-            folder.path().join(&bug_file).exists() && source.contains(&list)
-        })
+            if folder.path().join(&bug_file).exists() && source.contains(&list) {
+                return true;
+            }
+        }
+        false
     }
 
     #[test]

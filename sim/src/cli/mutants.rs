@@ -54,11 +54,11 @@ struct Detection {
 ///
 /// The build goes to `target_dir`, so that it does not replace the usual build.
 pub(crate) fn rebuild_with_bugs_and_rerun(target_dir: &str, extra_cargo_args: &[&str]) -> ExitCode {
-    let own_args = std::env::args().skip(1);
+    let forwarded_args = std::env::args().skip(1);
     let status = cargo_with_bugs("run")
         .args(extra_cargo_args)
         .args(["--target-dir", target_dir, "--"])
-        .args(own_args)
+        .args(forwarded_args)
         .status();
     match status {
         Ok(status) => {
@@ -86,19 +86,16 @@ pub(super) fn cargo_with_bugs(subcommand: &str) -> Command {
 /// Prints a table of how many seeds it takes to find each deliberate bug. Fails if a bug is missed.
 pub(super) fn search_for_deliberate_bugs(args: &Args, selected_scenarios: &[Scenario]) -> ExitCode {
     let seeds_max = args.seed_count.unwrap_or(DEFAULT_SEEDS_PER_BUG);
-    let args = Args { seed_count: Some(seeds_max), ..args.clone() };
+    let search_args = Args { seed_count: Some(seeds_max), ..args.clone() };
+    let mut bugs = known_bugs::all_bugs();
+    if let Some(scenario) = &args.scenario {
+        bugs.retain(|bug| runs_code_with_bug(scenario, bug));
+    }
+
+    // Test the simulator by enabling one deliberate bug at a time. Each bug gets a table row.
     let mut exit_code = ExitCode::SUCCESS;
-
-    // We test the simulator by enabling one deliberate bug at a time, and print a table of how many
-    // seeds it takes to find each bug.
     println!("{TABLE_HEADER}");
-    for bug in known_bugs::all_bugs() {
-        if let Some(scenario) = &args.scenario
-            && !runs_code_with_bug(scenario, bug)
-        {
-            continue;
-        }
-
+    for bug in bugs {
         // Some bugs are invisible in a simulated cluster, so we only name the test that finds them.
         if let Some(invisible_bug) = INVISIBLE_BUGS.iter().find(|invisible| invisible.name == bug) {
             println!("{}", row_for_invisible_bug(invisible_bug));
@@ -106,9 +103,9 @@ pub(super) fn search_for_deliberate_bugs(args: &Args, selected_scenarios: &[Scen
         }
 
         // Search for the bug. If the simulator misses it, the whole command fails.
-        let scenarios = scenarios_to_search(bug, &args, selected_scenarios);
+        let scenarios = scenarios_to_search(bug, args, selected_scenarios);
         let mut row = TableRow { bug, scenario: scenario_label(&scenarios), ..TableRow::default() };
-        if let Some(detection) = search_for_bug(bug, &args, &scenarios, seeds_max) {
+        if let Some(detection) = search_for_bug(bug, &search_args, &scenarios, seeds_max) {
             row.result = detection.seeds_tried.to_string();
             row.violated_invariant = detection.violated_invariant;
         } else {
@@ -148,6 +145,7 @@ fn scenarios_to_search(bug: &str, args: &Args, candidates: &[Scenario]) -> Vec<S
         return candidates.to_vec();
     }
 
+    // Prefer the scenario that is known to find the bug fastest, else try all that run its code.
     let fastest = known_bugs::scenario_that_finds_bug_fastest(bug).and_then(Scenario::named);
     if let Some(scenario) = fastest {
         return vec![scenario];
@@ -164,6 +162,7 @@ fn search_for_bug(
     scenarios: &[Scenario],
     seeds_max: u64,
 ) -> Option<Detection> {
+    // A "mutant" is a deliberate bug. Try one seed after another until a run detects it.
     let with_bug_enabled = RunOptions { mutant: Some(bug.to_owned()), ..RunOptions::default() };
     for n in 0..seeds_max {
         let job = args.nth_job(scenarios, n)?;

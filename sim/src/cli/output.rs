@@ -34,8 +34,17 @@ fn clear_progress_line() {
     }
 }
 
-/// Prints the hash of a run's effects, with the number of its steps.
-pub(super) fn print_hash(args: &Args, job: &Job, report: &Report) {
+/// Prints the failure of a finished run, if it has failed, and its hash, if the user asked for it.
+pub(super) fn print_run(args: &Args, job: &Job, report: &Report) {
+    if let Err(violation) = &report.result {
+        print_failure(args, job, report, violation);
+    }
+    if args.print_hashes {
+        print_hash(args, job, report);
+    }
+}
+
+fn print_hash(args: &Args, job: &Job, report: &Report) {
     clear_progress_line();
     let name = run_name(job);
     let hash = format!("{:016x}", report.hash);
@@ -49,8 +58,10 @@ pub(super) fn print_hash(args: &Args, job: &Job, report: &Report) {
 }
 
 /// Prints the report of a failed run, and saves a file from which the run can be replayed.
-pub(super) fn print_failure(args: &Args, job: &Job, report: &Report, violation: &Violation) {
+fn print_failure(args: &Args, job: &Job, report: &Report, violation: &Violation) {
     clear_progress_line();
+
+    // If the file cannot be saved, the report shows the error in place of its path.
     let replay_file = save_replay_file(args, job, report).unwrap_or_else(|error_text| error_text);
     let rerun_command = command_to_rerun_job(args, job, &replay_file);
     if args.json {
@@ -78,7 +89,7 @@ fn print_failure_as_json(
     let failure = json_object(&[
         ("failed", json_string(&run_name(job))),
         ("step", report.steps.to_string()),
-        // The violated invariant's name and description.
+        // The JSON format calls an invariant a "promise", and the replay file a "schedule".
         ("promise", json_string(violation.name)),
         ("sentence", json_string(violation.sentence)),
         ("details", json_string(&violation.details)),
@@ -107,7 +118,7 @@ fn command_to_replay_file(args: &Args, replay_file: &str) -> String {
 ///
 /// Returns an empty string if the user has enabled no bug.
 fn bug_argument(args: &Args) -> String {
-    if let Some(path) = &args.own_bug {
+    if let Some(path) = &args.bug_file {
         return own_bug::argument(path);
     }
     args.deliberate_bug.as_ref().map_or(String::new(), |name| format!(" --mutant {name:?}"))
@@ -120,19 +131,23 @@ fn save_replay_file(args: &Args, job: &Job, report: &Report) -> Result<String, S
         Job::Seed { scenario, seed, .. } => format!("{}-{seed}.schedule", scenario.name),
         Job::Schedule(schedule) => format!("{}-replayed.schedule", schedule.plan.scenario),
     };
-    let path = args.schedules.join(file_name);
+    let path = args.schedule_folder.join(file_name);
     let text = format!("# Recorded at commit {}.\n{}", git_commit(), report.schedule);
-    fs::create_dir_all(&args.schedules)
-        .and_then(|()| fs::write(&path, text))
-        .map_err(|error| format!("not written to {}: {error}", path.display()))?;
+
+    let describe_error = |error| format!("not written to {}: {error}", path.display());
+    fs::create_dir_all(&args.schedule_folder).map_err(describe_error)?;
+    fs::write(&path, text).map_err(describe_error)?;
     Ok(path.display().to_string())
 }
 
-/// Prints the totals and the requested coverage, and returns true if `cargo sim` has failed.
+/// Prints the summary of all simulations.
+///
+/// Returns true if a simulation has failed, or if the simulations have tested too little.
 pub(super) fn print_summary(args: &Args, totals: &Totals, elapsed: Duration) -> bool {
     clear_progress_line();
     let mut has_failed = totals.failed_runs > 0;
 
+    // On request, show which faults and events the runs have exercised. Any gap is a failure.
     if args.coverage {
         println!("{}", totals.coverage.report().trim_end());
         for gap in coverage_gaps(args, &totals.coverage) {
@@ -146,7 +161,7 @@ pub(super) fn print_summary(args: &Args, totals: &Totals, elapsed: Duration) -> 
         }
     }
 
-    // A run (one per seed) is weak if it tests too little, for example if no fault occurs.
+    // A weak run passes but proves little, for example because no fault occurred.
     if totals.has_too_many_weak_runs() {
         let examples = totals.weak_run_examples.join(", ");
         println!("too many weak seeds: {} of {}: {examples}", totals.weak_runs, totals.runs);
@@ -158,9 +173,8 @@ pub(super) fn print_summary(args: &Args, totals: &Totals, elapsed: Duration) -> 
 
 /// Lists what the simulations should have tested but did not, such as a kind of fault.
 fn coverage_gaps(args: &Args, coverage: &Coverage) -> Vec<String> {
-    // The simulations should inject each kind of fault and reach each noteworthy situation, such as
-    // a change of leader. Whatever never occurred is a gap. But if the user ran only the CRDT
-    // scenario, we expect only its faults, and no situations that need Raft.
+    // A gap is a kind of fault, or a situation such as a leader change, that no run has produced.
+    // If only the CRDT scenario ran, we expect only its faults and the situations of CRDT nodes.
     if let Some(scenario) = args.single_scenario()
         && scenario.is_crdt()
     {
@@ -175,15 +189,13 @@ fn coverage_gaps(args: &Args, coverage: &Coverage) -> Vec<String> {
 
 /// Lists the combinations that no simulation has tested, such as a full disk plus a snapshot.
 fn untested_combinations(args: &Args, coverage: &Coverage) -> Vec<String> {
-    // A scenario is a kind of simulation. The user has run either one scenario or all of them.
     let scenarios = match args.single_scenario() {
         Some(scenario) => vec![scenario],
         None => Scenario::all(),
     };
 
-    // Some bugs need a pair: a fault, such as a full disk, and a situation, such as a node taking a
-    // snapshot. We list the pairs that no run has tested, but only if some scenario makes the pair
-    // possible.
+    // Some bugs need both a fault (a full disk) and a situation (a snapshot) in the same run.
+    // List the pairs that no run has tested, although some scenario could produce them.
     let is_possible = |fault, situation| {
         scenarios.iter().any(|scenario| scenario.can_inject(fault) && scenario.can_reach(situation))
     };
@@ -216,10 +228,8 @@ pub(super) fn json_string(text: &str) -> String {
             '\\' => quoted.push_str("\\\\"),
             '\n' => quoted.push_str("\\n"),
             // JSON forbids control characters in strings.
-            character if u32::from(character) < 0x20 => {
-                quoted.push_str(&format!("\\u{:04x}", u32::from(character)));
-            }
-            character => quoted.push(character),
+            '\0'..='\x1f' => quoted.push_str(&format!("\\u{:04x}", u32::from(character))),
+            _ => quoted.push(character),
         }
     }
     quoted.push('"');

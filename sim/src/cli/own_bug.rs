@@ -21,14 +21,14 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::shell;
 pub(crate) use verdict::{Catch, Verdict};
 
-/// Environment variable from which the engine's `build.rs` reads the path of the bug file.
+/// Environment variable that passes the path of the user's bug file (a patch) to `build.rs`.
 pub(super) const PATH_VARIABLE: &str = "PLIMSOLL_BUG";
-/// Environment variable with the hash of the bug's changes.
+/// Environment variable with a hash of the source files, as patched by the user's bug file.
 ///
 /// A new hash makes cargo rebuild the engine, even if the bug file has an old modification time.
 pub(super) const HASH_VARIABLE: &str = "PLIMSOLL_BUG_HASH";
-/// Hash of the user's bug in this build, or None in other builds.
-const BUILT_IN_HASH: Option<&str> =
+/// Hash of the user's bug patch, if this program was compiled with one.
+const COMPILED_BUG_HASH: Option<&str> =
     if cfg!(deliberate_bugs) { option_env!("PLIMSOLL_BUG_HASH") } else { None };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(crate) enum Simulator {
 }
 
 impl Simulator {
-    /// Returns the number of seeds to try on the user's bug if the command line sets no limit.
+    /// Returns how many seeds to try by default when searching for a bug that the user has planted.
     pub const fn default_seed_count(self) -> u64 {
         match self {
             Self::Sim => 200,
@@ -55,26 +55,24 @@ impl Simulator {
     }
 }
 
-/// A bug file of the user that applies to the sources.
+/// A bug that the user has written as a patch file, to check whether the simulator catches it.
 #[derive(Debug)]
 pub(crate) struct OwnBug {
     simulator: Simulator,
     /// Path of the bug file, as on the command line.
     path: PathBuf,
     absolute_path: PathBuf,
-    /// Top folder of the clone of the repository.
-    clone_root: PathBuf,
+    /// Root folder of the repository.
+    repository: PathBuf,
     hash: String,
-    /// Source files that the bug changes.
-    files: Vec<String>,
-    /// Changed source files that are not part of the simulator.
-    not_compiled: Vec<String>,
+    changed_files: Vec<String>,
+    /// Source files that the bug changes, but that are not compiled into the simulator.
+    uncompiled_files: Vec<String>,
 }
 
-/// Runs the simulations with the user's bug, prints the verdict, and returns the exit code.
+/// Checks whether the simulator catches the bug in the user's patch file, and prints the result.
 ///
-/// Only the build that contains the bug calls `simulate`. The exit code is 1 if a run fails, as
-/// with `--mutant`.
+/// If this program lacks the bug, it first rebuilds itself. The exit code is 1 if a run fails.
 pub(crate) fn try_bug(
     simulator: Simulator,
     path: &Path,
@@ -82,22 +80,26 @@ pub(crate) fn try_bug(
     simulate: impl FnOnce() -> Verdict,
 ) -> Result<ExitCode, String> {
     let bug = OwnBug::load(simulator, path)?;
-    let verdict = match BUILT_IN_HASH {
-        _ if bug.is_out_of_reach() => Verdict::default(),
-        None => return rebuild::rebuild_and_rerun(&bug),
-        Some(hash) if hash == bug.hash => simulate(),
-        Some(_) => {
+    let verdict = if bug.affects_simulator() {
+        // The user's bug is a source patch, so only a program that was built with it can test it.
+        let Some(compiled_hash) = COMPILED_BUG_HASH else {
+            return rebuild::rebuild_and_rerun(&bug);
+        };
+        if compiled_hash != bug.hash {
             let (path, command) = (path.display(), simulator.command());
             return Err(format!(
                 "{path}: the bug or the sources changed during the build; run {command} again"
             ));
         }
+        simulate()
+    } else {
+        Verdict::default() // No run could catch the bug, so we start none.
     };
     println!("{}", if prints_json { verdict.to_json(&bug) } else { verdict.to_text(&bug) });
-    Ok(if verdict.has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    Ok(verdict.exit_code())
 }
 
-/// Returns the argument ` --bug PATH` for a command in a report.
+/// Formats the command-line argument ` --bug PATH`, with the path quoted for a shell.
 pub(crate) fn argument(path: &Path) -> String {
     let path = path.to_string_lossy();
     // After a space, a path that starts with a hyphen would count as an option.
@@ -106,45 +108,42 @@ pub(crate) fn argument(path: &Path) -> String {
 }
 
 impl OwnBug {
-    /// Reads a bug file, and checks that it applies to the clone around the working directory.
+    /// Reads the user's bug file, and checks that its changes apply to the repository's sources.
     fn load(simulator: Simulator, path: &Path) -> Result<Self, String> {
-        let clone_root = find_clone_root()?;
+        // A bug file is a patch for the engine's sources. Apply it in memory to validate it.
+        let repository = find_repository()?;
         let changes = format::read(path).map_err(|mistake| mistake.describe(path))?;
-        let texts =
-            patch::apply(&clone_root, &changes).map_err(|mistake| mistake.describe(path))?;
-        let hash = format!("{:016x}", xxh3_64(format!("{texts:?}").as_bytes()));
-        let files: Vec<_> = texts.into_keys().collect();
+        let patched_sources =
+            patch::apply(&repository, &changes).map_err(|mistake| mistake.describe(path))?;
+        let hash = format!("{:016x}", xxh3_64(format!("{patched_sources:?}").as_bytes()));
+        let changed_files: Vec<_> = patched_sources.into_keys().collect();
         Ok(Self {
             simulator,
             path: path.to_owned(),
             absolute_path: path::absolute(path).map_err(|e| format!("{}: {e}", path.display()))?,
-            clone_root,
+            repository,
             hash,
-            not_compiled: compiled_files::not_compiled(&files),
-            files,
+            uncompiled_files: compiled_files::not_compiled(&changed_files),
+            changed_files,
         })
     }
 
-    /// Returns true if the simulator contains none of the changed files.
-    fn is_out_of_reach(&self) -> bool {
-        self.not_compiled == self.files
-    }
-
-    fn argument(&self) -> String {
-        argument(&self.path)
+    /// Returns true if the bug changes at least one file that is compiled into the simulator.
+    fn affects_simulator(&self) -> bool {
+        self.uncompiled_files != self.changed_files
     }
 }
 
-fn find_clone_root() -> Result<PathBuf, String> {
-    let start = env::current_dir().map_err(|error| format!("working directory: {error}"))?;
-    let is_clone = |folder: &&Path| {
-        ["bugs/apply.rs", "sim/Cargo.toml"].iter().all(|file| folder.join(file).is_file())
-    };
-    start.ancestors().find(is_clone).map(Path::to_owned).ok_or_else(|| {
-        format!(
-            "--bug compiles the engine, so it needs a clone of the Plimsoll repository, and {} is \
-             not in one; clone the repository and run the command there",
-            start.display()
-        )
-    })
+fn find_repository() -> Result<PathBuf, String> {
+    let working_dir = env::current_dir().map_err(|error| format!("working directory: {error}"))?;
+    for folder in working_dir.ancestors() {
+        if folder.join("bugs/apply.rs").is_file() && folder.join("sim/Cargo.toml").is_file() {
+            return Ok(folder.to_owned());
+        }
+    }
+    Err(format!(
+        "--bug compiles the engine, so it needs a clone of the Plimsoll repository, and {} is not \
+         in one; clone the repository and run the command there",
+        working_dir.display()
+    ))
 }

@@ -20,7 +20,7 @@ const WEAK_EXAMPLES_MAX: usize = 20;
 /// A weak simulation passes but proves little, for example because it had no faults.
 const WEAK_PERCENT_MAX: u64 = 5;
 
-/// Totals of all runs.
+/// Statistics summed over all simulation runs.
 #[derive(Debug, Default)]
 pub(super) struct Totals {
     pub runs: u64,
@@ -44,16 +44,15 @@ pub(super) struct Totals {
 }
 
 impl Totals {
-    /// Adds the result of a run.
-    pub fn add(&mut self, job: &Job, report: &Report) {
+    /// Adds the result of a run. `job_index` counts the runs from 0, in the order of their seeds.
+    pub fn add(&mut self, job_index: u64, job: &Job, report: &Report) {
         self.runs += 1;
         match &report.result {
             Ok(summary) => self.operations += summary.operations,
-            Err(_) => self.failed_runs += 1,
+            Err(violation) => self.count_failure(job_index, violation.name),
         }
 
-        // A weak run passes but proves little: either no fault was injected, or the clients never
-        // learned whether most of their operations took effect. We name the first few such runs.
+        // A weak run passes but proves little, for example because no fault was injected.
         if report.is_weak() {
             self.weak_runs += 1;
             if self.weak_run_examples.len() < WEAK_EXAMPLES_MAX {
@@ -66,6 +65,11 @@ impl Totals {
         self.simulated_time += report.simulated_time();
         self.real_time += report.real_time();
         self.coverage.add(&report.coverage);
+    }
+
+    fn count_failure(&mut self, job_index: u64, invariant: &'static str) {
+        self.failed_runs += 1;
+        self.first_catch.get_or_insert(Catch { invariant, runs: job_index + 1 });
     }
 
     pub const fn has_too_many_weak_runs(&self) -> bool {

@@ -26,7 +26,7 @@ struct Args {
     /// Number of writes in each measurement
     #[arg(long, default_value_t = 100)]
     writes: usize,
-    /// Number of keys with which to measure the repair of an outdated replica; 0 skips that measurement
+    /// Number of keys in the benchmark of replica repair; 0 skips that benchmark
     #[arg(long, default_value_t = 100_000)]
     keys: usize,
     /// Seed that determines the run
@@ -44,27 +44,23 @@ pub fn main(args: impl Iterator<Item = String>) -> ExitCode {
 
     // First, print how fast writes spread through a cluster. On request, also plot the results.
     let measurements = measure_and_print_spread(&args);
-    if let Some(path) = &args.svg {
-        let write_result = std::fs::write(path, plot::svg(&measurements));
-        if let Err(error) = write_result {
-            eprintln!("error: {}: {error}", path.display());
-            return ExitCode::from(EXIT_WRITE_FAILED);
-        }
+    if let Some(path) = &args.svg
+        && let Err(error) = std::fs::write(path, plot::svg(&measurements))
+    {
+        eprintln!("error: {}: {error}", path.display());
+        return ExitCode::from(EXIT_WRITE_FAILED);
     }
 
-    // Second, print how much traffic it takes to repair an outdated replica with the given number
-    // of keys. The user can skip this measurement with `--keys 0`.
-    let key_count = args.keys;
-    if key_count > 0 {
-        measure_and_print_repairs(key_count);
+    // Second, print how much traffic it takes to repair an outdated replica, unless `--keys` is 0.
+    if args.keys > 0 {
+        measure_and_print_repairs(args.keys);
     }
     ExitCode::SUCCESS
 }
 
 /// Measures and prints how soon writes reach all nodes, for each cluster size and loss rate.
 fn measure_and_print_spread(args: &Args) -> Vec<Spread> {
-    // We measure how fast writes spread through a cluster, and print the results as a table with
-    // one row for each combination of cluster size and message loss rate.
+    // Measure how fast writes spread, with one table row for each cluster size and loss rate.
     print_latency_and_traffic_header();
     let mut measurements = Vec::new();
     for &node_count in &args.nodes {
@@ -89,18 +85,16 @@ fn print_latency_and_traffic_header() {
 }
 
 fn print_latency_and_traffic_row(measurement: &Spread) {
-    // A `Spread` is one measurement of how fast writes spread through a cluster. We print it as a
-    // table row, which starts with the cluster's size and its rate of message loss.
+    // Each row starts with the cluster's size and its rate of message loss.
     print!("{:>6} {:>4}%", measurement.nodes, measurement.loss_percent);
 
-    // Print how long a write takes to reach a typical node, and how long to reach all nodes.
-    print!(" {:>6} ms", measurement.median_arrival_ms());
+    // Print how long a write takes to reach half of the nodes, and then to reach all nodes.
+    print!(" {:>6} ms", measurement.half_ms());
     for percentile in [50, 99] {
-        print!(" {:>6} ms", measurement.time_to_reach_all_nodes_ms(percentile));
+        print!(" {:>6} ms", measurement.percentile_ms(percentile));
     }
 
-    // Print the bytes that a node sends for each write. Then print the two rates at which an idle
-    // node sends bytes: one for replication, and one for failure detection.
+    // Print the bytes that a node sends for each write, and per second while it is idle.
     let (replication_bytes_per_s, failure_detection_bytes_per_s) = measurement.idle_bytes;
     print!(" {:>8.0}", measurement.bytes_per_write);
     println!(" {replication_bytes_per_s:>10.0} {failure_detection_bytes_per_s:>9.0}");
@@ -112,7 +106,7 @@ fn measure_and_print_repairs(key_count: usize) {
     println!("   how        differing       bytes     payload    overhead  messages");
     let mut pair = ReplicaPair::new(key_count);
 
-    // A replica that has missed writes requests all write ids that it does not yet cover.
+    // A replica that has missed writes requests them by id. Its "coverage" is the ids that it has.
     for missed_count in [10, 1_000, key_count / 10] {
         print_repair("by coverage", pair.measure_repair_of_missed_writes(missed_count));
     }

@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 use plimsoll::clock::Now;
-use plimsoll::crdt::{Incarnation, Replica, SavedState};
+use plimsoll::crdt::{Replica, SavedState};
 use plimsoll::kv::QualifiedKey;
 
 use super::swarm::{Swarm, key, value};
@@ -24,17 +24,15 @@ const KEY_BYTES: usize = 22;
 const VALUE_BYTES: usize = 64;
 /// Arbitrary byte that fills a value whose content does not matter.
 const ANY_FILL_BYTE: u8 = 9;
-/// Number of distinct test values. Each test value repeats one byte, which is between 0 and 250.
+/// Number of distinct test values. Each value consists of one repeated byte, from 0 to 250.
 const DISTINCT_VALUE_COUNT: usize = 251;
-/// Number of writes between two clearings of the writer's send queue.
-///
-/// The benchmark discards the queued messages so that the other replica misses the writes.
+/// The benchmark discards the writer's unsent messages each time it has made this many writes.
 const WRITES_PER_QUEUE_CLEARING: usize = 1_000;
 /// Simulated time within which both nodes must join the cluster, in milliseconds.
 const JOIN_TIME_MAX_MS: u64 = 60_000;
 /// Longest simulated time that the repair of an outdated replica may take, in milliseconds.
 const REPAIR_TIME_MAX_MS: u64 = 600_000;
-/// How far ahead of the clock this measurement reserves timestamps for its writes, in milliseconds.
+/// Length of the range of future timestamps that a replica reserves for writes, in milliseconds.
 const TIMESTAMP_HEADROOM_MS: u64 = 60_000;
 
 /// Cost of bringing an outdated replica up to date: the traffic and the time.
@@ -54,7 +52,7 @@ pub struct Repair {
     pub took_ms: u64,
 }
 
-/// Two simulated replicas for measuring repairs. Deprecated alias of [`ReplicaPair`].
+/// Deprecated alias of [`ReplicaPair`].
 #[deprecated(note = "renamed to `ReplicaPair`")]
 pub type Twins = ReplicaPair;
 
@@ -133,16 +131,14 @@ impl ReplicaPair {
     /// Deletes `count` keys, and waits until both replicas have garbage-collected the tombstones.
     /// Returns the deleted keys.
     fn delete_and_drop_tombstones(&mut self, count: usize) -> Vec<QualifiedKey> {
-        // Pick the keys evenly from the whole key range. For example, to delete 10 of 1,000 keys,
-        // we pick the keys 0, 100, 200 and so on.
+        // Pick the keys evenly: to delete 10 of 1,000 keys, pick the keys 0, 100, 200 and so on.
         let stride = self.key_count / count;
         let keys: Vec<_> = (0..count).map(|index| numbered_key(index * stride)).collect();
         for key in &keys {
             self.cluster.delete(WRITER_NODE, key);
         }
 
-        // Each delete leaves a tombstone. We want both replicas to forget the deletes completely,
-        // so we wait until they have garbage-collected all tombstones.
+        // Wait until both replicas have garbage-collected the tombstones of these deletes.
         let has_no_tombstones = |cluster: &Swarm| {
             cluster.ids().all(|id| cluster.replica(id).map().tombstones_len() == 0)
         };
@@ -152,18 +148,17 @@ impl ReplicaPair {
     }
 
     fn restore_lagging_node(&mut self, snapshot: &Bytes) {
-        // Each time a node loses data, as in a restore, it starts a new numbered incarnation.
+        // Each time a node loses data, as in a restore, its incarnation number grows.
         let old_incarnation = self.cluster.replica(LAGGING_NODE).author().incarnation;
-        let Incarnation(old_number) = old_incarnation;
-        let new_number = old_number + 1;
+        let new_incarnation_number = old_incarnation.0 + 1;
         self.cluster.stop(LAGGING_NODE);
 
         // Restart the node with the data that its old incarnation saved in the snapshot.
-        let parameters = self.cluster.start_parameters(LAGGING_NODE, new_number);
+        let parameters = self.cluster.start_parameters(LAGGING_NODE, new_incarnation_number);
         let saved_state = SavedState::decode(snapshot, parameters.options.clock_bound_ms)
             .expect("the snapshot is valid");
         let restored_replica = Replica::begin(parameters, Some(saved_state), old_incarnation);
-        self.cluster.start(LAGGING_NODE, new_number, Some(restored_replica));
+        self.cluster.start(LAGGING_NODE, new_incarnation_number, Some(restored_replica));
     }
 
     /// Writes a range of keys to one of the two replicas. The other replica misses these writes.
@@ -171,8 +166,7 @@ impl ReplicaPair {
         // A running node would send each write at once, so we stop it and use its replica directly.
         let mut replica = self.cluster.stop(WRITER_NODE).expect("the node runs");
 
-        // The replica still queues each write for sending. We clear that queue regularly to keep it
-        // short, and once more at the end so that the node has nothing to send when it restarts.
+        // The replica still queues each write for sending. Discard these, so the peer misses them.
         let now = self.cluster.now();
         for key_number in key_numbers {
             write_numbered_key(&mut replica, key_number, now);
@@ -185,17 +179,17 @@ impl ReplicaPair {
         self.cluster.restart_with_data(WRITER_NODE, replica);
     }
 
-    /// Runs the simulation until the two replicas are equal. Returns the traffic and the time that
-    /// this repair took.
-    fn measure_repair(&mut self, differing_keys: usize, missing_data_bytes: u64) -> Repair {
+    /// Runs the simulation until both replicas are equal, and returns the traffic and time it took.
+    fn measure_repair(&mut self, differing: usize, payload: u64) -> Repair {
+        // The replicas differ in `differing` keys, and the lagging one lacks `payload` bytes.
         let start_ms = self.cluster.now_ms();
         self.cluster.reset_traffic_counters();
         self.run_until_equal();
         Repair {
             keys: self.key_count,
-            differing: differing_keys,
+            differing,
             bytes: self.cluster.sent.replica_bytes,
-            payload: missing_data_bytes,
+            payload,
             messages: self.cluster.sent.replica_messages,
             took_ms: self.cluster.now_ms() - start_ms,
         }

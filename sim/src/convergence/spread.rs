@@ -3,10 +3,9 @@
 use super::swarm::{Swarm, key, value};
 use crate::rng::Rng;
 
-/// Largest cluster whose nodes the benchmark starts together.
+/// Maximum number of nodes that the benchmark starts as one cluster.
 ///
-/// In a larger cluster, the nodes would take too long to find each other. The benchmark then starts
-/// each node as a one-node cluster, and merges these clusters.
+/// More nodes would take too long to find each other, so they start separately and are then merged.
 const NODES_STARTED_TOGETHER_MAX: u64 = 200;
 /// Time for which the traffic of the idle cluster is measured, in milliseconds.
 const IDLE_MS: u64 = 60_000;
@@ -16,20 +15,17 @@ const PAUSE_BEFORE_IDLE_MS: u64 = 5_000;
 const PPM_PER_PERCENT: u32 = 10_000;
 /// Time that the benchmark waits after each measured write, in milliseconds.
 const PAUSE_AFTER_WRITE_MS: u64 = 1_000;
-/// Simulated time within which all nodes must have exchanged data after their start, in milliseconds.
+/// Timeout for the initial data sync between all nodes, in simulated milliseconds.
 const START_TIME_MAX_MS: u64 = 1_000_000;
-/// Longest simulated time that the benchmark waits for a write to reach a node, in milliseconds.
-///
-/// The same limit applies when it waits for a node to join the cluster.
+/// Timeout for a write to reach a node, or for a node to join, in simulated milliseconds.
 const ARRIVAL_TIME_MAX_MS: u64 = 60_000;
 /// Size of the values that the benchmark writes by default, in bytes.
 const VALUE_BYTES: usize = 64;
-/// Size of a large value, in bytes. A node does not send such a value to its peers unasked, so the
-/// peers must fetch it.
+/// Size in bytes of a value that is too large for a node to push, so that its peers must fetch it.
 const LARGE_VALUE_BYTES: usize = 20_000;
 /// Byte that fills a value whose content does not matter.
 const ANY_FILL_BYTE: u8 = 1;
-/// Byte that fills the value of a timed write.
+/// Byte that fills the value of each write whose delay the benchmark measures.
 const TIMED_WRITE_FILL_BYTE: u8 = 7;
 
 /// Measurement of how writes spread through a cluster: how long it takes, and how many bytes.
@@ -45,11 +41,9 @@ pub struct Spread {
     ///
     /// There is one entry for each write and each receiving node.
     pub arrivals_ms: Vec<u64>,
-    /// Average number of bytes that each node sends because of one write. Background traffic is not
-    /// counted.
+    /// Average number of bytes that each node sends for one write, excluding background traffic.
     pub bytes_per_write: f64,
-    /// Bytes per second that an idle node sends. The first number is for replication, and the
-    /// second is for failure detection.
+    /// Bytes per second that an idle node sends, as (replication, failure detection).
     pub idle_bytes: (f64, f64),
 }
 
@@ -59,21 +53,12 @@ impl Spread {
     /// For example, `percentile_ms(50)` is the median.
     #[must_use]
     pub fn percentile_ms(&self, percent: usize) -> u64 {
-        self.time_to_reach_all_nodes_ms(percent)
-    }
-
-    pub(super) fn time_to_reach_all_nodes_ms(&self, percent: usize) -> u64 {
         percentile(&self.until_all_ms, percent)
     }
 
     /// Returns the typical time until half of the nodes have received a write, in milliseconds.
     #[must_use]
     pub fn half_ms(&self) -> u64 {
-        self.median_arrival_ms()
-    }
-
-    /// Returns the median time in milliseconds until a write arrives at a node.
-    pub(super) fn median_arrival_ms(&self) -> u64 {
         percentile(&self.arrivals_ms, 50)
     }
 
@@ -115,10 +100,12 @@ pub fn measure(nodes: u64, loss_percent: u32, writes: usize, seed: u64) -> Sprea
     Spread { nodes, loss_percent, until_all_ms, arrivals_ms, bytes_per_write, idle_bytes }
 }
 
-/// Times that writes took to reach the last node (`until_all_ms`) and each node (`arrivals_ms`).
+/// Measured delays of all writes, in ascending order.
 #[derive(Default)]
 struct WriteDelays {
+    /// For each write, the milliseconds until all nodes had received it.
     until_all_ms: Vec<u64>,
+    /// For each write and each receiving node, the milliseconds until the write arrived there.
     arrivals_ms: Vec<u64>,
 }
 
@@ -213,13 +200,14 @@ pub fn longest_delay_while_member_is_down(writes: usize, seed: u64) -> u64 {
         "all nodes join"
     );
 
-    // Stop one member, and wipe the reader, which then tries to fetch data from every member.
+    // Stop one member, and wipe the reader. The reader then asks every member for its data, and
+    // should not wait for the stopped one.
     cluster.stop(DOWN_MEMBER);
     cluster.restart_without_data(READER);
     let has_rejoined = cluster.run_until(ARRIVAL_TIME_MAX_MS, Swarm::have_running_nodes_joined);
     assert!(has_rejoined, "the restarted node joins");
 
-    // Time values that are too large to be pushed, so that the reader must fetch them too.
+    // Write values that are too large to be pushed, and measure how soon the reader fetches each.
     let mut longest_ms = 0;
     for number in 0..writes {
         let new_key = key(&format!("large/{number}"));
@@ -237,12 +225,12 @@ pub fn longest_delay_while_member_is_down(writes: usize, seed: u64) -> u64 {
 
 /// Writes a key on one node, and returns the delay until each of the other nodes has received it.
 fn write_and_measure_arrivals_ms(cluster: &mut Swarm, writer: u64, key_name: &str) -> Vec<u64> {
-    // Write the key. The returned stamp identifies this write on every node.
+    // Write the key. The returned timestamp identifies this write on every node.
     let new_key = key(key_name);
     let start_ms = cluster.now_ms();
-    let stamp = cluster.put(writer, &new_key, &value(VALUE_BYTES, TIMED_WRITE_FILL_BYTE));
+    let timestamp = cluster.put(writer, &new_key, &value(VALUE_BYTES, TIMED_WRITE_FILL_BYTE));
     let has_write = |cluster: &Swarm, id: u64| {
-        cluster.replica(id).map().entry(&new_key).is_some_and(|entry| entry.stamp() == stamp)
+        cluster.replica(id).map().entry(&new_key).is_some_and(|entry| entry.stamp() == timestamp)
     };
 
     // Run the cluster for one millisecond at a time, until all other nodes have the write.
@@ -252,16 +240,16 @@ fn write_and_measure_arrivals_ms(cluster: &mut Swarm, writer: u64, key_name: &st
         cluster.run(1);
         let elapsed_ms = cluster.now_ms() - start_ms;
 
-        // Remove the nodes that now have the write, and record the elapsed time for each.
-        let arrival_count = waiting_nodes.extract_if(.., |id| has_write(cluster, *id)).count();
-        arrivals_ms.extend(std::iter::repeat_n(elapsed_ms, arrival_count));
+        // Stop waiting for each node that now has the write, and record the elapsed time.
+        for _node in waiting_nodes.extract_if(.., |id| has_write(cluster, *id)) {
+            arrivals_ms.push(elapsed_ms);
+        }
         assert!(elapsed_ms < ARRIVAL_TIME_MAX_MS, "{waiting_nodes:?} never got {key_name}");
     }
     arrivals_ms
 }
 
-/// Measures the delay of large values while a cluster member is down. Deprecated alias of
-/// [`longest_delay_while_member_is_down`].
+/// Deprecated alias of [`longest_delay_while_member_is_down`].
 #[must_use]
 #[deprecated(note = "renamed to `longest_delay_while_member_is_down`")]
 pub fn beside_a_gone_member(writes: usize, seed: u64) -> u64 {

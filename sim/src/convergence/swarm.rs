@@ -17,7 +17,7 @@ use plimsoll::value::{Encoded, Value};
 
 use crate::rng::Rng;
 
-/// Time without events after which [`Swarm::run_until`] checks its condition again, in milliseconds.
+/// Interval at which [`Swarm::run_until`] checks its condition while idle, in milliseconds.
 const IDLE_CHECK_MS: u64 = 50;
 /// Shortest delay of a message, in milliseconds.
 const DELAY_MS_MIN: u64 = 1;
@@ -35,7 +35,7 @@ const UNKNOWN_MEMBER: MemberId = MemberId(0);
 /// Simulated cluster of CRDT nodes, with the network between them. Node ids count up from 1.
 pub struct Swarm {
     nodes: BTreeMap<u64, Node>,
-    /// Newest list of members.
+    /// Current list of the cluster's members.
     member_list: MemberList,
     /// Future events, earliest first.
     events: BTreeMap<EventKey, Event>,
@@ -111,7 +111,7 @@ impl Swarm {
         swarm
     }
 
-    /// Gives all nodes a new list of members.
+    /// Replaces the cluster's list of members, and passes the new list to every running node.
     pub fn set_members(&mut self, members: impl IntoIterator<Item = u64>) {
         let members = members.into_iter().map(MemberId).collect();
         self.member_list = MemberList { epoch: self.member_list.epoch + 1, members };
@@ -165,7 +165,7 @@ impl Swarm {
     /// If the node has lost any data since its previous start, pass a higher `incarnation_number`
     /// than at that start.
     pub fn start(&mut self, id: u64, incarnation_number: u64, existing_replica: Option<Replica>) {
-        // The incarnation number grows each time the node loses its data.
+        // Create the node. Its incarnation number grows each time it loses its data.
         let now = self.now();
         let no_metadata = Bytes::new();
         let identity = Peer::new(MemberId(id), incarnation_number, &address(id), no_metadata);
@@ -245,8 +245,7 @@ impl Swarm {
     /// Processes the next event. If no event is due by `until_ms`, advances the time to `until_ms` and
     /// returns false.
     pub fn step(&mut self, until_ms: u64) -> bool {
-        // A step handles the earliest event that is due by `until_ms`, and returns whether there
-        // was such an event. Without one, we only advance the simulated time.
+        // If no event is due by `until_ms`, only advance the simulated time.
         let due_entry = self.events.first_entry().filter(|entry| entry.key().at_ms <= until_ms);
         let Some(entry) = due_entry else {
             self.now_ms = self.now_ms.max(until_ms);
@@ -270,10 +269,9 @@ impl Swarm {
                 self.send_messages_and_update_tick(to);
             }
             Event::Tick(id) => {
-                // When we reschedule a node's tick, the old event stays in the queue. We recognize
-                // such an outdated event by its time, and ignore it.
-                let is_outdated = self.next_tick_ms.get(&id) != Some(&self.now_ms);
-                if !is_outdated {
+                // A rescheduled tick leaves its old event in the queue, so compare the times.
+                let is_current_tick = self.next_tick_ms.get(&id) == Some(&self.now_ms);
+                if is_current_tick {
                     self.tick(id);
                 }
             }
@@ -372,7 +370,6 @@ impl Swarm {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         reserve_timestamps_if_needed(node, now);
 
-        // Run the node's timers if one is due.
         if node.due_ms() <= now.monotonic_ms {
             node.tick(now);
         }
@@ -388,8 +385,7 @@ impl Swarm {
         self.schedule(at_ms, Event::Tick(id));
     }
 
-    /// Sends a node's outgoing messages, and moves its next tick earlier if a new timer requires
-    /// it.
+    /// Sends a node's outgoing messages, and ticks the node earlier if it has set an earlier timer.
     fn send_messages_and_update_tick(&mut self, node_id: u64) {
         // The node may have set a timer that expires before its next tick. If so, tick earlier.
         let next_timer_ms = self.nodes[&node_id].due_ms();
@@ -414,8 +410,7 @@ impl Swarm {
 
     /// Adds a message to the traffic counters, and schedules its arrival unless the network loses it.
     fn transmit(&mut self, from: u64, to: u64, bytes: Bytes) {
-        // Count the message as sent, even if it is lost below. Its type tells us whether it comes
-        // from SWIM (the failure detection protocol) or from a replica.
+        // Count the message even if it is lost below. SWIM is the failure detection protocol.
         let message_type = bytes[0];
         let length = bytes.len() as u64;
         if message_type == SWIM_MESSAGE_TYPE {
@@ -457,7 +452,7 @@ pub fn key(name: &str) -> QualifiedKey {
     QualifiedKey::new(&keyspace, &Key::new(name).expect("the key is valid"))
 }
 
-/// Returns a value of this many bytes.
+/// Returns a test value that repeats the byte `filled_with` `bytes` times.
 ///
 /// # Panics
 /// Panics if the value is too large.

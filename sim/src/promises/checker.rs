@@ -20,7 +20,7 @@ pub(crate) struct Checker {
 }
 
 impl Checker {
-    /// Checks the changes on a node since its last check, and updates `last_check`.
+    /// Checks a Raft node's term, commits, state and leadership, and updates `last_check`.
     ///
     /// Returns true if the node has just become leader.
     pub fn check_node(
@@ -40,6 +40,7 @@ impl Checker {
             self.machines.check_same_state_as_other_nodes(node)?;
         }
 
+        // Check a leader once per term. `led_term` is the last term in which this node was leader.
         let is_new_leader = node.role() == Role::Leader && last_check.led_term != node.term();
         if is_new_leader {
             last_check.led_term = node.term();

@@ -2,7 +2,7 @@
 
 const INITIAL_LEN: usize = 1_024;
 
-/// First reported value for each log index.
+/// Stores the first value that any node reports for each log index, to compare other nodes with it.
 #[derive(Debug)]
 pub(super) struct FirstSeenByIndex<T> {
     values: Vec<Option<T>>,

@@ -94,14 +94,14 @@ pub struct Promise {
 }
 
 impl Promise {
-    /// Creates the error that reports this invariant as broken, with the caller's file and line.
+    /// Creates a violation of this invariant. Its details end with the caller's file and line.
     #[track_caller]
     pub(crate) fn broken(&self, details: impl Into<String>) -> Violation {
         let caller = Location::caller();
         self.broken_in(&format!("{}:{}", caller.file(), caller.line()), details)
     }
 
-    /// Creates the error that reports this invariant as broken, with the `location` of the failed check.
+    /// Creates a violation of this invariant. Its details end with the `location` of the check.
     pub(crate) fn broken_in(&self, location: &str, details: impl Into<String>) -> Violation {
         let details = format!("{}\nchecked in {location}", details.into());
         Violation { name: self.name, sentence: self.sentence, details }
@@ -137,8 +137,7 @@ impl fmt::Display for Violation {
 
 /// A custom invariant that the simulator checks after every step.
 pub trait Invariant {
-    /// Returns the promise that this invariant checks: a name and a description for failure
-    /// reports.
+    /// Returns the name and the description of this invariant, for failure reports.
     fn promise(&self) -> Promise;
 
     /// Checks the invariant against the current state of the simulated cluster.
@@ -148,14 +147,13 @@ pub trait Invariant {
     /// `request 7` or `index 40`, the failure report also lists the related events.
     fn check(&mut self, world: &World) -> Result<(), String>;
 
-    /// Returns a hint for failure reports on where to find this check's code. The default is the
-    /// implementing type's name.
+    /// Returns the location of this check for failure reports. The default is the name of the type.
     fn location(&self) -> &'static str {
         std::any::type_name::<Self>()
     }
 }
 
-/// All promises that `cargo sim` checks by default. To check more, implement [`Invariant`].
+/// All invariants that `cargo sim` checks by default. To check more, implement [`Invariant`].
 pub const PROMISES: &[Promise] = &[
     raft::one_leader::ONE_LEADER,
     raft::log_matching::LOG_MATCHING,
@@ -233,9 +231,9 @@ mod tests {
             return entries.flat_map(|entry| declared_names(&entry.unwrap().path())).collect();
         }
         let source = fs::read_to_string(path).unwrap();
-        // `concat!` keeps this line from matching itself.
-        let constants = source.split(concat!(": Promise", " =")).skip(1);
-        constants.map(|constant| constant.split('"').nth(1).unwrap().to_owned()).collect()
+        // A declaration's first string is the name. `concat!` hides this line from the search.
+        let declarations = source.split(concat!(": Promise", " =")).skip(1);
+        declarations.map(|code| code.split('"').nth(1).unwrap().to_owned()).collect()
     }
 
     #[test]

@@ -49,8 +49,9 @@ fn describe_write(write: &Write) -> String {
 pub(crate) fn last_change(machine: &StateMachine) -> String {
     let revision = machine.revision();
     let previous_revision = revision.saturating_sub(1);
-    let change = machine.changes_after(previous_revision).and_then(|mut changes| changes.next());
-    let key_events = match change {
+    let last_change =
+        machine.changes_after(previous_revision).and_then(|mut changes| changes.next());
+    let key_events = match last_change {
         Some(change) => change.events.iter().map(describe_key_event).collect(),
         None => Vec::new(),
     };

@@ -21,7 +21,7 @@ use timeline::{Event, NumbersInViolation};
 pub struct Failure {
     /// Time at which the violation was found.
     pub time: SimTime,
-    /// True if the failed check examines the whole simulation, and therefore ran only at its end.
+    /// True if the violation was found by a final check of the whole run.
     pub is_whole_run: bool,
     /// Selected events that explain the violation, one line each.
     pub events: Vec<String>,
@@ -34,22 +34,22 @@ impl Failure {
     pub(crate) fn from_world(
         world: &World,
         violation: &Violation,
-        readable_names_and_times: &Replacements,
+        replacements: &Replacements,
     ) -> Self {
-        let events = world.trace().notes();
-        let event_summaries: Vec<_> = events.iter().map(Event::from).collect();
+        let trace = world.trace().notes();
+        let events: Vec<_> = trace.iter().map(Event::from).collect();
         let format_event = |position: usize| {
-            let line = events[position].format_line(|payload| world.describe(payload));
-            readable_names_and_times.apply(&line)
+            let line = trace[position].format_line(|payload| world.describe(payload));
+            replacements.apply(&line) // Makes ids and timestamps readable.
         };
 
         // The violation's text mentions the relevant events by number, as in "request 17".
-        let mentioned_numbers = NumbersInViolation::in_text(&violation.details);
+        let mentioned = NumbersInViolation::in_text(&violation.details);
         let node_states = world.overview().lines().map(str::to_owned).collect();
         Self::with_relevant_events(
             world.time(),
-            &event_summaries,
-            &mentioned_numbers,
+            &events,
+            &mentioned,
             world.is_over(),
             format_event,
             node_states,
@@ -60,16 +60,15 @@ impl Failure {
     pub(crate) fn with_relevant_events(
         time: SimTime,
         all_events: &[Event],
-        mentioned_numbers: &NumbersInViolation,
-        is_whole_run_check: bool,
-        format_event_at_position: impl Fn(usize) -> String,
-        node_states: Vec<String>,
+        mentioned: &NumbersInViolation,
+        is_whole_run: bool,
+        format_event: impl Fn(usize) -> String,
+        nodes: Vec<String>,
     ) -> Self {
         // Keep only the relevant events, such as those that the violation mentions by number.
-        let positions =
-            timeline::select_relevant_events(all_events, mentioned_numbers, is_whole_run_check);
-        let events = positions.into_iter().map(format_event_at_position).collect();
-        Self { time, is_whole_run: is_whole_run_check, events, nodes: node_states }
+        let positions = timeline::select_relevant_events(all_events, mentioned, is_whole_run);
+        let events = positions.into_iter().map(format_event).collect();
+        Self { time, is_whole_run, events, nodes }
     }
 
     /// Returns the text of the failure report: the violation, the relevant events and the node states.
@@ -82,8 +81,8 @@ impl Failure {
             format!("at {}", self.time)
         };
         let mut text = format!("FAILED: {run_name}, {when}\n");
-        let Violation { name, sentence: description, details } = violation;
-        text += &format!("violated invariant \"{name}\": {description}\n");
+        let Violation { name, sentence, details } = violation;
+        text += &format!("violated invariant \"{name}\": {sentence}\n");
         text += &indent(details.lines());
         text += "events around the violation (--trace prints all events):\n";
         text += &format!("  {:>7} {:>11} node\n", "step", "seconds");

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 /// Maximum length of a string in quotes that a failure report shows in full, in characters.
 const VALUE_CHARS_MAX: usize = 24;
-/// Number of characters of a line that a report shows.
+/// Maximum length of a line in a failure report, in characters. Longer lines are truncated.
 const LINE_CHARS_MAX: usize = 600;
 /// Milliseconds in a day.
 const DAY_MS: u64 = 86_400_000;
@@ -118,8 +118,8 @@ fn replace_all_words(text: &str, replace: impl Fn(&str) -> Option<String>) -> St
     let mut rest = text;
     while let Some(word_start) = rest.find(is_word_character) {
         let (separator, from_word) = rest.split_at(word_start);
-        let after_word = from_word.trim_start_matches(is_word_character);
-        let word = &from_word[..from_word.len() - after_word.len()];
+        let word_length = from_word.find(|c| !is_word_character(c)).unwrap_or(from_word.len());
+        let (word, after_word) = from_word.split_at(word_length);
         replaced.push_str(separator);
         replaced.push_str(replace(word).as_deref().unwrap_or(word));
         rest = after_word;
@@ -132,7 +132,7 @@ const fn is_word_character(character: char) -> bool {
     character.is_ascii_alphanumeric()
 }
 
-/// Returns the numbers that follow a word anywhere in a text.
+/// Returns the numbers after each occurrence of `word`, such as 3 and 7 in "requests 3, 7".
 pub(crate) fn numbers_after(text: &str, word: &str) -> Vec<u64> {
     // For example, with the word "requests", we find 3 and 7 in "requests 3, 7 have failed".
     let mut numbers = Vec::new();
@@ -145,8 +145,7 @@ pub(crate) fn numbers_after(text: &str, word: &str) -> Vec<u64> {
             continue;
         }
 
-        // After a space comes a comma-separated list. It ends at the first item that doesn't start
-        // with a number.
+        // Read the comma-separated list after the word, up to the first item that is no number.
         if let Some(list) = after_word.strip_prefix(' ') {
             let items = list.split(", ");
             numbers.extend(items.map_while(leading_number));

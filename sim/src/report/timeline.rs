@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use super::text::numbers_after;
 use crate::trace::{Importance, Note, SimTime};
 
-/// An error message can mention many events. A failure report shows at most this number of them.
+/// Maximum number of events that a failure report shows because its error message mentions them.
 const MENTIONED_EVENTS_MAX: usize = 24;
 /// Maximum number of events, such as sent messages, shown as the effects of one client request.
 const EFFECTS_MAX: usize = 3;
@@ -28,7 +28,7 @@ pub(crate) struct Event {
     pub time: SimTime,
     pub node: Option<u8>,
     pub importance: Importance,
-    /// Client request that the event concerns.
+    /// Id of the client request that this event receives or responds to, if any.
     pub request: Option<u64>,
     /// Log index of the command, if a node applies a command in this event.
     pub applied_index: Option<u64>,
@@ -116,11 +116,12 @@ pub(crate) fn select_relevant_events(
     let is_not_routine = |&position: &usize| events[position].importance != Importance::Routine;
     selected.extend((0..events.len()).rev().filter(is_not_routine).take(recent_count));
 
-    // Add likely causes, such as faults, before the last selected and the last mentioned event.
-    let last_selected = selected.last().copied();
-    let last_mentioned = mentioned.last().copied();
-    for position in [last_selected, last_mentioned].into_iter().flatten() {
-        selected.extend(major_events_before(events, position));
+    // Add likely causes, such as faults, that precede the selected or the mentioned events.
+    if let Some(&last_selected) = selected.last() {
+        selected.extend(major_events_before(events, last_selected));
+    }
+    if let Some(&last_mentioned) = mentioned.last() {
+        selected.extend(major_events_before(events, last_mentioned));
     }
     selected.into_iter().collect()
 }
@@ -172,15 +173,13 @@ fn positions_of_mentioned_events(events: &[Event], numbers: &NumbersInViolation)
 ///
 /// Returns their positions in `events`. The request itself is `events[request_position]`.
 fn positions_of_request_effects(events: &[Event], request_position: usize) -> Vec<usize> {
-    // We look for the direct effects of a client request, such as sent messages. If the given event
-    // concerns no request, there is nothing to find.
     let request_event = &events[request_position];
     if request_event.request.is_none() {
         return Vec::new();
     }
 
-    // The effects directly follow the request, within the same simulation step. If we reach another
-    // request or an applied command, the node has moved on to other work, so we stop there too.
+    // The effects of a request, such as sent messages, directly follow it in the same simulation
+    // step. They end where the node turns to another request or applies a command.
     let following_events = events.iter().enumerate().skip(request_position + 1);
     let mut positions = Vec::new();
     for (position, event) in following_events.take(EFFECTS_MAX) {

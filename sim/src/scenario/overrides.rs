@@ -6,13 +6,13 @@ use super::plan::{BootstrapMode, Parts, Plan};
 use super::{FAULT_TOLERANT_NODES_MIN, KIB};
 use crate::rng::Rng;
 
-/// Probability that a run without Raft lasts four minutes instead of one, in parts per million.
+/// Probability that a CRDT simulation lasts four minutes instead of one, in parts per million.
 const LONG_RUNS_PER_MILLION: u32 = 40_000;
-/// Probability that a run without Raft has spare nodes, in parts per million.
+/// Probability that a CRDT simulation has spare nodes, in parts per million.
 ///
 /// Spare nodes start outside the cluster, and may join it while the simulation runs.
 const RUNS_WITH_SPARES_PER_MILLION: u32 = 400_000;
-/// Probability that a run without Raft hunts for resurrected values, in parts per million.
+/// Probability that a CRDT simulation tries to make deleted values reappear, in parts per million.
 const RESURRECTION_RUNS_PER_MILLION: u32 = 500_000;
 /// Generous limit for the number of tombstones in a CRDT replica.
 ///
@@ -105,16 +105,16 @@ pub(super) fn switch_to_crdt(plan: &mut Plan, rng: &mut Rng) {
     }
 }
 
-/// Makes each node run CRDT replicas beside its Raft member, as a real node does.
+/// Makes each simulated node run both Raft and CRDT replicas, as a production node does.
 pub(super) fn add_replicas(plan: &mut Plan, rng: &mut Rng) {
     mix_all_features(plan, rng);
     plan.set_parts(Parts::Both);
     plan.delete_percent = 30;
 
-    // Raft shares the size of chunks, and would take too long with the replicas' smallest one.
-    let chunk_bytes = plan.chunk_bytes;
+    // Raft uses the same chunk size setting, and would be too slow with the replicas' tiny chunks.
+    let raft_chunk_bytes = plan.chunk_bytes;
     pick_replica_limits(plan, rng);
-    plan.chunk_bytes = chunk_bytes;
+    plan.chunk_bytes = raft_chunk_bytes;
 }
 
 /// Picks random limits for the CRDT replicas, such as the maximum number of tombstones.
@@ -124,16 +124,15 @@ fn pick_replica_limits(plan: &mut Plan, rng: &mut Rng) {
     // The largest difference between two clocks that replicas tolerate.
     plan.clock_bound_ms = rng.pick(&[3_000, 5_000]);
 
-    // A replica rejects writes when it reaches its limit for tombstones. To test this, one run in
-    // four sets the limit to 1.
+    // One run in four allows only one tombstone, to test that a full replica rejects writes.
     let ample = AMPLE_TOMBSTONES_MAX;
     plan.tombstones_max = rng.pick(&[1, ample, ample, ample]);
 
     // Replicas send their entries in chunks. With a limit of 1 byte, each entry gets its own chunk.
     plan.chunk_bytes = rng.pick(&[1, 256, 64 * KIB]);
 
-    // A replica saves a snapshot when its log reaches this size.
-    plan.set_snapshot_threshold_bytes(rng.pick(&[KIB, 16 * KIB, 256 * KIB]));
+    // A replica saves a snapshot when the records in its log reach this total size.
+    plan.record_bytes_max = rng.pick(&[KIB, 16 * KIB, 256 * KIB]);
 }
 
 /// Tunes a simulation to expose a classic CRDT bug: a deleted value that reappears.
@@ -153,8 +152,8 @@ fn try_to_resurrect_deleted_values(plan: &mut Plan, rng: &mut Rng) {
     plan.tombstones_max = AMPLE_TOMBSTONES_MAX;
 
     // Keep switching to new keys, so that no later write hides a resurrected value.
-    plan.switch_keys_every_ms(rng.pick(&[1_000, 4_000]));
+    plan.key_life_ms = rng.pick(&[1_000, 4_000]);
 
-    // Keep repartitioning the network, so that some replicas miss deletes.
-    plan.repartition_every_ms(rng.pick(&[3_000, 4_000, 5_000]));
+    // Shift the network partitions at this interval, so that some replicas miss deletes.
+    plan.shift_ms = rng.pick(&[3_000, 4_000, 5_000]);
 }

@@ -27,7 +27,7 @@ pub(super) enum BootstrapMode {
     DuringRunWithExtraNode = 2,
 }
 
-/// Parts of the engine that each simulated node runs.
+/// Replication that each simulated node runs: Raft, CRDT replicas, or both.
 ///
 /// Recorded simulations store the discriminant, so the values must not change.
 #[derive(Clone, Copy, Debug)]
@@ -80,15 +80,14 @@ plan! {
     natural,
     /// Number of nodes that bootstrap the cluster.
     nodes,
-    /// Number of spare nodes. They start outside the cluster, and may join it during the
-    /// simulation.
+    /// Number of spare nodes, which start outside the cluster and may join it later.
     spares,
     /// Code for when the simulated nodes form their cluster:
     /// - `0`: The cluster already exists when the simulation starts.
     /// - `1`: The nodes form the cluster during the simulation.
     /// - `2`: Like `1`, but one extra node takes part, such as a fourth in a cluster of three.
     founding,
-    /// Time until the simulator repairs all faults, in milliseconds.
+    /// Time for which the simulator injects faults before it repairs them all, in milliseconds.
     duration_ms,
     /// Number of clients.
     clients,
@@ -98,7 +97,7 @@ plan! {
     burst_period_ms,
     /// Number of different keys that the simulated clients use in each keyspace.
     keys,
-    /// Number of open watches.
+    /// Number of watches (subscriptions to changed keys) that the clients keep open.
     watches,
     /// Upper limit for how long a simulated client waits for a response, in milliseconds.
     patience_ms,
@@ -118,14 +117,13 @@ plan! {
     tick_ms,
     /// Number of ticks between heartbeats.
     heartbeat_ticks,
-    /// Minimum Raft election timeout in ticks. Each node picks a random timeout of up to twice
-    /// this.
+    /// Minimum Raft election timeout in ticks. The randomized timeout is up to twice as long.
     election_ticks,
-    /// Largest difference between two clocks that still counts as agreement, in milliseconds.
+    /// Maximum tolerated clock skew between two nodes, in milliseconds.
     clock_bound_ms,
     /// Number of log entries between snapshots.
     snapshot_threshold,
-    /// Number of snapshot bytes in one message.
+    /// Size of the chunks in which a node sends a snapshot or CRDT entries, in bytes.
     chunk_bytes,
     /// Size of the largest snapshot that a node keeps in memory, in bytes.
     snapshot_kept_bytes,
@@ -139,7 +137,7 @@ plan! {
     disk_us_min,
     /// Longest latency of a disk without faults, in microseconds.
     disk_us_max,
-    /// Code for the parts that each node runs: `0` is Raft, `1` is CRDT replicas, and `2` is both.
+    /// Replication that each node runs: `0` for Raft, `1` for CRDT replicas, and `2` for both.
     crdt,
     /// Maximum number of tombstones in a CRDT replica.
     tombstones_max,
@@ -147,13 +145,9 @@ plan! {
     record_bytes_max,
     /// Percentage of writes to CRDT replicas that are deletes.
     delete_percent,
-    /// Lifetime of the keys of the replicas' clients, in milliseconds; 0 means unlimited.
-    ///
-    /// After this time, the clients abandon their keys and use new ones.
+    /// Interval at which CRDT clients switch to new keys, in milliseconds; 0 means never.
     key_life_ms,
-    /// Time between two shifts of the network partitions in a run without Raft, in milliseconds.
-    ///
-    /// Each shift changes which nodes can reach each other. 0 disables the shifts.
+    /// Time between changes of a CRDT cluster's network partitions, in milliseconds; 0 means never.
     shift_ms,
 }
 
@@ -165,13 +159,7 @@ impl Plan {
         self.natural
     }
 
-    pub(super) const fn with_fault_free_seed(mut self, seed: u64) -> Self {
-        self.natural = seed;
-        self
-    }
-
-    /// Parses the settings of a recorded simulation. Each line is a name and a value, as in
-    /// `nodes 3`.
+    /// Parses the settings of a recorded run. Each line is a name and a value, as in `nodes 3`.
     pub(crate) fn parse(lines: &[&str]) -> Result<Self, String> {
         let mut plan = Self::zeroed();
         for line in lines {
@@ -211,25 +199,6 @@ impl Plan {
     /// Sets whether the cluster is bootstrapped before or during the run.
     pub(super) const fn set_bootstrap_mode(&mut self, mode: BootstrapMode) {
         self.founding = mode as u64;
-    }
-
-    /// Sets the size of the log at which a CRDT replica saves a snapshot.
-    ///
-    /// The field `record_bytes_max` limits the total size of all records in the log.
-    pub(super) const fn set_snapshot_threshold_bytes(&mut self, log_bytes: u64) {
-        self.record_bytes_max = log_bytes;
-    }
-
-    /// Makes the clients of the replicas abandon their keys and use new ones at this interval.
-    pub(super) const fn switch_keys_every_ms(&mut self, interval_ms: u64) {
-        self.key_life_ms = interval_ms;
-    }
-
-    /// Makes the network partitions of a run without Raft shift at this interval.
-    ///
-    /// Each shift changes which nodes can reach each other.
-    pub(super) const fn repartition_every_ms(&mut self, interval_ms: u64) {
-        self.shift_ms = interval_ms;
     }
 
     /// Returns the Raft options of every node.

@@ -102,7 +102,7 @@ pub(super) const RESTARTS: &[(FaultKind, RatePerMillion)] = &[
     (F::CrashInWrite, 3_000),
 ];
 
-/// Faults of the scenario `calm`, which has very few of them.
+/// Fault rates of the scenario `calm`, in which faults are rare.
 pub(super) const CALM: &[(FaultKind, RatePerMillion)] =
     &[(F::Drop, 700), (F::Reorder, 400), (F::Transfer, 4_000), (F::SlowDisk, 4_000)];
 
@@ -191,6 +191,6 @@ pub(super) const NON_NETWORK: &[(FaultKind, RatePerMillion)] = &[
     (F::LostMajority, 600),
 ];
 
-/// Faults that concern only CRDT replicas: restored backups, and gossip from before a restart.
+/// Faults for CRDT replicas only: a restart from an old backup, and messages that arrive very late.
 pub(super) const REPLICAS_ONLY: &[(FaultKind, RatePerMillion)] =
     &[(F::SetBack, 5_000), (F::Straggle, 10_000)];

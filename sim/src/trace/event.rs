@@ -20,7 +20,7 @@ pub enum EventKind {
     Send(RaftMessage),
     /// A Raft node sends a message, but the message is lost in a network partition.
     SendLost(RaftMessage),
-    /// A Raft message runs into trouble: an injected fault drops, duplicates or delays it.
+    /// An injected fault drops, duplicates or delays a Raft message.
     Troubled(RaftMessage, Fault),
     /// A node of a CRDT cluster receives ("hears") a message from another node.
     Hear(CrdtMessage),
@@ -28,7 +28,7 @@ pub enum EventKind {
     Say(CrdtMessage),
     /// A node of a CRDT cluster sends ("says") a message, which is lost in a network partition.
     SayLost(CrdtMessage),
-    /// An injected fault disturbs a CRDT message: the message is dropped, duplicated or delayed.
+    /// An injected fault drops, duplicates or delays a CRDT message.
     Disturbed(CrdtMessage, Fault),
     /// A CRDT replica accepts a write from a client.
     Put {
@@ -41,7 +41,7 @@ pub enum EventKind {
     },
     /// A node writes a batch of changes to its disk, without syncing it yet.
     Write {
-        /// Sequence number of this disk write. If it covers several changes, the last one's number.
+        /// Sequence number of the last change in this disk write.
         number: u64,
         /// Index of the last log entry in the batch, or 0 if it contains none.
         last: u64,
@@ -82,13 +82,12 @@ pub enum EventKind {
     Answer {
         /// Id of the client request.
         request: u64,
-        /// How the request ended, as one of three strings: "done" for success, "none" for a failure
-        /// without effect, or "unknown".
+        /// Outcome of the request: "done" (success), "none" (failed without effect) or "unknown".
         how: &'static str,
     },
     /// A node starts.
     Start {
-        /// Number of this start of the node. The number grows with each restart.
+        /// Boot counter of the node, which grows with each restart.
         start: u64,
         /// Index of the last log entry on the disk of the node.
         last: u64,
@@ -101,10 +100,10 @@ pub enum EventKind {
     FaultEnds {
         /// Kind of the temporary fault that is now over, such as a network partition.
         kind: FaultKind,
-        /// Network links that the ending fault had hit, with one bit each; 0 for a disk fault.
+        /// Bitmask of the network links that the fault had affected, or 0 for a disk fault.
         links: u64,
     },
-    /// An important event that the trace records only in words, such as "end of the run".
+    /// An important event that is described only by a short text, such as "end of the run".
     Word(&'static str),
     /// A minor event that is described only by a short text.
     Detail(&'static str),
@@ -154,50 +153,28 @@ impl EventKind {
     }
 
     pub(crate) fn importance(&self) -> Importance {
-        // A failure report has room for only a few events, so we rank how likely each is to explain
-        // a failure. Messages rank low, and routine ones such as heartbeats rank lowest.
-        if let Some(message) = self.sent_or_received_raft_message() {
-            return if message.is_routine() { Importance::Routine } else { Importance::Minor };
-        }
-        if let Some(message) = self.sent_or_received_crdt_message() {
-            return if message.is_routine() { Importance::Routine } else { Importance::Minor };
-        }
-
+        // A failure report shows only a few events, so rank them by how much they explain.
         match self {
+            // Raft messages, and then CRDT messages. Routine ones, such as heartbeats, rank lowest.
+            Self::Receive(message) | Self::Send(message) | Self::SendLost(message) => {
+                if message.is_routine() { Importance::Routine } else { Importance::Minor }
+            }
+            Self::Hear(message) | Self::Say(message) | Self::SayLost(message) => {
+                if message.is_failure_detection() { Importance::Routine } else { Importance::Minor }
+            }
             Self::Tick => Importance::Routine,
             // A fault without effect, such as a partition that cuts no links, explains nothing.
             _ if self.is_fault_without_effect() => Importance::Routine,
-            // These events often cause a failure: a node installs a snapshot, becomes the leader,
-            // starts or crashes, or a fault begins or ends.
+            // Snapshot installs, elections, restarts and faults often cause a failure.
             Self::Install { .. }
             | Self::Lead { .. }
             | Self::Start { .. }
             | Self::Crash(_)
             | Self::Fault(_)
             | Self::FaultEnds { .. } => Importance::Major,
-            // Other important events are only recorded as free text, such as "end of the run".
-            _ if self.is_important_text() => Importance::Major,
+            // A `Word` is an important note in free text, such as "end of the run".
+            Self::Word(_) => Importance::Major,
             _ => Importance::Normal,
-        }
-    }
-
-    /// Returns true for a `Word` event: an important note in free text, such as "end of the run".
-    const fn is_important_text(&self) -> bool {
-        matches!(self, Self::Word(_))
-    }
-
-    const fn sent_or_received_raft_message(&self) -> Option<&RaftMessage> {
-        match self {
-            Self::Receive(message) | Self::Send(message) | Self::SendLost(message) => Some(message),
-            _ => None,
-        }
-    }
-
-    const fn sent_or_received_crdt_message(&self) -> Option<&CrdtMessage> {
-        // For CRDT nodes, receiving a message is called `Hear`, and sending one `Say`.
-        match self {
-            Self::Hear(message) | Self::Say(message) | Self::SayLost(message) => Some(message),
-            _ => None,
         }
     }
 
@@ -212,7 +189,7 @@ impl EventKind {
         is_network_fault && Links(link_bits).is_empty()
     }
 
-    /// Returns the number of the client request that the event concerns.
+    /// Returns the id of the client request that this event receives or responds to, if any.
     pub(crate) const fn request(&self) -> Option<u64> {
         match self {
             Self::Ask { request } | Self::Answer { request, .. } => Some(*request),
@@ -240,9 +217,9 @@ impl fmt::Display for EventKind {
             Self::Troubled(message, fault) => {
                 write!(f, "fault: {} ({})", FaultText(*fault), Sent(message))
             }
-            EventKind::Hear(message) => write!(f, "receives {}", Received(message)),
-            EventKind::Say(message) => write!(f, "sends {}", Sent(message)),
-            EventKind::SayLost(message) => {
+            Self::Hear(message) => write!(f, "receives {}", Received(message)),
+            Self::Say(message) => write!(f, "sends {}", Sent(message)),
+            Self::SayLost(message) => {
                 write!(f, "sends {}, lost in a partition", Sent(message))
             }
             Self::Disturbed(message, fault) => {
@@ -279,7 +256,7 @@ impl fmt::Display for EventKind {
                 write!(f, "end of fault: {} {}", kind.as_str(), Links(*links))
             }
             Self::FaultEnds { kind, .. } => write!(f, "end of fault: {}", kind.as_str()),
-            EventKind::Word(text) | Self::Detail(text) => f.write_str(text),
+            Self::Word(text) | Self::Detail(text) => f.write_str(text),
         }
     }
 }

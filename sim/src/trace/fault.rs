@@ -92,7 +92,7 @@ impl Links {
         from != to && self.0 & link(from, to) != 0
     }
 
-    /// Returns a bitmask of the nodes to which `sender` has a link in this set. Bit 2 is node 2.
+    /// Returns the nodes that `sender` reaches over these links, as a bitmask of nodes.
     fn receivers_of(&self, sender: u8) -> u64 {
         node_set(|receiver| self.contains(sender, receiver))
     }
@@ -106,10 +106,9 @@ impl Links {
         (0..NODES_MAX).all(|from| self.receivers_of(from) == other.receivers_of(from))
     }
 
-    /// Tries to summarize this set of network links as a group of senders and a group of receivers.
+    /// Guesses a group of senders and a group of receivers that these network links connect.
     ///
-    /// Each group is a bitmask of nodes. The groups are only a guess, which the caller must check.
-    /// Returns None if the set is empty.
+    /// Each group is a bitmask of nodes. Returns None if there are no links.
     fn guess_two_groups(&self) -> Option<(u64, u64)> {
         // If the links run from one group to another, all nodes of the first group send to the same
         // receivers. So we take any sender, and group it with the nodes that share its receivers.
@@ -151,11 +150,9 @@ impl Links {
 /// If the links do not form two groups, each link is listed.
 impl fmt::Display for Links {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // `self` is the set of network links that a fault hits. Most faults hit all links between
-        // two groups of nodes, which we can write briefly, as in "between n0 and n1, n2". So we
-        // guess two groups, and then check whether the links between them are exactly our links.
+        // Most faults cut all links between two groups of nodes, as in "between n0 and n1, n2".
+        // Guess the two groups, and check whether the links between them are exactly this set.
         let Some((group_a, group_b)) = self.guess_two_groups() else {
-            // The set of links is empty, so the fault has hit no link at all.
             return f.write_str("on no link");
         };
         let a_to_b = Self::from_to(group_a, group_b);
@@ -190,8 +187,7 @@ mod tests {
 
     #[test]
     fn links_show_their_direction() {
-        // `link(from, to)` is the one-way link between two nodes, and `|` combines links into a
-        // set.
+        // `link(from, to)` is the one-way link between two nodes, and `|` combines links.
         let from_n0 = link(0, 1) | link(0, 2);
         let to_n0 = link(1, 0) | link(2, 0);
 

@@ -34,11 +34,9 @@ enum Contents {
 }
 
 impl Contents {
-    /// Returns a cheap hash of the message's fields. The simulator uses it to check its
-    /// determinism.
+    /// Returns a cheap hash of the fields, used to check that the simulation is deterministic.
     const fn fingerprint(&self) -> u64 {
-        // We XOR the message's fields into a cheap hash, with which we check that two runs are
-        // equal. Each field gets a different shift, so that equal values rarely cancel out.
+        // A cheap hash: each field gets its own shift, so that equal values rarely cancel out.
         match *self {
             Self::Raft { term, log_index, commit_index, entry_count, is_rejection } => {
                 (term << 40)
@@ -128,7 +126,7 @@ impl RaftMessage {
         header ^ self.contents.fingerprint()
     }
 
-    /// Returns true for messages that nodes exchange all the time and that rarely explain a failure.
+    /// Returns true for heartbeats and their responses, which rarely explain a failure.
     pub(crate) fn is_routine(&self) -> bool {
         matches!(self.kind, "heartbeat" | "heartbeat-response")
     }
@@ -160,15 +158,15 @@ impl RaftMessage {
 pub struct CrdtMessage {
     /// Sender and receiver of the message.
     pub link: (u8, u8),
-    /// Name of the kind of message.
+    /// Type of the message, such as `swim` for failure detection.
     pub kind: &'static str,
     /// True if the message is for the node's disk-backed replica, false for its in-memory replica.
     pub is_durable: bool,
     /// Header fields of the message, in this order:
     /// 1. the sender's incarnation, a number that grows each time the sender loses data
     /// 2. the version of the sender's member list
-    /// 3. the id of the exchange in which two replicas sync their data, or 0 for other messages
-    /// 4. the position of the message in that exchange
+    /// 3. the id of the anti-entropy session, or 0 for other messages
+    /// 4. the position of the message in that session
     pub numbers: [u64; 4],
     /// Length of the message in bytes.
     pub bytes: usize,
@@ -179,17 +177,13 @@ struct CrdtHeader {
     /// Number that grows each time the sending replica restarts after losing data.
     sender_incarnation: u64,
     member_list_version: u64,
-    /// Id of the exchange in which two replicas sync their data, or 0 for other messages.
+    /// Id of the anti-entropy session between two replicas, or 0 for other messages.
     exchange_id: u64,
-    /// Position of this message among the messages that two replicas exchange to sync their data.
+    /// Position of this message within its anti-entropy session.
     exchange_part: u64,
 }
 
 impl CrdtHeader {
-    const fn is_part_of_exchange(&self) -> bool {
-        self.exchange_id > 0
-    }
-
     /// Returns a cheap hash of the fields.
     const fn fingerprint(&self) -> u64 {
         // Each field is shifted by a different amount, so that equal values rarely cancel out.
@@ -206,7 +200,7 @@ impl CrdtMessage {
         CrdtHeader { sender_incarnation, member_list_version, exchange_id, exchange_part }
     }
 
-    fn is_failure_detection(&self) -> bool {
+    pub(super) fn is_failure_detection(&self) -> bool {
         // SWIM is the protocol with which nodes detect failed peers.
         self.kind == "swim"
     }
@@ -214,19 +208,13 @@ impl CrdtMessage {
     /// Returns a cheap hash of the message. The simulator uses it to check its determinism.
     #[must_use]
     pub const fn fingerprint(&self) -> u64 {
-        // This hash only serves to check that two runs are equal, so it can be cheap. We shift each
-        // field by a different, arbitrary amount, so that equal values rarely cancel out.
+        // A cheap hash: each field gets its own shift, so that equal values rarely cancel out.
         let (from, to) = self.link;
         let link_and_size = ((from as u64) << 60) | ((to as u64) << 56) | (self.bytes as u64);
 
         // The kind of message is a string. Hashing only its length is good enough.
         let kind_hash = (self.kind.len() as u64) << 50;
         link_and_size ^ kind_hash ^ self.header().fingerprint()
-    }
-
-    /// Returns true for messages that nodes exchange all the time and that rarely explain a failure.
-    pub(crate) fn is_routine(&self) -> bool {
-        self.is_failure_detection()
     }
 
     /// Formats the header fields and the size of this CRDT message, starting with a colon.
@@ -242,15 +230,15 @@ impl CrdtMessage {
             write!(f, "member list {}, ", header.member_list_version)?;
         }
 
-        // Two replicas sync their data in an exchange, which consists of numbered parts.
-        if header.is_part_of_exchange() {
+        // An exchange is an anti-entropy session of two replicas. Id 0 marks all other messages.
+        if header.exchange_id > 0 {
             write!(f, "exchange {}, part {}, ", header.exchange_id, header.exchange_part)?;
         }
         write!(f, "{} bytes", self.bytes)
     }
 }
 
-/// Returns the name of a replica: each CRDT node has a durable and a volatile one.
+/// Returns "durable" for a node's disk-backed CRDT replica, and "volatile" for its in-memory one.
 pub(crate) const fn replica_name(is_durable: bool) -> &'static str {
     if is_durable { "durable" } else { "volatile" }
 }

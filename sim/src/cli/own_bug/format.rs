@@ -5,25 +5,25 @@
 use std::path::Path;
 use std::{fs, io};
 
-/// A text that occurs once in a source file, and the wrong text that replaces it.
+/// One edit of a source file that plants a bug: `new` replaces `old`, which must occur only once.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Change {
     /// Path of the source file, with `/` between its parts.
     pub file: String,
-    /// Number of the line `file:` in the bug file.
+    /// Line of the `.bug` file that names the source file, for error messages.
     pub file_line: usize,
-    /// Number of the change's first line in the bug file.
+    /// Line of the `.bug` file on which this change begins, for error messages.
     pub line: usize,
     pub old: String,
     pub new: String,
 }
 
-/// A mistake in a bug file.
+/// Error in a `.bug` file, a patch that plants a bug in the sources.
 #[derive(Debug)]
 pub struct Mistake {
     /// Line number, or None if the mistake concerns the whole file.
     pub line: Option<usize>,
-    /// The cause and the fix.
+    /// Error message, with the cause and how to fix it.
     pub message: String,
 }
 
@@ -43,38 +43,40 @@ impl Mistake {
     }
 }
 
-/// Returns the changes of a bug file.
+/// Reads a `.bug` file, a patch that plants a bug, and returns its source code changes.
 pub fn read(path: &Path) -> Result<Vec<Change>, Mistake> {
     // The simulator and the build script both read the file, so a pipe does not work.
     if path.exists() && !path.is_file() {
         return Err(Mistake::in_whole_file("not a regular file; pass the path of a bug file"));
     }
-    let bytes = fs::read(path).map_err(|error| {
-        Mistake::in_whole_file(match error.kind() {
-            io::ErrorKind::NotFound => {
-                "no such file; check the path, or copy sim/example.bug".into()
-            }
-            _ => error.to_string(),
-        })
+    let bytes = fs::read(path).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => {
+            Mistake::in_whole_file("no such file; check the path, or copy sim/example.bug")
+        }
+        _ => Mistake::in_whole_file(error.to_string()),
     })?;
     parse(&decode(&bytes)?)
 }
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark. All line breaks become `\n`.
 fn decode(bytes: &[u8]) -> Result<String, Mistake> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16_lossy(&units)
-    };
+    // A byte order mark identifies UTF-16. Everything else counts as UTF-8.
     let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
         _ => String::from_utf8_lossy(bytes).into_owned(),
     };
     if text.contains('\0') {
         return Err(Mistake::in_whole_file("unknown encoding; save the file as UTF-8 text"));
     }
-    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+    let without_byte_order_mark = text.trim_start_matches('\u{feff}');
+    Ok(without_byte_order_mark.replace("\r\n", "\n").replace('\r', "\n"))
+}
+
+fn decode_utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> String {
+    let (byte_pairs, _odd_byte) = bytes.as_chunks();
+    let code_units: Vec<u16> = byte_pairs.iter().copied().map(to_code_unit).collect();
+    String::from_utf16_lossy(&code_units)
 }
 
 fn parse(text: &str) -> Result<Vec<Change>, Mistake> {
@@ -126,11 +128,13 @@ fn parse(text: &str) -> Result<Vec<Change>, Mistake> {
     Ok(changes)
 }
 
-/// Splits a line into its marker, which is `-`, `+` or a space, and its code.
+/// Splits a line of a patch into its first character (`-`, `+` or a space) and the code after it.
 fn split_marker(line: &str) -> Result<(char, &str), String> {
     if ["diff --git ", "--- a/", "+++ b/", "@@ "].iter().any(|start| line.starts_with(start)) {
         return Err("header of a diff; replace the headers with a line `file: src/...`".to_owned());
     }
+
+    // As in a diff, `-` marks a removed line, `+` an added line, and a space an unchanged line.
     let mut characters = line.chars();
     match characters.next().unwrap_or(' ') {
         marker @ ('-' | '+') => Ok((marker, characters.as_str())),

@@ -9,10 +9,10 @@ use std::path::Path;
 
 use super::format::{Change, Mistake};
 
-/// Largest number of line numbers that an error lists.
+/// Maximum number of line numbers that an error message lists.
 const LISTED_LINES_MAX: usize = 5;
 
-/// Returns the new text of each changed file, by its path in the package.
+/// Applies the changes in memory, and returns the path and the patched text of each changed file.
 pub fn apply(package: &Path, changes: &[Change]) -> Result<BTreeMap<String, String>, Mistake> {
     if changes.is_empty() {
         return Err(Mistake::in_whole_file(
@@ -20,22 +20,32 @@ pub fn apply(package: &Path, changes: &[Change]) -> Result<BTreeMap<String, Stri
              after `+`, as in sim/example.bug",
         ));
     }
-    let mut texts = BTreeMap::new();
-    for file in changes.iter().map(|change| &change.file).collect::<BTreeSet<_>>() {
-        let changes: Vec<_> = changes.iter().filter(|change| change.file == *file).collect();
-        let source =
-            read_source(package, file).map_err(|error| Mistake::at(changes[0].file_line, error))?;
-        texts.insert(file.clone(), apply_to_text(source, &changes)?);
+    let files: BTreeSet<_> = changes.iter().map(|change| &change.file).collect();
+    let mut patched_texts = BTreeMap::new();
+    for file in files {
+        let file_changes: Vec<_> = changes.iter().filter(|change| change.file == *file).collect();
+        let error_line = file_changes[0].file_line;
+        let source = read_source(package, file).map_err(|error| Mistake::at(error_line, error))?;
+        patched_texts.insert(file.clone(), apply_to_text(source, &file_changes)?);
     }
-    Ok(texts)
+    Ok(patched_texts)
 }
 
-/// Returns where a text contains another one, regardless of spaces and line breaks.
-pub fn find(text: &str, wanted: &str) -> Vec<Range<usize>> {
-    let wanted: Vec<char> = wanted.chars().filter(|char| !char.is_whitespace()).collect();
-    let chars: Vec<_> = text.char_indices().filter(|(_, char)| !char.is_whitespace()).collect();
-    let found = chars.windows(wanted.len()).filter(|it| it.iter().map(|(_, c)| c).eq(&wanted));
-    found.map(|it| it[0].0..it[it.len() - 1].0 + it[it.len() - 1].1.len_utf8()).collect()
+/// Returns the byte range of each occurrence of `pattern` in `text`, ignoring all whitespace.
+pub fn find(text: &str, pattern: &str) -> Vec<Range<usize>> {
+    // Compare without whitespace, but keep the byte offset of each character of the text.
+    let pattern_chars: Vec<_> = pattern.chars().filter(|c| !c.is_whitespace()).collect();
+    let (offsets, text_chars): (Vec<_>, Vec<_>) =
+        text.char_indices().filter(|(_, c)| !c.is_whitespace()).unzip();
+
+    let mut ranges = Vec::new();
+    for (first, window) in text_chars.windows(pattern_chars.len()).enumerate() {
+        if window == pattern_chars {
+            let last = first + window.len() - 1;
+            ranges.push(offsets[first]..offsets[last] + text_chars[last].len_utf8());
+        }
+    }
+    ranges
 }
 
 fn read_source(package: &Path, file: &str) -> Result<String, String> {
@@ -50,11 +60,11 @@ fn read_source(package: &Path, file: &str) -> Result<String, String> {
         return Err(format!("a bug cannot change {file}; put the bug into a module"));
     }
 
-    // The build looks up files by their exact names, even if the file system ignores case.
+    // Compare each part of the path with the folder's listing, because the file system may ignore
+    // upper and lower case, while the build script does not.
     let mut path = package.to_owned();
     for part in file.split('/') {
-        let mut entries = fs::read_dir(&path).into_iter().flatten().flatten();
-        if !entries.any(|entry| entry.file_name() == part) {
+        if !has_entry_named(&path, part) {
             let folder = path.strip_prefix(package).unwrap_or(&path).display();
             return Err(format!(
                 "no file {file}; {folder} contains no {part:?}, so check the path"
@@ -68,62 +78,77 @@ fn read_source(package: &Path, file: &str) -> Result<String, String> {
     fs::read_to_string(path).map_err(|error| format!("{file}: {error}"))
 }
 
+fn has_entry_named(folder: &Path, name: &str) -> bool {
+    fs::read_dir(folder).is_ok_and(|entries| entries.flatten().any(|e| e.file_name() == name))
+}
+
 fn apply_to_text(mut text: String, changes: &[&Change]) -> Result<String, Mistake> {
     let mut edits = Vec::new();
     for change in changes {
-        edits.push((locate(&text, change)?, change));
+        edits.push((locate_old_code(&text, change)?, change));
     }
-    edits.sort_by_key(|(place, _)| place.start);
-    for [(first_place, first), (second_place, second)] in edits.array_windows() {
-        if first_place.end > second_place.start {
+    edits.sort_by_key(|(range, _)| range.start);
+    for [(first_range, first), (second_range, second)] in edits.array_windows() {
+        if first_range.end > second_range.start {
             let message = format!("the change overlaps the one in line {}; merge them", first.line);
             return Err(Mistake::at(second.line, message));
         }
     }
-    for (place, change) in edits.into_iter().rev() {
-        // A comment at the end of the new code must not swallow the rest of the source line.
-        let ends_with_comment =
-            |code: &str| code.lines().last().is_some_and(|it| it.contains("//"));
+
+    // Edit from back to front, so that the remaining ranges stay valid.
+    for (range, change) in edits.into_iter().rev() {
+        // Keep the line break after a new comment, or the comment would swallow the next code.
         let adds_comment = ends_with_comment(&change.new) && !ends_with_comment(&change.old);
-        let new = if adds_comment { change.new.trim_start() } else { change.new.trim() };
-        text.replace_range(place, new);
+        let new_code = if adds_comment { change.new.trim_start() } else { change.new.trim() };
+        text.replace_range(range, new_code);
     }
     Ok(text)
 }
 
-/// Returns the only place of a change's old code.
-fn locate(text: &str, change: &Change) -> Result<Range<usize>, Mistake> {
-    let Change { file, line, old, new, .. } = change;
-    if old.split_whitespace().eq(new.split_whitespace()) {
+fn ends_with_comment(code: &str) -> bool {
+    code.lines().last().is_some_and(|line| line.contains("//"))
+}
+
+/// Returns the byte range of the code that a change replaces. That code must occur exactly once.
+fn locate_old_code(text: &str, change: &Change) -> Result<Range<usize>, Mistake> {
+    if change.old.split_whitespace().eq(change.new.split_whitespace()) {
         let message = "the old and the new code are equal; start correct code with `-` and wrong \
                        code with `+`, in the first column";
-        return Err(Mistake::at(*line, message));
+        return Err(Mistake::at(change.line, message));
     }
-    match &find(text, old)[..] {
-        [place] => Ok(place.clone()),
-        [] => {
-            let is_absent = |code: &&str| !code.is_empty() && find(text, code).is_empty();
-            let message = match old.lines().map(str::trim).find(is_absent) {
-                Some(code) => format!("{file} does not contain `{code}`; copy the code from there"),
-                None => format!(
-                    "{file} does not contain these lines in a row; include all lines between \
-                     them, also comments"
-                ),
-            };
-            Err(Mistake::at(*line, message))
-        }
-        places => {
-            let line_of = |place: &Range<usize>| text[..place.start].matches('\n').count() + 1;
-            let listed = places.iter().take(LISTED_LINES_MAX);
-            let lines: Vec<_> = listed.map(|place| line_of(place).to_string()).collect();
-            let message = format!(
-                "{file} contains the old code {} times (lines {}{}); to choose one, add a \
-                 neighbouring line that starts with a space",
-                places.len(),
-                lines.join(", "),
-                if places.len() > LISTED_LINES_MAX { ", ..." } else { "" },
-            );
-            Err(Mistake::at(*line, message))
+    match &find(text, &change.old)[..] {
+        [only_match] => Ok(only_match.clone()),
+        [] => Err(Mistake::at(change.line, explain_no_match(text, change))),
+        matches => Err(Mistake::at(change.line, explain_many_matches(text, &change.file, matches))),
+    }
+}
+
+fn explain_no_match(text: &str, change: &Change) -> String {
+    let file = &change.file;
+    for line in change.old.lines().map(str::trim) {
+        if !line.is_empty() && find(text, line).is_empty() {
+            return format!("{file} does not contain `{line}`; copy the code from there");
         }
     }
+    format!(
+        "{file} does not contain these lines in a row; include all lines between them, also \
+         comments"
+    )
+}
+
+fn explain_many_matches(text: &str, file: &str, matches: &[Range<usize>]) -> String {
+    let mut line_numbers = Vec::new();
+    for range in matches.iter().take(LISTED_LINES_MAX) {
+        let line_number = text[..range.start].matches('\n').count() + 1;
+        line_numbers.push(line_number.to_string());
+    }
+    if matches.len() > LISTED_LINES_MAX {
+        line_numbers.push("...".to_owned());
+    }
+    format!(
+        "{file} contains the old code {} times (lines {}); to choose one, add a neighbouring line \
+         that starts with a space",
+        matches.len(),
+        line_numbers.join(", "),
+    )
 }

@@ -7,34 +7,39 @@ const SOURCE: &str =
     "const LIMIT: u8 = 3;\nfn one() {\n    tick();\n}\nfn two() {\n    tick();\n    stop();\n}\n";
 const BUG: &str = "# Zu spät.\nfile: src/a.rs\n  tick();\n- stop();\n+ go();\n";
 
-/// Applies a bug file to a package with the file `src/a.rs`. Returns its new text, or the error.
+/// Applies a `.bug` patch to a temporary package, and returns the patched `src/a.rs` or the error.
 fn apply(bug: impl AsRef<[u8]>) -> Result<String, String> {
-    static COUNT: AtomicU32 = AtomicU32::new(0);
-    let count = COUNT.fetch_add(1, Ordering::Relaxed);
-    let package = env::temp_dir().join(format!("plimsoll-bug-{}-{count}", std::process::id()));
+    // Tests run in parallel, so each call gets its own folder.
+    static NEXT_ID: AtomicU32 = AtomicU32::new(0);
+    let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+    let package = env::temp_dir().join(format!("plimsoll-bug-{}-{id}", std::process::id()));
     fs::create_dir_all(package.join("src")).expect("the folder is created");
     fs::write(package.join("src/a.rs"), SOURCE).expect("the source is written");
     fs::write(package.join("my.bug"), bug).expect("the bug is written");
 
-    let texts = format::read(&package.join("my.bug")).and_then(|it| patch::apply(&package, &it));
-    assert_eq!(fs::read_to_string(package.join("src/a.rs")).ok().as_deref(), Some(SOURCE));
+    let changes = format::read(&package.join("my.bug"));
+    let patched = changes.and_then(|changes| patch::apply(&package, &changes));
+    let source_on_disk = fs::read_to_string(package.join("src/a.rs")).expect("the source exists");
+    assert_eq!(source_on_disk, SOURCE, "the patch applies only in memory");
     fs::remove_dir_all(package).expect("the folder is removed");
-    texts.map(|texts| texts["src/a.rs"].clone()).map_err(|it| it.describe(Path::new("my.bug")))
+
+    let patched_texts = patched.map_err(|mistake| mistake.describe(Path::new("my.bug")))?;
+    Ok(patched_texts["src/a.rs"].clone())
 }
 
-fn clone_root() -> &'static Path {
+fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the clone")
 }
 
-fn own_bug(simulator: Simulator, not_compiled: &[&str]) -> OwnBug {
+fn own_bug(simulator: Simulator, uncompiled_files: &[&str]) -> OwnBug {
     OwnBug {
         simulator,
         path: "my bug".into(),
         absolute_path: "/home/my bug".into(),
-        clone_root: PathBuf::new(),
+        repository: PathBuf::new(),
         hash: String::new(),
-        files: vec!["src/a.rs".to_owned(), "src/b.rs".to_owned()],
-        not_compiled: not_compiled.iter().map(|file| (*file).to_owned()).collect(),
+        changed_files: vec!["src/a.rs".to_owned(), "src/b.rs".to_owned()],
+        uncompiled_files: uncompiled_files.iter().map(|file| (*file).to_owned()).collect(),
     }
 }
 
@@ -51,6 +56,7 @@ fn encodings_and_white_space_do_not_change_the_bug() {
         format!("\u{feff}{BUG}").encode_utf16().flat_map(unit).collect()
     };
     let latin1 = BUG.chars().map(|char| u8::try_from(char).expect("it is in Latin-1")).collect();
+    // The same patch with other line breaks, spaces, path spellings and encodings.
     let texts = [
         BUG.to_owned(),
         BUG.replace('\n', "\r\n"),
@@ -62,8 +68,8 @@ fn encodings_and_white_space_do_not_change_the_bug() {
         BUG.trim_end().to_owned(),
         format!("\u{feff}{BUG}"),
     ];
-    let others = [utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), latin1];
-    for bytes in texts.map(String::into_bytes).into_iter().chain(others) {
+    let other_encodings = [utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), latin1];
+    for bytes in texts.map(String::into_bytes).into_iter().chain(other_encodings) {
         let result = apply(&bytes);
         assert_eq!(result, Ok(SOURCE.replace("    stop", " go")), "{}", bytes.escape_ascii());
     }
@@ -101,12 +107,12 @@ fn mistake_is_reported_with_its_line_and_cause() {
 
 #[test]
 fn example_applies_and_appears_in_the_manual() {
-    let path = clone_root().join("sim/example.bug");
-    let texts = format::read(&path).and_then(|changes| patch::apply(clone_root(), &changes));
+    let path = repository().join("sim/example.bug");
+    let texts = format::read(&path).and_then(|changes| patch::apply(repository(), &changes));
     texts.expect("the example applies to the sources");
 
     let read = |path| fs::read_to_string(path).expect("the file exists");
-    assert!(read(clone_root().join("docs/simulation.md")).contains(&read(path)));
+    assert!(read(repository().join("docs/simulation.md")).contains(&read(path)));
 }
 
 #[test]

@@ -23,6 +23,8 @@ impl BootstrapChecker {
         node_id: RaftId,
         cluster: ClusterId,
     ) -> Result<(), Violation> {
+        // A pledge is a node's durable agreement to start one cluster with certain initial members,
+        // the founders. The node may start only the cluster that it has pledged to.
         let saved_pledge = self.saved_pledges.get(&node_id);
         let Some(pledge) = saved_pledge.filter(|pledge| pledge.cluster == cluster) else {
             return Err(CLUSTER_STARTS_AS_PLEDGED.broken(format!(
@@ -32,6 +34,7 @@ impl BootstrapChecker {
             )));
         };
 
+        // All founders must have saved the same pledge.
         let founders: BTreeSet<RaftId> = pledge.founders.iter().map(|founder| founder.id).collect();
         for founder in &founders {
             if self.saved_pledges.get(founder) != Some(pledge) {
@@ -44,6 +47,7 @@ impl BootstrapChecker {
             }
         }
 
+        // No founder may have started another cluster.
         for (other_cluster, other_founders) in &self.started_clusters {
             let has_common_founder = !other_founders.is_disjoint(&founders);
             if *other_cluster != cluster && has_common_founder {

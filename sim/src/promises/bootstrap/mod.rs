@@ -20,14 +20,14 @@ use crate::names::member_names;
 /// Checks that nodes which bootstrap a cluster together agree on its id and initial members.
 #[derive(Debug, Default)]
 pub(crate) struct BootstrapChecker {
-    /// Pledge on the disk of each node.
+    /// Each node's pledge: its agreement, saved on disk, to start a certain cluster.
     saved_pledges: BTreeMap<RaftId, BootstrapAgreement>,
     /// Initial members of each cluster that has started.
     started_clusters: BTreeMap<ClusterId, BTreeSet<RaftId>>,
 }
 
 impl BootstrapChecker {
-    /// Returns true if `cluster` has started and the node has made no pledge.
+    /// Returns true if `cluster` is already running, and the node has never agreed to start one.
     pub fn joins_existing_cluster(&self, id: RaftId, cluster: ClusterId) -> bool {
         !self.saved_pledges.contains_key(&id) && self.started_clusters.contains_key(&cluster)
     }
@@ -36,6 +36,7 @@ impl BootstrapChecker {
     ///
     /// `node_exists` must return false for a node that has lost its disk.
     pub fn is_bootstrap_stuck(&self, id: RaftId, node_exists: impl Fn(RaftId) -> bool) -> bool {
+        // A pledge is a node's durable agreement to start a cluster with certain nodes (founders).
         let Some(pledge) = self.saved_pledges.get(&id) else { return false };
         if self.started_clusters.contains_key(&pledge.cluster) {
             return false;
@@ -118,17 +119,16 @@ mod tests {
     #[test]
     fn clusters_with_a_common_founder_are_a_violation() {
         let mut checker = BootstrapChecker::default();
-        let founders_of_a = [NODE_1];
-        let founders_of_b = [NODE_2];
-        save_pledge(&mut checker, NODE_1, CLUSTER_A, &founders_of_a);
-        save_pledge(&mut checker, NODE_2, CLUSTER_B, &founders_of_b);
+
+        // Each node pledges (promises) to start a cluster with itself as the only founder.
+        save_pledge(&mut checker, NODE_1, CLUSTER_A, &[NODE_1]);
+        save_pledge(&mut checker, NODE_2, CLUSTER_B, &[NODE_2]);
         assert_eq!(checker.record_cluster_start(NODE_1, CLUSTER_A), Ok(()));
         assert_eq!(checker.record_cluster_start(NODE_2, CLUSTER_B), Ok(()));
 
-        // A node pledges only once, so erase the first pledge of node 2.
+        // Node 2 forgets its pledge and makes another one, but must not start a second cluster.
         checker.saved_pledges.remove(&NODE_2);
         save_pledge(&mut checker, NODE_2, CLUSTER_C, &[NODE_2]);
-
         assert!(checker.record_cluster_start(NODE_2, CLUSTER_C).is_err());
     }
 

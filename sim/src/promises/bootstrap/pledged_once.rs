@@ -14,21 +14,21 @@ pub(crate) const PLEDGE_NEVER_CHANGES: Promise = Promise {
 };
 
 impl BootstrapChecker {
-    /// Checks the pledge in `identity` against the earlier one, and records it.
+    /// Checks that a node has kept its agreement to start a cluster, and records that agreement.
     pub fn check_and_record_pledge(&mut self, identity: &Identity) -> Result<(), Violation> {
-        let node_id = identity.id;
-        let previous_pledge = self.saved_pledges.get(&node_id);
+        // A pledge is a node's durable agreement to start a cluster. It must never change.
+        let previous_pledge = self.saved_pledges.get(&identity.id);
         let current_pledge = identity.pledge.as_ref();
         if previous_pledge.is_some() && previous_pledge != current_pledge {
             return Err(PLEDGE_NEVER_CHANGES.broken(format!(
                 "{} had saved the pledge to {}, and now has {}",
-                MemberName(node_id.0),
+                MemberName(identity.id.0),
                 describe_pledge(previous_pledge),
                 describe_pledge(current_pledge)
             )));
         }
         if let Some(pledge) = current_pledge {
-            self.saved_pledges.insert(node_id, pledge.clone());
+            self.saved_pledges.insert(identity.id, pledge.clone());
         }
         Ok(())
     }

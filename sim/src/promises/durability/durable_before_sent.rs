@@ -45,10 +45,12 @@ impl DurableState {
         outgoing: &Envelope,
         received_entries: &ReceivedEntries,
     ) -> Result<(), Violation> {
-        let Some(unsynced_state) = self.describe_unsynced_claim(outgoing) else {
+        let Some(unsynced_state) = self.describe_unsynced_state_in(outgoing) else {
             return Ok(());
         };
-        if self.is_delayed_append_response(outgoing, received_entries) {
+
+        // An old leader can no longer commit, so a late acknowledgement to it is harmless.
+        if self.is_late_response_to_old_leader(outgoing, received_entries) {
             return Ok(());
         }
 
@@ -61,8 +63,8 @@ impl DurableState {
         )))
     }
 
-    /// Describes the state that a message confirms, or returns None if that state is synced.
-    fn describe_unsynced_claim(&self, outgoing: &Envelope) -> Option<String> {
+    /// Describes the unsynced term, vote or log entries that a message confirms, if there are any.
+    fn describe_unsynced_state_in(&self, outgoing: &Envelope) -> Option<String> {
         let Body::Raft(message) = &outgoing.body else { return None };
         match outgoing.body.kind() {
             // A pre-vote changes no state, so there is nothing to sync.
@@ -79,10 +81,12 @@ impl DurableState {
                 Some(format!("its vote in term {}", message.term))
             }
 
+            // Acknowledged entries must be synced.
             "append-response" if !message.reject && message.index > self.last_index => {
                 Some(format!("the log up to index {}", message.index))
             }
 
+            // In all other cases, the message's term must be synced.
             _ if message.term > self.term => Some(format!("term {}", message.term)),
             _ => None,
         }
@@ -92,8 +96,12 @@ impl DurableState {
         self.term == term && RaftId(self.vote) == candidate
     }
 
-    /// Returns true for a late acknowledgement to an old leader, which can no longer commit.
-    fn is_delayed_append_response(&self, outgoing: &Envelope, received: &ReceivedEntries) -> bool {
+    /// Returns true if the message acknowledges entries to the leader of an earlier term.
+    fn is_late_response_to_old_leader(
+        &self,
+        outgoing: &Envelope,
+        received: &ReceivedEntries,
+    ) -> bool {
         let Body::Raft(message) = &outgoing.body else { return false };
         let is_append_response = outgoing.body.kind() == "append-response";
         let is_from_past_term = message.term < self.term;

@@ -26,8 +26,8 @@ pub(crate) struct DurableState {
     pub snapshot_index: u64,
     /// Term of the last entry in the latest snapshot, or 0.
     snapshot_term: u64,
-    /// Terms of the log entries. The key is the index of the first entry with that term.
-    entry_terms: BTreeMap<u64, u64>,
+    /// Terms of the log entries, keyed by the index of the first entry of each term.
+    terms_by_first_index: BTreeMap<u64, u64>,
 }
 
 impl DurableState {
@@ -51,20 +51,22 @@ impl DurableState {
             self.vote = hard_state.vote;
         }
 
+        // A reset discards the whole log, which then continues after a snapshot.
         if let Some((snapshot_index, _snapshot_term)) = batch.reset {
             self.last_index = snapshot_index;
-            self.entry_terms.clear();
+            self.terms_by_first_index.clear();
         }
         self.record_entries(&batch.entries);
     }
 
     fn record_entries(&mut self, entries: &[StoredEntry]) {
-        // New entries replace all later ones, so the log can become shorter.
+        // The new entries overwrite the log from their first index on.
         let Some(first) = entries.first() else { return };
-        self.entry_terms.retain(|index, _| *index < first.index);
+        self.terms_by_first_index.retain(|index, _| *index < first.index);
         for entry in entries {
-            if self.term_at(entry.index) != Some(entry.term) {
-                self.entry_terms.insert(entry.index, entry.term);
+            let starts_new_term = self.term_at(entry.index) != Some(entry.term);
+            if starts_new_term {
+                self.terms_by_first_index.insert(entry.index, entry.term);
             }
             self.last_index = entry.index;
         }
@@ -72,7 +74,7 @@ impl DurableState {
 
     /// Returns the term of the last recorded entry at or before `index`.
     fn term_at(&self, index: u64) -> Option<u64> {
-        self.entry_terms.range(..=index).next_back().map(|(_, term)| *term)
+        self.terms_by_first_index.range(..=index).next_back().map(|(_, term)| *term)
     }
 
     pub fn record_snapshot(&mut self, meta: SnapshotMeta) {
@@ -97,9 +99,8 @@ impl fmt::Display for DurableState {
         }
         write!(f, ", the log up to index {last_index}")?;
         if *snapshot_index > 0 {
-            write!(f, " and a snapshot up to {snapshot_index}")
-        } else {
-            Ok(())
+            write!(f, " and a snapshot up to {snapshot_index}")?;
         }
+        Ok(())
     }
 }

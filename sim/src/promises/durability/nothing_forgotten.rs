@@ -43,7 +43,7 @@ impl DurableState {
 
         let log_survived = entries_survived && log_reaches_snapshot;
         if term_survived && vote_survived && snapshot_survived && log_survived {
-            return synced.check_terms(node, recovered, required_index);
+            return synced.check_terms_are_unchanged(node, recovered, required_index);
         }
         Err(NOTHING_FORGOTTEN.broken(format!(
             "{} had synced {synced}; after the crash its disk has {after_crash}",
@@ -51,32 +51,38 @@ impl DurableState {
         )))
     }
 
-    /// Checks the terms of the recovered snapshot, and of the entries up to `required_index`.
+    /// Checks that the snapshot and the log entries have the same terms after a crash as before.
     ///
     /// A log of the right length may still contain old entries that a synced write had replaced.
-    fn check_terms(
+    fn check_terms_are_unchanged(
         &self,
         node: u8,
         recovered: &Recovered,
         required_index: u64,
     ) -> Result<(), Violation> {
-        let check = |index: u64, synced_term: Option<u64>, term: u64| match synced_term {
-            Some(synced_term) if synced_term != term => Err(NOTHING_FORGOTTEN.broken(format!(
-                "{} had synced index {index} with term {synced_term}; after the crash its disk has \
-                 term {term} there",
-                NodeName(node)
-            ))),
-            _ => Ok(()),
-        };
         if let Some((snapshot, _)) = &recovered.snapshot
             && snapshot.index == self.snapshot_index
         {
-            check(snapshot.index, Some(self.snapshot_term), snapshot.term)?;
+            check_term(node, snapshot.index, self.snapshot_term, snapshot.term)?;
         }
-        let mut entries =
-            recovered.entries.iter().take_while(|entry| entry.index <= required_index);
-        entries.try_for_each(|entry| check(entry.index, self.term_at(entry.index), entry.term))
+        for entry in recovered.entries.iter().take_while(|entry| entry.index <= required_index) {
+            if let Some(synced_term) = self.term_at(entry.index) {
+                check_term(node, entry.index, synced_term, entry.term)?;
+            }
+        }
+        Ok(())
     }
+}
+
+fn check_term(node: u8, index: u64, synced_term: u64, disk_term: u64) -> Result<(), Violation> {
+    if disk_term == synced_term {
+        return Ok(());
+    }
+    Err(NOTHING_FORGOTTEN.broken(format!(
+        "{} had synced index {index} with term {synced_term}; after the crash its disk has \
+         term {disk_term} there",
+        NodeName(node)
+    )))
 }
 
 /// Creates the error for a disaster recovery that starts in a lower term than was synced.
@@ -103,20 +109,21 @@ mod tests {
 
     #[test]
     fn replaced_entry_must_not_return() {
+        // Sync entries with the terms 1, 1, 2, and then overwrite them to get the terms 1, 3, 3.
         let mut synced = DurableState::default();
         synced.record_batch(&Batch { entries: entries(1, &[1, 1, 2]), ..Batch::default() });
         synced.record_batch(&Batch { entries: entries(2, &[3, 3]), ..Batch::default() });
-        let accepts = |terms: &[u64], overwritten_after_index| {
+        let may_recover = |terms: &[u64], overwritten_after_index| {
             let recovered = Recovered { entries: entries(1, terms), ..Recovered::default() };
             synced.check_recovered(0, &recovered, overwritten_after_index).is_ok()
         };
 
-        assert!(accepts(&[1, 3, 3], None));
-        assert!(!accepts(&[1, 1, 2], None));
-        assert!(!accepts(&[1, 1, 3], None));
+        assert!(may_recover(&[1, 3, 3], None));
+        assert!(!may_recover(&[1, 1, 2], None));
+        assert!(!may_recover(&[1, 1, 3], None));
 
-        // An unsynced batch was replacing the last entry.
-        assert!(accepts(&[1, 3, 4], Some(2)));
-        assert!(!accepts(&[1, 1, 4], Some(2)));
+        // If an unsynced batch was overwriting index 3, only the last term may differ.
+        assert!(may_recover(&[1, 3, 4], Some(2)));
+        assert!(!may_recover(&[1, 1, 4], Some(2)));
     }
 }

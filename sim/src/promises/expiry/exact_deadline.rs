@@ -16,7 +16,7 @@ pub(crate) const EXACT_DEADLINE: Promise = Promise {
                millisecond",
 };
 
-/// Checks the deadline of a value. A value without a time to live must have none.
+/// Checks that a value's deadline is its write time plus its TTL, or None if it has no TTL.
 pub(crate) fn check_deadline(
     key: &QualifiedKey,
     deadline: Option<UnixMillis>,
@@ -28,12 +28,14 @@ pub(crate) fn check_deadline(
         return Ok(());
     }
 
-    let ttl_text = ttl.map_or("without a time to live".to_owned(), |ttl| {
-        format!("with a time to live of {} ms", ttl.as_ms())
-    });
-    let deadline_text = deadline.map_or("it has no deadline".to_owned(), |deadline| {
-        format!("its deadline is {deadline:?}")
-    });
+    let ttl_text = match ttl {
+        Some(ttl) => format!("with a time to live of {} ms", ttl.as_ms()),
+        None => "without a time to live".to_owned(),
+    };
+    let deadline_text = match deadline {
+        Some(deadline) => format!("its deadline is {deadline:?}"),
+        None => "it has no deadline".to_owned(),
+    };
     let details = format!("{key:?} was written at {written_at:?} {ttl_text}, but {deadline_text}");
     Err(EXACT_DEADLINE.broken(details))
 }

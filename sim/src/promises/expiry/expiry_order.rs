@@ -14,7 +14,7 @@ pub(crate) const EXPIRY_ORDER: Promise = Promise {
     sentence: "entries expire once log time has reached their deadlines, earliest deadlines first",
 };
 
-/// Returns the tracked entry of an expired key, after checking that its deadline has passed.
+/// Checks that an expired key had a deadline and that the deadline has passed. Returns its entry.
 pub(super) fn check_deadline_has_passed<'a>(
     key: &QualifiedKey,
     entry: Option<&'a ExpiringEntry>,
@@ -25,6 +25,8 @@ pub(super) fn check_deadline_has_passed<'a>(
         let details = format!("at index {index}, {key:?} expires, but it has no deadline");
         return Err(EXPIRY_ORDER.broken(details));
     };
+
+    // Log time is the state machine's clock: the timestamp of the newest command.
     if applied.log_time < entry.deadline {
         return Err(EXPIRY_ORDER.broken(format!(
             "at index {} and log time {:?}, {key:?} expires before its deadline {:?}",
@@ -34,7 +36,7 @@ pub(super) fn check_deadline_has_passed<'a>(
     Ok(entry)
 }
 
-/// Checks the deadline of an expired key against the previous one of the same command.
+/// Checks that one command expires its keys in the order of their deadlines.
 pub(super) fn check_order(
     key: &QualifiedKey,
     deadline: UnixMillis,

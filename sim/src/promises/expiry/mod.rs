@@ -44,21 +44,20 @@ struct ExpiringEntry {
     deadline: UnixMillis,
     ttl_us: u64,
     /// Simulator time at which the write was proposed, in microseconds.
-    proposed_at_us: u64,
+    proposed_us: u64,
     /// Log index of the write.
     index: u64,
     /// Simulator time at which the first node applied the entry's write, in microseconds.
     written_at_us: u64,
     /// Term of the leader that gave the write its timestamp.
     write_term: u64,
-    /// Time without a leader before this entry was written.
+    /// Total time that the cluster had spent without a leader when this entry was written.
     leaderless_at_write: LeaderlessTime,
-    /// Upper bound for how far the leader's time was behind the true time when it wrote this entry,
-    /// in microseconds. The deadline may be too early by as much.
-    max_timestamp_lag_us: u64,
+    /// Maximum lag of the write's timestamp behind the true time, in microseconds.
+    timestamp_lag_us: u64,
 }
 
-/// Timing of an applied command, used to decide how early or late the command may expire entries.
+/// Times and clock errors of an applied command, for checking that it expires entries on time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ExpiryConditions {
     /// Current simulator time in microseconds.
@@ -67,48 +66,52 @@ pub(crate) struct ExpiryConditions {
     pub proposed_us: u64,
     /// Term in which the command was proposed.
     pub term: u64,
-    /// Upper bound for the error in a new leader's estimate of the current time, in microseconds.
+    /// Maximum error of a newly elected leader's clock, in microseconds.
     ///
-    /// None means that there is no bound, because too many voters have had wrong clocks.
+    /// None if the error is unbounded, because too many voters have had wrong clocks.
     pub leader_clock_error_max_us: Option<u64>,
     /// Number of elections at which the voters' clocks disagreed.
     pub elections_without_agreed_time: u64,
-    /// Upper bound for how far the leader's time is behind the true time, in microseconds.
+    /// Maximum lag of the leader's timestamps behind the true time, in microseconds.
     ///
-    /// A leader falls behind if it cannot determine the time at its election and resumes from an
-    /// old timestamp.
+    /// If the clocks disagree at its election, a leader resumes from the last timestamp in the log.
     pub timestamp_lag_us: u64,
 }
 
 impl ExpiryChecker {
-    /// Checks a command, once. Returns true if an entry expired under a later leader than wrote it.
+    /// Checks the deadlines that a command sets and the entries that it expires. Call it only once.
+    ///
+    /// Returns true if an expired entry was written in an earlier term.
     pub fn check_applied(
         &mut self,
         applied: &AppliedCommand,
         conditions: ExpiryConditions,
     ) -> Result<bool, Violation> {
+        // A long gap between two commands suggests a time without a leader, which delays expiry.
         self.leaderless.record_gap(conditions.now_us - self.last_command_us);
         self.last_command_us = conditions.now_us;
 
         let mut previous_deadline = None;
-        let mut has_expired_under_later_leader = false;
+        let mut has_expired_entry_of_older_term = false;
         for event in key_events(applied) {
+            // An entry must expire on time, and in the order of the deadlines.
             if event.kind == EventKind::Expire {
-                let entry = self.expiring_entries.get(&event.key);
-                let entry = expiry_order::check_deadline_has_passed(&event.key, entry, applied)?;
+                let tracked = self.expiring_entries.get(&event.key);
+                let entry = expiry_order::check_deadline_has_passed(&event.key, tracked, applied)?;
                 self.check_lifetime(&event.key, entry, applied.index, conditions)?;
                 expiry_order::check_order(&event.key, entry.deadline, previous_deadline, applied)?;
                 previous_deadline = Some(entry.deadline);
-                has_expired_under_later_leader |= conditions.term > entry.write_term;
+                has_expired_entry_of_older_term |= entry.write_term < conditions.term;
             }
 
+            // A written entry must have the right deadline. Remember it for the checks above.
             exact_deadline::check_event(event, applied)?;
             self.track_deadline(event, applied, conditions);
         }
-        Ok(has_expired_under_later_leader)
+        Ok(has_expired_entry_of_older_term)
     }
 
-    /// Returns the tolerated lag of a leader that found no agreed time at its election.
+    /// Returns how far a new leader's timestamps may lag if the clocks disagreed at its election.
     pub const fn tolerated_lag_us(&self, previous_term_lag_us: u64, now_us: u64) -> u64 {
         // The leader continues from the timestamp of the last command.
         let since_last_command_us = now_us - self.last_command_us;
@@ -127,8 +130,9 @@ impl ExpiryChecker {
             return Ok(());
         };
 
-        let two_leaders_error_us = 2 * leader_clock_error_us;
-        let lifetime = Lifetime { key, entry, index, conditions, two_leaders_error_us };
+        // One leader writes the entry and another may expire it, so two clocks can be wrong.
+        let clock_errors_us = 2 * leader_clock_error_us;
+        let lifetime = Lifetime { key, entry, index, conditions, clock_errors_us };
         not_early::check(&lifetime)?;
         not_late::check(&lifetime, self.leaderless)
     }
@@ -139,28 +143,29 @@ impl ExpiryChecker {
         applied: &AppliedCommand,
         conditions: ExpiryConditions,
     ) {
-        let deadline = event.record.as_ref().and_then(|record| record.deadline);
-        let Some(deadline) = deadline else {
+        // Stop tracking a key that is gone or has no deadline any more.
+        let Some(deadline) = event.record.as_ref().and_then(|record| record.deadline) else {
             self.expiring_entries.remove(&event.key);
             return;
         };
 
+        // Remember the circumstances of the write, to check later that the entry expires on time.
         let ttl_ms = deadline.0 - applied.log_time.0;
         let entry = ExpiringEntry {
             deadline,
             ttl_us: ttl_ms * 1_000,
             index: applied.index,
             write_term: conditions.term,
-            proposed_at_us: conditions.proposed_us,
+            proposed_us: conditions.proposed_us,
             written_at_us: conditions.now_us,
             leaderless_at_write: self.leaderless,
-            max_timestamp_lag_us: conditions.timestamp_lag_us,
+            timestamp_lag_us: conditions.timestamp_lag_us,
         };
         self.expiring_entries.insert(event.key.clone(), entry);
     }
 }
 
-/// Life of an entry that has just expired, in simulator time.
+/// An entry that has just expired, with the data needed to check how long it has lived.
 struct Lifetime<'a> {
     key: &'a QualifiedKey,
     entry: &'a ExpiringEntry,
@@ -168,7 +173,7 @@ struct Lifetime<'a> {
     index: u64,
     conditions: ExpiryConditions,
     /// Combined clock error of the leaders that wrote and removed the entry, in microseconds.
-    two_leaders_error_us: u64,
+    clock_errors_us: u64,
 }
 
 impl Lifetime<'_> {

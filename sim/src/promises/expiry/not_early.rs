@@ -17,15 +17,17 @@ pub(crate) const NOT_EARLY: Promise = Promise {
 const EARLY_TOLERANCE_US: u64 = 1_500_000;
 
 pub(super) fn check(lifetime: &Lifetime<'_>) -> Result<(), Violation> {
-    let Lifetime { entry, conditions, two_leaders_error_us, .. } = *lifetime;
+    let Lifetime { entry, conditions, clock_errors_us, .. } = *lifetime;
 
-    // A single leader's clock error cancels out. A later leader has its own error, and also catches
-    // up on the lag of the write's timestamp.
+    // If one leader writes and expires the entry, its clock error cancels out. With two leaders,
+    // both clocks may be wrong, and the write's timestamp may have lagged behind the true time.
     let has_same_leader = conditions.term == entry.write_term;
     let leader_change_error_us =
-        if has_same_leader { 0 } else { two_leaders_error_us + entry.max_timestamp_lag_us };
+        if has_same_leader { 0 } else { clock_errors_us + entry.timestamp_lag_us };
     let allowed_early_us = lifetime.drift_us() + EARLY_TOLERANCE_US + leader_change_error_us;
-    let longest_lifetime_us = conditions.now_us - entry.proposed_at_us;
+
+    // The entry cannot have existed before its write was proposed.
+    let longest_lifetime_us = conditions.now_us - entry.proposed_us;
     if longest_lifetime_us + allowed_early_us < entry.ttl_us {
         return Err(NOT_EARLY.broken(lifetime.describe(allowed_early_us)));
     }

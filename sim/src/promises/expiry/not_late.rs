@@ -12,14 +12,14 @@ pub(crate) const NOT_LATE: Promise = Promise {
                time without a leader",
 };
 
-/// Longest gap between two commands that does not count as time without a leader.
+/// A longer gap between two applied commands counts as time without a leader. In microseconds.
 const LEADERLESS_GAP_US: u64 = 300_000;
 /// Tolerance for entries that expire late even though all clocks are right, in microseconds.
 ///
 /// Expiry takes time: the leader proposes the removal at its next tick, may have to retry, and
 /// needs a majority to commit it.
 const LATE_TOLERANCE_US: u64 = 3_000_000;
-/// Tolerated lag of log time for each election at which the voters' clocks disagreed.
+/// Tolerated delay of expiry for each election at which the clocks disagreed, in microseconds.
 pub(super) const CLOCK_DISAGREEMENT_DELAY_US: u64 = 10_000_000;
 
 /// Estimated total time that the cluster has spent without a leader.
@@ -29,7 +29,7 @@ pub(super) struct LeaderlessTime {
 }
 
 impl LeaderlessTime {
-    /// Records the gap between two commands. Only a leader commits, so a long gap suggests none.
+    /// Counts the gap between two applied commands as leaderless time, if the gap is long.
     pub const fn record_gap(&mut self, gap_us: u64) {
         if gap_us > LEADERLESS_GAP_US {
             self.total_us += gap_us;
@@ -38,12 +38,12 @@ impl LeaderlessTime {
 }
 
 pub(super) fn check(lifetime: &Lifetime<'_>, leaderless: LeaderlessTime) -> Result<(), Violation> {
-    let Lifetime { entry, conditions, two_leaders_error_us, .. } = *lifetime;
-    let allowed_late_us = two_leaders_error_us
-        + lifetime.drift_us()
-        + (leaderless.total_us - entry.leaderless_at_write.total_us)
-        + conditions.elections_without_agreed_time * CLOCK_DISAGREEMENT_DELAY_US
-        + LATE_TOLERANCE_US;
+    let Lifetime { entry, conditions, clock_errors_us, .. } = *lifetime;
+    // Wrong clocks, time without a leader and elections with disagreeing clocks all delay expiry.
+    let leaderless_us = leaderless.total_us - entry.leaderless_at_write.total_us;
+    let elections_us = conditions.elections_without_agreed_time * CLOCK_DISAGREEMENT_DELAY_US;
+    let allowed_late_us =
+        clock_errors_us + lifetime.drift_us() + leaderless_us + elections_us + LATE_TOLERANCE_US;
     if lifetime.elapsed_us() > entry.ttl_us + allowed_late_us {
         return Err(NOT_LATE.broken(lifetime.describe(allowed_late_us)));
     }

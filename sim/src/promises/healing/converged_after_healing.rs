@@ -15,7 +15,7 @@ pub(crate) const CONVERGED_AFTER_HEALING: Promise = Promise {
                remains",
 };
 
-/// Checks that a member has the same applied index and digest as the leader.
+/// Checks that a member has the same applied index and state hash (digest) as the leader.
 pub(crate) fn check_matches_leader(
     member: &Node,
     leader_host: u8,

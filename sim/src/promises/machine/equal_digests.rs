@@ -16,7 +16,7 @@ pub(crate) const SAME_STATE_ON_ALL_NODES: Promise = Promise {
                sessions",
 };
 
-/// First node that applied each log index, and its digest afterwards.
+/// For each log index, the first node that applied it and the resulting hash of that node's state.
 #[derive(Debug, Default)]
 pub(super) struct Digests {
     first_digests: FirstSeenByIndex<(RaftId, Digest)>,

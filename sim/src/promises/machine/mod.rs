@@ -27,7 +27,7 @@ struct LastCommand {
     index: u64,
     log_time: UnixMillis,
     epoch: u64,
-    /// Revision after the command; None until the first change after a start or a recovery.
+    /// The store's change counter after the command, or None if no change has been observed yet.
     revision: Option<u64>,
 }
 
@@ -41,7 +41,7 @@ impl StateMachineChecker {
         applied.index > self.last_command.index
     }
 
-    /// Checks a command. Call this only for the first node that applies it.
+    /// Checks the timestamp, revision, session and versions of a command when it is first applied.
     pub fn check_applied(&mut self, applied: &AppliedCommand, epoch: u64) -> Result<(), Violation> {
         log_time_grows::check(applied, self.last_command.log_time)?;
         revision_grows::check(applied, self.last_revision_in(epoch))?;
@@ -61,12 +61,14 @@ impl StateMachineChecker {
             LastCommand { index: applied.index, log_time: applied.log_time, epoch, revision };
     }
 
-    /// Returns the latest revision, or None before the first change in this epoch.
+    /// Returns the store's latest revision, or None before the first change in this epoch.
+    ///
+    /// Each disaster recovery begins a new epoch.
     const fn last_revision_in(&self, epoch: u64) -> Option<u64> {
         if epoch == self.last_command.epoch { self.last_command.revision } else { None }
     }
 
-    /// Restarts the checks at this log index and time, after a disaster recovery.
+    /// Resets the checker after a disaster recovery, which continues from this log index and time.
     pub fn reset_after_recovery(&mut self, index: u64, log_time: UnixMillis) {
         self.last_command = LastCommand { index, log_time, ..LastCommand::default() };
         self.digests.clear();

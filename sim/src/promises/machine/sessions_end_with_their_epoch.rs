@@ -14,12 +14,13 @@ pub(crate) const SESSION_OF_EPOCH: Promise = Promise {
 };
 
 pub(super) fn check(applied: &AppliedCommand, epoch: u64) -> Result<(), Violation> {
-    let Some(stamp) = applied.command.session else { return Ok(()) };
-    if stamp.session.epoch == epoch || applied.outcome.reply.is_session_rejection() {
+    // Each disaster recovery begins a new epoch. Sessions of other epochs must be rejected.
+    let Some(session) = applied.command.session.map(|stamp| stamp.session) else { return Ok(()) };
+    if session.epoch == epoch || applied.outcome.reply.is_session_rejection() {
         return Ok(());
     }
     Err(SESSION_OF_EPOCH.broken(format!(
-        "the command at index {} of session {:?} was executed in epoch {epoch:x}",
-        applied.index, stamp.session
+        "the command at index {} of session {session:?} was executed in epoch {epoch:x}",
+        applied.index
     )))
 }

@@ -16,6 +16,8 @@ pub(crate) const VERSION_MATCHES_COMMAND: Promise = Promise {
 
 pub(super) fn check(applied: &AppliedCommand, epoch: u64) -> Result<(), Violation> {
     let Some(change) = &applied.outcome.change else { return Ok(()) };
+
+    // Each written entry's version is the command's revision, plus the id of the cluster's history.
     let expected = Version::Numbered { epoch, revision: change.revision };
     for record in change.events.iter().filter_map(|event| event.record.as_ref()) {
         if record.version != expected {

@@ -36,22 +36,23 @@ impl fmt::Display for Configuration {
 /// Expected configurations, as observed on the first node that applied each membership change.
 #[derive(Debug, Default)]
 pub(super) struct Configurations {
-    /// Result of each change, by its log index.
+    /// Configuration after each membership change, by the log index of the change.
     after_change: BTreeMap<u64, AfterChange>,
 }
 
 #[derive(Debug)]
 enum AfterChange {
     Known(Configuration),
-    /// The first node applied this change and the next one in a single step.
+    /// The configuration was never observed, because a node applied several changes at once.
     Unknown,
 }
 
 impl Configurations {
-    /// Records a node's configuration as the result of the last change that it has just applied.
+    /// Records a node's configuration after it has applied the membership changes at these indexes.
     pub fn record(&mut self, change_log_indexes: &[u64], configuration: &Configuration) {
         let Some((last_index, earlier_indexes)) = change_log_indexes.split_last() else { return };
 
+        // The node applied the changes at once, so we see only the result of the last one.
         for index in earlier_indexes {
             self.after_change.entry(*index).or_insert(AfterChange::Unknown);
         }
@@ -66,6 +67,7 @@ impl Configurations {
         applied_index: u64,
         configuration: &Configuration,
     ) -> Result<(), Violation> {
+        // Compare with the configuration that the first node had after the same membership change.
         let Some((change_index, AfterChange::Known(expected))) =
             self.last_change_up_to(applied_index)
         else {

@@ -24,7 +24,7 @@ pub(crate) struct MembershipChecker {
     configurations: equal_configurations::Configurations,
 }
 
-/// Voters of a configuration.
+/// Voters of a Raft configuration. A joint configuration has two sets of voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Voters {
     /// Current voters. While voters are being replaced, these are the new voters.
@@ -45,7 +45,9 @@ impl fmt::Display for Voters {
 }
 
 impl MembershipChecker {
-    /// Checks a node's configuration. Returns true if the cluster has just entered a joint one.
+    /// Checks that a node has the same members as the others, and that a change of voters is safe.
+    ///
+    /// Returns true if the cluster has just entered joint consensus.
     pub fn check_voters_and_detect_joint(
         &mut self,
         node: &Node,
@@ -54,10 +56,13 @@ impl MembershipChecker {
         let status = node.status();
         let voters = Voters { current: status.voters, old: status.outgoing };
         let configuration = Configuration { voters, learners: status.learners };
+
+        // Nodes that have applied the same index must have the same configuration.
         let applied_index = node.applied();
         self.configurations.record(applied_change_indexes, &configuration);
         self.configurations.check(status.id, applied_index, &configuration)?;
 
+        // If the voters have changed, the old and the new quorums must overlap.
         let voters = configuration.voters;
         if !self.are_voters_new(applied_index, &voters) {
             return Ok(false);
@@ -83,7 +88,7 @@ impl MembershipChecker {
         self.configurations = equal_configurations::Configurations::default();
     }
 
-    /// Returns true if the included members are a quorum of the newest configuration.
+    /// Returns true if the nodes that `is_included` selects form a quorum of the current voters.
     pub fn is_quorum(&self, is_included: impl Fn(RaftId) -> bool) -> bool {
         self.newest_voters.as_ref().is_some_and(|(_, voters)| has_quorum(voters, is_included))
     }
@@ -92,7 +97,7 @@ impl MembershipChecker {
         self.newest_voters.as_ref().is_some_and(|(_, voters)| !voters.old.is_empty())
     }
 
-    /// Returns the log index at which the newest voters were first observed, or 0.
+    /// Returns the log index at which the current set of voters was first observed, or 0.
     pub fn newest_index(&self) -> u64 {
         self.newest_voters.as_ref().map_or(0, |(index, _)| *index)
     }

@@ -31,7 +31,7 @@ impl CampaignMonitor {
         self.ticks_without_leader += 1;
     }
 
-    /// Records a heartbeat, an append or a leadership transfer from the current leader.
+    /// Records a received message, if it shows that the leader is alive or transfers leadership.
     pub fn record_message(&mut self, envelope: &Envelope, node: &Node) {
         let Body::Raft(message) = &envelope.body else { return };
         if message.term < node.term() {
@@ -56,7 +56,7 @@ impl CampaignMonitor {
             return Ok(());
         }
 
-        // A transfer justifies only one campaign.
+        // A TimeoutNow message transfers leadership. It justifies only one campaign.
         let status = node.status();
         let has_received_timeout_now = std::mem::take(&mut self.has_received_timeout_now);
         let has_timed_out = self.ticks_without_leader >= election_timeout_ticks;

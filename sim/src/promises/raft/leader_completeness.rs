@@ -15,7 +15,7 @@ pub(crate) const LEADER_COMPLETENESS: Promise = Promise {
     sentence: "an entry that was committed in one term is in the log of every leader of a later term",
 };
 
-/// Progress of the commit index across all nodes.
+/// Tracks the last committed log entry of each term, across all nodes.
 #[derive(Debug, Default)]
 pub(super) struct Commits {
     /// Last log entry committed during each term. The entry itself may come from an earlier term.

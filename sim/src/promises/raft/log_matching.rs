@@ -34,18 +34,19 @@ pub(crate) struct EntryFingerprint {
 #[derive(Debug, Default)]
 pub(super) struct SyncedEntries {
     by_index: FirstSeenByIndex<EntryFingerprint>,
-    /// Entries of further terms at an index that `by_index` already holds.
+    /// Entries whose index was already used by an entry of another term.
     at_reused_indexes: BTreeMap<EntryId, EntryFingerprint>,
 }
 
 impl SyncedEntries {
     pub fn check(&mut self, synced_entries: &[EntryFingerprint]) -> Result<(), Violation> {
         for entry in synced_entries {
-            let reference = self.get_or_insert(*entry);
-            let has_same_content = entry.content_hash == reference.content_hash;
+            // Compare with the first entry that any node synced with this index and term.
+            let first_copy = self.get_or_insert(*entry);
+            let has_same_content = entry.content_hash == first_copy.content_hash;
 
             // The previous entry gets this same check, so comparing its term is enough.
-            let has_same_previous_entry = entry.previous_term == reference.previous_term;
+            let has_same_previous_entry = entry.previous_term == first_copy.previous_term;
             if has_same_content && has_same_previous_entry {
                 continue;
             }

@@ -36,7 +36,7 @@ struct EntryId {
     term: u64,
 }
 
-/// State of a node at its last check. The next check examines only later changes.
+/// Raft state of a node when its invariants were last checked, used to detect what has changed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LastCheck {
     pub term: u64,
@@ -47,14 +47,14 @@ pub(crate) struct LastCheck {
 }
 
 impl RaftChecker {
-    /// Records entries that a node is about to write, and returns their fingerprints.
+    /// Records when a batch's entries were proposed, and returns their indexes, terms and hashes.
     pub fn record_entries(
         &mut self,
         node: &Node,
         batch: &Batch,
         proposed_us: u64,
     ) -> Vec<EntryFingerprint> {
-        // The leader writes an entry first, so the first time is the earliest.
+        // Keep the first recorded time. It comes from the leader, which writes an entry first.
         for entry in &batch.entries {
             let id = EntryId { index: entry.index, term: entry.term };
             self.proposal_times_us.entry(id).or_insert(proposed_us);
@@ -62,7 +62,7 @@ impl RaftChecker {
         log_matching::fingerprint_entries(node, batch)
     }
 
-    /// Checks entries that a node has synced.
+    /// Checks Raft's log matching property for entries that a node has synced to disk.
     pub fn check_entries(&mut self, synced_entries: &[EntryFingerprint]) -> Result<(), Violation> {
         self.synced_entries.check(synced_entries)
     }
@@ -82,7 +82,7 @@ impl RaftChecker {
         self.commits.check(leader)
     }
 
-    /// Forgets the old cluster after a recovery, which loses all entries after `last_index`.
+    /// Resets the checker after a disaster recovery, which discards all entries after `last_index`.
     pub fn reset_after_recovery(&mut self, last_index: u64) {
         self.leaders.reset_after_recovery();
         self.synced_entries.reset_after_recovery(last_index);

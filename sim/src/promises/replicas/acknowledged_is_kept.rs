@@ -25,33 +25,39 @@ impl WriteLog {
         self.observed_replicas[usize::from(node)].acknowledged.push(id);
         let write = self.writes.get_mut(&id).expect("the write is recorded");
         write.state = WriteState::Stored;
-        self.check_acknowledged(node, &[id])
+        self.check_has_acknowledged_writes(node, &[id])
     }
 
-    pub(super) fn check_acknowledged(&self, node: u8, ids: &[WriteId]) -> Result<(), Violation> {
+    pub(super) fn check_has_acknowledged_writes(
+        &self,
+        node: u8,
+        ids: &[WriteId],
+    ) -> Result<(), Violation> {
         let replica = &self.observed_replicas[usize::from(node)];
         let Some(id) = ids.iter().find(|id| !replica.has_received(**id)) else { return Ok(()) };
         Err(ACKNOWLEDGED_WRITE_IS_KEPT.broken(format!(
             "{} has acknowledged a write and does not contain it: {}",
             NodeName(node),
-            self.describe_write_id(*id)
+            self.describe_write(*id)
         )))
     }
 
-    /// Checks that the acknowledged write is the requested one (None for a delete), and is kept.
+    /// Checks that a replica has acknowledged the requested write, and still has it.
+    ///
+    /// For a delete, pass None as `requested_value`.
     #[cfg(madsim)]
     pub fn check_acknowledgement(
         &mut self,
         key: &QualifiedKey,
         requested_value: Option<&Encoded>,
-        acknowledgement: (Stamp, Option<UnixMillis>),
+        (timestamp, deadline): (Stamp, Option<UnixMillis>),
     ) -> Result<(), Violation> {
-        let (stamp, deadline) = acknowledgement;
+        // The acknowledged timestamp must belong to a write with the requested value and deadline.
         let matching_write = self
-            .find_write(key, stamp)
+            .find_write(key, timestamp)
             .filter(|write| write.value.as_ref() == requested_value && write.deadline == deadline);
         let Some(write) = matching_write else {
-            let named_write = self.describe_stamp(key, Some(stamp));
+            let named_write = self.describe_write_at(key, Some(timestamp));
             let history = self.describe_key_history(key);
             return Err(ACKNOWLEDGED_WRITE_IS_KEPT.broken(format!(
                 "the acknowledgement of a write to {key:?} names another write: \

@@ -26,6 +26,8 @@ impl WriteLog {
         if !member_nodes.contains(&node) {
             return Ok(());
         }
+
+        // If the replica believes that all members have a write, each of them must really have it.
         let assumed_writes = replica.known_to_all();
         for (member, member_replica) in self.replicas_serving_clients(member_nodes) {
             let received_writes = &member_replica.received_writes;

@@ -13,11 +13,12 @@ pub(crate) const TOMBSTONES_DROPPED_AFTER_HEALING: Promise = Promise {
     sentence: "after all faults are repaired, the replicas drop all tombstones",
 };
 
-pub(super) fn check(node: u8, replica: &Replica) -> Result<(), Violation> {
+pub(super) fn check_has_no_tombstones(node: u8, replica: &Replica) -> Result<(), Violation> {
     let status = replica.status();
     let tombstone_count = status.tombstones;
 
-    // A member that may lack a delete blocks future drops, and so does data not yet fetched.
+    // The replica must also be able to drop future tombstones. For that, it must have fetched all
+    // missing data, and no member may block it by lagging behind.
     let blocking_members = &status.blocking;
     let has_fetched_missing_data = status.is_whole;
     let can_drop_future_tombstones = blocking_members.is_empty() && has_fetched_missing_data;

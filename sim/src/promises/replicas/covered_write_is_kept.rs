@@ -17,12 +17,13 @@ pub(crate) const REPLICA_MATCHES_RECEIVED_WRITES: Promise = Promise {
 };
 
 impl WriteLog {
-    /// Updates the observed set of received writes, and returns the ids of the new ones.
+    /// Records which writes a replica has received, and returns the ids of those that are new.
     pub(super) fn record_received_writes(
         &mut self,
         node: u8,
         received_now: &WriteIdSet,
     ) -> Result<Vec<WriteId>, Violation> {
+        // A replica must never forget that it has received a write.
         let received_before = &self.observed_replica(node).received_writes;
         let forgotten = received_before.difference(received_now);
         if !forgotten.is_empty() {
@@ -33,6 +34,7 @@ impl WriteLog {
             )));
         }
 
+        // Each newly received id must belong to a write that a client has really made.
         let new_ids = received_now.difference(received_before);
         let observed_replica = &mut self.observed_replicas[usize::from(node)];
         for id in write_ids(&new_ids) {
@@ -40,7 +42,7 @@ impl WriteLog {
                 return Err(REPLICA_MATCHES_RECEIVED_WRITES.broken(format!(
                     "{} claims to know {}",
                     NodeName(node),
-                    self.describe_write_id(id)
+                    self.describe_write(id)
                 )));
             };
             observed_replica.record_received_write(write);
@@ -54,22 +56,24 @@ impl WriteLog {
         node: u8,
         fastest_clock_time: UnixMillis,
     ) -> Result<(), Violation> {
+        // For each key, the replica's entry must come from the newest write that it has received.
         let replica = self.observed_replica(node);
-        for (key, (newest_stamp, newest_id)) in &replica.newest_received {
-            let entry_stamp = replica.entries.get(key).copied();
-            if entry_stamp == Some(*newest_stamp) {
+        for (key, (newest_timestamp, newest_id)) in &replica.newest_received {
+            let entry_timestamp = replica.entries.get(key).copied();
+            if entry_timestamp == Some(*newest_timestamp) {
                 continue;
             }
 
+            // The entry may be missing if it was a tombstone or an expired value.
             let newest_write = &self.writes[newest_id];
             let may_be_dropped = self.is_delete_or_long_expired(newest_write, fastest_clock_time);
-            if entry_stamp.is_none() && may_be_dropped {
+            if entry_timestamp.is_none() && may_be_dropped {
                 continue;
             }
 
             let node = NodeName(node);
-            let write = self.describe_write_id(*newest_id);
-            let entry = self.describe_stamp(key, entry_stamp);
+            let write = self.describe_write(*newest_id);
+            let entry = self.describe_write_at(key, entry_timestamp);
             let history = self.describe_key_history(key);
             return Err(REPLICA_MATCHES_RECEIVED_WRITES.broken(format!(
                 "{node} has received this write: {write}. But it contains {entry}{history}"
@@ -84,18 +88,17 @@ impl WriteLog {
         replica: &Replica,
     ) -> Result<(), Violation> {
         for entry in replica.map().iter() {
+            // Each entry must equal a recorded write, and the replica must have received its key.
             let key = entry.key();
             let matches_write = self.writes.get(&entry.write_id()).is_some_and(|write| {
                 write.key == key
                     && write.timestamp == entry.stamp()
                     && write.deadline == entry.deadline()
             });
-
             let has_received_key = self.observed_replica(node).newest_received.contains_key(&key);
-
             if !matches_write || !has_received_key {
                 let node = NodeName(node);
-                let write = self.describe_write_id(entry.write_id());
+                let write = self.describe_write(entry.write_id());
                 let history = self.describe_key_history(&key);
                 return Err(REPLICA_MATCHES_RECEIVED_WRITES.broken(format!(
                     "{node} contains {entry:?}, but the write was {write}{history}"

@@ -18,16 +18,16 @@ pub(crate) const NO_DELETE_IS_MISSED: Promise = Promise {
                replica was joined throughout",
 };
 
-/// For each key, the minimum timestamp that a replica must have received when it joins.
+/// For each key, the timestamp that a CRDT replica must catch up to before it serves clients.
 #[derive(Debug, Default)]
 pub(super) struct RequiredToJoin {
     by_key: BTreeMap<QualifiedKey, Stamp>,
 }
 
 impl RequiredToJoin {
-    pub fn record(&mut self, key: &QualifiedKey, stamp: Stamp) {
-        let required = self.by_key.entry(key.clone()).or_insert(stamp);
-        *required = (*required).max(stamp);
+    pub fn record(&mut self, key: &QualifiedKey, timestamp: Stamp) {
+        let required = self.by_key.entry(key.clone()).or_insert(timestamp);
+        *required = (*required).max(timestamp);
     }
 }
 
@@ -41,14 +41,17 @@ impl WriteLog {
         if !member_nodes.contains(&node) {
             return Ok(());
         }
+
+        // A tombstone may be dropped only once every member has the delete, or a newer write.
         for (member, replica) in self.replicas_serving_clients(member_nodes) {
-            for (key, delete_stamp) in dropped_tombstones {
-                if replica.has_received_write_or_newer(key, *delete_stamp) {
+            for (key, delete_timestamp) in dropped_tombstones {
+                if replica.has_received_write_or_newer(key, *delete_timestamp) {
                     continue;
                 }
                 let (node, member) = (NodeName(node), NodeName(member));
-                let delete = self.describe_stamp(key, Some(*delete_stamp));
-                let newest_on_member = self.describe_stamp(key, replica.newest_received_stamp(key));
+                let delete = self.describe_write_at(key, Some(*delete_timestamp));
+                let newest_on_member =
+                    self.describe_write_at(key, replica.newest_received_timestamp(key));
                 let history = self.describe_key_history(key);
                 return Err(NO_DELETE_IS_MISSED.broken(format!(
                     "{node} has dropped a tombstone that {member} does not know: {delete}. \
@@ -67,14 +70,17 @@ impl WriteLog {
         if !member_nodes.contains(&node) {
             return Ok(());
         }
+
+        // A replica that starts to serve clients must have every write that all members had.
         let replica = self.observed_replica(node);
-        for (key, required_stamp) in &self.required_to_join.by_key {
-            if replica.has_received_write_or_newer(key, *required_stamp) {
+        for (key, required_timestamp) in &self.required_to_join.by_key {
+            if replica.has_received_write_or_newer(key, *required_timestamp) {
                 continue;
             }
             let node = NodeName(node);
-            let missing_write = self.describe_stamp(key, Some(*required_stamp));
-            let newest_on_node = self.describe_stamp(key, replica.newest_received_stamp(key));
+            let missing_write = self.describe_write_at(key, Some(*required_timestamp));
+            let newest_on_node =
+                self.describe_write_at(key, replica.newest_received_timestamp(key));
             let history = self.describe_key_history(key);
             return Err(NO_DELETE_IS_MISSED.broken(format!(
                 "{node} has joined without a write that all others knew: {missing_write}. \
@@ -84,11 +90,9 @@ impl WriteLog {
         Ok(())
     }
 
-    /// Drops the requirements if no joined member remains to supply the writes.
-    pub(super) fn waive_catch_up_if_no_source(&mut self, member_nodes: &BTreeSet<u8>) {
-        let has_source =
-            member_nodes.iter().any(|node| self.observed_replicas[usize::from(*node)].has_joined);
-        if !has_source {
+    /// Stops requiring joining replicas to fetch old writes, if no member can supply them any more.
+    pub(super) fn drop_unsatisfiable_join_requirements(&mut self, member_nodes: &BTreeSet<u8>) {
+        if self.replicas_serving_clients(member_nodes).next().is_none() {
             self.required_to_join.by_key.clear();
         }
     }

@@ -25,11 +25,12 @@ impl WriteLog {
     ) -> Result<(), Violation> {
         let replica = self.observed_replica(node);
         for (other_node, other_replica) in self.replicas_serving_clients(member_nodes) {
-            if other_node == node || other_replica.received_writes != replica.received_writes {
+            // Two replicas that have received the same writes must have the same values.
+            let has_same_writes = other_replica.received_writes == replica.received_writes;
+            if other_node == node || !has_same_writes {
                 continue;
             }
-            let has_same_values = other_replica.non_expiring_values == replica.non_expiring_values;
-            if has_same_values {
+            if other_replica.non_expiring_values == replica.non_expiring_values {
                 continue;
             }
 

@@ -58,7 +58,7 @@ use super::{Promise, Violation};
 use observed::{ObservedReplica, serves_clients};
 use write::{Write, WriteState};
 
-/// Log of all client writes to one kind of replica, and the state of its checks.
+/// Records all client writes to a cluster's CRDT replicas, and checks the replicas against them.
 #[derive(Debug)]
 pub(crate) struct WriteLog {
     writes: BTreeMap<WriteId, Write>,
@@ -66,38 +66,30 @@ pub(crate) struct WriteLog {
     writes_by_key: BTreeMap<QualifiedKey, BTreeMap<Stamp, WriteId>>,
     /// Last observed state of the replica on each node.
     observed_replicas: Vec<ObservedReplica>,
-    last_stamps: stamps_grow::LastStamps,
+    last_timestamps: stamps_grow::LastTimestamps,
     replicated_writes: nothing_comes_back::ReplicatedWrites,
     required_to_join: deletes_are_known::RequiredToJoin,
     /// Largest tolerated difference between the clocks of two nodes, in milliseconds.
     max_clock_skew_ms: u64,
 }
 
-/// Current cluster members and clock readings. The invariant checks of a CRDT replica need both.
+/// Current members and clock readings of the cluster, as input for checking a CRDT replica.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MembersAndClocks<'a> {
     /// Indexes of the nodes that are currently members.
     pub listed_nodes: &'a BTreeSet<u8>,
-    /// Version of the newest member list.
+    /// Version of the cluster's member list, which grows with each membership change.
     pub epoch: u64,
     /// Current wall-clock time on the node whose CRDT replica is being checked.
     pub wall: UnixMillis,
-    /// Highest time that the node's clock has shown since the newly received writes arrived.
+    /// Highest reading of the node's clock since the writes that are being checked arrived.
     ///
-    /// The clock may have jumped back since the replica accepted those writes, so the current time
-    /// may be too low to judge their timestamps.
+    /// This exceeds the current reading if the clock has jumped back.
     pub highest_since_write_arrival: UnixMillis,
     /// Highest time that the node's clock has ever shown.
     pub highest_on_node: UnixMillis,
     /// Highest time that any clock has ever shown.
     pub highest_on_any_node: UnixMillis,
-}
-
-/// Newest list of the cluster's members.
-#[derive(Clone, Copy, Debug)]
-struct MemberList<'a> {
-    nodes: &'a BTreeSet<u8>,
-    epoch: u64,
 }
 
 /// Flags that show how a CRDT replica has changed since the simulator last checked it.
@@ -108,31 +100,25 @@ pub(crate) struct ReplicaChanges {
     pub has_joined: bool,
 }
 
-impl MemberList<'_> {
-    fn contains(self, node: u8) -> bool {
-        self.nodes.contains(&node)
-    }
-}
-
 impl WriteLog {
     pub fn new(node_count: usize, max_clock_skew_ms: u64) -> Self {
         Self {
             writes: BTreeMap::new(),
             writes_by_key: BTreeMap::new(),
             observed_replicas: vec![ObservedReplica::default(); node_count],
-            last_stamps: Default::default(),
+            last_timestamps: Default::default(),
             replicated_writes: Default::default(),
             required_to_join: Default::default(),
             max_clock_skew_ms,
         }
     }
 
-    /// Checks a replica after its node has handled an event, and returns how it has changed.
+    /// Checks the invariants of a CRDT replica after an event, and returns how it has changed.
     pub fn check_replica(
         &mut self,
         node: u8,
         replica: &Replica,
-        conditions: &MembersAndClocks<'_>,
+        cluster: &MembersAndClocks<'_>,
     ) -> Result<ReplicaChanges, Violation> {
         let observed = &mut self.observed_replicas[usize::from(node)];
         observed.epoch = replica.epoch();
@@ -140,48 +126,44 @@ impl WriteLog {
             return Ok(ReplicaChanges::default());
         }
 
-        let members = MemberList { nodes: conditions.listed_nodes, epoch: conditions.epoch };
-
         // A replica that has lost data continues under a new author id, possibly with fewer writes.
+        let member_nodes = cluster.listed_nodes;
         let is_new_author = observed.author != Some(replica.author());
         if is_new_author {
             observed.reset_for_new_author(replica.author());
-            self.waive_catch_up_if_no_source(members.nodes);
+            self.drop_unsatisfiable_join_requirements(member_nodes);
         }
-        let has_joined = serves_clients(replica);
         let observed = &mut self.observed_replicas[usize::from(node)];
-        let has_just_joined = has_joined && !observed.has_joined;
-        observed.has_joined = has_joined;
+        let has_just_joined = serves_clients(replica) && !observed.serves_clients;
+        observed.serves_clients = serves_clients(replica);
 
-        let newly_received = self.record_received_writes(node, replica.received_writes())?;
+        let new_ids = self.record_received_writes(node, replica.received_writes())?;
         if is_new_author {
             // A new author starts with writes that may have arrived at any earlier time.
-            self.check_no_future_write(node, &newly_received, conditions.highest_on_node)?;
-            self.check_acknowledged(node, &self.observed_replicas[usize::from(node)].acknowledged)?;
+            self.check_no_future_write(node, &new_ids, cluster.highest_on_node)?;
+            self.check_has_acknowledged_writes(node, &self.observed_replica(node).acknowledged)?;
         } else {
-            self.check_no_future_write(
-                node,
-                &newly_received,
-                conditions.highest_since_write_arrival,
-            )?;
+            self.check_no_future_write(node, &new_ids, cluster.highest_since_write_arrival)?;
         }
-
-        let observed = &mut self.observed_replicas[usize::from(node)];
-        let previous_entries = std::mem::take(&mut observed.entries);
-        observed.record_entries(replica);
-        let dropped = observed.dropped_since(previous_entries);
+        let dropped = self.observed_replicas[usize::from(node)].update_entries(replica);
 
         // No client can read the entries before the replica has joined.
-        if has_joined {
-            self.check_has_newest_writes(node, conditions.highest_on_any_node)?;
+        if serves_clients(replica) {
+            self.check_has_newest_writes(node, cluster.highest_on_any_node)?;
             self.check_entries_match_writes(node, replica)?;
             if has_just_joined {
-                self.check_newly_joined(node, members.nodes)?;
+                self.check_newly_joined(node, member_nodes)?;
             }
-            self.record_fully_replicated_writes(node, &newly_received, &dropped, members);
-            self.check_dropped_tombstones(node, &dropped, members.nodes)?;
-            self.check_no_older_value(node, replica, members.nodes, conditions.wall)?;
-            self.check_equal_values(node, members.nodes)?;
+            self.record_fully_replicated_writes(
+                node,
+                &new_ids,
+                &dropped,
+                member_nodes,
+                cluster.epoch,
+            );
+            self.check_dropped_tombstones(node, &dropped, member_nodes)?;
+            self.check_no_older_value(node, replica, member_nodes, cluster.wall)?;
+            self.check_equal_values(node, member_nodes)?;
         }
         let has_dropped_tombstone = !dropped.is_empty();
         Ok(ReplicaChanges { has_changed: true, has_dropped_tombstone, has_joined: has_just_joined })
@@ -189,30 +171,29 @@ impl WriteLog {
 
     /// Checks that a read returns a value that was really written, and that the value is not stale.
     ///
-    /// A value is stale if it is older than `last_seen_stamp`, the newest that the client has
-    /// seen at this replica. A missing value may have expired by `fastest_clock_time`, the highest
-    /// reading of any clock so far.
+    /// `last_seen_timestamp` belongs to the newest value that the client has seen at this replica.
+    /// `fastest_clock_time` is the highest reading of any clock, and decides what may have expired.
     pub fn check_read(
         &self,
         key: &QualifiedKey,
         result: Option<&VisibleValue>,
-        last_seen_stamp: Option<Stamp>,
+        last_seen_timestamp: Option<Stamp>,
         fastest_clock_time: UnixMillis,
     ) -> Result<(), Violation> {
         let Some(result) = result else {
-            return self.check_absent(key, last_seen_stamp, fastest_clock_time);
+            return self.check_absence_is_justified(key, last_seen_timestamp, fastest_clock_time);
         };
         self.check_was_written(key, result)?;
-        self.check_not_older(key, result, last_seen_stamp)
+        self.check_not_older(key, result, last_seen_timestamp)
     }
 
     /// Checks at the end of a run that all replicas have converged, and have lost no stored write.
     pub fn check_converged(&self, replicas: &[(u8, &Replica)]) -> Result<(), Violation> {
         let Some((first_node, first_replica)) = replicas.first() else { return Ok(()) };
         for (node, replica) in replicas {
-            serves_after_healing::check(*node, replica)?;
+            serves_after_healing::check_has_joined(*node, replica)?;
             self.check_same_replica((*node, replica), (*first_node, first_replica))?;
-            collected_after_healing::check(*node, replica)?;
+            collected_after_healing::check_has_no_tombstones(*node, replica)?;
         }
 
         // The replicas agree, but they could agree on wrong data. Check the first on behalf of all.
@@ -234,7 +215,7 @@ impl WriteLog {
         latest
     }
 
-    /// Records that the replica on a node has lost all or part of its state.
+    /// Records that the CRDT replica on a node has lost some or all of its data.
     pub fn record_lost_state(&mut self, node: u8, member_nodes: &BTreeSet<u8>) {
         self.observed_replicas[usize::from(node)] = ObservedReplica::default();
         for write in self.writes.values_mut().filter(|write| write.node == node) {
@@ -248,17 +229,18 @@ impl WriteLog {
         node: u8,
         newly_received: &[WriteId],
         dropped_tombstones: &[(QualifiedKey, Stamp)],
-        members: MemberList<'_>,
+        member_nodes: &BTreeSet<u8>,
+        member_list_version: u64,
     ) {
         for write_id in newly_received {
-            if self.have_all_members_received(*write_id, members) {
+            if self.have_all_members_received(*write_id, member_nodes, member_list_version) {
                 self.mark_fully_replicated(*write_id);
             }
         }
 
         // A member drops a tombstone only once all members have received the delete. A removed node
         // proves nothing, because its member list may be outdated.
-        if !members.contains(node) {
+        if !member_nodes.contains(&node) {
             return;
         }
         for (key, timestamp) in dropped_tombstones {
@@ -268,18 +250,18 @@ impl WriteLog {
         }
     }
 
-    fn have_all_members_received(&self, id: WriteId, members: MemberList<'_>) -> bool {
-        members.nodes.iter().all(|node| {
-            let replica = &self.observed_replicas[usize::from(*node)];
-            let has_current_member_list = replica.epoch == members.epoch;
-            replica.has_joined && has_current_member_list && replica.has_received(id)
+    fn have_all_members_received(&self, id: WriteId, members: &BTreeSet<u8>, epoch: u64) -> bool {
+        members.iter().all(|node| {
+            let replica = self.observed_replica(*node);
+            let has_current_member_list = replica.epoch == epoch;
+            replica.serves_clients && has_current_member_list && replica.has_received(id)
         })
     }
 
     fn mark_fully_replicated(&mut self, id: WriteId) {
-        let Write { key, timestamp: stamp, .. } = &self.writes[&id];
-        self.replicated_writes.record(key, *stamp, id);
-        self.required_to_join.record(key, *stamp);
+        let Write { key, timestamp, .. } = &self.writes[&id];
+        self.replicated_writes.record(key, *timestamp, id);
+        self.required_to_join.record(key, *timestamp);
     }
 
     fn observed_replica(&self, node: u8) -> &ObservedReplica {
@@ -291,10 +273,10 @@ impl WriteLog {
         nodes: &BTreeSet<u8>,
     ) -> impl Iterator<Item = (u8, &ObservedReplica)> {
         let replicas = nodes.iter().map(|node| (*node, self.observed_replica(*node)));
-        replicas.filter(|(_, replica)| replica.has_joined)
+        replicas.filter(|(_, replica)| replica.serves_clients)
     }
 
-    /// Returns the earliest time at which a node may remove an expired value from all replicas.
+    /// Returns a value's deadline plus the clock skew. From then on, any node may delete the value.
     fn earliest_removal_time(&self, deadline: UnixMillis) -> UnixMillis {
         deadline.after(self.max_clock_skew_ms)
     }
@@ -303,8 +285,8 @@ impl WriteLog {
         self.find_write_id(key, timestamp).map(|id| &self.writes[&id])
     }
 
-    fn find_write_id(&self, key: &QualifiedKey, stamp: Stamp) -> Option<WriteId> {
-        self.writes_by_key.get(key)?.get(&stamp).copied()
+    fn find_write_id(&self, key: &QualifiedKey, timestamp: Stamp) -> Option<WriteId> {
+        self.writes_by_key.get(key)?.get(&timestamp).copied()
     }
 }
 

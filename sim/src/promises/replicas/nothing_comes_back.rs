@@ -19,27 +19,27 @@ pub(crate) const OLD_VALUES_NEVER_RETURN: Promise = Promise {
                have lost the write",
 };
 
-/// Newest fully replicated write of each key.
+/// For each key, the newest write that has reached all members.
 #[derive(Debug, Default)]
 pub(super) struct ReplicatedWrites {
     by_key: BTreeMap<QualifiedKey, (Stamp, WriteId)>,
 }
 
 impl ReplicatedWrites {
-    pub fn record(&mut self, key: &QualifiedKey, stamp: Stamp, id: WriteId) {
-        let newest = self.by_key.entry(key.clone()).or_insert((stamp, id));
-        *newest = (*newest).max((stamp, id));
+    pub fn record(&mut self, key: &QualifiedKey, timestamp: Stamp, id: WriteId) {
+        let newest = self.by_key.entry(key.clone()).or_insert((timestamp, id));
+        *newest = (*newest).max((timestamp, id));
     }
 }
 
 impl WriteLog {
-    /// Stops expecting writes that no member has any more. Call this when the members change.
+    /// Forgets replicated writes that no member has any more. Call this when the members change.
     pub fn forget_lost_writes(&mut self, member_nodes: &BTreeSet<u8>) {
         let observed = &self.observed_replicas;
         self.replicated_writes.by_key.retain(|_, (_, write_id)| {
             member_nodes.iter().any(|node| observed[usize::from(*node)].has_received(*write_id))
         });
-        self.waive_catch_up_if_no_source(member_nodes);
+        self.drop_unsatisfiable_join_requirements(member_nodes);
     }
 
     pub(super) fn check_no_older_value(
@@ -53,13 +53,14 @@ impl WriteLog {
             return Ok(());
         }
 
-        // A missing value is fine: the key may have been deleted or have expired.
-        for (key, (replicated_stamp, replicated_id)) in &self.replicated_writes.by_key {
+        // Once a write has reached all members, no older value of its key may be visible. A missing
+        // value is fine: the key may have been deleted or have expired.
+        for (key, (replicated_timestamp, replicated_id)) in &self.replicated_writes.by_key {
             let Some(entry) = replica.map().get(key, now) else { continue };
-            if entry.stamp() < *replicated_stamp {
+            if entry.stamp() < *replicated_timestamp {
                 let node = NodeName(node);
-                let old_value = self.describe_stamp(key, Some(entry.stamp()));
-                let replicated_write = self.describe_write_id(*replicated_id);
+                let old_value = self.describe_write_at(key, Some(entry.stamp()));
+                let replicated_write = self.describe_write(*replicated_id);
                 let history = self.describe_key_history(key);
                 return Err(OLD_VALUES_NEVER_RETURN.broken(format!(
                     "{node} returns an old value: {old_value}. \

@@ -28,7 +28,7 @@ impl WriteLog {
             let write_time = self.writes[id].wall_clock_time();
             if write_time > latest_allowed_time {
                 let node = NodeName(node);
-                let write = self.describe_write_id(*id);
+                let write = self.describe_write(*id);
                 return Err(NOTHING_FROM_THE_FUTURE.broken(format!(
                     "{node} has accepted this write, whose timestamp is {write_time:?}: {write}. \
                      Its own clock has shown at most {highest_clock_reading:?} since the \

@@ -3,20 +3,20 @@
 
 use std::collections::BTreeMap;
 
-use plimsoll::crdt::{Author, Entry, Replica, Stamp, WriteId, WriteIdSet};
+use plimsoll::crdt::{Author, Replica, Stamp, WriteId, WriteIdSet};
 use plimsoll::kv::QualifiedKey;
 
 use super::Write;
 
-/// Last observed state of a replica. It remains available while the replica is down.
+/// State of a CRDT replica as the simulator last saw it. The state is kept while the node is down.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ObservedReplica {
-    /// Author of the replica's writes; None before the first observation.
+    /// Identity under which the replica writes: its member id and incarnation. None until observed.
     pub author: Option<Author>,
     /// Version of the member list that the replica uses. It grows with each change of the members.
     pub epoch: u64,
     /// True if the replica has fetched the data of other members, and serves clients.
-    pub has_joined: bool,
+    pub serves_clients: bool,
     /// All writes that the replica has received, including those that newer ones have replaced.
     pub received_writes: WriteIdSet,
     /// Hash of all the replica's entries.
@@ -36,7 +36,7 @@ pub(super) struct ObservedReplica {
 impl ObservedReplica {
     pub fn differs_from(&self, replica: &Replica) -> bool {
         self.author != Some(replica.author())
-            || self.has_joined != serves_clients(replica)
+            || self.serves_clients != serves_clients(replica)
             || self.entries_hash != replica.map().trie().root()
             || self.received_writes != *replica.received_writes()
     }
@@ -63,21 +63,19 @@ impl ObservedReplica {
         }
     }
 
-    pub fn record_entries(&mut self, replica: &Replica) {
-        let map = replica.map();
-        let key_and_stamp = |entry: &Entry| (entry.key(), entry.stamp());
-        let never_expires = |entry: &&Entry| !entry.is_delete() && entry.deadline().is_none();
+    /// Copies the replica's current entries, and returns the earlier entries whose keys are gone.
+    pub fn update_entries(&mut self, replica: &Replica) -> Vec<(QualifiedKey, Stamp)> {
+        let previous_entries = std::mem::take(&mut self.entries);
+        self.entries_hash = replica.map().trie().root();
+        self.non_expiring_values.clear();
+        for entry in replica.map().iter() {
+            self.entries.insert(entry.key(), entry.stamp());
+            if !entry.is_delete() && entry.deadline().is_none() {
+                self.non_expiring_values.push((entry.key(), entry.stamp()));
+            }
+        }
 
-        self.entries_hash = map.trie().root();
-        self.entries = map.iter().map(key_and_stamp).collect();
-        self.non_expiring_values = map.iter().filter(never_expires).map(key_and_stamp).collect();
-    }
-
-    /// Returns the entries in `previous_entries` whose keys are now gone.
-    pub fn dropped_since(
-        &self,
-        previous_entries: BTreeMap<QualifiedKey, Stamp>,
-    ) -> Vec<(QualifiedKey, Stamp)> {
+        // Return the entries that the replica has dropped since the last update.
         previous_entries.into_iter().filter(|(key, _)| !self.entries.contains_key(key)).collect()
     }
 
@@ -85,12 +83,12 @@ impl ObservedReplica {
         self.received_writes.contains(id)
     }
 
-    pub fn has_received_write_or_newer(&self, key: &QualifiedKey, stamp: Stamp) -> bool {
-        self.newest_received_stamp(key).is_some_and(|newest| newest >= stamp)
+    pub fn has_received_write_or_newer(&self, key: &QualifiedKey, timestamp: Stamp) -> bool {
+        self.newest_received_timestamp(key).is_some_and(|newest| newest >= timestamp)
     }
 
-    pub fn newest_received_stamp(&self, key: &QualifiedKey) -> Option<Stamp> {
-        self.newest_received.get(key).map(|(stamp, _)| *stamp)
+    pub fn newest_received_timestamp(&self, key: &QualifiedKey) -> Option<Stamp> {
+        self.newest_received.get(key).map(|(timestamp, _)| *timestamp)
     }
 }
 

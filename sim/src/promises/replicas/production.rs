@@ -6,7 +6,7 @@ use plimsoll::crdt::{Author, WriteId};
 use super::WriteLog;
 
 impl WriteLog {
-    /// Returns the author of a replica's writes, or None before the first observation.
+    /// Returns the identity under which a node's replica writes, or None if it was never observed.
     pub fn author_at(&self, node: u8) -> Option<Author> {
         self.observed_replicas[usize::from(node)].author
     }

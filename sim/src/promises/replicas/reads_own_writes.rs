@@ -20,34 +20,35 @@ impl WriteLog {
         &self,
         key: &QualifiedKey,
         result: &VisibleValue,
-        last_seen_stamp: Option<Stamp>,
+        last_seen_timestamp: Option<Stamp>,
     ) -> Result<(), Violation> {
-        if last_seen_stamp.is_some_and(|last_seen| result.stamp < last_seen) {
+        if last_seen_timestamp.is_some_and(|last_seen| result.stamp < last_seen) {
             return Err(READS_OWN_WRITES.broken(format!(
                 "a client read an old value: {}. It had already seen a newer write at this replica: {}{}",
-                self.describe_stamp(key, Some(result.stamp)),
-                self.describe_stamp(key, last_seen_stamp),
+                self.describe_write_at(key, Some(result.stamp)),
+                self.describe_write_at(key, last_seen_timestamp),
                 self.describe_key_history(key)
             )));
         }
         Ok(())
     }
 
-    /// Checks that a delete or an expiry explains a missing value that the client has seen.
-    pub(super) fn check_absent(
+    /// Checks that a value that the client has seen is missing only after a delete or an expiry.
+    pub(super) fn check_absence_is_justified(
         &self,
         key: &QualifiedKey,
-        last_seen_stamp: Option<Stamp>,
+        last_seen_timestamp: Option<Stamp>,
         fastest_clock_time: UnixMillis,
     ) -> Result<(), Violation> {
-        let Some(last_seen_stamp) = last_seen_stamp else { return Ok(()) };
-        for write in self.writes_at_or_after(key, last_seen_stamp) {
+        // If the client has seen a value before, only a delete or an expiry explains its absence.
+        let Some(last_seen_timestamp) = last_seen_timestamp else { return Ok(()) };
+        for write in self.writes_at_or_after(key, last_seen_timestamp) {
             // A value expires first on the node with the fastest clock.
             if write.is_delete() || write.is_expired_at(fastest_clock_time) {
                 return Ok(());
             }
         }
-        let last_seen_write = self.describe_stamp(key, Some(last_seen_stamp));
+        let last_seen_write = self.describe_write_at(key, Some(last_seen_timestamp));
         let history = self.describe_key_history(key);
         Err(READS_OWN_WRITES.broken(format!(
             "a client found no value of {key:?}, but it had seen one at this replica: \

@@ -21,7 +21,7 @@ pub(crate) const READS_THE_NEWEST: Promise = Promise {
 pub(crate) struct ClockReadings {
     /// Current wall-clock time on the node that serves the read.
     pub now: UnixMillis,
-    /// Latest deadline that the replica could already treat as passed.
+    /// Time up to which the replica may treat deadlines as passed.
     ///
     /// This is later than `now` if the node's clock has jumped back.
     pub expired_until: UnixMillis,
@@ -30,28 +30,31 @@ pub(crate) struct ClockReadings {
 }
 
 impl WriteLog {
-    /// Checks a read. Returns true if the value was missing because it had expired.
+    /// Checks that a read returns the newest value that the replica has received.
+    ///
+    /// Returns true if the read found no value because the value had expired.
     pub fn check_read_and_detect_expiry(
         &self,
         (node, replica): (u8, &Replica),
         key: &QualifiedKey,
         returned_value: Option<&VisibleValue>,
-        clock_readings: ClockReadings,
+        clocks: ClockReadings,
     ) -> Result<bool, Violation> {
+        // A read must return the newest received write, unless that is a delete or has expired.
         let newest_write = self.newest_received_write(node, key);
         let may_have_expired =
-            newest_write.is_some_and(|write| self.may_have_expired(write, replica, clock_readings));
+            newest_write.is_some_and(|write| self.may_have_expired(write, replica, clocks));
         let is_correct = match (returned_value, newest_write) {
-            (Some(value), Some(write)) => is_unexpired_value_of(write, value, clock_readings.now),
+            (Some(value), Some(write)) => is_unexpired_value_of(write, value, clocks.now),
             (None, Some(write)) => write.is_delete() || may_have_expired,
             (_, None) => returned_value.is_none(),
         };
         if !is_correct {
             let name = NodeName(node);
-            let now = clock_readings.now;
-            let returned = self.describe_stamp(key, returned_value.map(|value| value.stamp));
-            let newest_stamp = self.observed_replica(node).newest_received_stamp(key);
-            let newest = self.describe_stamp(key, newest_stamp);
+            let now = clocks.now;
+            let returned = self.describe_write_at(key, returned_value.map(|value| value.stamp));
+            let newest_timestamp = self.observed_replica(node).newest_received_timestamp(key);
+            let newest = self.describe_write_at(key, newest_timestamp);
             let history = self.describe_key_history(key);
             return Err(READS_THE_NEWEST.broken(format!(
                 "{name} returns {returned} when its clock shows {now:?}. \
@@ -69,8 +72,10 @@ impl WriteLog {
     }
 
     fn may_have_expired(&self, write: &Write, replica: &Replica, clocks: ClockReadings) -> bool {
-        let (Some(_value), Some(deadline)) = (&write.value, write.deadline) else { return false };
-
+        let Some(deadline) = write.deadline else { return false };
+        if write.is_delete() {
+            return false;
+        }
         if deadline <= clocks.expired_until {
             return true;
         }

@@ -28,7 +28,7 @@ impl WriteLog {
                 "a client read {key:?} = {:?} with the deadline {:?}, but the write was: {}{}",
                 result.value.decode(),
                 result.deadline,
-                self.describe_stamp(key, Some(result.stamp)),
+                self.describe_write_at(key, Some(result.stamp)),
                 self.describe_key_history(key)
             )));
         }

@@ -31,12 +31,14 @@ impl ValueId {
 #[derive(Debug, Default)]
 pub(crate) struct PutResults {
     accepted: BTreeSet<ValueId>,
-    /// Index of the client of each rejected put, and the time of the response.
+    /// For each rejected put, the client that sent it and the time of the rejection.
     rejected: BTreeMap<ValueId, (u8, SimTime)>,
 }
 
 impl PutResults {
-    /// Checks that no client has seen this put rejected. `write_log` must contain the put.
+    /// Records that a replica has accepted a put. Fails if the client has seen it rejected.
+    ///
+    /// `write_log` must already contain the put.
     pub fn check_accepted(
         &mut self,
         write_log: &WriteLog,
@@ -46,12 +48,12 @@ impl PutResults {
         let id = ValueId::of(value);
         self.accepted.insert(id);
         match self.rejected.get(&id) {
-            Some(&(client, time)) => Err(violation(write_log, key, value, client, time)),
+            Some(&(client, time)) => Err(rejected_but_applied(write_log, key, value, client, time)),
             None => Ok(()),
         }
     }
 
-    /// Checks that no replica has accepted a put whose rejection a client receives at `time`.
+    /// Records that a client has seen a put rejected. Fails if a replica has accepted the put.
     pub fn check_rejected(
         &mut self,
         write_log: &WriteLog,
@@ -63,13 +65,13 @@ impl PutResults {
         let id = ValueId::of(value);
         self.rejected.insert(id, (client, time));
         if self.accepted.contains(&id) {
-            return Err(violation(write_log, key, value, client, time));
+            return Err(rejected_but_applied(write_log, key, value, client, time));
         }
         Ok(())
     }
 }
 
-fn violation(
+fn rejected_but_applied(
     write_log: &WriteLog,
     key: &QualifiedKey,
     value: &Encoded,
@@ -78,7 +80,7 @@ fn violation(
 ) -> Violation {
     let mut writes = write_log.writes.values();
     let write = match writes.find(|write| write.value.as_ref() == Some(value)) {
-        Some(write) => write_log.describe_write_id(write.id),
+        Some(write) => write_log.describe_write(write.id),
         None => format!("a put of {key:?} that a crash has undone since"),
     };
     REJECTED_HAS_NO_EFFECT.broken(format!(

@@ -40,7 +40,7 @@ impl WriteLog {
         // permanent values (neither deleted nor expiring) still have entries.
         let received = converged_replica.received_writes();
         let newest_received = self.find_newest_write(key, |id| received.contains(*id));
-        let actual_timestamp = converged_replica.map().entry(key).map(|entry| entry.stamp());
+        let actual_timestamp = entry_timestamp(converged_replica, key);
         let expected_timestamp = newest_received.and_then(Write::timestamp_if_permanent);
         let has_wrong_entry = actual_timestamp != expected_timestamp;
 
@@ -51,9 +51,10 @@ impl WriteLog {
         });
 
         if has_wrong_entry || has_missed_survivor {
-            let entry = self.describe_stamp(key, actual_timestamp);
-            let known = self.describe_stamp(key, newest_received.map(|write| write.timestamp));
-            let survivor = self.describe_stamp(key, newest_survivor.map(|write| write.timestamp));
+            let entry = self.describe_write_at(key, actual_timestamp);
+            let known = self.describe_write_at(key, newest_received.map(|write| write.timestamp));
+            let survivor =
+                self.describe_write_at(key, newest_survivor.map(|write| write.timestamp));
             let history = self.describe_key_history(key);
             return Err(REPLICAS_CONVERGE.broken(format!(
                 "all replicas contain {entry}. The newest write that they know: {known}. \
@@ -95,17 +96,20 @@ impl WriteLog {
         }
 
         // The replicas know the same writes, so they differ in the entry of some key.
-        let key = self.writes_by_key.keys().find(|key| {
-            let stamp = |replica: &Replica| replica.map().entry(key).map(|entry| entry.stamp());
-            stamp(replica_a) != stamp(replica_b)
-        });
+        let mut keys = self.writes_by_key.keys();
+        let key =
+            keys.find(|key| entry_timestamp(replica_a, key) != entry_timestamp(replica_b, key));
         let history = key.map_or(String::new(), |key| self.describe_key_history(key));
         format!("{a} and {b} know the same writes, but contain different entries{history}")
     }
 }
 
+fn entry_timestamp(replica: &Replica, key: &QualifiedKey) -> Option<Stamp> {
+    replica.map().entry(key).map(|entry| entry.stamp())
+}
+
 impl Write {
-    /// Returns the timestamp, or None for a delete or an expiring value.
+    /// Returns the timestamp of this write, or None if it is a delete or has an expiry deadline.
     fn timestamp_if_permanent(&self) -> Option<Stamp> {
         let is_permanent_value = self.value.is_some() && self.deadline.is_none();
         is_permanent_value.then_some(self.timestamp)

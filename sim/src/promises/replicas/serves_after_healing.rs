@@ -14,7 +14,7 @@ pub(crate) const AVAILABLE_AFTER_HEALING: Promise = Promise {
     sentence: "every member accepts writes within a time limit after all faults are repaired",
 };
 
-pub(super) fn check(node: u8, replica: &Replica) -> Result<(), Violation> {
+pub(super) fn check_has_joined(node: u8, replica: &Replica) -> Result<(), Violation> {
     if !replica.status().has_joined {
         let details = format!("the replica of {} has not joined", NodeName(node));
         return Err(AVAILABLE_AFTER_HEALING.broken(details));

@@ -23,7 +23,7 @@ pub(crate) const WRITES_ARE_UNIQUE_AND_ORDERED: Promise = Promise {
 
 /// Timestamp of each member's latest write.
 #[derive(Debug, Default)]
-pub(super) struct LastStamps {
+pub(super) struct LastTimestamps {
     by_member: BTreeMap<MemberId, Stamp>,
 }
 
@@ -39,8 +39,9 @@ impl WriteLog {
     ) -> Result<(), Violation> {
         let write = Write::new(node, key, value, result, time);
         self.check_timestamp_grows(&write)?;
-        self.last_stamps.by_member.insert(write.timestamp.author.member, write.timestamp);
+        self.last_timestamps.by_member.insert(write.timestamp.author.member, write.timestamp);
 
+        // An id may be reused only if a crash has undone the earlier write with that id.
         if self.writes.contains_key(&write.id) {
             self.check_earlier_write_was_undone(write.id)?;
             self.forget_write(write.id);
@@ -59,8 +60,8 @@ impl WriteLog {
         if let Some(conflicting_id) = conflicting_id {
             return Err(WRITES_ARE_UNIQUE_AND_ORDERED.broken(format!(
                 "two writes have the same timestamp: {}; {}",
-                self.describe_write_id(conflicting_id),
-                self.describe_write_id(id)
+                self.describe_write(conflicting_id),
+                self.describe_write(id)
             )));
         }
         Ok(())
@@ -77,7 +78,7 @@ impl WriteLog {
         let earlier_write =
             self.writes.values().find(|write| write.timestamp == greatest_timestamp);
         let (earlier_time, earlier_description) = match earlier_write {
-            Some(write) => (write.wall_clock_time(), self.describe_write_id(write.id)),
+            Some(write) => (write.wall_clock_time(), self.describe_write(write.id)),
             None => (UnixMillis::default(), "unknown".to_owned()),
         };
         Err(WRITES_ARE_UNIQUE_AND_ORDERED.broken(format!(
@@ -91,12 +92,12 @@ impl WriteLog {
 
     fn greatest_timestamp_before(&self, new_write: &Write) -> Option<Stamp> {
         let writer = new_write.timestamp.author.member;
-        let greatest_made = self.last_stamps.by_member.get(&writer).copied();
+        let greatest_made = self.last_timestamps.by_member.get(&writer).copied();
         let greatest_received = self.observed_replica(new_write.node).greatest_timestamp;
         [greatest_made, greatest_received].into_iter().flatten().max()
     }
 
-    /// Checks that a reused id belonged to a write that was never stored or replicated.
+    /// Checks that a write id is free for reuse: its earlier write was never stored or replicated.
     fn check_earlier_write_was_undone(&self, reused_id: WriteId) -> Result<(), Violation> {
         let was_stored = self.writes[&reused_id].state == WriteState::Stored;
         let is_on_any_replica =
@@ -108,7 +109,7 @@ impl WriteLog {
             "{} uses the number {} again, which identifies this write: {}",
             MemberName(reused_id.author.member.0),
             reused_id.counter,
-            self.describe_write_id(reused_id)
+            self.describe_write(reused_id)
         )))
     }
 
@@ -119,8 +120,8 @@ impl WriteLog {
         }
     }
 
-    /// Forgets the last timestamp of a member that has lost its disk.
+    /// Forgets the timestamp of a member's latest write. Call this when it has lost its disk.
     pub fn forget_last_stamp(&mut self, member: MemberId) {
-        self.last_stamps.by_member.remove(&member);
+        self.last_timestamps.by_member.remove(&member);
     }
 }

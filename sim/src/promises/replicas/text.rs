@@ -12,7 +12,7 @@ const LISTED_WRITES_MAX: usize = 6;
 
 impl WriteLog {
     /// Describes a write, for example `volatile/k3 = 17, written by n1 at 12.345678 s (step 3456)`.
-    pub(super) fn describe_write_id(&self, id: WriteId) -> String {
+    pub(super) fn describe_write(&self, id: WriteId) -> String {
         match self.writes.get(&id) {
             Some(write) => write.describe(),
             None => {
@@ -22,17 +22,17 @@ impl WriteLog {
         }
     }
 
-    /// Describes the write with this key and timestamp, or returns "no entry".
-    pub(super) fn describe_stamp(&self, key: &QualifiedKey, stamp: Option<Stamp>) -> String {
-        let Some(stamp) = stamp else { return "no entry".to_owned() };
-        match self.find_write_id(key, stamp) {
-            Some(id) => self.describe_write_id(id),
+    /// Describes the write with this key and timestamp. Without a timestamp, returns "no entry".
+    pub(super) fn describe_write_at(&self, key: &QualifiedKey, timestamp: Option<Stamp>) -> String {
+        let Some(timestamp) = timestamp else { return "no entry".to_owned() };
+        match self.find_write_id(key, timestamp) {
+            Some(id) => self.describe_write(id),
             None => format!("an entry of {key:?} that no node has written"),
         }
     }
 
     pub(super) fn describe_writes(&self, writes: &WriteIdSet) -> String {
-        let mut texts: Vec<_> = write_ids(writes).map(|id| self.describe_write_id(id)).collect();
+        let mut texts: Vec<_> = write_ids(writes).map(|id| self.describe_write(id)).collect();
         let omitted = texts.len().saturating_sub(LISTED_WRITES_MAX);
         texts.truncate(LISTED_WRITES_MAX);
         if omitted > 0 {
@@ -48,14 +48,15 @@ impl WriteLog {
 
         let skipped = writes.len().saturating_sub(LISTED_WRITES_MAX);
         for id in writes.values().skip(skipped) {
-            let mut nodes = Vec::new();
-            for (node_index, replica) in (0_u8..).zip(&self.observed_replicas) {
+            let mut holders = Vec::new();
+            for (node, replica) in (0_u8..).zip(&self.observed_replicas) {
                 if replica.has_received(*id) {
-                    nodes.push(NodeName(node_index).to_string());
+                    holders.push(NodeName(node).to_string());
                 }
             }
-            let nodes = if nodes.is_empty() { "no replica".to_owned() } else { nodes.join(", ") };
-            text += &format!("\n  {}; known to {nodes}", self.describe_write_id(*id));
+            let names =
+                if holders.is_empty() { "no replica".to_owned() } else { holders.join(", ") };
+            text += &format!("\n  {}; known to {names}", self.describe_write(*id));
         }
         text
     }

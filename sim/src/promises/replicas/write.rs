@@ -7,7 +7,7 @@ use plimsoll::value::Encoded;
 
 use crate::trace::SimTime;
 
-/// Write that a replica has accepted.
+/// A put or delete that a CRDT replica has accepted from a client.
 #[derive(Clone, Debug)]
 pub(super) struct Write {
     pub id: WriteId,
