@@ -12,10 +12,9 @@ pub struct NamedModel<B: 'static> {
     pub name: &'static str,
     /// One-line description, shown by `cargo models --list`.
     pub about: &'static str,
-    /// Size of a normal model check: the limits for writes and faults, and the expected number of
-    /// states.
+    /// Size of the model check that runs by default.
     pub standard: SearchScope<B>,
-    /// Size of the longer model check that the option `--deep` selects. It explores more states.
+    /// Size of the larger model check that the option `--deep` selects.
     pub deep: SearchScope<B>,
 }
 
@@ -221,8 +220,7 @@ pub const TOMBSTONE_COLLECTION: &[NamedModel<Bounds>] = &[
     },
 ];
 
-/// Protocol models for the state transfer, in which one replica copies the data of another replica.
-/// The transfer takes many messages.
+/// Protocol models in which one replica copies the data of another, in many messages.
 pub const EXCHANGE: &[NamedModel<exchange::bounds::Bounds>] = &[
     NamedModel {
         name: "exchange",
@@ -258,8 +256,7 @@ pub const EXCHANGE: &[NamedModel<exchange::bounds::Bounds>] = &[
     },
 ];
 
-/// Models of the last-writer-wins map. The model checker runs Plimsoll's real map code in each of
-/// them.
+/// Models that check the engine's own implementation of the last-writer-wins map.
 pub const LWW_MAP: &[NamedModel<lww_map::bounds::Bounds>] = &[
     NamedModel {
         name: "lww-map",

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use stateright::{Checker, Expectation, HasDiscoveries, Model, Path, Property};
 
-/// Interval between two checks whether the model checker has finished.
+/// Interval at which the caller checks whether the model checker has finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Interval between two updates of the progress line.
@@ -39,8 +39,8 @@ pub struct SearchOptions {
 pub struct SearchResult<S> {
     /// Number of distinct states that the model checker has visited.
     pub unique_states: usize,
-    /// How many events deep the search went. After a violation, this is the length of the
-    /// counterexample.
+    /// Number of events on the longest path that the search has explored, or in the counterexample
+    /// if an invariant is violated.
     ///
     /// With several threads, the search is not strictly breadth-first, so the depth can vary
     /// between runs.
@@ -49,8 +49,7 @@ pub struct SearchResult<S> {
     pub duration: Duration,
     /// The violation with the shortest counterexample, or None if all invariants hold.
     pub violation: Option<Violation<S>>,
-    /// Names of the conditions that should be true in at least one state of the model, but never
-    /// were.
+    /// Names of the conditions that some state of the model should meet, but none did.
     ///
     /// Empty after a violated invariant, because the model checker then stops early.
     pub unreached_situations: Vec<&'static str>,
@@ -78,8 +77,7 @@ pub enum RunMode {
     /// The model checker visits all states by itself, and reports only the first violated
     /// invariant.
     ///
-    /// The search is breadth-first, so the first violation has the shortest counterexample. The
-    /// shared boolean becomes true when any thread finds a violation.
+    /// The shared flag becomes true when any thread finds a violation.
     Search(Arc<AtomicBool>),
     /// A person explores the model's states in a web browser. This mode shows every violated
     /// invariant.
@@ -87,34 +85,34 @@ pub enum RunMode {
 }
 
 impl RunMode {
-    /// Returns the run mode in which the model checker searches all states for a violated
-    /// invariant.
+    /// Creates the run mode for an automatic search that has not found a violation yet.
     #[must_use]
     pub fn new_search() -> Self {
         Self::Search(Arc::default())
     }
 
-    /// Filters the result of an invariant check, so that the model checker sees only the first
-    /// violation.
+    /// Returns `invariant_holds`, but hides every violation after the first one of a search.
     ///
-    /// In a search, returns false for the first violation and true for everything else. The checker
-    /// does not stop at once, so a later violation would replace the first counterexample with a
-    /// longer one. In the browser, returns `invariant_holds` unchanged.
+    /// The model checker does not stop at once, so a later violation would replace the shortest
+    /// counterexample with a longer one. The browser shows all violations.
     #[must_use]
     pub fn hide_later_violations(&self, invariant_holds: bool) -> bool {
         if invariant_holds {
             return true;
         }
-        // Suppress all violations after the first one, to keep the shortest counterexample.
         match self {
+            // The first violation has the shortest counterexample. It finds the flag unset and
+            // returns false. Later violations return true, as if the invariant held.
             Self::Search(has_violation) => has_violation.swap(true, Ordering::Relaxed),
+            // A person who explores the states by hand sees every violation.
             Self::Browser => false,
         }
     }
 }
 
-/// The model checker's findings, by the name of the checked condition (a property). Each finding is
-/// the sequence of steps to a state that violates an invariant, or that shows a required condition.
+/// The paths that the model checker has found, by the name of the property.
+///
+/// Each path leads to a state that violates an invariant or meets a required condition.
 type PathsByProperty<M> = HashMap<&'static str, Path<<M as Model>::State, <M as Model>::Action>>;
 
 /// Visits all reachable states of a model, and stops early if an invariant is violated.
@@ -136,17 +134,13 @@ where
     wait_with_progress(&checker, options, started_at);
     let checker = checker.join();
 
-    // The checker finds counterexamples to invariants, and examples of situations that must occur.
+    // A path leads to a violated invariant, or to a situation that the model must be able to reach.
     let found_paths = checker.discoveries();
     let violation = shortest_violation(&properties, &found_paths);
-    let depth = match &violation {
-        Some(violation) => violation.event_count(),
-        None => events_on_longest_path(&checker),
-    };
-    let unreached_situations = match &violation {
+    let (depth, unreached_situations) = match &violation {
         // A violation stops the search early, so it is unknown which situations are unreachable.
-        Some(_) => Vec::new(),
-        None => unreached_situations(&properties, &found_paths),
+        Some(violation) => (violation.event_count(), Vec::new()),
+        None => (events_on_longest_path(&checker), unreached_situations(&properties, &found_paths)),
     };
     SearchResult {
         unique_states: checker.unique_state_count(),
@@ -166,12 +160,12 @@ fn events_on_longest_path<M: Model>(checker: &impl Checker<M>) -> usize {
 /// Returns the violation with the shortest counterexample, or None if all invariants hold.
 fn shortest_violation<M: Model<State: Clone, Action: Clone>>(
     properties: &[Property<M>],
-    counterexamples: &PathsByProperty<M>,
+    found_paths: &PathsByProperty<M>,
 ) -> Option<Violation<M::State>> {
     let mut violations = Vec::new();
     for property in properties {
         let is_invariant = property.expectation == Expectation::Always;
-        if is_invariant && let Some(counterexample) = counterexamples.get(property.name) {
+        if is_invariant && let Some(counterexample) = found_paths.get(property.name) {
             let states = counterexample.clone().into_states();
             violations.push(Violation { invariant: property.name, states });
         }
@@ -179,18 +173,17 @@ fn shortest_violation<M: Model<State: Clone, Action: Clone>>(
     violations.into_iter().min_by_key(|violation| violation.states.len())
 }
 
-/// Returns the names of the conditions that should be true in at least one state, but that the
-/// model checker never reached.
+/// Returns the names of the conditions that some state of the model should meet, but none did.
 fn unreached_situations<M: Model>(
     properties: &[Property<M>],
-    found_examples: &PathsByProperty<M>,
+    found_paths: &PathsByProperty<M>,
 ) -> Vec<&'static str> {
     // A `Sometimes` property describes a situation that must occur in at least one state.
     properties
         .iter()
         .filter(|property| property.expectation == Expectation::Sometimes)
-        .map(|situation| situation.name)
-        .filter(|name| !found_examples.contains_key(name))
+        .map(|property| property.name)
+        .filter(|name| !found_paths.contains_key(name))
         .collect()
 }
 
@@ -204,7 +197,9 @@ fn wait_with_progress<M: Model>(
     let mut last_state_count = 0;
     while !checker.is_done() {
         thread::sleep(POLL_INTERVAL);
-        if !options.shows_progress || last_printed_at.elapsed() < PROGRESS_INTERVAL {
+        let is_update_due =
+            options.shows_progress && last_printed_at.elapsed() >= PROGRESS_INTERVAL;
+        if !is_update_due {
             continue;
         }
 

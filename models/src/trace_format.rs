@@ -14,14 +14,11 @@ pub fn format_set(names: impl Iterator<Item = String>) -> String {
 /// Step number of the first line of a trace, which describes the initial state.
 pub const INITIAL_STEP: usize = 0;
 
-/// Letter that marks a put in a printed counterexample (L for lease). For example, `X1` is write
-/// number 1, a put. The letter is arbitrary.
+/// Letter that marks a put in a printed counterexample: `X1` is the first write, and a put.
 pub const PUT_LETTER: char = 'X';
 
-/// Letter that marks an expiring put in a printed counterexample. For example, `L1` is write number
-/// 1, a put that expires.
+/// Letter that marks an expiring put in a printed counterexample, as in `L1` (L for lease).
 pub const EXPIRING_PUT_LETTER: char = 'L';
 
-/// Letter that marks a delete in a printed counterexample (T for tombstone). For example, `T2` is
-/// write number 2, a delete.
+/// Letter that marks a delete in a printed counterexample, as in `T2` (T for tombstone).
 pub const DELETE_LETTER: char = 'T';

@@ -11,37 +11,36 @@ use crate::group::parse_bounds;
 pub struct Bounds {
     /// Number of members with which the modelled cluster starts, from 1 to 4.
     pub members: u8,
-    /// Whether the cluster is new (1) or already running (0) when the model check begins.
-    ///
-    /// The flag is a number because the command line gives all limits as numbers.
+    /// 1 if the modelled cluster starts for the first time, 0 if it is already running.
     pub starts_as_new_cluster: u8,
-    /// Selects which kinds of messages the model checker leaves out, so that it has fewer states to
-    /// explore.
+    /// Selects the kinds of messages that members send. A higher level leaves fewer states to
+    /// check.
     ///
-    /// At level 0, members send every kind of message. At level 1, they send only their own new
-    /// writes and complete copies of their state. At level 2, they send only complete copies of
-    /// their state. Delayed messages can be of any kind at every level.
+    /// - 0: all kinds
+    /// - 1: only full states and the sender's own new writes
+    /// - 2: only full states
+    ///
+    /// A delayed message can be of any kind at every level.
     pub message_omission_level: u8,
-    /// Maximum number of non-expiring puts that clients make in one modelled execution.
+    /// Maximum number of puts whose value never expires.
     pub puts: u8,
-    /// Maximum number of expiring puts that clients make in one modelled execution. Must be 0 or 1.
+    /// Maximum number of puts whose value expires. Must be 0 or 1.
     pub expiring_puts: u8,
     /// Maximum number of deletes.
     pub deletes: u8,
-    /// Maximum number of member restarts without data loss in one modelled execution.
+    /// Maximum number of restarts in which a member keeps all its data.
     pub durable_restarts: u8,
     /// Maximum number of restarts in which a member loses all its data.
     pub empty_restarts: u8,
-    /// Maximum number of times in one modelled execution that a member restarts from an outdated
-    /// snapshot.
+    /// Maximum number of restarts in which a member falls back to an outdated snapshot.
     pub snapshot_restarts: u8,
-    /// Maximum number of messages that the network delays in one modelled execution.
+    /// Maximum number of messages that the network delays.
     ///
     /// A delayed message can arrive at any later time. It can also arrive repeatedly, or never.
     pub delayed_messages: u8,
-    /// Maximum number of members that the cluster removes in one modelled execution.
+    /// Maximum number of members that are removed from the cluster.
     pub removals: u8,
-    /// Maximum number of members that the cluster adds in one modelled execution.
+    /// Maximum number of members that are added to the cluster.
     pub additions: u8,
 }
 
@@ -68,18 +67,13 @@ impl Bounds {
         self.starts_as_new_cluster != 0
     }
 
-    /// Returns true if the modelled members push each new write to their peers.
-    ///
-    /// The highest omission level leaves these messages out, so that there are fewer states to
-    /// check.
+    /// Returns true if the modelled members send each new write directly to their peers.
     #[must_use]
     pub fn includes_pushes(&self) -> bool {
         self.message_omission_level < OMIT_ALL_BUT_FULL_STATES
     }
 
     /// Returns true if the modelled members send every kind of message.
-    ///
-    /// A model check can omit some kinds, so that it has fewer states to explore.
     #[must_use]
     pub fn includes_all_messages(&self) -> bool {
         self.message_omission_level == OMIT_NOTHING
@@ -95,10 +89,10 @@ impl Bounds {
         self.removals + self.additions > 0
     }
 
-    /// Looks up one of these limits by its command-line name, such as `puts` in `--bounds puts=2`.
-    /// Returns None for an unknown name.
+    /// Returns the field that a command-line name such as `puts` in `--bounds puts=2` sets, or None
+    /// for an unknown name.
     fn field_by_option_name(&mut self, name: &str) -> Option<&mut u8> {
-        // Every command-line option is a number. A flag is 0 or 1.
+        // The command line uses short names for the fields, as in `--bounds leases=1,older=1`.
         Some(match name {
             "members" => &mut self.members,
             "first" => &mut self.starts_as_new_cluster,
@@ -118,8 +112,7 @@ impl Bounds {
 
     /// Checks that these limits allow no more writes and delayed messages than the model can store.
     fn validate_capacity(&self) -> Result<(), String> {
-        // The user chooses how many writes and delayed messages the model checker tries. The model
-        // stores only one expiry deadline, so at most one put can expire.
+        // The model has only one expiry deadline, so at most one put can expire.
         if self.expiring_puts > 1 {
             return Err("too many expiring puts; set their option `leases` to 0 or 1".to_owned());
         }
@@ -146,8 +139,8 @@ impl Bounds {
             return Err(format!("use at most {MEMBERSHIP_CHANGES_MAX} removals and additions"));
         }
 
-        // A value counts as expired once every member has seen it expire. A newly added member
-        // hasn't seen that yet, so the value would come back.
+        // The model treats a value as deleted once it has expired on every member's clock. An
+        // added member's clock starts before the deadline, which would undo that delete.
         if self.expiring_puts > 0 && self.additions > 0 {
             return Err(
                 "expiring puts cannot be combined with additions; set additions=0".to_owned()
@@ -170,18 +163,14 @@ impl FromStr for Bounds {
     }
 }
 
-/// Lowest level of message omission: the modelled members send every kind of message.
+/// Value of [`Bounds::message_omission_level`] at which members send every kind of message.
 pub(crate) const OMIT_NOTHING: u8 = 0;
 
-/// Middle level of message omission: the modelled members send only their own new writes and
-/// complete copies of their state.
-///
-/// The model checker omits the rarer messages: forwarded writes, interrupted copies, and reports of
-/// received writes.
+/// Value of [`Bounds::message_omission_level`] at which members send only their full state and
+/// their own new writes.
 pub(crate) const OMIT_RARE_MESSAGES: u8 = 1;
 
-/// Highest level of message omission: the modelled members send only complete copies of their
-/// state.
+/// Value of [`Bounds::message_omission_level`] at which members send only their full state.
 pub(crate) const OMIT_ALL_BUT_FULL_STATES: u8 = 2;
 
 /// Maximum number of writes in the model.

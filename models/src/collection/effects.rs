@@ -35,24 +35,14 @@ fn apply_event(state: &mut State, event: Event) {
         // Messages that arrive immediately.
         Event::Push { stamp, to } => receive_write_from_author(state, to, stamp),
         Event::Relay { from, to } => {
-            let message = unrequested_message(state, from);
-            receive_message(state, to, Payload::Push, message);
+            receive_forwarded_write(state, to, &copy_sender_state(state, from))
         }
-        Event::Digest { from, to } => {
-            let message = unrequested_message(state, from);
-            receive_message(state, to, Payload::Digest, message);
-        }
+        Event::Digest { from, to } => receive_digest(state, to, &copy_sender_state(state, from)),
         Event::Exchange { from, to } => exchange(state, from, to),
-        Event::PartialExchange { from, to } => {
-            let answer = answer_state_request(state, from, to);
-            rule::merge_partial_state(&mut state.replicas[to], to, &answer.sender_state);
-        }
+        Event::PartialExchange { from, to } => interrupted_exchange(state, from, to),
 
         // Delayed messages.
-        Event::DelaySync { from } => {
-            let message = unrequested_message(state, from);
-            delay_message(state, message);
-        }
+        Event::DelaySync { from } => delay_message(state, unrequested_message(state, from)),
         Event::DelayAnswer { from, to } => {
             let answer = answer_state_request(state, from, to);
             delay_message(state, answer);
@@ -67,31 +57,28 @@ fn apply_event(state: &mut State, event: Event) {
         Event::Restart { member, data } => restart(state, member, data),
         Event::RemoveMember { member } => remove_member(state, member),
         Event::AddMember { member } => add_member(state, member),
-        Event::AdoptList { member, epoch } => {
-            let list = state.list_of(epoch);
-            adopt_list(state, member, list);
-        }
+        Event::AdoptList { member, epoch } => adopt_list(state, member, state.list_of(epoch)),
     }
 }
 
-/// Lets the member `author` make a new write. Its peers receive the write later.
+/// Lets the member `author` accept a new write and store it. Its peers receive the write later.
 fn accept_write(state: &mut State, author: usize, kind: WriteKind, stamp: Stamp) {
-    // Add the write to the history of all writes, in timestamp order.
+    // Add the write to the history of all writes. `stamp` is its position in timestamp order.
     let write = Write::new(&state.replicas[author], author, kind);
     state.insert_write(stamp, write);
 
-    // The author stores the write at once, replacing its previous value.
-    let author_replica = &mut state.replicas[author];
-    author_replica.set_stored_write(Some(stamp));
-    author_replica.mark_received(WriteSet::single(stamp));
+    // The author stores the write at once, replacing its previous entry.
+    let replica = &mut state.replicas[author];
+    replica.entry = Some(stamp);
+    replica.mark_received(WriteSet::single(stamp));
 
-    // Clients may only make a limited number of writes of each kind, so count this one.
-    let remaining = &mut state.remaining_budget;
+    // The model checker tries only a limited number of client writes.
+    let budget = &mut state.remaining_budget;
     match kind {
-        WriteKind::Put => remaining.puts -= 1,
-        WriteKind::ExpiringPut => remaining.expiring_puts -= 1,
-        WriteKind::Delete => remaining.deletes -= 1,
-        // A member makes this delete itself when a value expires, so it has no limit.
+        WriteKind::Put => budget.puts -= 1,
+        WriteKind::ExpiringPut => budget.expiring_puts -= 1,
+        WriteKind::Delete => budget.deletes -= 1,
+        // This write comes from the member itself, not from a client.
         WriteKind::ExpiryDelete => {}
     }
 }
@@ -110,19 +97,23 @@ pub fn exchange(state: &mut State, from: usize, to: usize) {
     receive_message(state, to, Payload::Sync, answer);
 }
 
-/// Returns the answer that the member `server` sends when `requester` asks for a copy of its state.
-fn answer_state_request(state: &mut State, server: usize, requester: usize) -> Message {
-    // The server first notes any data loss of the requester, whose earlier writes may be gone.
-    let data_loss_count = state.replicas[requester].data_loss_count(requester);
-    rule::record_requester_data_losses(&mut state.replicas[server], requester, data_loss_count);
+/// Copies part of the state of member `from` to member `to`, as if the connection failed halfway.
+fn interrupted_exchange(state: &mut State, from: usize, to: usize) {
+    let answer = answer_state_request(state, from, to);
+    rule::merge_partial_state(&mut state.replicas[to], to, &answer.sender_state);
+}
 
-    // The answer holds the server's state and the request.
-    let sender_state = copy_sender_state(state, server);
+/// Lets the member `server` handle a request for its full state, and returns its response.
+fn answer_state_request(state: &mut State, server: usize, requester: usize) -> Message {
+    // The server first learns whether the requester has lost its data.
     let request = Request::new(&state.replicas[requester], requester);
+    rule::record_requester_data_losses(&mut state.replicas[server], requester, request.incarnation);
+
+    let sender_state = copy_sender_state(state, server);
     Message { sender_state, answered_request: Some(request) }
 }
 
-/// Builds a message with the state of the member `from`. The message does not answer any request.
+/// Builds the message by which the member `from` broadcasts its state.
 fn unrequested_message(state: &State, from: usize) -> Message {
     Message { sender_state: copy_sender_state(state, from), answered_request: None }
 }
@@ -132,15 +123,15 @@ fn copy_sender_state(state: &State, sender_index: usize) -> SenderState {
     let sender = &state.replicas[sender_index];
     SenderState {
         member: index_as_u8(sender_index),
-        epoch: sender.membership_epoch(),
-        entry: sender.stored_write(),
-        coverage: sender.received_writes(),
-        reported_writes: sender.received_writes(),
-        // How often each member has lost its data.
+        epoch: sender.list.epoch,
+        entry: sender.entry,
         incarnations: sender.incarnations,
         has_joined: sender.has_joined,
-        // Whether the sender has copied the state of every peer.
         has_exchanged_with_all: has_exchanged_with_all(sender, sender_index),
+        // The received writes appear twice: the receiver merges `coverage` into its own state,
+        // and keeps `reported_writes` as an acknowledgement from the sender.
+        coverage: sender.received_writes(),
+        reported_writes: sender.received_writes(),
     }
 }
 
@@ -173,15 +164,14 @@ fn receive_forwarded_write(state: &mut State, to: usize, sender_state: &SenderSt
 fn receive_digest(state: &mut State, to: usize, sender_state: &SenderState) {
     let receiver = &mut state.replicas[to];
     rule::merge_data_loss_counts(receiver, to, sender_state);
-
-    // A digest reports which writes the sender has received.
     rule::record_reported_writes(receiver, sender_state);
 }
 
 fn receive_full_state(state: &mut State, to: usize, message: Message) {
-    // A data loss gives the receiver a new incarnation number, and cancels its earlier requests.
-    let is_still_valid = |request: &Request| request.incarnation == state.current_incarnation(to);
-    let answered_request = message.answered_request.filter(is_still_valid);
+    // If the receiver has lost its data since its request, the answer counts as unrequested.
+    let incarnation = state.current_incarnation(to);
+    let answered_request =
+        message.answered_request.filter(|request| request.incarnation == incarnation);
 
     rule::receive_sync(&mut state.replicas[to], to, &message.sender_state, answered_request);
 }
@@ -200,18 +190,17 @@ fn merge_write(state: &mut State, to: usize, write: Stamp) {
 fn take_snapshot(state: &mut State, member: usize) {
     // Clear the fields that a restart never restores, so that equivalent snapshots compare equal.
     let mut replica = state.replicas[member];
-    replica.forget_writes_reported_by_peers();
+    replica.forget_reported_writes();
     replica.list = MemberList::default();
-    replica.set_peers_copied_from(MemberSet::default());
+    replica.exchanged_with = MemberSet::default();
 
     state.snapshot = Some(Snapshot { member: index_as_u8(member), replica });
 }
 
 /// Restarts a member with all of its data, with none, or from a snapshot.
 fn restart(state: &mut State, member: usize, surviving_data: RestartData) {
-    // The model checker tries a limited number of restarts of each kind, so we count this one.
+    // The model checker tries only a limited number of restarts of each kind.
     match surviving_data {
-        // A durable restart keeps all data.
         RestartData::Latest => {
             state.remaining_budget.durable_restarts -= 1;
             state.replicas[member] = restart_with_latest_state(&state.replicas[member]);
@@ -232,9 +221,7 @@ fn restart(state: &mut State, member: usize, surviving_data: RestartData) {
 fn restart_from_snapshot(state: &mut State, member: usize, snapshot: &Replica) {
     // The member keeps its member list.
     let before_restart = state.replicas[member];
-    let member_list = before_restart.member_list();
-
-    // The protocol rules decide how much of the snapshot the member restores.
+    let member_list = before_restart.list;
     state.replicas[member] =
         rule::restart_with_data_loss(&before_restart, snapshot, member, member_list);
 }
@@ -262,40 +249,35 @@ fn commit_member_list(state: &mut State, members: MemberSet) {
 }
 
 /// Switches a member to a newer version of the member list.
-pub fn adopt_list(state: &mut State, member: usize, new_member_list: MemberList) {
-    let replica = &mut state.replicas[member];
-    rule::set_member_list(replica, member, new_member_list);
+pub fn adopt_list(state: &mut State, member: usize, new_list: MemberList) {
+    rule::set_member_list(&mut state.replicas[member], member, new_list);
 
-    // Each version of the member list has a number, its epoch. Peers reject messages from other
-    // epochs, so the member resends its own writes in the new epoch.
-    resend_own_writes(state, member, new_member_list.epoch);
+    // Peers with the new list reject messages that were sent under an older one.
+    resend_own_writes(state, member, new_list.epoch);
 }
 
 fn resend_own_writes(state: &mut State, member: usize, epoch: u8) {
-    // A member that loses its data restarts as a new incarnation. The loss wipes out the writes
-    // that were waiting to be sent, so the member resends only those of its current incarnation.
+    // The member can resend only the writes that it has made since its last data loss.
     let current_incarnation = state.current_incarnation(member);
     for write in state.writes_mut() {
         if write.author() == member && write.incarnation == current_incarnation {
-            write.record_resend_in_epoch(epoch);
+            write.epochs.insert(epoch);
         }
     }
 }
 
-/// Records the newest fully replicated delete, after which no member may serve an older value.
-///
-/// Waits for joining members, which may yet copy a deleted value, and for members with an outdated
-/// member list, which still accept old messages.
+/// Records the newest delete that all members have received. From then on, serving an older value
+/// violates an invariant.
 fn record_fully_replicated_delete(state: &mut State) {
-    // While members are joining or changing their member list, a deleted value may still spread.
+    // A member that is still joining, or has an old member list, may yet receive a deleted value.
     let is_membership_settled = state
         .current_replicas()
-        .all(|replica| replica.has_joined && replica.membership_epoch() == state.epoch);
+        .all(|replica| replica.has_joined && replica.list.epoch == state.epoch);
     if !is_membership_settled {
         return;
     }
 
-    // Record the timestamp of the newest delete that all members have received.
+    // Find the newest delete that all members have received. The recorded one never moves back.
     let newest_delete_stamp = state
         .tombstone_stamps()
         .filter(|stamp| state.current_replicas().all(|replica| replica.has_received(*stamp)))

@@ -18,11 +18,9 @@ use super::types::{EpochSet, Incarnation, Payload, Replica, SenderState, Stamp};
 pub enum Event {
     /// A member accepts a write from a client.
     ///
-    /// `stamp` places the write among all writes in timestamp order. For example, 1 makes it the
-    /// oldest.
+    /// `stamp` is the write's position in timestamp order, where 1 is the oldest.
     Write { member: usize, kind: WriteKind, stamp: Stamp },
-    /// Member `to` receives a write directly from its author, the member to which the client sent
-    /// it.
+    /// Member `to` receives a write directly from the member that accepted it from a client.
     Push { stamp: Stamp, to: usize },
     /// Member `from` forwards the write that it currently stores to member `to`.
     Relay { from: usize, to: usize },
@@ -30,20 +28,15 @@ pub enum Event {
     Exchange { from: usize, to: usize },
     /// Member `to` starts to copy the state of member `from`, but the connection fails halfway.
     PartialExchange { from: usize, to: usize },
-    /// One member (`from`) reports to another member (`to`) which writes it has received.
-    ///
-    /// The protocol calls this report a digest, although it is a list and not a hash.
+    /// Member `from` reports to member `to` which writes it has received.
     Digest { from: usize, to: usize },
-    /// A member broadcasts a sync (a message with its full state), and the network delays the
-    /// message.
+    /// A member broadcasts its full state, and the network delays the message.
     DelaySync { from: usize },
-    /// One member (`to`) requests the state of another member (`from`), and the network delays the
-    /// answer.
+    /// Member `to` requests the state of member `from`, and the network delays the response.
     DelayAnswer { from: usize, to: usize },
-    /// A message that the network has delayed finally arrives at a member (`to`).
+    /// A delayed message arrives at member `to`.
     ///
-    /// `message` is an index into the list of delayed messages. `payload` is the kind of the
-    /// message.
+    /// `message` is its index in the list of delayed messages, and `payload` is its kind.
     ReceiveDelayed { message: usize, to: usize, payload: Payload },
     /// A member garbage-collects the tombstone of the deleted key. The model has only one key.
     DropTombstone { member: usize },
@@ -51,13 +44,13 @@ pub enum Event {
     PassDeadline { member: usize },
     /// A member deletes an expired value by making a new write.
     ///
-    /// The correct rules never cause this event.
+    /// Only a deliberate bug causes this event.
     DeleteExpired { member: usize, stamp: Stamp },
-    /// A snapshot of a member is taken.
+    /// A member takes a snapshot, from which it can restart later.
     TakeSnapshot { member: usize },
     /// A member restarts. `data` is the data that survives the restart.
     Restart { member: usize, data: RestartData },
-    /// The cluster agrees on a member list without this member.
+    /// The cluster agrees to remove a member.
     RemoveMember { member: usize },
     /// The cluster agrees to add a member, and the new member starts.
     AddMember { member: usize },
@@ -72,17 +65,17 @@ pub enum RestartData {
     Latest,
     /// No data survives the restart.
     Nothing,
-    /// The member restarts from a snapshot, and loses all changes since it took the snapshot. If it
-    /// has lost its data since then, it restarts empty instead.
+    /// The member falls back to its snapshot, and loses all later changes.
+    ///
+    /// If the snapshot is older than the member's previous data loss, the member restarts empty.
     Snapshot,
 }
 
-/// Lists all events that could happen next in the cluster, for the model checker to try.
+/// Appends every event that could happen next in the cluster, for the model checker to try.
 ///
-/// The events are appended to `events`, even if they would leave the state unchanged. Their order
-/// decides which of several equally short counterexamples the checker finds.
+/// The order of the events decides which of several equally short counterexamples the checker
+/// finds.
 pub fn add_possible_events(state: &State, events: &mut Vec<Event>) {
-    // List everything that could happen next in the cluster. The model checker tries each event.
     let members = state.all_members();
     for member in members.iter() {
         add_possible_client_writes(state, member, events);
@@ -91,7 +84,7 @@ pub fn add_possible_events(state: &State, events: &mut Vec<Event>) {
         add_possible_write_deliveries(state, member, events);
         add_possible_delayed_deliveries(state, member, events);
 
-        // The member hears from a peer now, or asks the peer and gets the answer later.
+        // A peer sends the member a message, which arrives at once or is delayed.
         for peer in members.iter().filter(|peer| *peer != member) {
             add_possible_immediate_messages(state, peer, member, events);
             add_possible_delayed_answer(state, peer, member, events);
@@ -117,11 +110,11 @@ fn add_possible_client_writes(state: &State, member: usize, events: &mut Vec<Eve
         return;
     }
 
-    let remaining = &state.remaining_budget;
+    let budget = &state.remaining_budget;
     for (kind, remaining_count) in [
-        (WriteKind::Put, remaining.puts),
-        (WriteKind::ExpiringPut, remaining.expiring_puts),
-        (WriteKind::Delete, remaining.deletes),
+        (WriteKind::Put, budget.puts),
+        (WriteKind::ExpiringPut, budget.expiring_puts),
+        (WriteKind::Delete, budget.deletes),
     ] {
         if remaining_count == 0 {
             continue;
@@ -133,22 +126,20 @@ fn add_possible_client_writes(state: &State, member: usize, events: &mut Vec<Eve
     }
 }
 
-/// Adds a push event to `events` for each write that its author could now deliver to `receiver`.
-fn add_possible_write_deliveries(state: &State, receiver: usize, events: &mut Vec<Event>) {
-    // A push is a message in which the author of a write sends that write to a peer. A test can
-    // turn pushes off, so that the model checker has fewer states to explore.
+/// Appends an event for each write that could now arrive at member `to` from the write's author.
+fn add_possible_write_deliveries(state: &State, to: usize, events: &mut Vec<Event>) {
+    // A push is the message in which the author of a write sends it to a peer.
     if !state.bounds().includes_pushes() {
         return;
     }
 
-    // A push can arrive late or repeatedly, so the push of any past write could arrive next. We
-    // skip the receiver's own writes, and the pushes that it would reject anyway.
-    let receiver_replica = &state.replicas[receiver];
+    // The network delays and repeats messages, so any past write of a peer could arrive next.
+    let receiver = &state.replicas[to];
     for (stamp, write) in state.stamped_writes() {
-        let is_own_write = write.author() == receiver;
+        let is_from_peer = write.author() != to;
         let header = MessageHeader::for_write(write);
-        if !is_own_write && header.is_accepted_by(receiver_replica, Payload::Push) {
-            events.push(Event::Push { stamp, to: receiver });
+        if is_from_peer && header.is_accepted_by(receiver, Payload::Push) {
+            events.push(Event::Push { stamp, to });
         }
     }
 }
@@ -173,76 +164,61 @@ fn add_possible_delayed_deliveries(state: &State, to: usize, events: &mut Vec<Ev
     }
 }
 
-/// Adds an event to `events` for each message that one member (`from`) could send to another
-/// (`to`). These messages arrive at once.
+/// Appends an event for each message that member `from` could deliver to member `to` without delay.
 fn add_possible_immediate_messages(state: &State, from: usize, to: usize, events: &mut Vec<Event>) {
-    let sender = &state.replicas[from];
-    let receiver = &state.replicas[to];
-
-    // Exchange: the receiver copies the sender's full state.
+    // In an exchange, the receiver copies the sender's full state.
     let can_exchange = can_copy_full_state(state, from, to);
     if can_exchange {
         events.push(Event::Exchange { from, to });
     }
 
-    // The other messages need both members to have joined the cluster. A test can turn them off.
-    if !state.bounds().includes_all_messages() || !sender.has_joined || !receiver.has_joined {
+    // The remaining messages are optional in the model, and pass only between joined members.
+    let sender = &state.replicas[from];
+    let receiver = &state.replicas[to];
+    let have_both_joined = sender.has_joined && receiver.has_joined;
+    if !have_both_joined || !state.bounds().includes_all_messages() {
         return;
     }
 
-    // Relay: the sender pushes its latest write to the receiver.
+    // The sender forwards the write that it stores.
     let header = MessageHeader::for_sender(sender, from);
-    if sender.stored_write().is_some() && header.is_accepted_by(receiver, Payload::Push) {
+    if sender.entry.is_some() && header.is_accepted_by(receiver, Payload::Push) {
         events.push(Event::Relay { from, to });
     }
-    // Partial exchange: the connection fails halfway through an exchange.
+    // The connection fails halfway through an exchange.
     if can_exchange {
         events.push(Event::PartialExchange { from, to });
     }
-    // Digest: the sender reports which writes it has received.
+    // The sender reports which writes it has received.
     if header.is_accepted_by(receiver, Payload::Digest) {
         events.push(Event::Digest { from, to });
     }
 }
 
 fn can_copy_full_state(state: &State, server: usize, requester: usize) -> bool {
-    // The copy takes a request and an answer. Each side rejects the other's message unless both use
-    // the same version of the member list, and the message's sender is on that list.
     would_server_answer(state, server, requester)
         && would_requester_accept_answer(state, server, requester)
 }
 
 fn would_server_answer(state: &State, server: usize, requester: usize) -> bool {
-    // The server only answers if the requester is on its member list, and uses the same version
-    // (epoch) of that list.
-    let requester_epoch = state.replicas[requester].membership_epoch();
+    let requester_epoch = state.replicas[requester].list.epoch;
     rule::answers_request(&state.replicas[server], requester, requester_epoch)
 }
 
 fn would_requester_accept_answer(state: &State, server: usize, requester: usize) -> bool {
-    // The server labels its answer with an epoch, which is a version number of the member list. The
-    // requester accepts the answer if it is in the same epoch, and has the server on its member
-    // list.
-    let answer_epoch = state.replicas[server].membership_epoch();
+    let answer_epoch = state.replicas[server].list.epoch;
     rule::accepts_sender(&state.replicas[requester], server, EpochSet::single(answer_epoch))
 }
 
-/// Adds an event to `events` in which `server` sends its state to `requester`, and the network
-/// delays the message. Adds nothing if that cannot happen now.
-fn add_possible_delayed_answer(
-    state: &State,
-    server: usize,
-    requester: usize,
-    events: &mut Vec<Event>,
-) {
-    // The model checker may let the requester ask for the server's state, and delay the answer.
-    if would_server_answer(state, server, requester) && state.may_delay_another_message() {
-        events.push(Event::DelayAnswer { from: server, to: requester });
+/// Appends the event in which member `to` requests the state of member `from` and the network
+/// delays the response, if that can happen now.
+fn add_possible_delayed_answer(state: &State, from: usize, to: usize, events: &mut Vec<Event>) {
+    if would_server_answer(state, from, to) && state.may_delay_another_message() {
+        events.push(Event::DelayAnswer { from, to });
     }
 }
 
-/// Adds an expiry event to `events` if a put has a deadline that the member's clock has not passed
-/// yet.
+/// Appends the event in which a value expires on the member's clock, if that can happen now.
 fn add_possible_value_expiry(state: &State, member: usize, events: &mut Vec<Event>) {
     // Clocks differ, so each member passes the deadline in a separate event.
     let has_expiring_value =
@@ -252,48 +228,41 @@ fn add_possible_value_expiry(state: &State, member: usize, events: &mut Vec<Even
     }
 }
 
-/// Adds an event to `events` in which the member broadcasts its full state, and the network delays
-/// the message. Adds nothing if that cannot happen now.
+/// Appends the event in which the member broadcasts its full state and the network delays the
+/// message, if that can happen now.
 fn add_possible_state_broadcast(state: &State, member: usize, events: &mut Vec<Event>) {
     if state.may_delay_another_message() && state.replicas[member].has_joined {
         events.push(Event::DelaySync { from: member });
     }
 }
 
-/// Adds an event to `events` in which the member garbage-collects its tombstone, if it may do so
-/// now.
+/// Appends the event in which the member drops its tombstone, if the protocol allows that now.
 fn add_possible_tombstone_drop(state: &State, member: usize, events: &mut Vec<Event>) {
-    // `events` collects the steps that the model checker will try next. We model a single key, so
-    // the member stores at most one write. Without a write, it has nothing to drop.
+    // The model has a single key, so a member stores at most one entry.
     let replica = &state.replicas[member];
-    let Some(stored_write) = replica.stored_write() else { return };
+    let Some(entry) = replica.entry else { return };
 
-    // The write makes the key live, expired or a tombstone. Only a tombstone may be dropped, and
-    // only once no peer can bring the deleted value back.
-    let key_state = state.key_state(member, stored_write);
+    let key_state = state.key_state(member, entry);
     if rule::may_drop_tombstone(replica, member, key_state) {
         events.push(Event::DropTombstone { member });
     }
 }
 
-/// Adds up to two restart events to `events`: the member either keeps its data or loses it.
-///
-/// The model checker allows only a limited number of restarts of each kind.
+/// Appends the events in which the member restarts with all its data or with none, as far as the
+/// model checker's budget allows.
 fn add_possible_restarts(state: &State, member: usize, events: &mut Vec<Event>) {
-    let remaining = &state.remaining_budget;
-    if remaining.durable_restarts > 0 {
+    if state.remaining_budget.durable_restarts > 0 {
         events.push(Event::Restart { member, data: RestartData::Latest });
     }
-    if remaining.empty_restarts > 0 {
+    if state.remaining_budget.empty_restarts > 0 {
         events.push(Event::Restart { member, data: RestartData::Nothing });
     }
 }
 
-/// Adds the member's possible snapshot events to `events`: taking a snapshot, or restarting from
-/// one.
+/// Appends the events in which the member takes a snapshot or restarts from it, if they can happen
+/// now.
 fn add_possible_snapshot_events(state: &State, member: usize, events: &mut Vec<Event>) {
-    // The model checker tries only a few restarts from a snapshot. Stop once they are used up.
-    if !state.may_restart_from_snapshot_again() {
+    if state.remaining_budget.snapshot_restarts == 0 {
         return;
     }
 
@@ -310,28 +279,26 @@ fn add_possible_snapshot_events(state: &State, member: usize, events: &mut Vec<E
     }
 }
 
-/// Adds an event to `events` for each newer version (epoch) of the member list that the member
-/// could adopt.
+/// Appends an event for each newer version of the member list that the member could adopt.
 fn add_possible_member_list_updates(state: &State, member: usize, events: &mut Vec<Event>) {
-    let own_epoch = state.replicas[member].membership_epoch();
+    let own_epoch = state.replicas[member].list.epoch;
     for epoch in own_epoch + 1..=state.epoch {
-        // Skip lists without the member: after adopting one, the member would only stay idle.
+        // The member adopts only lists that contain it. With any other list, it would stay idle.
         if state.list_of(epoch).members.contains(member) {
             events.push(Event::AdoptList { member, epoch });
         }
     }
 }
 
-/// Adds an event to `events` for each member that the cluster could remove or add next.
-///
-/// The model checker allows only a limited number of removals and additions.
+/// Appends an event for each member that the cluster could remove or add next, as far as the model
+/// checker's budget allows.
 fn add_possible_membership_changes(state: &State, events: &mut Vec<Event>) {
     // The last member cannot be removed.
     let members = state.latest_list().members;
     if state.remaining_budget.removals > 0 && members.iter().count() > 1 {
         events.extend(members.iter().map(|member| Event::RemoveMember { member }));
     }
-    // A new member gets an unused index, because the indexes of removed members are never reused.
+    // A new member gets the next index. The index of a removed member is never reused.
     if state.remaining_budget.additions > 0 {
         let unused_index = state.all_members().iter().count();
         events.push(Event::AddMember { member: unused_index });
@@ -342,9 +309,9 @@ fn add_possible_membership_changes(state: &State, events: &mut Vec<Event>) {
 struct MessageHeader {
     sender: usize,
     incarnation: Incarnation,
-    /// The epoch (version number of the member list) that the sender used for this message.
+    /// Versions (epochs) of the member list under which the message was sent.
     ///
-    /// This is a set because a sender can send the same message again after a membership change.
+    /// There can be several, because a member resends its writes after each membership change.
     epochs: EpochSet,
 }
 
@@ -357,7 +324,7 @@ impl MessageHeader {
         Self {
             sender: sender_index,
             incarnation: sender.incarnations[sender_index],
-            epochs: EpochSet::single(sender.membership_epoch()),
+            epochs: EpochSet::single(sender.list.epoch),
         }
     }
 

@@ -84,8 +84,9 @@ impl Model for TombstoneModel {
     }
 
     fn next_state(&self, state: &State, event: Event) -> Option<State> {
-        // Skip events that change nothing.
         let next = self.rules.with_bug(|| effects::state_after_event(state, event));
+
+        // Skip events that change nothing.
         if next == *state {
             return None;
         }

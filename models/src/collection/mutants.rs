@@ -408,8 +408,8 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
 const DEFAULT_BOUNDS: Bounds =
     Bounds { puts: 1, deletes: 1, message_omission_level: OMIT_RARE_MESSAGES, ..Bounds::NO_EVENTS };
 
-/// Model checker limits that also let the network delay one message. Some injected bugs cause harm
-/// only then.
+/// Limits for the model checker in a mutation test whose bug causes harm only if the network delays
+/// a message.
 const DELAYED_MESSAGE_BOUNDS: Bounds = Bounds {
     delayed_messages: 1,
     message_omission_level: OMIT_ALL_BUT_FULL_STATES,

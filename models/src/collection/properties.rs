@@ -67,7 +67,8 @@ pub const INVARIANTS: &[Invariant] = &[
     Invariant { name: ALL_TOMBSTONES_ARE_DROPPED, meaning: "in the end, no tombstone remains" },
 ];
 
-/// Returns all properties for the model checker: the invariants, and the situations that must be reachable.
+/// Returns the properties that the model checker verifies: invariants that must hold in every
+/// state, and conditions that must hold in at least one.
 #[must_use]
 pub fn properties(bounds: &Bounds) -> Vec<Property<TombstoneModel>> {
     let mut properties = invariants();
@@ -76,17 +77,16 @@ pub fn properties(bounds: &Bounds) -> Vec<Property<TombstoneModel>> {
 }
 
 fn invariants() -> Vec<Property<TombstoneModel>> {
-    // The model checker evaluates these properties in every state. It should report only the first
-    // violation, which has the shortest counterexample.
+    // `hide_later_violations` passes on only the first violation, whose counterexample is shortest.
     vec![
-        // These properties examine the state as it is.
+        // These invariants hold in every state.
         Property::always(NEWEST_WRITE_IS_STORED, |model: &TombstoneModel, state| {
             model.run_mode.hide_later_violations(is_newest_write_stored(state))
         }),
         Property::always(NO_DELETED_VALUE_RETURNS, |model: &TombstoneModel, state| {
             model.run_mode.hide_later_violations(!is_deleted_value_served(state))
         }),
-        // These properties examine the end of a simulated recovery, without new writes or faults.
+        // These invariants hold once the cluster has recovered, after writes and faults stop.
         Property::always(ALL_MEMBERS_JOIN, |model: &TombstoneModel, state| {
             let recovery = cached_recovery(model.rules, state);
             model.run_mode.hide_later_violations(recovery.have_all_joined)
@@ -111,51 +111,46 @@ fn invariants() -> Vec<Property<TombstoneModel>> {
 /// They show that the model checker really reaches the difficult cases, such as a dropped
 /// tombstone.
 fn reachability_checks(bounds: &Bounds) -> Vec<Property<TombstoneModel>> {
-    // A model that never drops a tombstone would pass all invariants without proving anything. So
-    // we also list conditions that the model checker must reach in at least one state, which is
-    // what `Property::sometimes` demands.
-    let mut checks = Vec::new();
-    let mut must_reach = |name, condition: fn(&TombstoneModel, &State) -> bool| {
-        checks.push(Property::sometimes(name, condition));
-    };
+    // A model that never drops a tombstone would pass all invariants without proving anything.
+    // `Property::sometimes` requires that at least one state meets the condition.
+    let mut checks = vec![
+        Property::sometimes(TOMBSTONE_DROPPED, |_, state| is_any_tombstone_dropped(state)),
+        Property::sometimes(VALUE_AFTER_TOMBSTONE_DROP, |_, state| has_value_after_drop(state)),
+    ];
 
-    // Every run of the model checker must reach these two conditions.
-    must_reach(TOMBSTONE_DROPPED, |_, state| is_any_tombstone_dropped(state));
-    must_reach(VALUE_AFTER_TOMBSTONE_DROP, |_, state| has_value_after_drop(state));
-
-    // The other conditions each need a certain kind of event. `bounds` limits how often each kind
-    // may happen in this run, so we only demand a condition if its events are allowed.
+    // Require each further condition only if `bounds` allows the events that lead to it.
     if bounds.allows_data_loss() {
-        must_reach(RESTARTED_MEMBER_DROPS_TOMBSTONE, |_, state| {
+        checks.push(Property::sometimes(RESTARTED_MEMBER_DROPS_TOMBSTONE, |_, state| {
             is_restarted_member_first_to_drop_tombstone(state)
-        });
+        }));
     }
     if bounds.allows_membership_changes() {
-        must_reach(DROP_AFTER_MEMBERSHIP_CHANGE, |_, state| {
+        checks.push(Property::sometimes(DROP_AFTER_MEMBERSHIP_CHANGE, |_, state| {
             is_tombstone_dropped_after_membership_change(state)
-        });
+        }));
     }
     if bounds.removals > 0 {
-        must_reach(REMOVED_MEMBER_COULD_REVIVE, |_, state| {
+        checks.push(Property::sometimes(REMOVED_MEMBER_COULD_REVIVE, |_, state| {
             could_removed_member_revive_value(state)
-        });
+        }));
     }
     if bounds.additions > 0 {
-        must_reach(ADDED_MEMBER_DROPS_TOMBSTONE, |_, state| {
+        checks.push(Property::sometimes(ADDED_MEMBER_DROPS_TOMBSTONE, |_, state| {
             is_added_member_first_to_drop_tombstone(state)
-        });
+        }));
     }
     if bounds.expiring_puts > 0 {
-        must_reach(EXPIRED_VALUE_DROPPED, |_, state| is_expired_value_dropped(state));
+        checks.push(Property::sometimes(EXPIRED_VALUE_DROPPED, |_, state| {
+            is_expired_value_dropped(state)
+        }));
     }
     checks
 }
 
-/// Checks that no member has lost a write: each member must store the newest write that it has
-/// received.
+/// Returns true if each member stores the newest write that it has received, or has dropped that
+/// write as a tombstone.
 ///
-/// There are two exceptions. A member may have garbage-collected that write if it was a delete or
-/// has expired on all clocks, and members that are still joining the cluster are not checked.
+/// Members that are still joining the cluster are exempt.
 fn is_newest_write_stored(state: &State) -> bool {
     // Skip members that have not joined yet, because they are still catching up.
     let mut joined_replicas = state.replicas.iter().filter(|replica| replica.has_joined);
@@ -177,8 +172,8 @@ fn is_deleted_value_served(state: &State) -> bool {
     })
 }
 
-/// The result of a test whether the cluster can recover. In the test, all writes and faults stop,
-/// and the members copy each other's state until nothing changes.
+/// The outcome of a simulated recovery, in which all writes and faults stop, and the members copy
+/// each other's state until nothing changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recovery {
     /// True if all members have joined the cluster and serve clients.
@@ -186,9 +181,9 @@ pub struct Recovery {
     /// True if the replicas have converged: they agree on the key's content, and have received the
     /// same writes.
     pub are_all_equal: bool,
-    /// True if no write was lost in the recovery: the key ends up as the newest write left it.
+    /// True if the newest write has determined the key's final value.
     ///
-    /// Only writes that some member still had when the recovery began count.
+    /// Writes that all members had lost before the recovery do not count.
     pub is_newest_write_kept: bool,
     /// True if all members have dropped their tombstones.
     pub are_tombstones_dropped: bool,
@@ -203,7 +198,7 @@ struct CachedRecovery {
 
 /// Calls [`simulate_recovery`], or returns the cached result of the previous call with the same arguments.
 fn cached_recovery(rules: Rules, state: &State) -> Recovery {
-    // Several invariants check the same state, one after the other. So cache only the last call.
+    // Several invariants check the same state in a row, so caching the last call is enough.
     thread_local! {
         static CACHE: RefCell<Option<CachedRecovery>> = const { RefCell::new(None) };
     }
@@ -221,37 +216,41 @@ fn cached_recovery(rules: Rules, state: &State) -> Recovery {
 }
 
 /// Tests whether the cluster can recover from the state `start` once all writes and faults stop.
-///
-/// Works on a copy, in which the members exchange their state until nothing changes any more.
 fn simulate_recovery(start: &State) -> Recovery {
+    // Let the members copy each other's state, without any new writes or faults.
     let mut cluster = start.clone();
     adopt_latest_member_list(&mut cluster);
+    let is_stable = exchange_until_stable(&mut cluster);
 
-    // Exchange state until a round changes nothing.
-    let mut is_stable = false;
-    for _ in 0..RECOVERY_ROUNDS_MAX {
-        let replicas_before = cluster.replicas;
-        exchange_between_all_members(&mut cluster);
-        drop_all_droppable_tombstones(&mut cluster);
-        if cluster.replicas == replicas_before {
-            is_stable = true;
-            break;
-        }
-    }
-
-    // Check the outcome. The model has a single key, so each replica stores at most one write.
+    // Check the outcome. The model has a single key, so each replica stores at most one entry.
     let first = cluster.current_replicas().next().expect("a cluster has at least one member");
-    let equals_first = |replica: &Replica| {
-        replica.stored_write() == first.stored_write()
-            && replica.received_writes() == first.received_writes()
-    };
-    let mut stored_writes = cluster.current_replicas().filter_map(Replica::stored_write);
+    let are_all_equal = cluster.current_replicas().all(|replica| {
+        replica.entry == first.entry && replica.received_writes() == first.received_writes()
+    });
+    let has_tombstone = cluster
+        .current_replicas()
+        .filter_map(|replica| replica.entry)
+        .any(|entry| cluster.is_tombstone(entry));
     Recovery {
         have_all_joined: cluster.current_replicas().all(|replica| replica.has_joined),
-        are_all_equal: is_stable && cluster.current_replicas().all(equals_first),
+        are_all_equal: is_stable && are_all_equal,
         is_newest_write_kept: stored_value(&cluster, first) == expected_final_value(start),
-        are_tombstones_dropped: !stored_writes.any(|write| cluster.is_tombstone(write)),
+        are_tombstones_dropped: !has_tombstone,
     }
+}
+
+/// Lets the members copy each other's state and drop tombstones until a round changes nothing.
+/// Returns false if the replicas still change in the last allowed round.
+fn exchange_until_stable(state: &mut State) -> bool {
+    for _ in 0..RECOVERY_ROUNDS_MAX {
+        let replicas_before = state.replicas;
+        exchange_between_all_members(state);
+        drop_all_droppable_tombstones(state);
+        if state.replicas == replicas_before {
+            return true;
+        }
+    }
+    false
 }
 
 /// Switches all members to the latest member list, so that they accept each other's messages.
@@ -286,29 +285,27 @@ fn drop_all_droppable_tombstones(state: &mut State) {
     }
 }
 
-/// Returns the id (`Stamp`) of the write whose value all replicas should end up with. Returns None
-/// if the key should end up absent.
+/// Returns the put that all replicas should end up storing, or None if the key should end up
+/// absent.
 fn expected_final_value(state: &State) -> Option<Stamp> {
     // The newest client write wins, among the writes that at least one member has received.
-    let is_received = |stamp| state.current_replicas().any(|replica| replica.has_received(stamp));
-    let winner = state
+    let (winner, _) = state
         .stamped_writes()
-        .filter(|(stamp, write)| write.kind.is_by_client() && is_received(*stamp))
-        .map(|(stamp, _)| stamp)
-        .max()?;
+        .filter(|(_, write)| write.kind.is_by_client())
+        .filter(|(stamp, _)| state.current_replicas().any(|replica| replica.has_received(*stamp)))
+        .max_by_key(|(stamp, _)| *stamp)?;
 
     // If a delete wins, no value remains.
     if state.is_tombstone(winner) { None } else { Some(winner) }
 }
 
-/// Returns the id (`Stamp`) of the write whose value the replica stores. Returns None if the
-/// replica stores a tombstone or nothing.
+/// Returns the put that the replica stores, or None if it stores a tombstone or nothing.
 fn stored_value(state: &State, replica: &Replica) -> Option<Stamp> {
     replica.entry.filter(|entry| !state.is_tombstone(*entry))
 }
 
-/// Returns the tombstone that a member has garbage-collected, if any. Returns None once the member
-/// has received a newer write.
+/// Returns the newest write that a member has received, if that write is a tombstone that the
+/// member has dropped.
 fn dropped_tombstone(state: &State, member: usize) -> Option<Stamp> {
     // A joined member stores its newest write, unless that write was a tombstone and has been dropped.
     let replica = &state.replicas[member];
@@ -340,11 +337,9 @@ fn is_expired_value_dropped(state: &State) -> bool {
     dropped_tombstones(state).any(|stamp| state.is_expiring_put(stamp))
 }
 
-/// Returns true if these three things have happened in order: the membership changed, a new write
-/// was made, and a member garbage-collected that write as a tombstone.
+/// Returns true if a member has dropped a tombstone that was written after a membership change.
 fn is_tombstone_dropped_after_membership_change(state: &State) -> bool {
-    dropped_tombstones(state)
-        .any(|stamp| !state.write(stamp).epochs_when_sent().contains(INITIAL_EPOCH))
+    dropped_tombstones(state).any(|stamp| !state.write(stamp).epochs.contains(INITIAL_EPOCH))
 }
 
 /// Returns true if a member has restarted with data loss, and has then garbage-collected a
@@ -357,9 +352,6 @@ fn is_restarted_member_first_to_drop_tombstone(state: &State) -> bool {
 }
 
 /// Returns true if a newly added member has garbage-collected a tombstone before any of its peers.
-///
-/// The model checker must reach this case, to show that added members take part in garbage
-/// collection.
 fn is_added_member_first_to_drop_tombstone(state: &State) -> bool {
     let initial_members = state.list_of(INITIAL_EPOCH).members;
     let mut added_members =
@@ -367,23 +359,23 @@ fn is_added_member_first_to_drop_tombstone(state: &State) -> bool {
     added_members.any(|member| is_first_to_drop(state, member))
 }
 
-/// Returns true if the member has garbage-collected a tombstone (the record of a delete) that all
-/// of its peers still store.
+/// Returns true if the member has garbage-collected a tombstone that all its peers still store.
 fn is_first_to_drop(state: &State, member: usize) -> bool {
     let Some(tombstone) = dropped_tombstone(state, member) else { return false };
     let mut peers = state.all_members().iter().filter(|peer| *peer != member);
     peers.all(|peer| state.replicas[peer].entry == Some(tombstone))
 }
 
-/// Returns true if a removed member has made a put that would revive a deleted key, should a
-/// current member accept that put.
+/// Returns true if a put from a removed member would revive a deleted key on a current member that
+/// accepted it.
 fn could_removed_member_revive_value(state: &State) -> bool {
-    let current_members = state.latest_list().members;
+    let members = state.latest_list().members;
     state.stamped_writes().any(|(stamp, write)| {
-        let is_author_removed = !current_members.contains(write.author());
+        let is_author_removed = !members.contains(write.author());
         let is_put = !state.is_tombstone(stamp);
-        let would_revive_at = |member| would_put_revive_deleted_key(state, member, stamp);
-        is_author_removed && is_put && current_members.iter().any(would_revive_at)
+        is_author_removed
+            && is_put
+            && members.iter().any(|member| would_put_revive_deleted_key(state, member, stamp))
     })
 }
 
@@ -392,6 +384,6 @@ fn would_put_revive_deleted_key(state: &State, member: usize, put: Stamp) -> boo
     if state.replicas[member].has_received(put) {
         return false;
     }
-    // An older put must lose against the delete. After the tombstone is dropped, the put wins instead.
+    // Only the tombstone would reject a put that is older than the delete.
     dropped_tombstone(state, member).is_some_and(|tombstone| put < tombstone)
 }

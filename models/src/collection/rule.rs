@@ -72,37 +72,35 @@ use super::types::{
 pub fn set_member_list(replica: &mut Replica, own_index: usize, new_list: MemberList) {
     replica.list = new_list;
 
-    // The peers' reports and answers are valid only for the list under which they were sent.
-    replica.forget_writes_reported_by_peers();
-    replica.forget_not_joined_answers();
+    // Everything that the peers have reported is valid only under the old list.
+    replica.forget_reported_writes();
+    replica.forget_unjoined_peers();
 
-    // Remove former members from the set of peers whose state we have copied.
-    let remaining_peers = replica.peers_copied_from().intersection(new_list.members);
-    replica.set_peers_copied_from(remaining_peers);
+    // `exchanged_with` lists the peers whose state we have copied. Keep only current members.
+    replica.exchanged_with = replica.exchanged_with.intersection(new_list.members);
 
-    // Joining the cluster requires a copy of a peer's state. Without peers, we join at once.
+    // A member joins the cluster by copying a peer's state. Without peers, it joins at once.
     if is_alone(replica, own_index) {
         replica.has_joined = true;
     }
 }
 
-/// Returns true if the member `server` is willing to send its state to `requester`.
+/// Returns true if the member `server` responds to a request for its full state.
 ///
-/// The requester must be on the server's member list, and both must be in the same epoch (version
-/// of that list).
+/// The requesting member must be on the server's member list, and must use the same version (epoch)
+/// of that list.
 #[must_use]
 pub fn answers_request(server: &Replica, requester: usize, request_epoch: u8) -> bool {
-    server.has_on_member_list(requester) && server.membership_epoch() == request_epoch
+    server.has_on_member_list(requester) && server.list.epoch == request_epoch
 }
 
-/// Returns true if the sender of a message is on the receiver's member list, and was in the same
-/// epoch (version of that list).
+/// Returns true if the sender of a message is on the receiver's member list, and has sent the
+/// message under the same version (epoch) of that list.
 ///
-/// A sender sends its writes again after each membership change, so a message can have several
-/// epochs.
+/// `sender_epochs` is a set because a member resends its writes after each membership change.
 #[must_use]
 pub fn accepts_sender(receiver: &Replica, sender: usize, sender_epochs: EpochSet) -> bool {
-    receiver.has_on_member_list(sender) && sender_epochs.contains(receiver.membership_epoch())
+    receiver.has_on_member_list(sender) && sender_epochs.contains(receiver.list.epoch)
 }
 
 /// Returns true if the receiver accepts a message from `sender`.
@@ -113,21 +111,21 @@ pub fn accepts_sender(receiver: &Replica, sender: usize, sender_epochs: EpochSet
 pub fn accepts_message(
     receiver: &Replica,
     sender: usize,
-    data_losses_when_sent: Incarnation,
+    incarnation_when_sent: Incarnation,
     payload: Payload,
 ) -> bool {
-    // Reject a message if its sender has lost its data since sending it.
-    let is_stale = data_losses_when_sent < receiver.data_loss_count(sender);
+    // A member's incarnation grows when it loses its data. Its earlier messages are then stale.
+    let is_stale = incarnation_when_sent < receiver.incarnations[sender];
     if is_stale {
         return false;
     }
-    // A receiver that is still joining the cluster must first copy a peer's full state.
-    receiver.has_joined || payload.is_full_state()
+    // Until the receiver has joined the cluster, it accepts only a sync (a peer's full state).
+    receiver.has_joined || payload == Payload::Sync
 }
 
-/// Records how many times a peer has lost its data. This number is called the peer's incarnation.
+/// Records how many times a peer has lost its data.
 ///
-/// If the number has grown, the replica forgets which writes it believed the peer to have.
+/// If the number has grown, the replica forgets which writes the peer had reported as received.
 pub fn record_data_loss_count(replica: &mut Replica, peer: usize, count: Incarnation) {
     if count > replica.incarnations[peer] {
         replica.incarnations[peer] = count;
@@ -136,18 +134,15 @@ pub fn record_data_loss_count(replica: &mut Replica, peer: usize, count: Incarna
     }
 }
 
-/// Updates the replica's counts of how often each peer has lost its data, from the counts in an
-/// incoming message.
+/// Learns from a message how often each peer has lost its data. The replica keeps the higher count
+/// for each peer.
 pub fn merge_data_loss_counts(replica: &mut Replica, own_index: usize, sender: &SenderState) {
-    // The sender tells us how often each member has lost its data. We keep the higher count for
-    // each peer, and skip our own count, which we know best.
     for peer in (0..MEMBERS_MAX).filter(|peer| *peer != own_index) {
-        record_data_loss_count(replica, peer, sender.data_loss_count(peer));
+        record_data_loss_count(replica, peer, sender.incarnations[peer]);
     }
 }
 
-/// Merges an incoming write into the replica, where the newest write wins, and marks it as
-/// received.
+/// Merges an incoming write into the replica, and marks it as received. The newer write wins.
 pub fn merge_entry(replica: &mut Replica, write: Stamp) {
     replica.entry = merged_entry(replica.entry, replica.received_writes(), write);
     replica.mark_received(WriteSet::single(write));
@@ -155,21 +150,19 @@ pub fn merge_entry(replica: &mut Replica, write: Stamp) {
 
 /// Merges a peer's full state into the replica.
 ///
-/// The model has a single key, so a full state is one stored write plus the ids of all received
-/// writes.
+/// The model has a single key, so a full state is one entry and the set of all received writes.
 pub fn merge_state(
     replica: &mut Replica,
-    peer_stored_write: Option<Stamp>,
+    peer_entry: Option<Stamp>,
     peer_received_writes: WriteSet,
 ) {
-    // If the peer has deleted our write and dropped the tombstone, the peer has nothing left that
-    // could overwrite our write. So we remove the write ourselves.
-    if let Some(own_write) = replica.stored_write()
-        && has_peer_deleted(own_write, peer_stored_write, peer_received_writes)
+    if let Some(own_write) = replica.entry
+        && has_peer_deleted(own_write, peer_entry, peer_received_writes)
     {
-        replica.set_stored_write(None);
-    } else if let Some(peer_write) = peer_stored_write {
-        // Otherwise, the newer write wins.
+        // The peer has already dropped the tombstone for our write, so we delete the write here.
+        replica.entry = None;
+    } else if let Some(peer_write) = peer_entry {
+        // The newer write wins.
         merge_entry(replica, peer_write);
     }
 
@@ -177,36 +170,34 @@ pub fn merge_state(
     replica.mark_received(peer_received_writes);
 }
 
-/// Returns true if a peer has received `write`, has then deleted the key, and has already
-/// garbage-collected the tombstone.
+/// Returns true if a peer has received `write`, but has since deleted the key and dropped the
+/// tombstone.
 fn has_peer_deleted(
     write: Stamp,
     peer_entry: Option<Stamp>,
     peer_received_writes: WriteSet,
 ) -> bool {
-    // A peer stores a received write until a newer write replaces it.
-    // If the newer write is gone too, it was a delete whose tombstone has been dropped.
-    let stores_same_or_newer_write = peer_entry.is_some_and(|peer_write| peer_write >= write);
-    peer_received_writes.contains(write) && !stores_same_or_newer_write
+    // A peer keeps a received write until a newer write replaces it. If the peer has neither, the
+    // newer write was a delete, and its tombstone has been dropped.
+    let has_neither = peer_entry.is_none_or(|peer_write| peer_write < write);
+    peer_received_writes.contains(write) && has_neither
 }
 
-/// Handles an interrupted copy of a peer's state: merges the data that arrived before the
-/// connection failed.
+/// Merges the part of a peer's state that arrived before the connection failed.
 pub fn merge_partial_state(replica: &mut Replica, own_index: usize, sender: &SenderState) {
-    // The connection failed while we were copying the sender's state. The start has arrived, and
-    // tells us which members have lost their data.
+    // The first part of the transfer reports which members have lost their data.
     merge_data_loss_counts(replica, own_index, sender);
 
-    // Merge the write that arrived. The copy is incomplete, so we mark nothing else as received.
-    if let Some(write) = sender.stored_write() {
+    // The transfer is incomplete, so only the write that has arrived counts as received.
+    if let Some(write) = sender.entry {
         merge_entry(replica, write);
     }
 }
 
-/// Lets the member `server` record how many times `requester` has lost its data.
+/// Records on `server` how often a peer that requests its state has lost its data.
 ///
-/// The server calls this before it sends its state to the requester. It then stops assuming that
-/// the requester still has the writes from before a loss.
+/// The server calls this before it responds, so that it no longer counts on writes that the peer
+/// has lost.
 pub fn record_requester_data_losses(
     server: &mut Replica,
     requester: usize,
@@ -215,28 +206,26 @@ pub fn record_requester_data_losses(
     record_data_loss_count(server, requester, data_loss_count);
 }
 
-/// Handles a sync, which is a message with a peer's full state. A receiver that is still joining
-/// the cluster may finish joining as a result.
+/// Handles a message with a peer's full state (a sync), which may let the receiver join the
+/// cluster.
 ///
-/// `answered_request` is the request by which the receiver asked for this state. Pass None if the
-/// receiver did not ask, or has lost its data since asking.
+/// `answered_request` is the receiver's request for this state. It is None if the receiver has sent
+/// no request, or has lost its data since.
 pub fn receive_sync(
     receiver: &mut Replica,
     own_index: usize,
     sender: &SenderState,
     answered_request: Option<Request>,
 ) {
-    // A sync message carries the sender's full state. It is either the answer to a request of the
-    // receiver (`answered_request`), or it arrives unrequested. A receiver that has joined the
-    // cluster accepts both.
+    // A sync carries the sender's full state. A member that has joined accepts any sync.
     if receiver.has_joined {
         let was_requested = answered_request.is_some();
         receive_state_as_joined_member(receiver, own_index, sender, was_requested);
         return;
     }
 
-    // A receiver that is still joining only accepts answers. An unrequested state may be very old,
-    // and joining with it could bring back a deleted value.
+    // A member that is still joining the cluster accepts only a requested sync. Any other sync
+    // may be very old, and could bring a deleted value back.
     if let Some(request) = answered_request {
         receive_state_while_joining(receiver, own_index, sender, &request);
     }
@@ -251,59 +240,59 @@ fn receive_state_as_joined_member(
     // Learn which members have lost their data, so that we can reject their stale messages.
     merge_data_loss_counts(receiver, own_index, sender);
 
-    // An unrequested state may be very old, so it doesn't count as a copy of the sender's state.
+    // Only a state that we have requested is recent enough to count as a completed exchange.
     if was_requested {
-        receiver.record_state_copied_from(sender.index());
+        receiver.exchanged_with.insert(sender.index());
     }
 
-    // A sender that is still joining may hold values that were deleted since, so skip its writes.
+    // A sender that is still joining the cluster may hold deleted values, so ignore its writes.
     if !sender.has_joined {
         return;
     }
     merge_senders_writes(receiver, sender);
 
-    // We keep each tombstone until all peers report having it, so record the sender's report.
+    // Remember which writes the sender has. We may drop a tombstone once all peers have it.
     record_reported_writes(receiver, sender);
 }
 
-/// Merges a peer's state into a member that is still joining the cluster. The member finishes
-/// joining if no data can be missing any more.
+/// Merges a peer's state into a member that is still joining the cluster, and completes the join if
+/// the member has caught up.
 fn receive_state_while_joining(
-    replica: &mut Replica,
+    receiver: &mut Replica,
     own_index: usize,
     sender: &SenderState,
-    our_request: &Request,
+    request: &Request,
 ) {
-    // We are joining the cluster, and the sender has answered our request for its state. Copy it.
-    merge_data_loss_counts(replica, own_index, sender);
-    merge_senders_writes(replica, sender);
-    replica.record_state_copied_from(sender.index());
+    // The sender has responded to our request for its full state. Copy that state.
+    merge_data_loss_counts(receiver, own_index, sender);
+    merge_senders_writes(receiver, sender);
+    receiver.exchanged_with.insert(sender.index());
 
-    join_if_caught_up(replica, own_index, sender, our_request);
+    join_if_caught_up(receiver, own_index, sender, request);
 
-    // We keep each tombstone until all peers report having it, so record the sender's report.
-    record_reported_writes(replica, sender);
+    // Remember which writes the sender has. We may drop a tombstone once all peers have it.
+    record_reported_writes(receiver, sender);
 }
 
 fn merge_senders_writes(receiver: &mut Replica, sender: &SenderState) {
-    merge_state(receiver, sender.stored_write(), sender.received_writes());
+    merge_state(receiver, sender.entry, sender.received_writes());
 }
 
 fn join_if_caught_up(
     replica: &mut Replica,
     own_index: usize,
     sender: &SenderState,
-    our_request: &Request,
+    request: &Request,
 ) {
-    // The sender has answered our request for its state. Note if it hasn't joined the cluster yet.
+    // Keep track of the peers that have not joined the cluster. If none has, the cluster is new.
     if !sender.has_joined {
-        record_not_joined_answer(replica, own_index, sender, our_request);
+        record_not_joined_answer(replica, own_index, sender, request);
     }
 
-    // We may join if the sender has joined, or if no peer has joined because the cluster is new.
+    // We have caught up if we have just copied a joined peer's state, or if the cluster is new.
     if may_join(replica, own_index, sender) {
         replica.has_joined = true;
-        replica.forget_not_joined_answers();
+        replica.forget_unjoined_peers();
     }
 }
 
@@ -319,28 +308,28 @@ pub fn may_join(replica: &Replica, own_index: usize, sender: &SenderState) -> bo
     sender.has_joined || is_new_cluster
 }
 
-/// Records that a peer (`sender`) has answered a request with "I have not joined the cluster yet".
+/// Records a peer's response that it has not joined the cluster yet.
 fn record_not_joined_answer(
     replica: &mut Replica,
     own_index: usize,
     sender: &SenderState,
-    our_request: &Request,
+    request: &Request,
 ) {
-    let has_new_answers_since_request = replica.have_unjoined_peers_changed_since(our_request);
+    // The request holds a copy of our list of unjoined peers from the time when we sent it.
+    let is_list_unchanged =
+        replica.unjoined_peer_incarnations == request.unjoined_peer_incarnations;
     add_unjoined_peer(replica, sender);
 
-    // A peer may join the cluster right after it answers "not joined". So an answer counts as
-    // confirmed only if all other peers had already answered when we sent our request.
-    let have_all_peers_answered =
-        peers(replica, own_index).all(|peer| replica.has_peer_answered_not_joined(peer));
-    if have_all_peers_answered && !has_new_answers_since_request {
+    // A peer can join the cluster right after it answers "not joined". Its answer is therefore
+    // confirmed only if all other peers were already on the list when we sent the request.
+    let are_all_peers_listed =
+        peers(replica, own_index).all(|peer| replica.unjoined_peer_incarnations[peer].is_some());
+    if are_all_peers_listed && is_list_unchanged {
         replica.confirmed_unjoined_peers.insert(sender.index());
     }
 }
 
 /// Adds a peer to the replica's list of peers that have not joined the cluster yet.
-///
-/// This alone does not prove that the cluster is new, because the peer may join right afterwards.
 fn add_unjoined_peer(replica: &mut Replica, peer: &SenderState) {
     let recorded_incarnation = &mut replica.unjoined_peer_incarnations[peer.index()];
     let is_new_or_restarted_peer = *recorded_incarnation != Some(peer.incarnation());
@@ -351,9 +340,9 @@ fn add_unjoined_peer(replica: &mut Replica, peer: &SenderState) {
     }
 }
 
-/// Stores a peer's report of the writes that it has received.
+/// Records which writes a peer reports having received.
 ///
-/// Ignores the report unless the peer has joined the cluster, and has copied the state of all other
+/// The report counts only if the peer has joined the cluster and has copied the state of all other
 /// members.
 pub fn record_reported_writes(replica: &mut Replica, sender: &SenderState) {
     let has_sender_caught_up = sender.has_joined && sender.has_exchanged_with_all;
@@ -372,13 +361,13 @@ pub fn may_drop_tombstone(replica: &Replica, own_index: usize, key_state: KeySta
     if key_state != KeyState::Tombstone || !has_caught_up {
         return false;
     }
-    let Some(tombstone_write) = replica.stored_write() else { return false };
+    let Some(tombstone) = replica.entry else { return false };
 
     peers(replica, own_index).all(|peer| {
-        let peer_writes = replica.writes_reported_by(peer);
-        // A peer without the tombstone may still store the deleted value.
-        let peer_has_tombstone = peer_writes.contains(tombstone_write);
-        // A write that we lack could be an older put, which would revive the key later.
+        let peer_writes = replica.reported_writes[peer];
+        // The peer must have the tombstone, or it could still store the deleted value.
+        let peer_has_tombstone = peer_writes.contains(tombstone);
+        // We must have all its writes, or an older put could arrive later and revive the key.
         let we_have_all_peer_writes = peer_writes.is_subset_of(replica.received_writes());
         peer_has_tombstone && we_have_all_peer_writes
     })
@@ -392,17 +381,17 @@ pub fn restart_with_data_loss(
     own_index: usize,
     member_list: MemberList,
 ) -> Replica {
-    // Start out empty, and restore the snapshot unless it predates an earlier data loss.
+    // Start out empty. Restore the snapshot only if it was taken after the previous data loss.
     let mut replica = Replica { list: member_list, ..Replica::default() };
     if is_snapshot_since_last_data_loss(before_restart, snapshot, own_index) {
         replica.restore_from(snapshot);
     }
 
-    // The loss count survives every restart. Increment it, so peers can detect stale messages.
-    let earlier_losses = before_restart.data_loss_count(own_index);
-    replica.set_data_loss_count(own_index, earlier_losses.next());
+    // Increment our incarnation number, so that peers can reject messages from before the loss.
+    let old_incarnation = before_restart.incarnations[own_index];
+    replica.incarnations[own_index] = old_incarnation.next();
 
-    // The member must copy a peer's state before it rejoins the cluster, unless it has no peers.
+    // A member without peers rejoins the cluster at once. Any other must first copy a peer's state.
     replica.has_joined = is_alone(&replica, own_index);
     replica
 }
@@ -412,11 +401,11 @@ fn is_snapshot_since_last_data_loss(
     snapshot: &Replica,
     own_index: usize,
 ) -> bool {
-    // Suppose that the snapshot holds a put which no peer has received. While the member reports
-    // having that put, its peers keep their tombstones. But once the member has lost the put, they
-    // may drop them, and restoring the put would revive a deleted key. So the member must not have
-    // lost its data between taking the snapshot and this restart.
-    snapshot.data_loss_count(own_index) == before_restart.data_loss_count(own_index)
+    // A member's incarnation number grows with each data loss.
+    //
+    // An older snapshot is unsafe: it may hold a put that the cluster has since lost. The peers
+    // may then have dropped a newer tombstone, so restoring the put would revive a deleted key.
+    snapshot.incarnations[own_index] == before_restart.incarnations[own_index]
 }
 
 /// Returns a member's state after a restart without data loss.
@@ -424,32 +413,32 @@ fn is_snapshot_since_last_data_loss(
 pub fn restart_with_latest_state(before_restart: &Replica) -> Replica {
     // What the peers have reported is kept only in memory, so it is lost.
     let mut replica = *before_restart;
-    replica.forget_writes_reported_by_peers();
-    replica.forget_not_joined_answers();
+    replica.forget_reported_writes();
+    replica.forget_unjoined_peers();
     replica
 }
 
-/// Returns the write that a replica should store after the write `incoming` arrives. Writes are
-/// represented by their timestamps (`Stamp`).
+/// Returns the write that a replica stores after the write `incoming` arrives.
 ///
-/// The newer write wins. But if the replica has received `incoming` before, nothing changes.
+/// The write with the newer timestamp wins. A write that the replica has received before changes
+/// nothing.
 #[must_use]
 pub fn merged_entry(
     stored: Option<Stamp>,
     received_writes: WriteSet,
     incoming: Stamp,
 ) -> Option<Stamp> {
-    // We don't model values, so a key's entry is just the stamp (the logical timestamp) of a write.
-    //
-    // Ignore a write that we have received before. For example, we receive a put, then a delete,
-    // and later drop the delete's tombstone. A duplicate of the put must not bring the value back.
+    // Ignore a duplicate. It could be an old put whose tombstone we have already dropped, and
+    // must not bring the deleted value back.
     if received_writes.contains(incoming) {
         return stored;
     }
 
-    // Otherwise, the write with the newer stamp wins.
-    let is_stored_newer = stored.is_some_and(|stored| stored > incoming);
-    if is_stored_newer { stored } else { Some(incoming) }
+    // A stamp is the logical timestamp of a write. The newer write wins.
+    match stored {
+        Some(stored_stamp) if stored_stamp > incoming => stored,
+        _ => Some(incoming),
+    }
 }
 
 /// Returns true if a member has copied the state of all its peers since its last data loss.
@@ -464,7 +453,7 @@ pub fn is_alone(replica: &Replica, own_index: usize) -> bool {
     peers(replica, own_index).next().is_none()
 }
 
-/// Returns the indexes of a replica's peers: everyone on its member list except the replica itself.
+/// Returns the indexes of all other members on a replica's member list.
 pub(super) fn peers(replica: &Replica, own_index: usize) -> impl Iterator<Item = usize> + use<> {
     replica.list.members.iter().filter(move |member| *member != own_index)
 }

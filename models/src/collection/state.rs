@@ -11,13 +11,13 @@ use super::types::{
     SenderState, Stamp, WriteSet,
 };
 
-/// The epoch in which the cluster starts. An epoch is a version number of the member list.
+/// Version number (epoch) of the member list with which the cluster starts.
 pub(super) const INITIAL_EPOCH: u8 = 0;
 
 /// The state of the modelled cluster. The model has a single key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct State {
-    /// The replica of each cluster member, in the order in which the members were added.
+    /// The replica of each cluster member, by the member's index.
     pub replicas: [Replica; MEMBERS_MAX],
     /// All versions of the member list so far. The index of a version is its *epoch*.
     pub lists: [MemberSet; LISTS_MAX],
@@ -25,22 +25,19 @@ pub struct State {
     pub epoch: u8,
     /// All writes so far, from the oldest to the newest.
     pub writes: [Option<Write>; WRITES_MAX],
-    /// The members whose clocks have passed the expiry deadline. The model has at most one expiring
-    /// value, and so only one deadline.
+    /// Members on whose clocks the model's only expiring value has expired.
     pub members_past_deadline: MemberSet,
     /// Messages that the modelled network has delayed. The model checker may deliver them at any
     /// later step.
     pub delayed_messages: [Option<Message>; DELAYED_MAX],
     /// The only snapshot in the cluster, if any. The member that took it can restart from it.
     pub snapshot: Option<Snapshot>,
-    /// Id (`Stamp`) of the newest delete that is fully replicated. No member may serve an older
-    /// value again.
+    /// Timestamp of the newest fully replicated delete. No member may serve an older value again.
     ///
-    /// A delete is fully replicated once all members have received it. We also assume so once any
-    /// member has garbage-collected its tombstone.
+    /// A delete counts as fully replicated once all members have received it, or once any member
+    /// has dropped its tombstone.
     pub replicated_delete_stamp: Option<Stamp>,
-    /// How many more writes and faults the model checker may try. Starts at the configured limits
-    /// (`Bounds`), and counts down.
+    /// Number of writes and faults of each kind that the model checker may still try.
     pub remaining_budget: Bounds,
 }
 
@@ -49,15 +46,13 @@ pub struct State {
 pub struct Write {
     /// Index of the write's author, which is the member that accepted the write from a client.
     pub member: u8,
-    /// The author's incarnation when it made the write: the number of times that it had lost its
-    /// data.
+    /// Number of times that the author had lost its data when it made the write.
     pub incarnation: Incarnation,
     /// Whether the write is a put or a delete.
     pub kind: WriteKind,
-    /// The epochs (versions of the member list) in which the author may have sent this write to its
-    /// peers.
+    /// Versions (epochs) of the member list under which the author has sent this write.
     ///
-    /// An author sends its writes again after each membership change.
+    /// There can be several, because an author resends its writes after each membership change.
     pub epochs: EpochSet,
 }
 
@@ -72,7 +67,7 @@ pub enum WriteKind {
     Delete,
     /// A delete that a member makes by itself when a value expires.
     ///
-    /// The correct rules never make this write.
+    /// Only a deliberate bug makes this write.
     ExpiryDelete,
 }
 
@@ -101,11 +96,7 @@ impl State {
     /// Returns a cluster before its first write.
     #[must_use]
     pub fn new(bounds: &Bounds) -> Self {
-        // We keep every version (epoch) of the member list. So far, there is only the first.
         let members = MemberSet::with_first_members(bounds.members);
-        let mut lists = [MemberSet::default(); LISTS_MAX];
-        lists[usize::from(INITIAL_EPOCH)] = members;
-
         let mut replicas = [Replica::default(); MEMBERS_MAX];
         for member in members.iter() {
             let replica = &mut replicas[member];
@@ -113,43 +104,37 @@ impl State {
             // In a running cluster, each member has already joined and copied its peers' state.
             if !bounds.is_new_cluster() {
                 replica.has_joined = true;
-                replica.set_peers_copied_from(members);
+                replica.exchanged_with = members;
             }
         }
+
+        // `lists` holds every version (epoch) of the member list. So far, there is only the first.
+        let mut lists = [MemberSet::default(); LISTS_MAX];
+        lists[usize::from(INITIAL_EPOCH)] = members;
 
         Self {
             replicas,
             lists,
             epoch: INITIAL_EPOCH,
             writes: [None; WRITES_MAX],
+            members_past_deadline: MemberSet::default(),
             delayed_messages: [None; DELAYED_MAX],
             snapshot: None,
-            // No delete has been replicated yet, and no value has expired on any member's clock.
             replicated_delete_stamp: None,
-            members_past_deadline: MemberSet::default(),
-            // The model checker may still try all the writes and faults that the bounds allow.
             remaining_budget: *bounds,
         }
     }
 
     /// Returns the settings of this model check, such as the kinds of messages that members send.
     ///
-    /// The settings share a struct with the remaining budget, so their counts of writes and faults
-    /// decrease.
+    /// The limits for writes and faults in the result count only the remaining ones.
     pub(super) fn bounds(&self) -> &Bounds {
         &self.remaining_budget
     }
 
-    /// Returns true if the modelled network may delay one more message. The model checker allows
-    /// only a few.
+    /// Returns true if the model checker's budget allows one more delayed message.
     pub(super) fn may_delay_another_message(&self) -> bool {
         self.remaining_budget.delayed_messages > 0
-    }
-
-    /// Returns true if a member may restart from a snapshot once more. The model checker allows
-    /// only a few such restarts.
-    pub(super) fn may_restart_from_snapshot_again(&self) -> bool {
-        self.remaining_budget.snapshot_restarts > 0
     }
 
     /// Returns the latest member list.
@@ -175,8 +160,7 @@ impl State {
         self.latest_list().members.iter().map(|member| &self.replicas[member])
     }
 
-    /// Returns a member's incarnation, which is the number of times that it has restarted with data
-    /// loss.
+    /// Returns how many times a member has restarted with data loss.
     pub(super) fn current_incarnation(&self, member: usize) -> Incarnation {
         self.replicas[member].incarnations[member]
     }
@@ -187,8 +171,7 @@ impl State {
         self.writes[stamp.index()].expect("each stamp belongs to a write")
     }
 
-    /// Returns all writes from the oldest to the newest, each with its stamp (its position in this
-    /// order, from 1).
+    /// Returns all writes with their timestamps, from the oldest to the newest.
     pub fn stamped_writes(&self) -> impl Iterator<Item = (Stamp, Write)> + '_ {
         let stamps = (1..).map(Stamp);
         stamps.zip(self.writes.iter().flatten().copied())
@@ -204,20 +187,19 @@ impl State {
         self.stamped_writes().map(|(stamp, _)| stamp).filter(|stamp| self.is_tombstone(*stamp))
     }
 
-    /// Returns every stamp that a member's next write could get. A stamp is a write's position in
-    /// timestamp order.
+    /// Returns every position in timestamp order that a member's next write could get.
     ///
-    /// There can be several, because clocks differ: the new write may be older than writes that the
-    /// member has not received yet.
+    /// Clocks differ, so the new write may be older than writes that the member has not received
+    /// yet.
     pub fn next_stamps(&self, member: usize) -> impl Iterator<Item = Stamp> + use<> {
-        let write_count = self.stamped_writes().count();
-        let has_room = write_count < WRITES_MAX;
-
-        // A stamp is a rank in timestamp order. The new write must rank above all received writes.
+        // A stamp is a rank in timestamp order, from 1. The write ranks above all received ones.
         let newest_received = self.replicas[member].received_writes().newest();
         let lowest_rank = newest_received.map_or(1, |Stamp(rank)| rank + 1);
-        let highest_rank = u8::try_from(write_count + 1).expect("the model has few writes");
-        (lowest_rank..=highest_rank).filter(move |_| has_room).map(Stamp)
+
+        // At most, it ranks above all existing writes. If the history is full, the range is empty.
+        let write_count = self.stamped_writes().count();
+        let highest_rank = if write_count < WRITES_MAX { write_count + 1 } else { 0 };
+        (lowest_rank..=u8::try_from(highest_rank).expect("the model has few writes")).map(Stamp)
     }
 
     /// Returns whether a stored write is live, expired or a tombstone from the given member's point of view.
@@ -237,8 +219,7 @@ impl State {
         self.write(stamp).kind == WriteKind::ExpiringPut
     }
 
-    /// Returns true if the write with this id (`Stamp`) is an expiring put that has expired on
-    /// every member's clock.
+    /// Returns true if a write is a put that has expired on every member's clock.
     pub(super) fn has_expired_on_all_clocks(&self, write: Stamp) -> bool {
         self.is_expiring_put(write) && self.members_past_deadline == self.all_members()
     }
@@ -279,9 +260,8 @@ impl State {
 
     /// Clears irrelevant fields and sorts the delayed messages, so that equivalent states compare equal.
     pub fn normalize(&mut self) {
-        // Make equivalent states equal, so that the model checker visits only one of them.
-
-        // Forget the last fully replicated delete if data losses have erased it from every member.
+        // The model checker visits equal states only once, so clear whatever no longer matters.
+        // A replicated delete no longer matters once every member has lost it.
         if let Some(delete_stamp) = self.replicated_delete_stamp
             && self.current_replicas().all(|replica| !replica.has_received(delete_stamp))
         {
@@ -301,13 +281,11 @@ impl State {
 impl Write {
     /// Creates a write that the member `author` makes now.
     pub(super) fn new(author: &Replica, author_index: usize, kind: WriteKind) -> Self {
-        // Receivers reject outdated writes. So we record how often the author has lost its data
-        // (its incarnation), and which version of the member list it uses (its epoch).
         Self {
             member: index_as_u8(author_index),
             incarnation: author.incarnations[author_index],
             kind,
-            epochs: EpochSet::single(author.membership_epoch()),
+            epochs: EpochSet::single(author.list.epoch),
         }
     }
 
@@ -315,18 +293,6 @@ impl Write {
     #[must_use]
     pub fn author(&self) -> usize {
         usize::from(self.member)
-    }
-
-    /// Returns the epochs in which the author may have sent this write. An epoch is a version of
-    /// the member list.
-    pub(super) fn epochs_when_sent(self) -> EpochSet {
-        self.epochs
-    }
-
-    /// Records that the author sends this write again after a membership change. `epoch` is the
-    /// version number of the new member list.
-    pub(super) fn record_resend_in_epoch(&mut self, epoch: u8) {
-        self.epochs.insert(epoch);
     }
 }
 
@@ -353,7 +319,7 @@ impl Request {
 }
 
 impl WriteKind {
-    /// Returns true for a write that a client made. Such a write must not get lost.
+    /// Returns true if a client has requested the write.
     #[must_use]
     pub fn is_by_client(self) -> bool {
         self != Self::ExpiryDelete
@@ -361,21 +327,18 @@ impl WriteKind {
 }
 
 impl Stamp {
-    /// Returns this stamp (a position in the list of all writes) after a new write is inserted into
-    /// the list.
+    /// Returns the position of this write in timestamp order after a new write is inserted.
     ///
-    /// For example, a write inserted at position 2 turns stamp 2 into 3, and leaves stamp 1
-    /// unchanged.
+    /// For example, an insertion at position 2 turns 2 into 3, and leaves 1 unchanged.
     fn shifted_from(self, inserted_at: Self) -> Self {
         if self >= inserted_at { Self(self.0 + 1) } else { self }
     }
 }
 
 impl WriteSet {
-    /// Returns this set of writes after a new write is inserted into the list of all writes.
+    /// Returns this set of write positions after a new write is inserted into the timestamp order.
     ///
-    /// The set identifies each write by its stamp (its position in that list). For example, a write
-    /// inserted at position 2 turns {1, 2} into {1, 3}.
+    /// For example, an insertion at position 2 turns {1, 2} into {1, 3}.
     fn shifted_from(self, inserted_at: Stamp) -> Self {
         // The set has one bit for each stamp, with the oldest stamp in the lowest bit.
         let older_mask = (1 << inserted_at.index()) - 1;
@@ -386,27 +349,21 @@ impl WriteSet {
 }
 
 impl Replica {
-    /// Updates the stamps in this replica after a new write is inserted into the list of all
-    /// writes.
-    ///
-    /// A stamp is a write's position in that list, so each stamp from `inserted_at` on grows by
-    /// one.
+    /// Makes room for a new write in the timestamp order: adds 1 to each timestamp in this replica
+    /// that is `inserted_at` or later.
     fn shift_stamps_from(&mut self, inserted_at: Stamp) {
         self.entry = self.entry.map(|stamp| stamp.shifted_from(inserted_at));
-        self.coverage = self.received_writes().shifted_from(inserted_at);
+        self.coverage = self.coverage.shifted_from(inserted_at);
         self.reported_writes = self.reported_writes.map(|writes| writes.shifted_from(inserted_at));
     }
 }
 
 impl SenderState {
-    /// Updates the stamps in this message after a new write is inserted into the list of all
-    /// writes.
-    ///
-    /// A stamp is a write's position in that list, so each stamp from `inserted_at` on grows by
-    /// one.
+    /// Makes room for a new write in the timestamp order: adds 1 to each timestamp in this message
+    /// that is `inserted_at` or later.
     fn shift_stamps_from(&mut self, inserted_at: Stamp) {
         self.entry = self.entry.map(|stamp| stamp.shifted_from(inserted_at));
-        self.coverage = self.received_writes().shifted_from(inserted_at);
+        self.coverage = self.coverage.shifted_from(inserted_at);
         self.reported_writes = self.reported_writes.shifted_from(inserted_at);
     }
 }

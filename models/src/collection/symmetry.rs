@@ -32,7 +32,7 @@ impl State {
         state.replicas = permute_array(&renumbered_replicas, permutation);
 
         // Renumber the members in each version of the member list.
-        state.lists = self.lists.map(|member_list| member_list.permuted(permutation));
+        state.lists = self.lists.map(|members| members.permuted(permutation));
 
         // Renumber the members in all other fields.
         state.members_past_deadline = self.members_past_deadline.permuted(permutation);

@@ -14,10 +14,7 @@ use crate::trace_format::{
     DELETE_LETTER, EXPIRING_PUT_LETTER, INITIAL_STEP, PUT_LETTER, format_set, step_line,
 };
 
-/// Letter that marks an expiry delete in a printed counterexample, as in `S2`. The letter is
-/// arbitrary.
-///
-/// An expiry delete is a write by which a member deletes an expired value.
+/// Letter that marks the delete of an expired value in a printed counterexample, as in `S2`.
 const EXPIRY_DELETE_LETTER: char = 'S';
 
 /// Formats a counterexample for printing: one line for each event, then the violated invariant.
@@ -31,26 +28,22 @@ pub fn describe(
     let mut state = counterexample[0].clone();
     let mut lines = vec![step_line(INITIAL_STEP, describe_initial_state(&state))];
 
-    // The model checker renumbers members between steps. Replay the steps to keep numbers stable.
+    // The counterexample contains only states, so replay each step to find its event.
     for (step, recorded_state) in counterexample.iter().enumerate().skip(1) {
         let (event, next_state) = model.rules.with_bug(|| replay_step(&state, recorded_state));
         let event_text = formatter.describe_event(&state, event);
-
-        // If the event made a write, give it a short name such as "X1" for use in later lines.
         formatter.assign_name_to_new_write(event);
-
         let changes = formatter.describe_changes(event, &state, &next_state);
         lines.push(step_line(step, &format!("{event_text:<54} {changes}")));
         state = next_state;
     }
 
-    // Clocks differ, so the timestamp order of the writes may differ from the order of the steps.
+    // Clocks differ, so also print the writes in timestamp order.
     let write_names = &formatter.write_names_by_stamp;
     if write_names.len() > 1 {
         lines.push(format!("      stamps in order: {}", write_names.join(" < ")));
     }
 
-    // End with the invariant that the last state violates.
     lines.push(violation_line(INVARIANTS, violated_invariant));
     lines
 }
@@ -85,11 +78,10 @@ fn describe_initial_state(state: &State) -> &'static str {
     }
 }
 
-/// Replays one step of a counterexample: returns the event that leads from `state` to `target`, and
-/// the state after that event.
+/// Finds the event that leads from `state` to `target`, and returns it with the resulting state.
 ///
-/// The model checker may have renumbered the members in `target`. The returned state is not
-/// renumbered.
+/// The resulting state keeps the member ids of `state`, even if the model checker has renumbered
+/// them in `target`.
 fn replay_step(state: &State, target: &State) -> (Event, State) {
     let mut events = Vec::new();
     add_possible_events(state, &mut events);
@@ -110,14 +102,13 @@ fn replay_step(state: &State, target: &State) -> (Event, State) {
 /// `X1`.
 #[derive(Default)]
 struct TraceFormatter {
-    /// Short names such as `X1`, by which the printed counterexample refers to the writes. Oldest
-    /// write first.
+    /// Printed name of each write, such as `X1`, from the oldest write to the newest.
     write_names_by_stamp: Vec<String>,
 }
 
 impl TraceFormatter {
-    /// Gives a short name such as `X1` to the write that `event` creates, if any. Later lines of
-    /// the printed counterexample refer to the write by this name.
+    /// If `event` creates a write, gives the write a short name such as `X1` for the printed
+    /// counterexample.
     fn assign_name_to_new_write(&mut self, event: Event) {
         let (kind, stamp) = match event {
             Event::Write { kind, stamp, .. } => (kind, stamp),
@@ -142,7 +133,26 @@ impl TraceFormatter {
                 self.describe_write(member, WriteKind::ExpiryDelete)
             }
             Event::DropTombstone { member } => self.describe_tombstone_drop(state, member),
-            Event::PassDeadline { member } => describe_passed_deadline(member),
+            Event::PassDeadline { member } => {
+                format!("the deadline passes by the clock of n{member}")
+            }
+
+            // Messages that arrive at once.
+            Event::Push { stamp, to } => self.describe_push(state, stamp, to),
+            Event::Relay { from, to } => self.describe_relay(state, from, to),
+            Event::Digest { from, to } => describe_digest(state, from, to),
+            Event::Exchange { from, to } => describe_exchange(state, from, to),
+            Event::PartialExchange { from, to } => {
+                format!("{}, and is cut off", describe_exchange(state, from, to))
+            }
+
+            // Delayed messages.
+            Event::DelaySync { from } => self.describe_delayed_sync(state, from),
+            Event::DelayAnswer { from, to } => describe_delayed_answer(state, from, to),
+            Event::ReceiveDelayed { message: index, to, payload } => {
+                let message = state.delayed_messages[index].expect("the message is in transit");
+                self.describe_delayed_arrival(&message, to, payload)
+            }
 
             // Snapshots and restarts.
             Event::TakeSnapshot { member } => format!("a snapshot of n{member} is kept"),
@@ -156,47 +166,16 @@ impl TraceFormatter {
                 format!("epoch {} is agreed on, with n{member}", state.epoch + 1)
             }
             Event::AdoptList { member, epoch } => format!("n{member} moves on to epoch {epoch}"),
-
-            // All other events send or deliver a message.
-            _ => self.describe_message_event(state, event),
         }
     }
 
     fn describe_tombstone_drop(&self, state_before_drop: &State, member: usize) -> String {
-        // Until the member garbage-collects the tombstone, the tombstone is its stored write.
-        let tombstone = state_before_drop.replicas[member].stored_write();
+        let tombstone = state_before_drop.replicas[member].entry;
         format!("n{member} collects {}", self.entry_name(tombstone))
     }
 
     fn describe_write(&self, member: usize, kind: WriteKind) -> String {
         format!("n{member} {} {}", write_verb(kind), self.next_write_name(kind))
-    }
-
-    /// Describes an event in which a member sends or receives a message.
-    fn describe_message_event(&self, state: &State, event: Event) -> String {
-        match event {
-            // Messages that arrive at once: a write from its author, a forwarded write, a list of
-            // received writes, and a full or partial copy of a member's state.
-            Event::Push { stamp, to } => self.describe_push(state, stamp, to),
-            Event::Relay { from, to } => self.describe_relay(state, from, to),
-            Event::Digest { from, to } => describe_digest(state, from, to),
-            Event::Exchange { from, to } => describe_exchange(state, from, to),
-            Event::PartialExchange { from, to } => {
-                format!("{}, and is cut off", describe_exchange(state, from, to))
-            }
-
-            // A member sends its state, unasked or as an answer, and the network delays it.
-            Event::DelaySync { from } => self.describe_delayed_sync(state, from),
-            Event::DelayAnswer { from, to } => describe_delayed_answer(state, from, to),
-
-            // A delayed message arrives.
-            Event::ReceiveDelayed { message: message_index, to, payload: kind } => {
-                let message =
-                    state.delayed_messages[message_index].expect("the message is in transit");
-                self.describe_delayed_arrival(&message, to, kind)
-            }
-            _ => unreachable!("all other events involve no message"),
-        }
     }
 
     fn describe_push(&self, state: &State, stamp: Stamp, to: usize) -> String {
@@ -211,38 +190,29 @@ impl TraceFormatter {
     }
 
     fn describe_delayed_sync(&self, state: &State, from: usize) -> String {
-        // A sync is a message with the sender's full state.
         let sender = current_member_name(state, from);
         let data = self.describe_data(&state.replicas[from]);
         format!("{sender} sends a sync that will be late: {data}")
     }
 
-    fn describe_delayed_arrival(
-        &self,
-        message: &Message,
-        receiver: usize,
-        payload: Payload,
-    ) -> String {
-        // Builds a line such as "n2 gets the late answer of n1.0", where n2 and n1.0 are members.
+    fn describe_delayed_arrival(&self, message: &Message, to: usize, payload: Payload) -> String {
         let sender = &message.sender_state;
         let sender_name = member_name(sender.index(), sender.incarnation());
-
         let message_kind = match payload {
             // A single write.
-            Payload::Push => format!("push of {}", self.entry_name(sender.stored_write())),
+            Payload::Push => format!("push of {}", self.entry_name(sender.entry)),
             // The sender's full state, requested or not.
             Payload::Sync if message.answered_request.is_some() => "answer".to_owned(),
             Payload::Sync => "sync".to_owned(),
             // A list of the writes that the sender has received.
             Payload::Digest => "digest".to_owned(),
         };
-        format!("n{receiver} gets the late {message_kind} of {sender_name}")
+        format!("n{to} gets the late {message_kind} of {sender_name}")
     }
 
     /// Describes the new state of each member that an event has changed.
     fn describe_changes(&self, event: Event, before: &State, after: &State) -> String {
-        // A new write changes only its author. Other replicas may differ too, but only because the
-        // new write has shifted the ids of their writes.
+        // A new write changes only its author. In other replicas, it merely renumbers the writes.
         if let Event::Write { member, .. } | Event::DeleteExpired { member, .. } = event {
             return self.describe_member(after, member);
         }
@@ -259,19 +229,20 @@ impl TraceFormatter {
 
     /// Describes a member's own data, followed by what it knows about its peers.
     fn describe_member(&self, state: &State, member: usize) -> String {
-        // Begin with the member's name, its epoch (member list version) if changed, and its data.
+        // Example: "n1.0 in epoch 1 holds T2 {X1 T2}". The epoch is the version of the member list.
         let replica = &state.replicas[member];
-        let mut name = current_member_name(state, member);
-        if replica.membership_epoch() != INITIAL_EPOCH {
-            name = format!("{name} in epoch {}", replica.membership_epoch());
-        }
-        let mut parts = vec![format!("{name} {}", self.describe_data(replica))];
+        let name = current_member_name(state, member);
+        let data = self.describe_data(replica);
+        let mut parts = match replica.list.epoch {
+            INITIAL_EPOCH => vec![format!("{name} {data}")],
+            epoch => vec![format!("{name} in epoch {epoch} {data}")],
+        };
 
         // Add the writes that each peer has reported receiving.
         for peer in 0..MEMBERS_MAX {
-            let peer_writes = replica.writes_reported_by(peer);
+            let peer_writes = replica.reported_writes[peer];
             if !peer_writes.is_empty() {
-                let peer_name = member_name(peer, replica.data_loss_count(peer));
+                let peer_name = member_name(peer, replica.incarnations[peer]);
                 parts.push(format!("{peer_name}: {}", self.format_writes(peer_writes)));
             }
         }
@@ -301,13 +272,7 @@ impl TraceFormatter {
     }
 }
 
-fn describe_passed_deadline(member: usize) -> String {
-    // Each member has its own clock, so a value's expiry deadline passes separately for each.
-    format!("the deadline passes by the clock of n{member}")
-}
-
 fn describe_digest(state: &State, sender: usize, receiver: usize) -> String {
-    // A digest is a message that lists the writes that its sender has received.
     format!("n{receiver} gets a digest of {}", current_member_name(state, sender))
 }
 

@@ -19,13 +19,12 @@ pub struct WriteSet(pub u8);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberSet(pub u8);
 
-/// The members of the cluster, as the cluster has agreed on them.
+/// One version of the list of cluster members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberList {
     /// Version of the member list, which increases with each membership change.
     pub epoch: u8,
-    /// The members that belong to the cluster according to this list. A removed member never
-    /// returns.
+    /// Members in this version of the list. A removed member never returns.
     pub members: MemberSet,
 }
 
@@ -39,10 +38,8 @@ pub struct EpochSet(pub u8);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u8);
 
-/// The peers that have answered "I have not joined the cluster yet", indexed by member.
-///
-/// Each answer is stored as the peer's incarnation (how often it had lost its data). None means
-/// that the peer has given no such answer.
+/// For each peer that has reported that it has not joined the cluster yet, the number of its data
+/// losses at that time. All other members have None.
 pub type UnjoinedMembers = [Option<Incarnation>; MEMBERS_MAX];
 
 /// One member of the modelled cluster: its data, and what it knows about its peers.
@@ -50,12 +47,11 @@ pub type UnjoinedMembers = [Option<Incarnation>; MEMBERS_MAX];
 /// To keep model checking fast, the cluster stores only one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Replica {
-    /// Id (`Stamp`) of the write that this replica stores for the model's only key.
+    /// Timestamp of the put or delete that the replica stores for the model's only key.
     ///
-    /// None if the key was never written, or if its tombstone was garbage-collected.
+    /// None before the first write, and after the replica has dropped a tombstone.
     pub entry: Option<Stamp>,
-    /// The member's coverage: the ids of all writes that it has received, including overwritten
-    /// ones.
+    /// All writes that the replica has received, including those that newer writes have replaced.
     pub coverage: WriteSet,
     /// Number of times that each member has lost its data, as far as this member knows.
     pub incarnations: [Incarnation; MEMBERS_MAX],
@@ -63,20 +59,17 @@ pub struct Replica {
     ///
     /// After a data loss, a member must copy the state of a peer before it joins again.
     pub has_joined: bool,
-    /// Peers with which this member has completed an exchange, that is, copied their full state.
-    ///
-    /// The set starts over when this member loses its data.
+    /// Peers whose full state this member has copied since its last data loss.
     pub exchanged_with: MemberSet,
-    /// For each peer that has answered "I have not joined the cluster yet", its incarnation (how
-    /// often it had lost its data).
+    /// Peers that have reported that they have not joined the cluster yet, each with the number of
+    /// its data losses at that time.
     ///
-    /// Empty once this member has joined.
+    /// Cleared when this member joins.
     pub unjoined_peer_incarnations: UnjoinedMembers,
-    /// Peers that still had not joined the cluster when this member asked them after all other
-    /// peers.
+    /// Peers that have confirmed that they still have not joined the cluster.
     ///
-    /// A first answer is not enough, because a peer can join right afterwards. Once all peers are
-    /// in this set, the cluster must be new, and has no data to copy.
+    /// A response counts as a confirmation only if all other peers had responded before the
+    /// request. Once every peer has confirmed, the cluster is new and has no data to copy.
     pub confirmed_unjoined_peers: MemberSet,
     /// Latest member list that this member knows.
     pub list: MemberList,
@@ -91,22 +84,19 @@ pub struct Replica {
 pub struct SenderState {
     /// Index of the sender.
     pub member: u8,
-    /// The sender's epoch, which is the version number of the member list that it uses.
+    /// Version of the member list that the sender uses.
     pub epoch: u8,
-    /// Id (`Stamp`) of the write that the message's sender stores for the model's only key, if any.
+    /// Timestamp of the put or delete that the sender stores for the model's only key, if any.
     pub entry: Option<Stamp>,
-    /// The sender's coverage: the ids of all writes that it has received, including overwritten
-    /// ones.
+    /// All writes that the sender has received, including those that newer writes have replaced.
     pub coverage: WriteSet,
     /// The writes that the message's sender reports having received.
     pub reported_writes: WriteSet,
-    /// Each member's incarnation (how often it has lost its data), as far as the message's sender
-    /// knows.
+    /// Number of times that each member has lost its data, as far as the sender knows.
     pub incarnations: [Incarnation; MEMBERS_MAX],
     /// True if the sender had joined the cluster at the time of sending.
     pub has_joined: bool,
-    /// True if the sender had completed an exchange (a copy of the full state) with every peer
-    /// before it sent this message.
+    /// True if the sender has copied the full state of every peer since its last data loss.
     pub has_exchanged_with_all: bool,
 }
 
@@ -115,14 +105,12 @@ pub struct SenderState {
 pub struct Request {
     /// Index of the member that asks a peer for its full state.
     pub member: u8,
-    /// The requester's incarnation (how often it had lost its data) when it sent this request.
+    /// Number of times that the requesting member had lost its data when it sent the request.
     ///
-    /// If the requester loses its data again, this number shows that the answer is outdated.
+    /// After a further data loss, the member can tell by this number that the response is outdated.
     pub incarnation: Incarnation,
-    /// The answers "I have not joined the cluster yet" that the requester had collected before this
-    /// request.
-    ///
-    /// Each answer is stored as the peer's incarnation (how often the peer had lost its data).
+    /// Peers that the requesting member knew to be still joining the cluster when it sent the
+    /// request, each with the number of its data losses.
     pub unjoined_peer_incarnations: UnjoinedMembers,
 }
 
@@ -145,37 +133,15 @@ pub enum Payload {
     Push,
     /// A message that contains the sender's full state.
     Sync,
-    /// A message that lists the ids of all writes that the sender has received. Despite its name,
-    /// it is not a hash.
+    /// A message that lists all writes that the sender has received, without their values.
     Digest,
 }
 
 impl Replica {
-    /// Returns the version number of the member list that this member uses.
-    pub(super) fn membership_epoch(&self) -> u8 {
-        self.list.epoch
-    }
-
-    pub(super) fn member_list(&self) -> MemberList {
-        self.list
-    }
-
     /// Returns all writes that the member has received, including overwritten ones.
     #[must_use]
     pub fn received_writes(&self) -> WriteSet {
         self.coverage
-    }
-
-    /// Returns the id (`Stamp`) of the put or delete that this replica stores. The model has only
-    /// one key.
-    pub(super) fn stored_write(&self) -> Option<Stamp> {
-        self.entry
-    }
-
-    /// Sets which write this replica stores for the model's only key. A `Stamp` is the id of a
-    /// write.
-    pub(super) fn set_stored_write(&mut self, write: Option<Stamp>) {
-        self.entry = write;
     }
 
     /// Returns true if the member has received the given write.
@@ -184,8 +150,7 @@ impl Replica {
         self.received_writes().contains(write)
     }
 
-    /// Marks the given writes as received, by adding them to this replica's set of received writes
-    /// (`coverage`).
+    /// Adds `writes` to the set of writes that this replica has received.
     pub fn mark_received(&mut self, writes: WriteSet) {
         self.coverage = self.received_writes().union(writes);
     }
@@ -195,113 +160,48 @@ impl Replica {
         self.list.members.contains(member)
     }
 
-    /// Returns how many times `member` has lost its data (its `Incarnation`), as far as this
-    /// replica knows.
-    pub(super) fn data_loss_count(&self, member: usize) -> Incarnation {
-        self.incarnations[member]
-    }
-
-    pub(super) fn set_data_loss_count(&mut self, member: usize, count: Incarnation) {
-        self.incarnations[member] = count;
-    }
-
-    /// Restores this replica from a snapshot: the stored write, the ids of all received writes, and
-    /// how often each member has lost its data.
+    /// Restores the stored entry, the set of received writes and the members' incarnation numbers
+    /// from a snapshot.
     pub(super) fn restore_from(&mut self, snapshot: &Self) {
-        self.set_stored_write(snapshot.stored_write());
+        self.entry = snapshot.entry;
         self.mark_received(snapshot.received_writes());
         self.incarnations = snapshot.incarnations;
     }
 
-    /// Returns the peers whose full state this member has copied in an exchange.
-    ///
-    /// The set starts over when this member restarts with data loss.
-    pub(super) fn peers_copied_from(&self) -> MemberSet {
-        self.exchanged_with
-    }
-
-    /// Sets from which peers this member has copied the full state.
-    pub(super) fn set_peers_copied_from(&mut self, peers: MemberSet) {
-        self.exchanged_with = peers;
-    }
-
-    /// Records that this member has copied the full state of `peer`.
-    pub(super) fn record_state_copied_from(&mut self, peer: usize) {
-        self.exchanged_with.insert(peer);
-    }
-
-    /// Returns the writes that `peer` has received, according to its reports to this member.
-    pub(super) fn writes_reported_by(&self, peer: usize) -> WriteSet {
-        self.reported_writes[peer]
-    }
-
     /// Forgets which writes the peers have reported as received.
-    pub(super) fn forget_writes_reported_by_peers(&mut self) {
+    pub(super) fn forget_reported_writes(&mut self) {
         self.reported_writes = Default::default();
     }
 
-    /// Returns true if `peer` has answered this member with "I have not joined the cluster yet".
-    pub(super) fn has_peer_answered_not_joined(&self, peer: usize) -> bool {
-        self.unjoined_peer_incarnations[peer].is_some()
-    }
-
-    /// Returns true if this member's record of peers has changed since it sent `request`. The
-    /// record lists each peer that has answered "I have not joined the cluster yet".
-    pub(super) fn have_unjoined_peers_changed_since(&self, request: &Request) -> bool {
-        self.unjoined_peer_incarnations != request.unjoined_peer_incarnations
-    }
-
-    /// Forgets all answers of the form "I have not joined the cluster yet" that peers have sent to
-    /// this member.
-    pub(super) fn forget_not_joined_answers(&mut self) {
+    /// Forgets which peers have reported that they have not joined the cluster yet.
+    pub(super) fn forget_unjoined_peers(&mut self) {
         self.unjoined_peer_incarnations = Default::default();
         self.confirmed_unjoined_peers = MemberSet::default();
     }
 }
 
 impl SenderState {
-    /// Returns the sender's member id, which is its index in the list of all replicas.
+    /// Returns the index of the member that sent the message.
     #[must_use]
     pub fn index(&self) -> usize {
         usize::from(self.member)
     }
 
-    /// Returns the sender's incarnation: how many times it had lost its data when it sent this
-    /// message.
+    /// Returns how many times the sender had lost its data when it sent the message.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.incarnations[self.index()]
     }
 
-    /// Returns how many times `member` has lost its data (its `Incarnation`), according to this
-    /// message.
-    pub(super) fn data_loss_count(&self, member: usize) -> Incarnation {
-        self.incarnations[member]
-    }
-
-    /// Returns the writes that had reached the sender before it sent this message (its `coverage`).
-    /// This includes overwritten writes.
+    /// Returns all writes that the sender has received, including overwritten ones.
     #[must_use]
     pub fn received_writes(&self) -> WriteSet {
         self.coverage
     }
-
-    /// Returns the id (`Stamp`) of the put or delete that this message carries. The model has only
-    /// one key.
-    pub(super) fn stored_write(&self) -> Option<Stamp> {
-        self.entry
-    }
-}
-
-impl Payload {
-    /// Returns true for a message that contains the sender's full state.
-    pub(super) fn is_full_state(self) -> bool {
-        self == Self::Sync
-    }
 }
 
 impl Stamp {
-    /// Converts this stamp (a write's position in timestamp order, from 1) to a zero-based index.
+    /// Returns the zero-based position of this write in timestamp order.
     #[must_use]
     pub fn index(self) -> usize {
         usize::from(self.0) - 1
@@ -377,7 +277,7 @@ impl WriteSet {
         (1..=Self::CAPACITY).map(Stamp).filter(move |stamp| self.contains(*stamp))
     }
 
-    /// Returns the id (`Stamp`) of the newest write in the set, or None if the set is empty.
+    /// Returns the newest write in the set, or None if the set is empty.
     #[must_use]
     pub fn newest(self) -> Option<Stamp> {
         // The set is a bit mask in which bit 0 stands for stamp 1, the oldest write.
@@ -422,7 +322,7 @@ impl MemberSet {
 }
 
 impl EpochSet {
-    /// Creates a set that contains only `epoch`, a version number of the cluster's member list.
+    /// Creates a set with one epoch (version of the member list).
     #[must_use]
     pub fn single(epoch: u8) -> Self {
         Self(1 << epoch)
