@@ -149,10 +149,7 @@ fn run_model<G: ModelGroup>(
     model: &'static NamedModel<G::Bounds>,
 ) -> Result<Verdict, String> {
     // The user can override the model's size limits, and inject a deliberate bug (a mutant).
-    let custom_bounds = match &args.bounds {
-        Some(text) => Some(text.parse()?),
-        None => None,
-    };
+    let custom_bounds = args.bounds.as_deref().map(str::parse).transpose()?;
     let mutant_test = match &args.mutant {
         Some(name) => Some(find_mutant_test::<G>(model, name)?),
         None => None,
@@ -175,38 +172,52 @@ fn check_model<G: ModelGroup>(
     named_model: &NamedModel<G::Bounds>,
     custom_bounds: Option<G::Bounds>,
 ) -> Verdict {
-    // Visit every state of the model within its size limits. `None` injects no deliberate bug.
+    // Each model has preset size limits, which the user can override.
     let preset = if args.deep { named_model.deep } else { named_model.standard };
-    let model = G::for_search(None, custom_bounds.unwrap_or(preset.bounds));
+    let no_bug = None;
+    let model = G::for_search(no_bug, custom_bounds.unwrap_or(preset.bounds));
     let result = search(model.clone(), args.search_options());
 
-    // The preset's state count is known, so a different count reveals a change to the model.
-    let has_wrong_state_count =
-        custom_bounds.is_none() && result.unique_states != preset.unique_states;
-    if let Some(violation) = &result.violation {
-        print_counterexample(&model, violation);
-    } else if has_wrong_state_count {
-        println!(
-            "{} states were reached instead of {}",
-            result.unique_states, preset.unique_states
-        );
-    }
-
-    // The model must also reach its difficult situations, or the invariants prove little.
-    for situation in &result.unreached_situations {
-        println!("it never happened that {situation}");
-    }
-    let has_unreached_situation = !result.unreached_situations.is_empty();
+    // The number of states is known only for the preset limits.
+    let expected_states = custom_bounds.is_none().then_some(preset.unique_states);
+    let verdict = report_failures(&model, &result, expected_states);
 
     let name = named_model.name;
     let statistics = format_statistics(&result);
-    if result.violation.is_some() || has_wrong_state_count || has_unreached_situation {
-        println!("{name} {statistics} violated");
-        print_rerun_command(name, if args.deep { " --deep" } else { "" });
-        return Verdict::Failed;
+    match verdict {
+        Verdict::Passed => println!("{name} {statistics} holds"),
+        Verdict::Failed => {
+            println!("{name} {statistics} violated");
+            print_rerun_command(name, if args.deep { " --deep" } else { "" });
+        }
     }
-    println!("{name} {statistics} holds");
-    Verdict::Passed
+    verdict
+}
+
+/// Prints all failures of a model check, and returns whether the check has passed.
+fn report_failures<G: ModelGroup>(
+    model: &G,
+    result: &SearchResult<G::State>,
+    expected_states: Option<usize>,
+) -> Verdict {
+    let mut verdict = Verdict::Passed;
+    if let Some(violation) = &result.violation {
+        print_counterexample(model, violation);
+        verdict = Verdict::Failed;
+    } else if let Some(expected_states) = expected_states
+        && result.unique_states != expected_states
+    {
+        // A different number of states reveals a change to the model.
+        println!("{} states were reached instead of {expected_states}", result.unique_states);
+        verdict = Verdict::Failed;
+    }
+
+    // Each model lists difficult cases that it must reach, or its invariants would prove little.
+    for situation in &result.unreached_situations {
+        println!("it never happened that {situation}");
+        verdict = Verdict::Failed;
+    }
+    verdict
 }
 
 /// Injects a deliberate bug into a model, and checks that the model checker finds the expected violation.
@@ -219,13 +230,12 @@ fn check_mutant<G: ModelGroup>(
     let buggy_model = G::for_search(Some(test.mutant), custom_bounds.unwrap_or(test.bounds));
     let options = SearchOptions { threads: 1, ..args.search_options() };
     let result = search(buggy_model.clone(), options);
-    let model_name = test.model;
-    let summary = format!("{model_name} mutant={} {}", test.name, format_statistics(&result));
+    let summary = format!("{} mutant={} {}", test.model, test.name, format_statistics(&result));
     let mutant_option = format!(" --mutant {}", test.name);
 
     let Some(violation) = &result.violation else {
         println!("{summary} {BUG_UNDETECTED}");
-        print_rerun_command(model_name, &mutant_option);
+        print_rerun_command(test.model, &mutant_option);
         return Verdict::Failed;
     };
     print_counterexample(&buggy_model, violation);
@@ -238,7 +248,7 @@ fn check_mutant<G: ModelGroup>(
     };
     println!("{summary} {BUG_DETECTED}");
     if verdict == Verdict::Failed {
-        print_rerun_command(model_name, &mutant_option);
+        print_rerun_command(test.model, &mutant_option);
     }
     verdict
 }
@@ -250,13 +260,10 @@ fn print_rerun_command(model_name: &str, options: &str) {
 
 /// Checks that a counterexample violates the expected invariant and has the expected length.
 fn compare_with_expected<M, B>(test: &MutantTest<M, B>, invariant: &str, steps: usize) -> Verdict {
-    let MutantTest { violates: expected_invariant, events: expected_steps, .. } = *test;
-    if invariant == expected_invariant && steps == expected_steps {
+    if invariant == test.violates && steps == test.events {
         return Verdict::Passed;
     }
-    println!(
-        "{invariant} broke in {steps} steps instead of {expected_invariant} in {expected_steps}"
-    );
+    println!("{invariant} broke in {steps} steps instead of {} in {}", test.violates, test.events);
     Verdict::Failed
 }
 
@@ -285,8 +292,7 @@ fn print_list<G: ModelGroup>() {
     println!("mutants");
     for test in G::MODELS.iter().flat_map(mutant_tests::<G>) {
         // A mutant is a deliberate bug that weakens one rule of the protocol.
-        let weakened_rule = test.weakens;
-        println!("  {:<57}model {}, weakens {weakened_rule}", test.name, test.model);
+        println!("  {:<57}model {}, weakens {}", test.name, test.model, test.weakens);
     }
 }
 
@@ -302,8 +308,7 @@ fn find_mutant_test<G: ModelGroup>(
     test.ok_or_else(|| format!("unknown mutant {name:?}; --list shows all mutants"))
 }
 
-/// Returns the mutation tests of a protocol model. Each test injects one deliberate bug (a mutant),
-/// which the model checker must find.
+/// Returns the mutation tests of a model. Each injects a deliberate bug that the checker must find.
 fn mutant_tests<G: ModelGroup>(
     model: &'static NamedModel<G::Bounds>,
 ) -> impl Iterator<Item = &'static MutantTest<G::Mutant, G::Bounds>> {

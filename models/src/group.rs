@@ -28,8 +28,8 @@ where
     const MODELS: &'static [NamedModel<Self::Bounds>];
     /// The conditions that must hold in every reachable state.
     const INVARIANTS: &'static [Invariant];
-    /// The mutation tests. Each injects one deliberate bug (a mutant), and names the invariant that
-    /// the model checker must then report as violated.
+    /// The mutation tests. Each injects one deliberate bug, and names the invariant that the bug
+    /// must violate.
     const MUTANTS: &'static [MutantTest<Self::Mutant, Self::Bounds>];
 
     /// Creates a model for the model checker, with a deliberate bug if `mutant` is given.
@@ -67,16 +67,15 @@ pub struct MutantTest<M, B> {
     pub mutant: M,
     /// Name that selects this bug on the command line, with the option `--mutant`.
     pub name: &'static str,
-    /// Name of the protocol model that this test checks, after it has injected its deliberate bug.
+    /// Name of the model into which this test injects its bug.
     pub model: &'static str,
     /// The rule or guarantee that the deliberate bug breaks, as `cargo models --list` prints it.
     ///
     /// For example, "rule 3" refers to a numbered rule in `docs/design/crdt.md`.
     pub weakens: &'static str,
-    /// How many writes and faults the model checker may try in this test. The limits are just large
-    /// enough to expose the injected bug.
+    /// Limits for the number of writes and faults, just large enough to expose the bug.
     pub bounds: B,
-    /// Exact number of events that the shortest counterexample must have for this test to pass.
+    /// Expected number of events in the shortest counterexample.
     pub events: usize,
     /// Name of the invariant that the deliberate bug violates.
     pub violates: &'static str,
@@ -87,10 +86,10 @@ pub fn event_between<G: ModelGroup>(model: &G, before: &G::State, after: &G::Sta
     // A counterexample contains only states, so try each possible event.
     let mut events = Vec::new();
     model.actions(before, &mut events);
-    let leads_to_after =
-        |event: &G::Action| model.next_state(before, event.clone()).as_ref() == Some(after);
-    let event = events.into_iter().find(leads_to_after);
-    event.expect("each state of a trace follows from the one before")
+    events
+        .into_iter()
+        .find(|event| model.next_state(before, event.clone()).as_ref() == Some(after))
+        .expect("each state of a trace follows from the one before")
 }
 
 /// Formats the last line of a counterexample: the name and the meaning of the violated invariant.
@@ -131,8 +130,7 @@ pub fn parse_bounds<B>(
     Ok(())
 }
 
-/// A function that looks up a field of the struct `B` by its command-line name. `B` holds the
-/// limits of a model check.
+/// A function that returns the field of the limits `B` that has the given command-line name.
 type FieldLookup<B> = for<'a> fn(&'a mut B, &str) -> Option<&'a mut u8>;
 
 /// Largest value that the user may give to a limit of the model checker, as in `--bounds puts=5`.

@@ -28,5 +28,7 @@ cfg_if::cfg_if! {
         mod old_names;
         pub mod search;
         mod trace_format;
+
+        pub use old_names::kind;
     }
 }

@@ -9,7 +9,8 @@ thread_local! {
     static ACTIVE: Cell<Option<&'static str>> = const { Cell::new(None) };
 }
 
-/// Calls `run` while only the named bug is active, or none.
+/// Calls `run` with the named deliberate bug active on this thread, or with no bug if `name` is
+/// None.
 pub fn with<T>(name: Option<&'static str>, run: impl FnOnce() -> T) -> T {
     let _restore = RestoreOnDrop(ACTIVE.replace(name));
     run()
@@ -21,7 +22,7 @@ pub fn is_active(name: &str) -> bool {
     ACTIVE.get() == Some(name)
 }
 
-/// Activates the previous bug again, also after a panic.
+/// A guard that reactivates the previously active bug when it is dropped, even during a panic.
 struct RestoreOnDrop(Option<&'static str>);
 
 impl Drop for RestoreOnDrop {

@@ -149,13 +149,11 @@ fn every_sentence_and_guarantee_of_the_rule_has_a_mutant() {
 }
 
 #[test]
-#[expect(deprecated, reason = "the former methods of `Rules` must keep working")]
 fn bug_is_active_only_during_a_call_with_its_rules() {
     let (joining, incarnation) = (Replica::default(), Incarnation(0));
     let accepts_push = || rule::accepts_message(&joining, 1, incarnation, Payload::Push);
     let rules = Rules { mutant: Some(Mutant::MessagesBeforeJoin) };
     assert!(rules.with_bug(accepts_push));
-    assert!(rules.accepts_message(&joining, 1, incarnation, Payload::Push));
     assert!(!rules.with_bug(|| Rules::CORRECT.with_bug(accepts_push)));
     assert!(!accepts_push());
 }

@@ -56,7 +56,8 @@ fn numbered_items(text: &str, prefix: &str) -> Vec<String> {
     let mut items: Vec<String> = Vec::new();
     for line in list.take_while(|line| !line.is_empty()) {
         match line.strip_prefix("   ") {
-            Some(more) => items.last_mut().unwrap().extend([" ", more.trim_start()]),
+            // An indented line continues the previous item.
+            Some(rest) => *items.last_mut().unwrap() += &format!(" {}", rest.trim_start()),
             None => items.push(line.to_owned()),
         }
     }

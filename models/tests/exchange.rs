@@ -43,13 +43,13 @@ fn every_weakened_sync_has_a_shortest_counterexample() {
 /// the requester never received.
 #[test]
 fn merged_pushes_fail_only_if_unknown_tombstones_were_dropped() {
-    let result = check_model::<ExchangeModel>(
-        Some(Mutant::PushesMerged),
-        bounds("puts=2,deletes=1,heard=1"),
-    );
+    // With `heard=1`, the server drops only tombstones that the requester has received.
+    let no_restarts = bounds("puts=2,deletes=1,heard=1");
+    let result = check_model::<ExchangeModel>(Some(Mutant::PushesMerged), no_restarts);
     assert_eq!(result.violation, None);
-    let bounds = bounds("puts=1,deletes=1,snapshots=1,heard=1");
-    let result = check_model::<ExchangeModel>(Some(Mutant::KeysNotCompared), bounds);
+
+    let one_restart = bounds("puts=1,deletes=1,snapshots=1,heard=1");
+    let result = check_model::<ExchangeModel>(Some(Mutant::KeysNotCompared), one_restart);
     assert!(
         result.violation.is_some(),
         "a requester that restarts from a snapshot can still miss a tombstone"

@@ -15,13 +15,13 @@ use support::{
 
 #[test]
 fn lww_map_keeps_its_guarantees_in_any_order_of_events() {
-    for (text, unique) in
+    for (limits, expected_states) in
         [("puts=1,leases=1,deletes=1", 2_912), ("puts=2,leases=1,deletes=1,faults=1", 9_824)]
     {
-        let result = check_model::<LwwMapModel>(None, bounds(text));
-        assert_eq!(result.violation, None, "{text}");
-        assert_eq!(result.unreached_situations, Vec::<&str>::new(), "{text}");
-        assert_eq!(result.unique_states, unique, "{text}");
+        let result = check_model::<LwwMapModel>(None, bounds(limits));
+        assert_eq!(result.violation, None, "{limits}");
+        assert_eq!(result.unreached_situations, Vec::<&str>::new(), "{limits}");
+        assert_eq!(result.unique_states, expected_states, "{limits}");
     }
 }
 

@@ -16,16 +16,22 @@ fn first_violated_invariant(bounds: &str) -> Option<&'static str> {
     let model = LwwMapModel::for_search(None, bounds.parse().unwrap()).for_browser();
     let mut invariants = model.properties();
     invariants.retain(|property| property.expectation == Expectation::Always);
+
+    // Visit all reachable states, breadth-first.
     let mut queue: VecDeque<_> = model.init_states().into();
     let mut seen: HashSet<_> = queue.iter().cloned().collect();
     while let Some(state) = queue.pop_front() {
-        let is_violated =
-            |invariant: &&stateright::Property<_>| !(invariant.condition)(&model, &state);
-        if let Some(invariant) = invariants.iter().find(is_violated) {
-            return Some(invariant.name);
+        for invariant in &invariants {
+            let holds = (invariant.condition)(&model, &state);
+            if !holds {
+                return Some(invariant.name);
+            }
         }
-        queue
-            .extend(model.next_states(&state).into_iter().filter(|next| seen.insert(next.clone())));
+        for next in model.next_states(&state) {
+            if seen.insert(next.clone()) {
+                queue.push_back(next);
+            }
+        }
     }
     None
 }
@@ -34,13 +40,15 @@ fn first_violated_invariant(bounds: &str) -> Option<&'static str> {
 fn every_lww_map_mutant_breaks_a_guarantee() {
     let bounds = "puts=2,leases=1,faults=1";
     assert_eq!(first_violated_invariant(bounds), None);
-    for (name, invariant) in [
+
+    // Each deliberate bug in the engine must make the model violate the given invariant.
+    for (bug, invariant) in [
         ("merge order is not transitive", "buried"),
         ("equal stamps keep the own value", "winner"),
         ("deadline is not replicated", "restored"),
     ] {
-        mutant::set(Some(name));
-        assert_eq!(first_violated_invariant(bounds), Some(invariant), "{name}");
+        mutant::set(Some(bug));
+        assert_eq!(first_violated_invariant(bounds), Some(invariant), "{bug}");
         mutant::set(None);
     }
 }

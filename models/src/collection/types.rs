@@ -2,8 +2,6 @@
 //!
 //! Sets are stored as bits of a number, because the model checker keeps millions of states in memory.
 
-pub use crate::old_names::collection_types::*;
-
 /// Maximum number of members that the modelled cluster ever has, including removed ones.
 pub const MEMBERS_MAX: usize = 4;
 

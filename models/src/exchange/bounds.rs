@@ -14,16 +14,14 @@ pub struct Bounds {
     /// Number of authors, which are the replicas that accept writes from clients. The model
     /// supports 1 or 2.
     pub authors: u8,
-    /// Maximum number of restarts from a snapshot for the replica that copies another replica's
-    /// state.
+    /// Maximum number of times that the requester restarts from a snapshot.
     pub snapshot_restarts: u8,
     /// Maximum number of times that the server restarts without its data.
     pub server_data_losses: u8,
-    /// Whether the server must wait (1) or not (0) before it garbage-collects a tombstone.
+    /// If 1, the server garbage-collects a tombstone only after the other replica (the requester)
+    /// has received it. If 0, it can do so at any time.
     ///
-    /// The server is the replica that sends its state, and the requester is the replica that copies
-    /// it. With 1, the server waits until the requester has received the tombstone, unless the
-    /// requester has not joined the cluster.
+    /// The server never waits for a requester that is still joining the cluster.
     pub drops_wait_for_requester: u8,
 }
 

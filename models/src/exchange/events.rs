@@ -15,36 +15,31 @@ pub use crate::old_names::exchange_events::*;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the sentences explain the fields")]
 pub enum Event {
-    /// A write arrives at the requester, the replica that copies another replica's state.
+    /// A write arrives at the requester.
     ///
-    /// If `marks_older_writes_received` is true, the message also lists the older writes to the
-    /// same key. The requester marks them as received, because it no longer needs their values.
-    RequesterReceivesWrite { write: Stamp, marks_older_writes_received: bool },
+    /// If `lists_older_writes` is true, the message also names the older writes to the same key.
+    /// The requester marks those as received, because they are overwritten.
+    RequesterReceivesWrite { write: Stamp, lists_older_writes: bool },
     /// A write arrives at the server, the replica that sends its state to another replica.
     ServerReceivesWrite { write: Stamp },
-    /// The sending replica (the server) garbage-collects a tombstone. `write` is the id of the
-    /// delete.
+    /// The server garbage-collects a tombstone.
     ///
-    /// If the server never stored the tombstone, it learns here that another replica has dropped
-    /// it.
-    ServerDropsTombstone { write: Stamp },
-    /// The replica that copies another replica's state (the requester) garbage-collects the
-    /// tombstone of a key.
+    /// If the server never stored the tombstone, it learns that another replica has
+    /// garbage-collected it.
+    ServerDropsTombstone { tombstone: Stamp },
+    /// The requester garbage-collects the tombstone of a key.
     RequesterDropsTombstone { key: usize },
-    /// One replica (the requester) begins to copy the state of the other. It abandons any
-    /// unfinished copy.
+    /// The requester begins to copy the server's state, and abandons any unfinished copy.
     StartExchange,
-    /// The replica whose state is being copied (the server) answers the other replica's latest
-    /// request.
+    /// The server sends its answer to the requester's latest request.
     Answer { answer: Answer },
-    /// The replica that copies another replica's state receives the answer to its latest request.
+    /// The requester receives the server's answer to its latest request.
     ReceiveAnswer,
-    /// The replica that copies another replica's state receives an answer to an earlier request.
+    /// The requester receives a delayed answer to a request that it has abandoned.
     ///
-    /// The correct rules ignore such answers, and never cause this event.
+    /// Only a deliberate bug causes this event, because a correct requester ignores such answers.
     ReceiveStaleAnswer,
-    /// The replica that copies another replica's state (the requester) restarts from a snapshot. It
-    /// must then join the cluster again.
+    /// The requester restarts from a snapshot, and must then join the cluster again.
     RestartRequesterFromSnapshot,
     /// The server restarts without its data.
     RestartServerWithoutData,
@@ -90,14 +85,13 @@ fn add_possible_write_arrivals_at_requester(state: &State, events: &mut Vec<Even
     for write in state.history.writes() {
         // The write can arrive alone.
         if !requester_map.has_received(write) {
-            events
-                .push(Event::RequesterReceivesWrite { write, marks_older_writes_received: false });
+            events.push(Event::RequesterReceivesWrite { write, lists_older_writes: false });
         }
 
         // Or it can arrive with a list of the older writes that it overwrote.
         let older_writes = state.history.writes_overwritten_by(write);
         if !requester_map.has_received_all(older_writes) {
-            events.push(Event::RequesterReceivesWrite { write, marks_older_writes_received: true });
+            events.push(Event::RequesterReceivesWrite { write, lists_older_writes: true });
         }
     }
 }
@@ -110,10 +104,8 @@ fn add_possible_tombstone_drops_at_requester(state: &State, events: &mut Vec<Eve
     }
 }
 
-/// Adds an event to `events` for each thing that the sending replica (the server) could do next.
-///
-/// It can answer a request, receive a write, garbage-collect a tombstone, or restart without its
-/// data.
+/// Appends everything that the server can do next to `events`: answer a request, receive a write,
+/// garbage-collect a tombstone, or restart without its data.
 fn add_possible_server_events(state: &State, events: &mut Vec<Event>) {
     let State { server, history, remaining_budget, .. } = state;
     let requester = state.requester();
@@ -133,7 +125,7 @@ fn add_possible_server_events(state: &State, events: &mut Vec<Event>) {
             events.push(Event::ServerReceivesWrite { write });
         }
         if history.deletes.contains(write) && can_server_drop_tombstone(state, write) {
-            events.push(Event::ServerDropsTombstone { write });
+            events.push(Event::ServerDropsTombstone { tombstone: write });
         }
     }
 
@@ -149,21 +141,18 @@ fn can_server_drop_tombstone(state: &State, tombstone: Stamp) -> bool {
         return false;
     }
 
-    // A test can make the server wait until the other replica (the requester) has the tombstone.
-    let must_wait_for_requester = state.drops_only_tombstones_known_to_requester();
-    if !must_wait_for_requester {
-        return true;
-    }
-
-    // The server waits only for cluster members.
+    // An option of the model makes the server keep each tombstone until the other replica (the
+    // requester) has received it. The server waits only for a replica that has joined the cluster.
     let requester = state.requester();
-    !requester.has_joined || requester.map.has_received(tombstone)
+    let is_waiting_enabled = state.remaining_budget.drops_wait_for_requester != 0;
+    if is_waiting_enabled && requester.has_joined {
+        return requester.map.has_received(tombstone);
+    }
+    true
 }
 
-/// Returns true if the requester (the replica that copies another's state) may garbage-collect a
-/// key's tombstone.
-///
-/// The requester must store that tombstone, and must have received all older writes to the key.
+/// Returns true if the requester stores a tombstone for `key`, and may garbage-collect it because
+/// it has received all older writes to the key.
 fn can_requester_drop_tombstone(state: &State, key: usize) -> bool {
     let requester = state.requester();
     let history = &state.history;
@@ -176,18 +165,14 @@ fn can_requester_drop_tombstone(state: &State, key: usize) -> bool {
 #[must_use]
 pub fn state_after_event(state: &State, event: Event) -> State {
     let mut next = *state;
-    let history = &state.history;
     match event {
-        Event::RequesterReceivesWrite { write, marks_older_writes_received } => {
-            let listed_writes = if marks_older_writes_received {
-                history.write_and_overwritten_writes(write)
-            } else {
-                WriteSet::default()
-            };
-            rule::receive_push(next.requester_mut(), history.key_of(write), write, listed_writes);
+        Event::RequesterReceivesWrite { write, lists_older_writes } => {
+            deliver_write_to_requester(&mut next, write, lists_older_writes);
         }
-        Event::ServerReceivesWrite { write } => next.server.map.merge(history.key_of(write), write),
-        Event::ServerDropsTombstone { write } => drop_tombstone_at_server(&mut next, write),
+        Event::ServerReceivesWrite { write } => {
+            next.server.map.merge(state.history.key_of(write), write)
+        }
+        Event::ServerDropsTombstone { tombstone } => drop_tombstone_at_server(&mut next, tombstone),
         Event::RequesterDropsTombstone { key } => {
             let tombstone =
                 next.requester_mut().map.entries[key].take().expect("the key has a tombstone");
@@ -223,6 +208,16 @@ pub fn state_after_event(state: &State, event: Event) -> State {
     next
 }
 
+fn deliver_write_to_requester(state: &mut State, write: Stamp, lists_older_writes: bool) {
+    let key = state.history.key_of(write);
+    let listed_writes = if lists_older_writes {
+        state.history.write_and_overwritten_writes(write)
+    } else {
+        WriteSet::default()
+    };
+    rule::receive_push(state.requester_mut(), key, write, listed_writes);
+}
+
 /// Delivers the server's answer to the replica that copies the server's state.
 ///
 /// Sets `has_missed_write` if the copy finishes without a write that the server had at the start.
@@ -232,22 +227,22 @@ fn deliver_answer(state: &mut State, answer: &Answer) {
     let Some(exchange) = requester.exchange else { return };
 
     // The exchange must deliver all writes that the server had when it sent its first answer.
-    let status_in_first_answer = exchange.initial_server_status.unwrap_or(answer.server_status);
-    let expected_writes = status_in_first_answer.received_writes();
+    let status_at_start = exchange.server_status_at_start.unwrap_or(answer.server_status);
+    let expected_writes = status_at_start.received_writes();
 
     rule::receive_answer(requester, answer);
     let has_exchange_ended = requester.exchange.is_none();
     if has_exchange_ended && !requester.map.has_received_all(expected_writes) {
+        // The model checker reports this flag as a violated invariant.
         state.has_missed_write = true;
     }
 
     remove_answer_from_network(state);
 }
 
-/// Garbage-collects a tombstone at the server, the replica that sends its state.
+/// Garbage-collects a tombstone at the server.
 ///
-/// This also covers a server that never received the tombstone, and now learns that another replica
-/// has garbage-collected it.
+/// A server that never received the tombstone removes the deleted value instead.
 fn drop_tombstone_at_server(state: &mut State, tombstone: Stamp) {
     // Remove the key's entry, unless it is newer than the tombstone.
     let key = state.history.key_of(tombstone);
@@ -261,13 +256,12 @@ fn drop_tombstone_at_server(state: &mut State, tombstone: Stamp) {
     let tombstone_and_older_writes = state.history.write_and_overwritten_writes(tombstone);
     server.map.mark_received(tombstone_and_older_writes);
 
-    // Record the drop twice: the server's record can be lost, but the model checker's cannot.
+    // The server forgets its own record if it loses its data, so the invariants use a second one.
     server.dropped_tombstones.insert(tombstone);
     state.tombstones_dropped_anywhere.insert(tombstone);
 }
 
-/// Removes the server's pending answer from the modelled network, because the replica that asked no
-/// longer waits for it.
+/// Removes the server's answer from the network, once it is delivered or its request is abandoned.
 fn remove_answer_from_network(state: &mut State) {
     state.answer = None;
 }

@@ -40,10 +40,8 @@ use state::{History, State};
 
 pub use crate::old_names::exchange_modules::*;
 
-/// A model of a state transfer: one replica copies the state of another. Both replicas keep
-/// receiving writes meanwhile.
-///
-/// The model checker visits every state that the replicas can reach, and checks the invariants in each of them.
+/// A model of a state transfer: one replica copies the state of another, while both keep receiving
+/// writes.
 #[derive(Clone, Debug)]
 pub struct ExchangeModel {
     /// The rules that both replicas follow, with at most one deliberate bug.

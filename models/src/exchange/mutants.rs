@@ -42,8 +42,8 @@ impl Rules {
     }
 }
 
-/// The mutation tests. Each injects one deliberate bug (a mutant), and names the invariant that the
-/// model checker must then report as violated.
+/// The mutation tests. Each injects one deliberate bug, and names the invariant that the bug must
+/// violate.
 pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
     MutantTest {
         mutant: Mutant::ChunksUnordered,

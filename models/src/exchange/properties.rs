@@ -31,7 +31,7 @@ const NEWEST_WRITE_IS_STORED: &str = "covered";
 const NO_WRITE_IS_MISSED: &str = "moment";
 const EXCHANGE_TERMINATES: &str = "ends";
 
-// Names of the required situations in the output.
+// Names of the difficult cases that the model checker must reach.
 const DELETED_KEY_FOUND: &str = "something is held that the server has dropped";
 const NEW_WRITES_REQUESTED: &str = "more is asked for after the walk";
 const NEEDED_TOMBSTONE_DROPPED: &str = "the server drops what the asker lacks during the exchange";
@@ -40,7 +40,8 @@ const NEEDED_TOMBSTONE_DROPPED: &str = "the server drops what the asker lacks du
 /// model checker reports that the copy never ends.
 const REQUESTS_MAX: usize = 16;
 
-/// Returns all properties for the model checker: the invariants, and the situations that must be reachable.
+/// Returns all properties for the model checker: the invariants, and the difficult cases that at
+/// least one state must reach.
 #[must_use]
 pub fn properties() -> Vec<Property<ExchangeModel>> {
     vec![
@@ -57,7 +58,7 @@ pub fn properties() -> Vec<Property<ExchangeModel>> {
         }),
         // These difficult cases must occur in at least one state, or the invariants prove little.
         Property::sometimes(DELETED_KEY_FOUND, |_, state| has_found_deleted_key(state)),
-        Property::sometimes(NEW_WRITES_REQUESTED, |_, state| is_requesting_new_writes(state)),
+        Property::sometimes(NEW_WRITES_REQUESTED, |_, state| is_fetching_new_writes(state)),
         Property::sometimes(NEEDED_TOMBSTONE_DROPPED, |_, state| {
             has_server_dropped_needed_tombstone(state)
         }),
@@ -79,8 +80,7 @@ fn is_newest_write_stored(state: &State) -> bool {
     })
 }
 
-/// Returns true if the current exchange (one replica copying another's state) finishes once all
-/// writes and faults stop.
+/// Returns true if the current state transfer finishes once all writes and faults stop.
 fn exchange_terminates(state: &State) -> bool {
     // In an exchange, the requester copies the server's state. Play it to the end, without faults.
     let mut requester = *state.requester();
@@ -99,17 +99,16 @@ fn exchange_terminates(state: &State) -> bool {
     false
 }
 
-/// Returns true if the replica that copies the server's state has discovered that the server has
-/// deleted one of its keys.
+/// Returns true if the requester has found out that the server has deleted one of its keys.
 fn has_found_deleted_key(state: &State) -> bool {
     let requester = state.requester();
     let Some(exchange) = &requester.exchange else { return false };
     exchange.deleted_on_server.iter().any(Option::is_some)
 }
 
-fn is_requesting_new_writes(state: &State) -> bool {
+fn is_fetching_new_writes(state: &State) -> bool {
     let requester = state.requester();
-    requester.exchange.is_some_and(|exchange| exchange.requests_new_writes)
+    requester.exchange.is_some_and(|exchange| exchange.is_fetching_new_writes)
 }
 
 /// Returns true if the replica that is copying the server's state may miss a delete, because the
@@ -117,8 +116,8 @@ fn is_requesting_new_writes(state: &State) -> bool {
 fn has_server_dropped_needed_tombstone(state: &State) -> bool {
     let requester = state.requester();
     let Some(exchange) = &requester.exchange else { return false };
-    let Some(server_at_start) = exchange.initial_server_status else { return false };
-    let current_server_status = state.server.status(&state.history);
-    current_server_status.drop_count > server_at_start.drop_count
-        && requester.map.may_have_missed_delete(&current_server_status)
+    let Some(status_at_start) = exchange.server_status_at_start else { return false };
+    let current_status = state.server.status(&state.history);
+    current_status.drop_count > status_at_start.drop_count
+        && requester.map.may_have_missed_delete(&current_status)
 }

@@ -29,18 +29,16 @@ pub const KEYS: usize = 2;
 /// Identifies a key by its position among all keys, from 0 to `KEYS - 1`.
 pub(super) type KeyIndex = usize;
 
-/// The key-value data of a replica: the newest write to each key, plus the ids of all writes that
-/// it has received.
+/// The data of a replica: the newest write to each key, and the ids of all received writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Map {
     /// Newest stored write for each key. None if the key was never written, or if its tombstone was dropped.
     pub entries: [Option<Stamp>; KEYS],
-    /// The replica's coverage: the ids of all writes that it has received, including overwritten
-    /// ones.
+    /// Ids of all writes that the replica has received, including overwritten ones.
     pub coverage: WriteSet,
 }
 
-/// A replica that requests a copy of the state of another replica, which is called the server.
+/// A replica that copies the state of another replica, the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Requester {
     /// This replica's key-value data.
@@ -58,28 +56,23 @@ pub struct Exchange {
     /// Writes that this replica already had when it began to copy a peer's state. The peer does not
     /// send them again.
     received_at_start: WriteSet,
-    /// The status that the sending replica (the server) attached to its first answer, or None
-    /// before that answer.
+    /// The status that the peer sent with its first answer, or None until that answer arrives.
     ///
-    /// It records which writes the server had at that time. The finished copy must include all of
-    /// them.
-    pub initial_server_status: Option<ServerStatus>,
+    /// The finished copy of the peer's state must contain all writes that this status lists.
+    pub server_status_at_start: Option<ServerStatus>,
     /// Pagination cursor: the key of the last received entry.
     last_key: Option<usize>,
-    /// Copied entries that are held back until the copy is complete.
-    ///
-    /// Used only by a replica that has not joined the cluster, because it must not use a partial
-    /// copy.
+    /// Entries copied from the peer, which a joining replica applies only once the copy is
+    /// complete.
     buffered: Map,
-    /// What this replica currently asks of the peer whose state it copies: to send entries, or to
-    /// compare keys.
+    /// Whether this replica is currently fetching entries from its peer, or comparing keys with it.
     phase: Phase,
-    /// True once this replica requests the new writes, which reached the peer while this replica
-    /// was copying the peer's state.
-    pub requests_new_writes: bool,
-    /// For each key, the local write to remove because the peer (the server) has deleted that key.
+    /// True during the second pass over the peer's entries, which fetches the writes that the peer
+    /// has received since the first pass began.
+    pub is_fetching_new_writes: bool,
+    /// For each key that the peer has deleted, the outdated write that this replica still stores.
     ///
-    /// The removal happens once the copy of the server's state is complete.
+    /// The replica removes these writes once it has finished copying the peer's state.
     pub deleted_on_server: [Option<Stamp>; KEYS],
 }
 
@@ -98,34 +91,28 @@ enum Phase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct KeySet([bool; KEYS]);
 
-/// Status of a replica (the server) whose state another replica is copying. The server attaches it
-/// to every answer.
+/// The status that a server attaches to every answer while another replica copies its state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServerStatus {
-    /// The sending replica's incarnation, which is the number of times that it has lost its data.
+    /// Number of times that the server has lost its data.
     pub incarnation: Incarnation,
-    /// The sending replica's coverage: the ids of all writes that it has received, including
-    /// overwritten ones.
+    /// Ids of all writes that the server has received, including overwritten ones.
     pub coverage: WriteSet,
-    /// A superset of the tombstones that the server has garbage-collected, and can therefore no
-    /// longer send.
+    /// The writes that the server may have garbage-collected.
     ///
-    /// The set is imprecise: with each such tombstone, it also contains all older writes by the
-    /// same author.
+    /// The set contains each garbage-collected tombstone, and all older writes by the same author.
     pub maybe_dropped: WriteSet,
-    /// Number of entries that the sending replica has dropped through garbage collection.
+    /// Number of entries that the server has garbage-collected.
     pub drop_count: u8,
 }
 
-/// A request by which one replica (the requester) copies a part of the state of another (the
-/// server).
+/// A request that a replica sends to a server while it copies that server's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Asks a peer for its next entry in key order. The peer skips the writes that are already
-    /// known.
+    /// Asks the server for its next entry in key order.
     NextEntry {
-        /// Writes that the asking replica already has. The answering replica skips them.
-        known: WriteSet,
+        /// Writes that the requester already has, so the server need not send them.
+        known_writes: WriteSet,
         /// Key of the last received entry. The server continues after this key.
         last_key: Option<usize>,
     },
@@ -133,7 +120,7 @@ pub enum Request {
     CompareKey {
         /// The key to look up. Keys are numbered from 0.
         key: usize,
-        /// Id (`Stamp`) of the write that the asking replica itself stores for this key, if any.
+        /// Id of the write that the requester stores for this key, if any.
         requester_entry: Option<Stamp>,
     },
 }
@@ -141,14 +128,13 @@ pub enum Request {
 /// The server's answer to a request during a state transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Answer {
-    /// Status of the answering replica (the server) at the time of this answer.
+    /// The server's status at the time when it sent this answer.
     pub server_status: ServerStatus,
     /// The content of the answer, which depends on the kind of the request.
     pub reply: Reply,
 }
 
-/// The reply that a replica (the server) sends to a peer that copies its state. There is one
-/// variant for each kind of request.
+/// The content of a server's answer. Each variant answers one kind of [`Request`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Reply {
     /// The next entry that the asking replica lacks. Entries are sent in key order.
@@ -159,19 +145,18 @@ pub enum Reply {
         /// True if no further entries follow.
         is_last: bool,
     },
-    /// The answer to a replica that has asked its peer whether a key still exists there.
+    /// Reports whether a key still exists on the server.
     ComparedKey {
         /// Index of the key.
         key: usize,
         /// True if the requester has the key, but the key is missing on the server.
-        is_missing: bool,
+        is_missing_on_server: bool,
     },
 }
 
-/// What a replica does next while it copies a peer's state, after it has handled an answer from
-/// that peer.
+/// The next step of a state transfer, after the requester has handled an answer from the server.
 enum Progress {
-    /// The copy of the peer's state is not finished, so the replica sends its next request.
+    /// The state transfer is not finished, so the requester sends its next request.
     Continue,
     /// The replica discards its progress, and starts the copy over.
     ///
@@ -182,33 +167,32 @@ enum Progress {
     Complete,
 }
 
-/// Merges a single write that a peer has sent unasked (a push).
-///
-/// The receiving replica, `requester`, may be copying another replica's state at the same time.
+/// Merges a single write that a peer has pushed to the requester, unless the write could bring a
+/// deleted value back.
 pub fn receive_push(
     requester: &mut Requester,
     key: KeyIndex,
-    write_id: Stamp,
+    write: Stamp,
     overwritten_writes: WriteSet,
 ) {
-    if could_revive_deleted_value(requester, write_id) {
+    if could_revive_deleted_value(requester, write) {
         return;
     }
-    requester.map.merge(key, write_id);
+    requester.map.merge(key, write);
 
     // The overwritten writes are obsolete, so we need not wait for them.
     requester.map.mark_received(overwritten_writes);
 }
 
-fn could_revive_deleted_value(requester: &Requester, write_id: Stamp) -> bool {
+fn could_revive_deleted_value(requester: &Requester, write: Stamp) -> bool {
     // Merging a write for the second time changes nothing.
-    if requester.map.has_received(write_id) {
+    if requester.map.has_received(write) {
         return false;
     }
 
     // The requester may be copying a server's state. If that server had already received the write,
     // it may also have deleted the value and dropped the tombstone.
-    requester.exchange.is_some_and(|exchange| exchange.server_had_write_at_start(write_id))
+    requester.exchange.is_some_and(|exchange| exchange.server_had_write_at_start(write))
 }
 
 /// Computes the server's reply to a request during a state transfer.
@@ -216,7 +200,7 @@ fn could_revive_deleted_value(requester: &Requester, write_id: Stamp) -> bool {
 pub fn reply(server_map: &Map, request: Request) -> Reply {
     match request {
         // Send the next entry after `last_key`, skipping the writes that the requester knows.
-        Request::NextEntry { known: known_writes, last_key } => {
+        Request::NextEntry { known_writes, last_key } => {
             let mut remaining = entries_to_send(server_map, known_writes, last_key);
             let entry = remaining.next();
             let is_last = remaining.next().is_none();
@@ -226,30 +210,27 @@ pub fn reply(server_map: &Map, request: Request) -> Reply {
         Request::CompareKey { key, requester_entry } => {
             let requester_has_key = requester_entry.is_some();
             let server_has_key = server_map.stored_write(key).is_some();
-            Reply::ComparedKey { key, is_missing: requester_has_key && !server_has_key }
+            Reply::ComparedKey { key, is_missing_on_server: requester_has_key && !server_has_key }
         }
     }
 }
 
-/// Returns the entries that the server still has to send to the requester, which is copying its
-/// state.
+/// Returns the server's entries after `last_key`, in key order, except for `known_writes`.
 ///
-/// They are sorted by key, and start after `last_sent_key`. A concurrent write never changes a
-/// key's place in this order, so no key is skipped.
+/// A concurrent write never changes a key's place in this order, so no key is skipped.
 pub(super) fn entries_to_send(
     server_map: &Map,
-    requester_writes: WriteSet,
-    last_sent_key: Option<KeyIndex>,
+    known_writes: WriteSet,
+    last_key: Option<KeyIndex>,
 ) -> impl Iterator<Item = (KeyIndex, Stamp)> {
-    // Continue after the last sent key, and skip the writes that the requester already has.
-    let first_key = last_sent_key.map_or(0, |key| key + 1);
+    let first_key = last_key.map_or(0, |key| key + 1);
     (first_key..KEYS)
-        .filter_map(|key| server_map.stored_write(key).map(|write_id| (key, write_id)))
-        .filter(move |(_key, write_id)| !requester_writes.contains(*write_id))
+        .filter_map(|key| server_map.stored_write(key).map(|write| (key, write)))
+        .filter(move |(_key, write)| !known_writes.contains(*write))
 }
 
-/// Handles one answer from the peer whose state the requester is copying. The copy (`exchange`)
-/// then continues, starts over, or is complete.
+/// Handles one answer from the server during a state transfer. The transfer then continues, starts
+/// over, or is complete.
 pub fn receive_answer(requester: &mut Requester, answer: &Answer) {
     let Some(mut exchange) = requester.exchange.take() else { return };
     match process_answer(requester, &mut exchange, answer) {
@@ -259,33 +240,33 @@ pub fn receive_answer(requester: &mut Requester, answer: &Answer) {
     }
 }
 
-/// Applies one answer from the peer whose state the requester is copying. Returns whether the copy
-/// continues, starts over, or is complete.
+/// Applies one answer from the server, and returns the next step of the state transfer.
 ///
-/// The check for dropped tombstones comes last, because the answer may bring the missing write.
+/// The check for garbage-collected tombstones comes last, because the answer itself may contain the
+/// write that the requester lacked.
 fn process_answer(requester: &mut Requester, exchange: &mut Exchange, answer: &Answer) -> Progress {
     // The requester is copying the server's state. Start over if the server has lost its data.
     let current_status = &answer.server_status;
-    let initial_status = *exchange.initial_server_status.get_or_insert(*current_status);
-    if current_status.has_lost_data_since(&initial_status) {
+    let status_at_start = *exchange.server_status_at_start.get_or_insert(*current_status);
+    if current_status.has_lost_data_since(&status_at_start) {
         return Progress::Restart;
     }
 
     let progress = match answer.reply {
         Reply::NextEntry { entry, is_last } => receive_entry(requester, exchange, entry, is_last),
-        Reply::ComparedKey { key, is_missing } => {
-            receive_key_comparison(requester, exchange, current_status, key, is_missing)
+        Reply::ComparedKey { key, is_missing_on_server } => {
+            receive_key_comparison(requester, exchange, current_status, key, is_missing_on_server)
         }
     };
 
     // Also start over if the server has meanwhile dropped a tombstone that we may still need.
-    if must_restart(requester, &initial_status, current_status) {
+    if must_restart(requester, &status_at_start, current_status) {
         return Progress::Restart;
     }
     progress
 }
 
-/// Stores one entry that the requester has received while it copies the state of another replica.
+/// Stores an entry that the server has sent, and returns the next step of the state transfer.
 fn receive_entry(
     requester: &mut Requester,
     exchange: &mut Exchange,
@@ -293,13 +274,13 @@ fn receive_entry(
     is_last: bool,
 ) -> Progress {
     // We are copying the server's entries. Store this one, and continue after its key next time.
-    if let Some((key, write_id)) = entry {
+    if let Some((key, write)) = entry {
         exchange.last_key = Some(key);
         if requester.has_joined {
-            requester.map.merge(key, write_id);
+            requester.map.merge(key, write);
         } else {
             // A joining replica applies the entries only once the copy is complete.
-            exchange.buffered.merge(key, write_id);
+            exchange.buffered.merge(key, write);
         }
     }
     if !is_last {
@@ -320,8 +301,8 @@ fn receive_entry(
 /// This finds deletes whose tombstones the peer has already garbage-collected.
 #[must_use]
 pub fn must_compare_keys(requester: &Requester, exchange: &Exchange) -> bool {
-    // We compare the keys at most once. The phase that requests new writes comes after that.
-    let has_already_compared = exchange.requests_new_writes;
+    // We compare the keys only once, before we fetch the server's new writes.
+    let has_already_compared = exchange.is_fetching_new_writes;
     let has_entries = requester.map.entries.iter().any(Option::is_some);
     let may_have_missed_delete =
         requester.map.may_have_missed_delete(&exchange.server_status_at_start());
@@ -335,7 +316,7 @@ pub fn must_compare_keys(requester: &Requester, exchange: &Exchange) -> bool {
 fn receive_key_comparison(
     requester: &mut Requester,
     exchange: &mut Exchange,
-    current_server_status: &ServerStatus,
+    current_status: &ServerStatus,
     key: KeyIndex,
     is_missing_on_server: bool,
 ) -> Progress {
@@ -350,31 +331,26 @@ fn receive_key_comparison(
     mark_if_deleted(requester, exchange, key, is_missing_on_server);
 
     if was_last_key {
-        return finish_key_comparison(exchange, current_server_status);
+        return finish_key_comparison(exchange, current_status);
     }
     Progress::Continue
 }
 
-/// Decides what follows once a replica has asked the server about every key, to find missed
-/// deletes.
+/// Returns the next step of a state transfer after all keys are compared.
 ///
-/// The replica fetches any writes that the server has received meanwhile. Otherwise, its copy is
-/// complete.
-fn finish_key_comparison(
-    exchange: &mut Exchange,
-    current_server_status: &ServerStatus,
-) -> Progress {
+/// If the server has received new writes meanwhile, the requester fetches them. Otherwise, the
+/// transfer is complete.
+fn finish_key_comparison(exchange: &mut Exchange, current_status: &ServerStatus) -> Progress {
     // Comparing keys with the server finds deleted keys, but not keys that were then written again.
     // So we also fetch any writes that the server has received since we began to copy its state.
-    if must_fetch_new_writes(&exchange.server_status_at_start(), current_server_status) {
-        exchange.start_requesting_new_writes();
+    if must_fetch_new_writes(&exchange.server_status_at_start(), current_status) {
+        exchange.start_fetching_new_writes();
         return Progress::Continue;
     }
     Progress::Complete
 }
 
-/// Marks a key for removal from the requester, if the peer whose state it copies (the server) has
-/// deleted that key.
+/// Marks the requester's entry for `key` for removal, if the server has deleted that key.
 pub fn mark_if_deleted(
     requester: &Requester,
     exchange: &mut Exchange,
@@ -382,51 +358,44 @@ pub fn mark_if_deleted(
     is_missing_on_server: bool,
 ) {
     // The requester is copying the server's state. If the server once had the requester's write
-    // but now lacks the key, the key must have been deleted.
+    // but now lacks the key, the key was deleted. We remove it when the copy is complete.
     if is_missing_on_server
         && let Some(write) = requester.map.stored_write(key)
         && exchange.server_had_write_at_start(write)
     {
-        exchange.mark_for_removal(key, write);
+        exchange.deleted_on_server[key] = Some(write);
     } else {
-        exchange.clear_removal_mark(key);
+        exchange.deleted_on_server[key] = None;
     }
 }
 
-/// Returns true if a replica that copies the server's state must fetch more writes, because the
-/// server has received new ones since the copy began.
+/// Returns true if the server has received new writes since the state transfer began.
 #[must_use]
 pub fn must_fetch_new_writes(
-    server_at_start: &ServerStatus,
-    current_server_status: &ServerStatus,
+    status_at_start: &ServerStatus,
+    current_status: &ServerStatus,
 ) -> bool {
-    !current_server_status.received_writes().is_subset_of(server_at_start.received_writes())
+    !current_status.received_writes().is_subset_of(status_at_start.received_writes())
 }
 
-/// Returns true if a replica (the requester) must start over with copying the state of a peer (the
-/// server).
-///
-/// If the server garbage-collects a tombstone during the copy, the requester could miss that
-/// delete.
+/// Returns true if a state transfer must start over, because the server has meanwhile
+/// garbage-collected a tombstone that the requester may still need.
 #[must_use]
 pub fn must_restart(
     requester: &Requester,
-    server_at_start: &ServerStatus,
-    current_server_status: &ServerStatus,
+    status_at_start: &ServerStatus,
+    current_status: &ServerStatus,
 ) -> bool {
-    let has_dropped_during_transfer =
-        current_server_status.drop_count != server_at_start.drop_count;
-    has_dropped_during_transfer && requester.map.may_have_missed_delete(current_server_status)
+    let has_dropped_during_transfer = current_status.drop_count != status_at_start.drop_count;
+    has_dropped_during_transfer && requester.map.may_have_missed_delete(current_status)
 }
 
-/// Finishes an exchange, in which the requester has copied the state of another replica.
-///
-/// Applies the changes that were held back during the copy, and lets the requester join the
+/// Finishes a state transfer: applies the buffered changes, and lets the requester join the
 /// cluster.
 pub fn complete_exchange(requester: &mut Requester, exchange: &Exchange) {
     apply_changes_copied_from_server(&mut requester.map, exchange);
 
-    // The requester has now caught up with everything the server had when the exchange began.
+    // The requester has now caught up with everything the server had when the transfer began.
     let server_writes = exchange.server_status_at_start().received_writes();
     requester.map.mark_received(server_writes);
 
@@ -458,8 +427,7 @@ impl Requester {
 }
 
 impl Exchange {
-    /// Begins an exchange, in which a replica copies the state of a peer. `requester_map` is the
-    /// data that the replica already has.
+    /// Begins a state transfer to a replica that already has the data in `requester_map`.
     #[must_use]
     pub fn new(requester_map: &Map) -> Self {
         Self { received_at_start: requester_map.received_writes(), ..Self::default() }
@@ -482,13 +450,13 @@ impl Exchange {
     }
 
     fn next_entry_request(&self) -> Request {
-        // List the writes that the requester already knows, so that the server skips them.
-        let mut known = self.received_at_start;
-        if self.requests_new_writes {
+        // The server skips the writes that we list as known.
+        let mut known_writes = self.received_at_start;
+        if self.is_fetching_new_writes {
             // The first pass has already transferred all writes that the server had at the start.
-            known = known.union(self.server_status_at_start().received_writes());
+            known_writes = known_writes.union(self.server_status_at_start().received_writes());
         }
-        Request::NextEntry { known, last_key: self.last_key }
+        Request::NextEntry { known_writes, last_key: self.last_key }
     }
 
     /// Begins the phase in which this replica asks its peer which keys still exist, to find missed
@@ -499,34 +467,20 @@ impl Exchange {
 
     /// Goes back to the first key, to fetch the writes that the peer has received while this
     /// replica was copying its state.
-    fn start_requesting_new_writes(&mut self) {
+    fn start_fetching_new_writes(&mut self) {
         self.phase = Phase::FetchingEntries;
-        self.requests_new_writes = true;
+        self.is_fetching_new_writes = true;
         self.last_key = None;
     }
 
-    /// Returns the status that the sending replica (the server) had when this copy of its state
-    /// began.
-    ///
-    /// The status arrives with the server's first answer, and is empty until then.
+    /// Returns the status from the server's first answer, or an empty status until that answer
+    /// arrives.
     fn server_status_at_start(&self) -> ServerStatus {
-        self.initial_server_status.unwrap_or_default()
+        self.server_status_at_start.unwrap_or_default()
     }
 
     fn server_had_write_at_start(&self, write: Stamp) -> bool {
         self.server_status_at_start().has_received(write)
-    }
-
-    /// Records that the peer (the server) has deleted `key`, for which this replica still stores
-    /// `write`.
-    ///
-    /// The replica removes the write once it has finished copying the server's state.
-    pub(super) fn mark_for_removal(&mut self, key: KeyIndex, write: Stamp) {
-        self.deleted_on_server[key] = Some(write);
-    }
-
-    fn clear_removal_mark(&mut self, key: KeyIndex) {
-        self.deleted_on_server[key] = None;
     }
 }
 
@@ -534,8 +488,7 @@ impl KeySet {
     const ALL: Self = Self([true; KEYS]);
 
     fn remove(&mut self, key: KeyIndex) {
-        let Self(is_in_set) = self;
-        is_in_set[key] = false;
+        self.0[key] = false;
     }
 
     fn is_empty(self) -> bool {
@@ -543,13 +496,12 @@ impl KeySet {
     }
 
     fn iter(self) -> impl Iterator<Item = KeyIndex> {
-        let Self(is_in_set) = self;
-        (0..KEYS).filter(move |key| is_in_set[*key])
+        (0..KEYS).filter(move |key| self.0[*key])
     }
 }
 
 impl Map {
-    /// Returns the id (`Stamp`) of the put or delete that this replica stores for a key.
+    /// Returns the id of the put or delete that this replica stores for a key.
     pub(super) fn stored_write(&self, key: KeyIndex) -> Option<Stamp> {
         self.entries[key]
     }
@@ -583,8 +535,7 @@ impl Map {
         writes.is_subset_of(self.received_writes())
     }
 
-    /// Marks the given writes as received, by adding them to this replica's set of received writes
-    /// (`coverage`).
+    /// Adds the given writes to the set of writes that the replica has received.
     pub fn mark_received(&mut self, writes: WriteSet) {
         self.coverage = self.received_writes().union(writes);
     }

@@ -8,23 +8,21 @@ use super::bounds::Bounds;
 use super::rule::{self, Answer, KEYS, KeyIndex, Map, Request, Requester, ServerStatus};
 use crate::collection::types::{Incarnation, Stamp, WriteSet};
 
-/// One state of a model in which a replica copies the state of another replica. Holds both
-/// replicas, and the messages between them.
+/// One state of the modelled state transfer: both replicas, and the messages between them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct State {
-    /// The history of all client writes in the cluster. Each write can arrive at any replica at any
-    /// time.
+    /// All writes that clients make. Each write can arrive at either replica at any time.
     pub history: History,
     /// The requester, which is the replica that copies the other replica's data. Printed traces
     /// call it the asker.
     pub asker: Requester,
-    /// The server, which is the replica that sends its data to the other replica on request.
+    /// The replica that sends its data to the other replica on request.
     pub server: Server,
     /// The server's answer to the latest request for its data, while that answer is in transit.
     pub answer: Option<Answer>,
-    /// An answer to an earlier request for the server's data, which the network may still deliver.
+    /// A delayed answer to a request that the requester has abandoned.
     ///
-    /// The correct rules ignore such answers, and leave this field empty.
+    /// Only a deliberate bug sets this field, because a correct requester ignores such answers.
     pub stale_answer: Option<Answer>,
     /// All tombstones that any replica has garbage-collected. Only the model checker's invariants
     /// read this set.
@@ -32,8 +30,8 @@ pub struct State {
     /// True if a replica has finished copying a peer's state, but lacks a write that the peer had
     /// when the copy began.
     pub has_missed_write: bool,
-    /// How many more restarts the model checker may try. Starts at the configured limits
-    /// (`Bounds`), and counts down.
+    /// Number of restarts that each replica has left. Starts at the model's limits, and counts
+    /// down.
     pub remaining_budget: Bounds,
 }
 
@@ -45,15 +43,14 @@ pub struct Server {
     pub map: Map,
     /// Number of times that the server has lost its data.
     pub incarnation: Incarnation,
-    /// Tombstones that this replica has garbage-collected. It can no longer send these deletes to a
-    /// peer that copies its state.
+    /// Tombstones that the server has garbage-collected, and can therefore no longer send.
     pub dropped_tombstones: WriteSet,
-    /// Number of entries that this replica has dropped through garbage collection.
+    /// Number of entries that the server has garbage-collected.
     pub drop_count: u8,
 }
 
-/// All writes that clients have made in the cluster. Records each write's key, whether it is a
-/// delete, and which replica accepted it.
+/// All writes that clients make, each with its key, its kind (put or delete), and the replica that
+/// accepts it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct History {
     /// The writes grouped by key: `keys[k]` holds all writes to the key `k`.
@@ -70,7 +67,6 @@ impl State {
     /// later events.
     #[must_use]
     pub fn new(history: History, bounds: &Bounds) -> Self {
-        // The model checker starts with two empty replicas, and no messages in transit.
         Self {
             history,
             asker: Requester::empty_cluster_member(),
@@ -79,7 +75,6 @@ impl State {
             stale_answer: None,
             tombstones_dropped_anywhere: WriteSet::default(),
             has_missed_write: false,
-            // The number of allowed restarts counts down from the bounds.
             remaining_budget: *bounds,
         }
     }
@@ -92,15 +87,6 @@ impl State {
 
     pub(super) fn requester_mut(&mut self) -> &mut Requester {
         &mut self.asker
-    }
-
-    /// Returns true if the sending replica (the server) must keep each tombstone until the other
-    /// replica (the requester) has received it.
-    ///
-    /// This is a fixed setting of the model check, although it is stored with the remaining budget.
-    /// The server does not wait for a joining requester, which must first copy the full state.
-    pub(super) fn drops_only_tombstones_known_to_requester(&self) -> bool {
-        self.remaining_budget.drops_wait_for_requester != 0
     }
 }
 
@@ -136,9 +122,9 @@ impl History {
         let all_writes = numbered_writes(bounds.puts + bounds.deletes);
         let mut histories = Vec::new();
         for deletes in subsets_of_size(all_writes, bounds.deletes) {
-            for writes_by_key in ways_to_assign_keys(all_writes) {
-                for writes_by_author in ways_to_assign_authors(all_writes, *bounds) {
-                    histories.push(Self { keys: writes_by_key, deletes, writes_by_author });
+            for keys in ways_to_assign_keys(all_writes) {
+                for writes_by_author in ways_to_assign_authors(all_writes, bounds.authors) {
+                    histories.push(Self { keys, deletes, writes_by_author });
                 }
             }
         }
@@ -155,7 +141,7 @@ impl History {
         self.keys[key]
     }
 
-    /// Returns the number of the key that a write changes. The write is given by its id (`Stamp`).
+    /// Returns the index of the key that a write changes.
     #[must_use]
     pub fn key_of(&self, write: Stamp) -> usize {
         self.keys.iter().position(|writes| writes.contains(write)).expect("every write has a key")
@@ -168,8 +154,7 @@ impl History {
         writes_to_key.intersection(candidates).newest()
     }
 
-    /// Returns a set of write ids: the id `write` itself, and the ids of all older writes to the
-    /// same key.
+    /// Returns `write` and all older writes to the same key.
     #[must_use]
     pub fn write_and_overwritten_writes(&self, write: Stamp) -> WriteSet {
         let writes_to_key = self.keys[self.key_of(write)];
@@ -206,41 +191,29 @@ fn numbered_writes(count: u8) -> WriteSet {
 
 /// Returns every way to assign each write to a key. The model has exactly two keys.
 fn ways_to_assign_keys(all_writes: WriteSet) -> impl Iterator<Item = [WriteSet; KEYS]> {
-    // The model has two keys. The second key can get any subset, and the first key gets the rest.
+    // The second key gets any subset of the writes, and the first key gets the rest.
     subsets(all_writes).map(move |second_key_writes| {
         let first_key_writes = all_writes.difference(second_key_writes);
         [first_key_writes, second_key_writes]
     })
 }
 
-/// Returns every way to assign each write to an author, which is the replica that accepts it from a
-/// client.
-///
-/// `bounds` sets whether the model has one author or two.
+/// Returns every way to divide the writes among one or two authors. An author is a replica that
+/// accepts writes from clients.
 fn ways_to_assign_authors(
     all_writes: WriteSet,
-    bounds: Bounds,
+    author_count: u8,
 ) -> impl Iterator<Item = [WriteSet; 2]> {
-    // The model has at most two authors (replicas that accept writes from clients). We choose the
-    // writes of the second author, and the first author makes the rest.
-    let candidates = possible_writes_of_second_author(all_writes, bounds);
-    subsets(candidates).map(move |second_author_writes| {
+    // The two authors are interchangeable, so the first author always gets the oldest write.
+    let all_but_oldest = all_writes.difference(WriteSet::single(Stamp(1)));
+    let available_to_second_author =
+        if author_count == 1 { WriteSet::default() } else { all_but_oldest };
+
+    // The second author gets any subset of these writes, and the first author gets the rest.
+    subsets(available_to_second_author).map(move |second_author_writes| {
         let first_author_writes = all_writes.difference(second_author_writes);
         [first_author_writes, second_author_writes]
     })
-}
-
-/// Returns the writes that may be assigned to the second author. An author is a replica that
-/// accepts writes from clients.
-///
-/// These are all writes but the oldest, or none if the model has only one author.
-fn possible_writes_of_second_author(all_writes: WriteSet, bounds: Bounds) -> WriteSet {
-    if bounds.authors == 1 {
-        return WriteSet::default();
-    }
-    // The two authors are interchangeable, so the oldest write always belongs to the first author.
-    let oldest_write = Stamp(1);
-    all_writes.difference(WriteSet::single(oldest_write))
 }
 
 fn subsets_of_size(writes: WriteSet, size: u8) -> impl Iterator<Item = WriteSet> {

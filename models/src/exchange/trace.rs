@@ -30,8 +30,7 @@ pub fn describe_counterexample(
     // A counterexample is a sequence of states that ends with a violated invariant. After the
     // initial state, we write one line for each step: the event, and what it has changed.
     let mut lines = vec![step_line(INITIAL_STEP, &describe_initial_state(states))];
-    for (step, after) in states.iter().enumerate().skip(1) {
-        let before = &states[step - 1];
+    for (step, [before, after]) in (1..).zip(states.array_windows()) {
         let event = describe_event(before, event_between(model, before, after));
         let changes = describe_changes(before, after);
         lines.push(step_line(step, &format!("{event:<50} {changes}")));
@@ -66,20 +65,20 @@ fn writes_received_by_any_replica(states: &[State]) -> WriteSet {
     writes
 }
 
-/// Describes an event. `state` is the state before the event.
+/// Describes an event for a printed counterexample. `state` is the state before the event.
 fn describe_event(state: &State, event: Event) -> String {
     let name = |write| format_write(&state.history, write);
     match event {
         // A write arrives either alone, or with a list of the older writes that it superseded.
-        Event::RequesterReceivesWrite { write, marks_older_writes_received: false } => {
+        Event::RequesterReceivesWrite { write, lists_older_writes: false } => {
             format!("the {REQUESTER} gets {}", name(write))
         }
-        Event::RequesterReceivesWrite { write, marks_older_writes_received: true } => {
+        Event::RequesterReceivesWrite { write, lists_older_writes: true } => {
             format!("the {REQUESTER} gets {}, and what it has superseded", name(write))
         }
         Event::ServerReceivesWrite { write } => format!("the {SERVER} gets {}", name(write)),
         // A server that doesn't store the tombstone only learns that another replica dropped it.
-        Event::ServerDropsTombstone { write: tombstone } => {
+        Event::ServerDropsTombstone { tombstone } => {
             if state.server.map.entries.contains(&Some(tombstone)) {
                 format!("the {SERVER} drops {}", name(tombstone))
             } else {
@@ -112,21 +111,21 @@ fn describe_reply(history: &History, reply: Reply) -> String {
         // The server sends its entries one at a time, and flags the last reply.
         Reply::NextEntry { entry, is_last } => {
             let content = match entry {
-                Some((_key, write_id)) => format_write(history, write_id),
+                Some((_key, write)) => format_write(history, write),
                 None => "nothing".to_owned(),
             };
             if is_last { format!("{content}, the last") } else { content }
         }
         // The server reports whether it lacks a key that the asking replica has.
-        Reply::ComparedKey { key, is_missing } => {
-            let name = KEY_NAMES[key];
-            if is_missing { format!("{name} is missing") } else { format!("{name} is not missing") }
+        Reply::ComparedKey { key, is_missing_on_server } => {
+            let status = if is_missing_on_server { "missing" } else { "not missing" };
+            format!("{} is {status}", KEY_NAMES[key])
         }
     }
 }
 
-/// Describes what an event has changed: the new data of each changed replica. If one replica has
-/// just stopped copying the other's state, adds that too.
+/// Describes the effect of an event: the new data of each changed replica, and whether the state
+/// transfer has ended.
 fn describe_changes(before: &State, after: &State) -> String {
     let mut changes = Vec::new();
     if before.requester().map != after.requester().map {
@@ -134,7 +133,8 @@ fn describe_changes(before: &State, after: &State) -> String {
         changes.push(format!("{REQUESTER} {data}"));
     }
     if before.server.map != after.server.map {
-        changes.push(format!("server {}", describe_map(&after.history, &after.server.map)));
+        let data = describe_map(&after.history, &after.server.map);
+        changes.push(format!("{SERVER} {data}"));
     }
     if before.requester().exchange.is_some() && after.requester().exchange.is_none() {
         changes.push("the exchange is over".to_owned());

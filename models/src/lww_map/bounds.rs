@@ -14,17 +14,17 @@ pub struct Bounds {
     pub replicas: u8,
     /// Number of keys, 1 or 2.
     pub keys: u8,
-    /// Number of non-expiring puts that clients make in one modelled execution.
+    /// Number of puts whose values never expire.
     pub puts: u8,
-    /// Number of expiring puts that clients make in one modelled execution.
+    /// Number of puts whose values expire.
     pub expiring_puts: u8,
-    /// Number of deletes that clients make in one modelled execution.
+    /// Number of deletes.
     pub deletes: u8,
-    /// Whether replicas can restart from a snapshot (1) or not (0). This is a switch, not a count:
-    /// the number of such restarts has no limit.
+    /// If 1, replicas can restart from a snapshot any number of times. If 0, they take no
+    /// snapshots.
     pub snapshot_restarts: u8,
-    /// Whether the model simulates a faulty node (1) or not (0). The faulty node gives two writes
-    /// the same timestamp.
+    /// If 1, the model simulates a faulty node that gives two writes the same timestamp. Otherwise
+    /// 0.
     pub equal_stamps: u8,
 }
 
@@ -77,14 +77,12 @@ impl Bounds {
             return Err("use 1 to 3 replicas, and 1 or 2 keys".to_owned());
         }
 
-        // The command line gives every option as a number, so an on/off switch is 0 or 1.
-        let is_valid_switch = |value: u8| value == 0 || value == 1;
-        if !is_valid_switch(self.snapshot_restarts) {
+        // These two options are switches: 0 is off, and 1 is on.
+        if self.snapshot_restarts > 1 {
             return Err("snapshots must be 0 or 1".to_owned());
         }
-        // A correct node never uses a timestamp twice. The switch `equal_stamps` simulates a faulty
-        // node, which gives the same timestamp to the last two writes.
-        if !is_valid_switch(self.equal_stamps) {
+        // The command line calls this option `faults`.
+        if self.equal_stamps > 1 {
             return Err(
                 "faults must be 0, or 1 for a faulty node that reuses a timestamp".to_owned()
             );

@@ -24,16 +24,13 @@ pub struct Event {
 }
 
 /// The kind of an event at a replica.
-///
-/// `write` is an index into the history of all writes, and `other` is an index into the list of
-/// replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the sentences explain the fields")]
 pub enum EventKind {
-    /// The replica receives a single write.
-    ReceiveWrite { write: usize },
+    /// The replica receives a single write, given by its index in the history of all writes.
+    ReceiveWrite { write_index: usize },
     /// The replica merges the complete map of another replica.
-    MergeMap { other: usize },
+    MergeMap { peer_index: usize },
     /// The clock of the replica advances to the time `now`.
     AdvanceClock { now: UnixMillis },
     /// A snapshot of the replica is taken.
@@ -53,12 +50,12 @@ pub fn add_possible_events(state: &State, bounds: &Bounds, events: &mut Vec<Even
         let mut add = |kind: EventKind| events.push(Event { replica, kind });
 
         // Any single write can arrive.
-        for write in 0..state.history.all_writes().len() {
-            add(EventKind::ReceiveWrite { write });
+        for write_index in 0..state.history.all_writes().len() {
+            add(EventKind::ReceiveWrite { write_index });
         }
         // The whole map of any other replica can arrive.
-        for other in (0..state.replicas.len()).filter(|other| *other != replica) {
-            add(EventKind::MergeMap { other });
+        for peer_index in (0..state.replicas.len()).filter(|index| *index != replica) {
+            add(EventKind::MergeMap { peer_index });
         }
         if let Some(now) = next_clock_time(state, replica) {
             add(EventKind::AdvanceClock { now });
@@ -100,40 +97,36 @@ pub fn state_after_event(state: &State, event: Event) -> State {
 
     // Apply the event to a copy of the replica's map.
     let mut map = replica.map().clone();
-    let mut received = replica.received_writes();
+    let mut received_writes = replica.received_writes();
     match event.kind {
-        EventKind::ReceiveWrite { write: write_index } => {
+        EventKind::ReceiveWrite { write_index } => {
             let write = &state.history.all_writes()[write_index];
             operations::merge(&mut map, &write.entry);
-            received.insert(write_index);
+            received_writes.insert(write_index);
         }
-        EventKind::MergeMap { other: other_index } => {
-            let other_replica = &state.replicas[other_index];
-            operations::merge_map(&mut map, other_replica.map());
-            received = received.union(other_replica.received_writes());
+        EventKind::MergeMap { peer_index } => {
+            let peer = &state.replicas[peer_index];
+            operations::merge_map(&mut map, peer.map());
+            received_writes = received_writes.union(peer.received_writes());
         }
         // The replica's clock is part of its map.
         EventKind::AdvanceClock { now } => operations::advance(&mut map, now),
         // Taking a snapshot leaves the replica unchanged.
         EventKind::TakeSnapshot => {
-            next.snapshot = Some(Snapshot { entries: operations::save(&map), received });
+            next.snapshot = Some(Snapshot { entries: operations::save(&map), received_writes });
             return next;
         }
         // Both kinds of restart replace the replica's data, but its clock keeps its time.
         EventKind::RestartFromSnapshot => {
             let snapshot = state.snapshot.as_ref().expect("a snapshot was taken");
-            map = operations::restore(
-                &snapshot.entries,
-                &state.write_ids(snapshot.received),
-                replica.now(),
-            );
-            received = snapshot.received;
+            map = state.restore_map(snapshot, replica.now());
+            received_writes = snapshot.received_writes;
         }
         EventKind::RestartEmpty => {
             map = operations::new_map(replica.now());
-            received = Writes::default();
+            received_writes = Writes::default();
         }
     }
-    next.replicas[event.replica] = Arc::new(Replica::new(map, received));
+    next.replicas[event.replica] = Arc::new(Replica::new(map, received_writes));
     next
 }

@@ -16,6 +16,8 @@ use plimsoll::value::{Encoded, Value};
 
 use super::bounds::{Bounds, WRITES_MAX};
 
+pub use crate::old_names::lww_map_history::*;
+
 /// All writes that clients have made in the cluster, from the oldest to the newest.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct History(Arc<[Write]>);
@@ -27,8 +29,7 @@ pub struct Write {
     pub key: usize,
     /// Kind of the write: a delete, or a value with or without a deadline.
     pub kind: WriteKind,
-    /// This write in the form that Plimsoll's real last-writer-wins map (`LwwMap`) stores and
-    /// merges.
+    /// This write as an entry of Plimsoll's real last-writer-wins map.
     pub entry: Entry,
 }
 
@@ -50,8 +51,7 @@ pub enum WriteKind {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Writes(pub u8);
 
-/// A write that has no timestamp and no value yet: only its key, and whether it is a put, an
-/// expiring put or a delete.
+/// The key and the kind of a write, before the write gets its timestamp and its value.
 #[derive(Clone, Copy)]
 struct PlannedWrite {
     key: usize,
@@ -71,7 +71,8 @@ impl History {
         // The keys are interchangeable, so keep only the sequences that start with the first key.
         sequences.retain(|sequence| sequence.first().is_none_or(|write| write.key == 0));
 
-        // A test can give the last two writes the same timestamp. The last one must still win.
+        // If the last two writes share a timestamp, the last one must win the tie-break, because a
+        // history lists its writes from the oldest to the newest.
         if bounds.has_equal_stamps() {
             sequences.retain(|sequence| tie_break_favors_final_write(sequence));
         }
@@ -83,7 +84,7 @@ impl History {
     fn from_sequence(sequence: &[PlannedWrite], bounds: Bounds) -> Self {
         let mut writes = Vec::new();
         for (index, &PlannedWrite { key, kind }) in sequence.iter().enumerate() {
-            // To simulate a faulty node, the last write can reuse the stamp of its predecessor.
+            // To simulate a faulty node, the last write can reuse the timestamp of its predecessor.
             let reuses_stamp = bounds.has_equal_stamps() && index + 1 == sequence.len();
             let stamp_index = if reuses_stamp { index - 1 } else { index };
             writes.push(Write { key, kind, entry: build_entry(stamp_index, key, kind) });
@@ -188,31 +189,27 @@ fn has_specified_puts_and_deletes(sequence: &[PlannedWrite], bounds: Bounds) -> 
         && count(WriteKind::Delete) == usize::from(bounds.deletes)
 }
 
-/// Returns true if the last two writes go to the same key, and the last one wins the tie-break that
-/// decides between equal timestamps.
+/// Returns true if the last two writes go to the same key, and the last one would win if their
+/// timestamps were equal. The greater [`WriteKind`] wins such a tie.
 fn tie_break_favors_final_write(sequence: &[PlannedWrite]) -> bool {
     let [.., previous, last] = sequence else { return false };
-    // With equal stamps, the greater kind wins. The sequence must still end with the winner.
     previous.key == last.key && previous.kind < last.kind
 }
 
 /// Builds the map entry for a write. Its timestamp and author come from row `stamp_index` of the
 /// fixed table [`STAMP_PARTS`].
 fn build_entry(stamp_index: usize, key_index: usize, kind: WriteKind) -> Entry {
-    // Test writes take their timestamps and sequence numbers from a fixed table.
-    let stamp_parts = STAMP_PARTS[stamp_index];
-    let stamp = stamp_parts.to_stamp();
-    let sequence_number = stamp_parts.sequence_number;
+    // The model's writes take their timestamps and sequence numbers from a fixed table.
+    let stamp = STAMP_PARTS[stamp_index].to_stamp();
+    let sequence_number = STAMP_PARTS[stamp_index].sequence_number;
     let key = &KEYS[key_index];
 
     // Use `stamp_index` as the value, so that puts with different timestamps differ in value.
     let value = Encoded::new(&Value::from(stamp_index as i64)).expect("a number is a valid value");
-    let deadline = (kind == WriteKind::ExpiringPut).then_some(DEADLINE);
     match kind {
         WriteKind::Delete => Entry::delete(key, stamp, sequence_number),
-        WriteKind::Put | WriteKind::ExpiringPut => {
-            Entry::put(key, stamp, sequence_number, &value, deadline)
-        }
+        WriteKind::Put => Entry::put(key, stamp, sequence_number, &value, None),
+        WriteKind::ExpiringPut => Entry::put(key, stamp, sequence_number, &value, Some(DEADLINE)),
     }
 }
 
@@ -230,9 +227,8 @@ struct StampParts {
 
 impl StampParts {
     fn to_stamp(self) -> Stamp {
-        // A stamp orders writes by their time, and breaks ties by their author. The author is a
-        // cluster member plus its incarnation, a number that grows whenever the member loses its
-        // data.
+        // Writes are ordered by time, and then by author. A member's incarnation grows whenever the
+        // member loses its data.
         let time = HybridTime { wall: WRITE_TIME, logical: self.logical_time };
         let author =
             Author { member: MemberId(self.member), incarnation: Incarnation(self.incarnation) };
@@ -252,11 +248,11 @@ const STAMP_PARTS: [StampParts; WRITES_MAX as usize] = [
     StampParts { logical_time: 2, member: 1, incarnation: 1, sequence_number: 2 },
 ];
 
-/// Fixed wall-clock time that the model gives to every write. Logical times and authors decide
-/// their order.
+/// Wall-clock time of every write in the model. The writes are ordered by their logical times and
+/// authors instead.
 const WRITE_TIME: UnixMillis = UnixMillis(1);
 
-/// The two map keys, `a` and `b`, to which clients write in the model of the last-writer-wins map.
+/// The two keys, `a` and `b`, to which the modelled clients write.
 pub static KEYS: LazyLock<[QualifiedKey; 2]> = LazyLock::new(|| {
     let keyspace = Keyspace::new("model").expect("a valid name");
     ["a", "b"].map(|key| QualifiedKey::new(&keyspace, &Key::new(key).expect("a valid key")))

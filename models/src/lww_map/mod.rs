@@ -36,12 +36,12 @@ use history::History;
 use mutants::{MapImplementation, Mutant};
 use state::{ReplicaCache, State};
 
+pub use crate::old_names::lww_map_modules::*;
+
 /// A model of a few replicas, each of which runs Plimsoll's real last-writer-wins map.
-///
-/// The model checker visits every state that the replicas can reach, and checks the invariants in each of them.
 #[derive(Clone, Debug)]
 pub struct LwwMapModel {
-    /// The operations of the map, with at most one deliberate bug.
+    /// Selects the code of the map: either the correct code, or a version with one deliberate bug.
     pub map_impl: MapImplementation,
     /// The size of this model check: how many replicas there are, and how many puts and deletes
     /// clients make.

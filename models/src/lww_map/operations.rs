@@ -4,6 +4,7 @@ use bytes::Bytes;
 use plimsoll::clock::UnixMillis;
 use plimsoll::codec::{Reader, Writer};
 use plimsoll::crdt::{Entry, LwwMap, WriteIdSet};
+use plimsoll::kv::QualifiedKey;
 
 pub use crate::old_names::lww_map_operations::*;
 
@@ -71,4 +72,8 @@ pub fn is_equal(left: &LwwMap, right: &LwwMap) -> bool {
 pub fn has_value(entry: &Entry) -> bool {
     // No value has expired at the start of time, so every value in memory is visible then.
     entry.is_visible(START_OF_TIME)
+}
+
+pub(super) fn has_value_in_memory(map: &LwwMap, key: &QualifiedKey) -> bool {
+    map.entry(key).is_some_and(has_value)
 }

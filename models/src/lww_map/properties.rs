@@ -9,7 +9,7 @@ use stateright::Property;
 use super::LwwMapModel;
 use super::bounds::Bounds;
 use super::history::{KEYS, WriteKind, Writes};
-use super::operations::{self, has_value};
+use super::operations::{self, has_value_in_memory, is_equal};
 use super::state::{Replica, Snapshot, State};
 use crate::group::Invariant;
 
@@ -46,7 +46,7 @@ const SAME_WRITES_GIVE_SAME_MAP: &str = "equal";
 const MERGE_LAWS_HOLD: &str = "join";
 const SNAPSHOTS_ROUND_TRIP: &str = "restored";
 
-// Names of the required situations in the output.
+// Names of the difficult cases that the model checker must reach.
 const REPLICA_LACKS_DELETE: &str = "a replica shows what another one knows to be deleted";
 const DIFFERENT_WRITES_WITH_SAME_TIME: &str = "two replicas hold different writes of one time";
 const EXPIRED_ON_ONE_REPLICA: &str = "a value has expired for one of two replicas";
@@ -54,7 +54,8 @@ const FREED_ON_ONE_REPLICA: &str = "a value is freed by one of two replicas";
 const OUTDATED_SNAPSHOT: &str = "a snapshot lacks what every replica has";
 const EQUAL_STAMPS_MERGED: &str = "two writes with one stamp are merged";
 
-/// Returns all properties for the model checker: the invariants, and the situations that must be reachable.
+/// Returns all properties for the model checker: the invariants, and the difficult cases that at
+/// least one state must reach.
 #[must_use]
 pub fn properties(bounds: &Bounds) -> Vec<Property<LwwMapModel>> {
     let mut properties = invariants();
@@ -115,7 +116,7 @@ fn reachability_checks(bounds: Bounds) -> Vec<Property<LwwMapModel>> {
     if bounds.allows_snapshots() {
         must_reach(OUTDATED_SNAPSHOT, |_, state| is_snapshot_outdated(state));
     }
-    // A test can simulate a faulty node that gives two writes the same timestamp.
+    // The model can simulate a faulty node that gives two writes the same timestamp.
     if bounds.has_equal_stamps() {
         must_reach(EQUAL_STAMPS_MERGED, |_, state| has_merged_equal_stamps(state));
     }
@@ -166,7 +167,7 @@ fn same_writes_give_same_map(state: &State) -> bool {
     let maps = replica_and_snapshot_maps(state);
     for (index, (map, received_writes)) in maps.iter().enumerate() {
         for (other_map, other_received_writes) in &maps[..index] {
-            if received_writes == other_received_writes && !operations::is_equal(map, other_map) {
+            if received_writes == other_received_writes && !is_equal(map, other_map) {
                 return false;
             }
         }
@@ -189,22 +190,18 @@ fn merge_laws_hold(state: &State) -> bool {
 }
 
 fn is_merge_idempotent_commutative_and_associative(maps: &[LwwMap]) -> bool {
-    let merge = |left: &LwwMap, right: &LwwMap| merged_map(left, right);
-    let is_equal = |left: &LwwMap, right: &LwwMap| operations::is_equal(left, right);
-
-    // Check each map, each pair and each triple. To save time, we check a triple in only one order:
-    // `b` comes before `a` in `maps`, and `c` comes before `b`.
+    // To save time, check each pair and each triple of maps in only one order.
     for (a_index, a) in maps.iter().enumerate() {
-        let is_idempotent = is_equal(&merge(a, a), a);
+        let is_idempotent = is_equal(&merged(a, a), a);
         if !is_idempotent {
             return false;
         }
         for (b_index, b) in maps[..a_index].iter().enumerate() {
-            let a_and_b = merge(a, b);
-            let is_commutative = is_equal(&a_and_b, &merge(b, a));
+            let a_and_b = merged(a, b);
+            let is_commutative = is_equal(&a_and_b, &merged(b, a));
             let is_associative = maps[..b_index]
                 .iter()
-                .all(|c| is_equal(&merge(&a_and_b, c), &merge(a, &merge(b, c))));
+                .all(|c| is_equal(&merged(&a_and_b, c), &merged(a, &merged(b, c))));
             if !is_commutative || !is_associative {
                 return false;
             }
@@ -213,13 +210,13 @@ fn is_merge_idempotent_commutative_and_associative(maps: &[LwwMap]) -> bool {
     true
 }
 
-fn merged_map(left: &LwwMap, right: &LwwMap) -> LwwMap {
-    let mut merged = left.clone();
-    operations::merge_map(&mut merged, right);
+fn merged(left: &LwwMap, right: &LwwMap) -> LwwMap {
+    let mut result = left.clone();
+    operations::merge_map(&mut result, right);
 
     // Move to the later of the two clocks. The same values then expire in either order of the merge.
-    operations::advance(&mut merged, right.expiry_clock());
-    merged
+    operations::advance(&mut result, right.expiry_clock());
+    result
 }
 
 /// Returns the map of each replica, plus the map in the snapshot if there is one. Each map is
@@ -233,9 +230,7 @@ fn replica_and_snapshot_maps(state: &State) -> Vec<(LwwMap, Writes)> {
     // Decode the snapshot's map, as if the first replica were restarting from it.
     if let Some(snapshot) = &state.snapshot {
         let now = state.replicas[0].now();
-        let restored_map = state.restore_map(snapshot, now);
-        let received_writes = snapshot.received;
-        maps.push((restored_map, received_writes));
+        maps.push((state.restore_map(snapshot, now), snapshot.received_writes));
     }
     maps
 }
@@ -243,10 +238,10 @@ fn replica_and_snapshot_maps(state: &State) -> Vec<(LwwMap, Writes)> {
 /// Returns true if saving and restoring a snapshot leaves each replica unchanged.
 fn snapshots_round_trip(state: &State) -> bool {
     state.replicas.iter().all(|replica| {
-        let received = replica.received_writes();
-        let snapshot = Snapshot { entries: operations::save(replica.map()), received };
+        let received_writes = replica.received_writes();
+        let snapshot = Snapshot { entries: operations::save(replica.map()), received_writes };
         let restored_map = state.restore_map(&snapshot, replica.now());
-        Replica::new(restored_map, received) == **replica
+        Replica::new(restored_map, received_writes) == **replica
     })
 }
 
@@ -261,8 +256,8 @@ fn replica_lacks_delete(state: &State) -> bool {
     })
 }
 
-/// Returns true if two replicas store different writes for the same key, and these writes have the
-/// same time.
+/// Returns true if two replicas store different writes to one key whose timestamps have the same
+/// time.
 fn stores_different_writes_with_same_time(state: &State) -> bool {
     for_any_replica_pair_and_key(state, |left, right, key| {
         let Some(left_entry) = left.map().entry(&KEYS[key]) else { return false };
@@ -287,28 +282,27 @@ fn is_expired_on_only_one_replica(state: &State) -> bool {
 /// The model checker must reach this case, to test that the two maps still compare as equal.
 fn is_freed_on_only_one_replica(state: &State) -> bool {
     for_any_replica_pair_and_key(state, |slow, fast, key| {
-        let has_value_in_memory =
-            |replica: &Replica| replica.map().entry(&KEYS[key]).is_some_and(has_value);
-        let have_same_writes = slow.received_writes() == fast.received_writes();
-        have_same_writes && has_value_in_memory(slow) && !has_value_in_memory(fast)
+        slow.received_writes() == fast.received_writes()
+            && has_value_in_memory(slow.map(), &KEYS[key])
+            && !has_value_in_memory(fast.map(), &KEYS[key])
     })
 }
 
-/// Returns true if the snapshot is outdated: every replica has all of the snapshot's writes, and
-/// more.
-///
-/// Returns false if there is no snapshot, or if the snapshot is empty.
+/// Returns true if there is a non-empty snapshot, and every replica has all of its writes and more.
 fn is_snapshot_outdated(state: &State) -> bool {
     let Some(snapshot) = &state.snapshot else { return false };
-    let is_empty = snapshot.received == Writes::default();
-    let is_ahead_of_snapshot =
-        |writes: Writes| writes.contains_all(snapshot.received) && writes != snapshot.received;
-    !is_empty
-        && state.replicas.iter().all(|replica| is_ahead_of_snapshot(replica.received_writes()))
+    if snapshot.received_writes == Writes::default() {
+        return false;
+    }
+    state.replicas.iter().all(|replica| {
+        let replica_writes = replica.received_writes();
+        replica_writes.contains_all(snapshot.received_writes)
+            && replica_writes != snapshot.received_writes
+    })
 }
 
 fn has_merged_equal_stamps(state: &State) -> bool {
-    // The map counts a fault when it merges two different writes with the same stamp.
+    // The map counts a conflict when it merges two different writes with the same timestamp.
     state.replicas.iter().any(|replica| replica.map().conflict_count() > 0)
 }
 

@@ -10,7 +10,9 @@ use plimsoll::crdt::{LwwMap, WriteIdSet};
 
 use super::bounds::Bounds;
 use super::history::{History, KEYS, Writes};
-use super::operations::{self, has_value};
+use super::operations::{self, has_value_in_memory};
+
+pub use crate::old_names::lww_map_state::*;
 
 /// One state of a modelled cluster whose replicas each store a last-writer-wins map.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -50,7 +52,7 @@ pub struct Snapshot {
     /// The replica's entries, encoded as in a real snapshot.
     pub entries: Bytes,
     /// The writes that the replica had received when it took the snapshot.
-    pub received: Writes,
+    pub received_writes: Writes,
 }
 
 /// A summary of a last-writer-wins map that can be compared and hashed. Two maps count as equal if
@@ -62,11 +64,12 @@ struct Fingerprint {
     encoded_entries: Bytes,
     /// Hash over all entries of the map, taken from the root of its hash trie.
     root_hash: u128,
-    non_expiring_values_hash: u128,
+    /// Hash over all values that never expire.
+    permanent_values_hash: u128,
     tombstone_count: usize,
     /// For each of the model's two keys, true if the map has the key's value in memory.
     has_value_in_memory: [bool; 2],
-    now: UnixMillis,
+    expiry_clock: UnixMillis,
 }
 
 impl State {
@@ -82,11 +85,10 @@ impl State {
     /// `now`.
     #[must_use]
     pub fn restore_map(&self, snapshot: &Snapshot, now: UnixMillis) -> LwwMap {
-        operations::restore(&snapshot.entries, &self.write_ids(snapshot.received), now)
+        operations::restore(&snapshot.entries, &self.write_ids(snapshot.received_writes), now)
     }
 
-    /// Converts a set of writes from the model's compact form into the write ids that the real
-    /// `LwwMap` uses.
+    /// Converts a set of writes from the model's bit set into the write ids that `LwwMap` uses.
     #[must_use]
     pub fn write_ids(&self, writes: Writes) -> WriteIdSet {
         self.history.writes_in(writes).map(|write| write.entry.write_id()).collect()
@@ -107,8 +109,7 @@ impl Replica {
         &self.map
     }
 
-    /// Returns this replica's current time. Its only clock is the one by which its map expires
-    /// values.
+    /// Returns the current time of this replica's clock, which decides when its values expire.
     pub(super) fn now(&self) -> UnixMillis {
         self.map.expiry_clock()
     }
@@ -124,14 +125,14 @@ impl Fingerprint {
     fn from_map(map: &LwwMap) -> Fingerprint {
         // The model checker recognizes visited states by fingerprint, so we record everything
         // in which two maps can differ. Even an expired value counts while it is still in memory.
-        let is_value_in_memory = |key| map.entry(key).is_some_and(has_value);
+        let [key_a, key_b] = &*KEYS;
         Fingerprint {
             encoded_entries: map.dump(),
             root_hash: map.trie().root(),
-            non_expiring_values_hash: map.permanent_values_hash(),
+            permanent_values_hash: map.permanent_values_hash(),
             tombstone_count: map.tombstones_len(),
-            has_value_in_memory: KEYS.each_ref().map(is_value_in_memory),
-            now: map.expiry_clock(),
+            has_value_in_memory: [has_value_in_memory(map, key_a), has_value_in_memory(map, key_b)],
+            expiry_clock: map.expiry_clock(),
         }
     }
 }
@@ -141,16 +142,13 @@ impl ReplicaCache {
     pub fn intern(&self, replicas: &mut [Arc<Replica>]) {
         let mut cache = self.0.lock().expect("no thread panics while it holds the lock");
         for replica in replicas {
-            // The model checker keeps millions of cluster states, and most of them contain equal
-            // replicas. To save memory, equal replicas share one `Arc`. Skip any that is already
-            // shared.
+            // A replica with several owners needs no lookup, because it already shares its memory.
             let is_already_shared = Arc::strong_count(replica) > 1;
             if is_already_shared {
                 continue;
             }
 
-            // Replace the new replica with an equal one from the cache, or else add it to the
-            // cache.
+            // To save memory, reuse an equal replica from the cache if there is one.
             if let Some(equal_replica) = cache.get(replica) {
                 *replica = Arc::clone(equal_replica);
             } else {

@@ -31,8 +31,7 @@ pub fn describe_counterexample(
     // A counterexample is a sequence of states that ends with a violated invariant. After the
     // initial state, we write one line for each step: the event, and what it has changed.
     let mut lines = vec![step_line(INITIAL_STEP, &describe_initial_state(states))];
-    for (step, after) in states.iter().enumerate().skip(1) {
-        let before = &states[step - 1];
+    for (step, [before, after]) in (1..).zip(states.array_windows()) {
         let event = describe_event(&before.history, event_between(model, before, after));
         let changes = describe_changes(before, after);
         lines.push(step_line(step, &format!("{event:<40} {changes}")));
@@ -63,11 +62,14 @@ fn writes_received_by_any_replica(states: &[State]) -> Writes {
 
 /// Describes an event at a replica.
 fn describe_event(history: &History, Event { replica, kind }: Event) -> String {
+    // The output names the replicas n0, n1 and n2.
     match kind {
-        EventKind::ReceiveWrite { write } => {
-            format!("n{replica} gets {}", format_write(history, write))
+        EventKind::ReceiveWrite { write_index } => {
+            format!("n{replica} gets {}", format_write(history, write_index))
         }
-        EventKind::MergeMap { other } => format!("n{replica} merges all that n{other} holds"),
+        EventKind::MergeMap { peer_index } => {
+            format!("n{replica} merges all that n{peer_index} holds")
+        }
         EventKind::AdvanceClock { now } => describe_clock_advance(replica, now),
         EventKind::TakeSnapshot => format!("a snapshot of n{replica} is taken"),
         EventKind::RestartFromSnapshot => format!("n{replica} restarts from the snapshot"),
@@ -103,7 +105,8 @@ fn describe_map(history: &History, map: &LwwMap) -> String {
     let mut entries = Vec::new();
     for entry in KEYS.iter().filter_map(|key| map.entry(key)) {
         let name = format_write(history, index_of_write(history, entry));
-        let is_freed = !has_value(entry) && !entry.is_delete();
+        // The map frees the value of an expired put, but keeps the entry.
+        let is_freed = !entry.is_delete() && !has_value(entry);
         entries.push(if is_freed { format!("{name}, freed") } else { name });
     }
     if entries.is_empty() { "nothing".to_owned() } else { entries.join(" ") }
