@@ -137,10 +137,12 @@ impl File {
 fn write_at(shared_bytes: &mut Arc<Vec<u8>>, offset: usize, new: &[u8]) {
     let bytes = Arc::make_mut(shared_bytes);
     let end = offset + new.len();
+    if end > bytes.capacity() {
+        // Leave room for a checksum, so that appending one does not move a whole snapshot.
+        bytes.reserve(end - bytes.len() + SECTOR_BYTES);
+    }
     // Fast path: an append does not need to fill the new space with zeros first.
     if offset == bytes.len() {
-        // Leave room for a checksum, so that appending one does not move a whole snapshot.
-        bytes.reserve(new.len() + SECTOR_BYTES);
         bytes.extend_from_slice(new);
         return;
     }

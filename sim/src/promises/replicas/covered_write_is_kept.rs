@@ -4,8 +4,10 @@
 //! Checked whenever a replica changes; its entries only after it has joined.
 
 use plimsoll::clock::UnixMillis;
-use plimsoll::crdt::{Replica, WriteId, WriteIdSet};
+use plimsoll::crdt::{Entry, WriteId, WriteIdSet};
+use plimsoll::kv::QualifiedKey;
 
+use super::observed::EntryChanges;
 use super::{Promise, Violation, Write, WriteLog, write_ids};
 use crate::names::NodeName;
 
@@ -51,61 +53,88 @@ impl WriteLog {
         Ok(write_ids(&new_ids).collect())
     }
 
-    pub(super) fn check_has_newest_writes(
+    /// Checks every key of a replica. `fastest_clock_time` is the highest reading of any clock.
+    pub(super) fn check_all_entries(
         &self,
         node: u8,
         fastest_clock_time: UnixMillis,
     ) -> Result<(), Violation> {
-        // For each key, the replica's entry must come from the newest write that it has received.
         let replica = self.observed_replica(node);
-        for (key, (newest_timestamp, newest_id)) in &replica.newest_received {
-            let entry_timestamp = replica.entries.get(key).copied();
-            if entry_timestamp == Some(*newest_timestamp) {
-                continue;
-            }
+        for key in replica.newest_received.keys() {
+            self.check_has_newest_write(node, key, fastest_clock_time)?;
+        }
+        replica.entries.values().try_for_each(|entry| self.check_entry_was_written(node, entry))
+    }
 
-            // The entry may be missing if it was a tombstone or an expired value.
-            let newest_write = &self.writes[newest_id];
-            let may_be_dropped = self.is_delete_or_long_expired(newest_write, fastest_clock_time);
-            if entry_timestamp.is_none() && may_be_dropped {
-                continue;
-            }
-
-            let node = NodeName(node);
-            let write = self.describe_write(*newest_id);
-            let entry = self.describe_write_at(key, entry_timestamp);
-            let history = self.describe_key_history(key);
-            return Err(REPLICA_MATCHES_RECEIVED_WRITES.broken(format!(
-                "{node} has received this write: {write}. But it contains {entry}{history}"
-            )));
+    /// Checks the keys that have received a write or whose entry has changed since the last check.
+    pub(super) fn check_changed_entries(
+        &self,
+        node: u8,
+        new_writes: &[WriteId],
+        changes: &EntryChanges,
+        fastest_clock_time: UnixMillis,
+    ) -> Result<(), Violation> {
+        for write_id in new_writes {
+            self.check_has_newest_write(node, &self.writes[write_id].key, fastest_clock_time)?;
+        }
+        for (key, _timestamp) in &changes.dropped {
+            self.check_has_newest_write(node, key, fastest_clock_time)?;
+        }
+        for entry in &changes.written {
+            self.check_has_newest_write(node, &entry.key(), fastest_clock_time)?;
+            self.check_entry_was_written(node, entry)?;
         }
         Ok(())
     }
 
-    pub(super) fn check_entries_match_writes(
+    fn check_has_newest_write(
         &self,
         node: u8,
-        replica: &Replica,
+        key: &QualifiedKey,
+        fastest_clock_time: UnixMillis,
     ) -> Result<(), Violation> {
-        for entry in replica.map().iter() {
-            // Each entry must equal a recorded write, and the replica must have received its key.
-            let key = entry.key();
-            let matches_write = self.writes.get(&entry.write_id()).is_some_and(|write| {
-                write.key == key
-                    && write.timestamp == entry.stamp()
-                    && write.deadline == entry.deadline()
-            });
-            let has_received_key = self.observed_replica(node).newest_received.contains_key(&key);
-            if !matches_write || !has_received_key {
-                let node = NodeName(node);
-                let write = self.describe_write(entry.write_id());
-                let history = self.describe_key_history(&key);
-                return Err(REPLICA_MATCHES_RECEIVED_WRITES.broken(format!(
-                    "{node} contains {entry:?}, but the write was {write}{history}"
-                )));
-            }
+        // The replica's entry must come from the newest write of the key that it has received.
+        let replica = self.observed_replica(node);
+        let Some(&(newest_timestamp, newest_id)) = replica.newest_received.get(key) else {
+            return Ok(());
+        };
+        let entry_timestamp = replica.entries.get(key).map(Entry::stamp);
+        let is_correct = match entry_timestamp {
+            Some(timestamp) => timestamp == newest_timestamp,
+            // The replica may have dropped a tombstone or an expired value.
+            None => self.is_delete_or_long_expired(&self.writes[&newest_id], fastest_clock_time),
+        };
+        if is_correct {
+            return Ok(());
         }
-        Ok(())
+
+        let node = NodeName(node);
+        let write = self.describe_write(newest_id);
+        let entry = self.describe_write_at(key, entry_timestamp);
+        let history = self.describe_key_history(key);
+        Err(REPLICA_MATCHES_RECEIVED_WRITES.broken(format!(
+            "{node} has received this write: {write}. But it contains {entry}{history}"
+        )))
+    }
+
+    fn check_entry_was_written(&self, node: u8, entry: &Entry) -> Result<(), Violation> {
+        // The entry must equal a client's write, and the replica must have received its key.
+        let key = entry.key();
+        let matches_write = self.writes.get(&entry.write_id()).is_some_and(|write| {
+            write.key == key
+                && write.timestamp == entry.stamp()
+                && write.deadline == entry.deadline()
+        });
+        let has_received_key = self.observed_replica(node).newest_received.contains_key(&key);
+        if matches_write && has_received_key {
+            return Ok(());
+        }
+
+        let node = NodeName(node);
+        let write = self.describe_write(entry.write_id());
+        let history = self.describe_key_history(&key);
+        Err(REPLICA_MATCHES_RECEIVED_WRITES
+            .broken(format!("{node} contains {entry:?}, but the write was {write}{history}")))
     }
 
     fn is_delete_or_long_expired(&self, write: &Write, fastest_clock_time: UnixMillis) -> bool {

@@ -52,9 +52,7 @@ impl ObservedReplica {
     fn find_key_with_different_value<'a>(&'a self, other: &'a Self) -> Option<&'a QualifiedKey> {
         let our_values = &self.non_expiring_values;
         let their_values = &other.non_expiring_values;
-        let only_ours = our_values.iter().find(|value| !their_values.contains(value));
-        let only_theirs = their_values.iter().find(|value| !our_values.contains(value));
-        let (key, _timestamp) = only_ours.or(only_theirs)?;
-        Some(key)
+        let mut keys = our_values.keys().chain(their_values.keys());
+        keys.find(|key| our_values.get(key) != their_values.get(key))
     }
 }

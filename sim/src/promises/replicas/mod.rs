@@ -145,27 +145,28 @@ impl WriteLog {
         } else {
             self.check_no_future_write(node, &new_ids, cluster.highest_since_write_arrival)?;
         }
-        let dropped = self.observed_replicas[usize::from(node)].update_entries(replica);
+        let changes = self.observed_replicas[usize::from(node)].update_entries(replica);
 
         // No client can read the entries before the replica has joined.
         if serves_clients(replica) {
-            self.check_has_newest_writes(node, cluster.highest_on_any_node)?;
-            self.check_entries_match_writes(node, replica)?;
             if has_just_joined {
+                self.check_all_entries(node, cluster.highest_on_any_node)?;
                 self.check_newly_joined(node, member_nodes)?;
+            } else {
+                self.check_changed_entries(node, &new_ids, &changes, cluster.highest_on_any_node)?;
             }
             self.record_fully_replicated_writes(
                 node,
                 &new_ids,
-                &dropped,
+                &changes.dropped,
                 member_nodes,
                 cluster.epoch,
             );
-            self.check_dropped_tombstones(node, &dropped, member_nodes)?;
+            self.check_dropped_tombstones(node, &changes.dropped, member_nodes)?;
             self.check_no_older_value(node, replica, member_nodes, cluster.wall)?;
             self.check_equal_values(node, member_nodes)?;
         }
-        let has_dropped_tombstone = !dropped.is_empty();
+        let has_dropped_tombstone = !changes.dropped.is_empty();
         Ok(ReplicaChanges { has_changed: true, has_dropped_tombstone, has_joined: has_just_joined })
     }
 

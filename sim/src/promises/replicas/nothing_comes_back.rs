@@ -55,9 +55,13 @@ impl WriteLog {
 
         // Once a write has reached all members, no older value of its key may be visible. A missing
         // value is fine: the key may have been deleted or have expired.
-        for (key, (replicated_timestamp, replicated_id)) in &self.replicated_writes.by_key {
-            let Some(entry) = replica.map().get(key, now) else { continue };
-            if entry.stamp() < *replicated_timestamp {
+        for (key, entry) in &self.observed_replica(node).entries {
+            let Some((replicated_timestamp, replicated_id)) =
+                self.replicated_writes.by_key.get(key)
+            else {
+                continue;
+            };
+            if entry.stamp() < *replicated_timestamp && replica.map().get(key, now).is_some() {
                 let node = NodeName(node);
                 let old_value = self.describe_write_at(key, Some(entry.stamp()));
                 let replicated_write = self.describe_write(*replicated_id);

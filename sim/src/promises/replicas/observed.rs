@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use plimsoll::crdt::{Author, Replica, Stamp, WriteId, WriteIdSet};
+use plimsoll::crdt::{Author, Entry, Replica, Stamp, WriteId, WriteIdSet};
 use plimsoll::kv::QualifiedKey;
 
 use super::Write;
@@ -25,12 +25,20 @@ pub(super) struct ObservedReplica {
     pub newest_received: BTreeMap<QualifiedKey, (Stamp, WriteId)>,
     /// Greatest timestamp of all writes that the replica has received.
     pub greatest_timestamp: Option<Stamp>,
-    /// Timestamp of the replica's entry for each key.
-    pub entries: BTreeMap<QualifiedKey, Stamp>,
-    /// Key and timestamp of each entry that is not a tombstone and never expires.
-    pub non_expiring_values: Vec<(QualifiedKey, Stamp)>,
+    pub entries: BTreeMap<QualifiedKey, Entry>,
+    /// Timestamp of each entry that is not a tombstone and never expires.
+    pub non_expiring_values: BTreeMap<QualifiedKey, Stamp>,
     /// Ids of the writes that the replica has acknowledged to clients.
     pub acknowledged: Vec<WriteId>,
+}
+
+/// Differences between the entries of a replica at two consecutive observations.
+#[derive(Debug, Default)]
+pub(super) struct EntryChanges {
+    /// Entries that are new or have replaced another entry.
+    pub written: Vec<Entry>,
+    /// Key and timestamp of each entry whose key is gone.
+    pub dropped: Vec<(QualifiedKey, Stamp)>,
 }
 
 impl ObservedReplica {
@@ -63,20 +71,43 @@ impl ObservedReplica {
         }
     }
 
-    /// Copies the replica's current entries, and returns the earlier entries whose keys are gone.
-    pub fn update_entries(&mut self, replica: &Replica) -> Vec<(QualifiedKey, Stamp)> {
-        let previous_entries = std::mem::take(&mut self.entries);
+    /// Copies the replica's current entries, and returns how they differ from the previous copy.
+    pub fn update_entries(&mut self, replica: &Replica) -> EntryChanges {
+        let changes = self.compare_entries(replica);
         self.entries_hash = replica.map().trie().root();
-        self.non_expiring_values.clear();
-        for entry in replica.map().iter() {
-            self.entries.insert(entry.key(), entry.stamp());
-            if !entry.is_delete() && entry.deadline().is_none() {
-                self.non_expiring_values.push((entry.key(), entry.stamp()));
+        for (key, _timestamp) in &changes.dropped {
+            self.entries.remove(key);
+            self.non_expiring_values.remove(key);
+        }
+        for entry in &changes.written {
+            let key = entry.key();
+            if entry.is_delete() || entry.deadline().is_some() {
+                self.non_expiring_values.remove(&key);
+            } else {
+                self.non_expiring_values.insert(key.clone(), entry.stamp());
+            }
+            self.entries.insert(key, entry.clone());
+        }
+        changes
+    }
+
+    fn compare_entries(&self, replica: &Replica) -> EntryChanges {
+        // The old and the current entries are both sorted by key, so walk them side by side.
+        let mut changes = EntryChanges::default();
+        let mut current_entries = replica.map().iter().peekable();
+        for (key, old_entry) in &self.entries {
+            let is_before_key = |entry: &&Entry| entry.key_bytes() < key.as_bytes();
+            while let Some(entry_of_new_key) = current_entries.next_if(is_before_key) {
+                changes.written.push(entry_of_new_key.clone());
+            }
+            match current_entries.next_if(|entry| entry.key_bytes() == key.as_bytes()) {
+                Some(entry) if entry == old_entry => {}
+                Some(entry) => changes.written.push(entry.clone()),
+                None => changes.dropped.push((key.clone(), old_entry.stamp())),
             }
         }
-
-        // Return the entries that the replica has dropped since the last update.
-        previous_entries.into_iter().filter(|(key, _)| !self.entries.contains_key(key)).collect()
+        changes.written.extend(current_entries.cloned());
+        changes
     }
 
     pub fn has_received(&self, id: WriteId) -> bool {
