@@ -284,7 +284,7 @@ fn run_jobs(args: &Args, nth_job: impl Fn(u64) -> Option<Job> + Sync) -> Verdict
     let totals = totals.into_inner().expect("lock poisoned");
     let has_failed = output::print_summary(args, &totals, start.elapsed());
     let is_replay = args.replay.is_some();
-    Verdict { runs: totals.runs, first_catch: totals.first_catch, has_failed, is_replay }
+    Verdict { runs: totals.runs, first_violation: totals.first_violation, has_failed, is_replay }
 }
 
 fn print_scenarios_and_invariants() {

@@ -25,7 +25,7 @@ const WEAK_PERCENT_MAX: u64 = 5;
 pub(super) struct Totals {
     pub runs: u64,
     pub failed_runs: u64,
-    pub first_catch: Option<Catch>,
+    pub first_violation: Option<Catch>,
     /// Number of simulations that passed but proved little.
     ///
     /// Either no fault was injected, or most client operations ended with an unknown outcome.
@@ -69,7 +69,7 @@ impl Totals {
 
     fn count_failure(&mut self, job_index: u64, invariant: &'static str) {
         self.failed_runs += 1;
-        self.first_catch.get_or_insert(Catch { invariant, runs: job_index + 1 });
+        self.first_violation.get_or_insert(Catch { invariant, runs: job_index + 1 });
     }
 
     pub const fn has_too_many_weak_runs(&self) -> bool {

@@ -198,7 +198,12 @@ fn run_and_summarize(args: &Args) -> Verdict {
     let totals = run_seeds(args);
     print_summary(&totals, start.elapsed());
     let has_failed = totals.failed > 0 || !test_coverage_warnings(&totals).is_empty();
-    Verdict { runs: totals.runs, first_catch: totals.first_violation, has_failed, is_replay: false }
+    Verdict {
+        runs: totals.runs,
+        first_violation: totals.first_violation,
+        has_failed,
+        is_replay: false,
+    }
 }
 
 /// Simulates the selected seeds on several threads, and prints the report of each failure.

@@ -161,9 +161,9 @@ impl SharedState {
             match action {
                 // A client sets a timer. The token tells the client later which timer has fired.
                 ClientAction::Wake { at_us, token } => self.schedule_wake_up(at_us, token),
-                // A client sends a request to a node, and waits up to `patience_ms` for a response.
-                ClientAction::Ask { node, id, request, patience_ms } => {
-                    let timeout = Duration::from_millis(patience_ms);
+                // A client sends a request to a node, and waits up to `timeout_ms` for a response.
+                ClientAction::Ask { node, id, request, timeout_ms } => {
+                    let timeout = Duration::from_millis(timeout_ms);
                     self.send_request(node, id, request, timeout);
                 }
             }
@@ -290,19 +290,19 @@ impl RunState {
         deliver_event: impl FnOnce(&mut Clients, &mut Context<'_>),
     ) -> Vec<ClientAction> {
         // The clients do no IO. They add each request to send and each timer to set to this list.
-        let mut orders = Vec::new();
+        let mut actions = Vec::new();
         let mut context = Context {
-            orders: &mut orders,
+            actions: &mut actions,
             now_us: now_us(),
             step: self.event_log.step_and_time().step, // The number of events so far.
             plan: &self.plan,
             nodes: &ClusterView { hosts: &self.hosts, leader: self.leader },
             choices: &mut self.random_choices,
             coverage: &mut self.test_coverage,
-            requests: &mut self.request_count,
+            request_count: &mut self.request_count,
         };
         deliver_event(&mut self.clients, &mut context);
-        orders
+        actions
     }
 
     /// Describes a client's request for the event log.

@@ -182,16 +182,16 @@ pub struct Context<'a> {
     /// Number of the current simulation step.
     pub(crate) step: u64,
     /// Requests to send and timers to set. The simulator handles them after the current step.
-    pub(crate) orders: &'a mut Vec<ClientAction>,
+    pub(crate) actions: &'a mut Vec<ClientAction>,
     /// Counter of the requests sent so far. The nth request gets the id n.
-    pub(crate) requests: &'a mut u64,
+    pub(crate) request_count: &'a mut u64,
 }
 
 /// Command from the simulated clients to the simulator: send a request or set a timer.
 #[derive(Debug)]
 pub(crate) enum ClientAction {
-    /// Send a request to a node, which must respond within `patience_ms` milliseconds.
-    Ask { node: u8, id: RequestId, request: Request, patience_ms: u64 },
+    /// Send a request to a node, which must respond within `timeout_ms` milliseconds.
+    Ask { node: u8, id: RequestId, request: Request, timeout_ms: u64 },
     /// Timer that a client has set. It calls [`Workload::wake`] with `token` at the time `at_us`.
     Wake { at_us: u64, token: u32 },
 }
@@ -200,9 +200,9 @@ impl Context<'_> {
     /// Sends a request to a node, and returns the id of the request. The node must respond within
     /// `timeout_ms` milliseconds.
     pub fn ask(&mut self, node: u8, request: Request, timeout_ms: u64) -> RequestId {
-        *self.requests += 1;
-        let id = RequestId(*self.requests);
-        self.orders.push(ClientAction::Ask { node, id, request, patience_ms: timeout_ms });
+        *self.request_count += 1;
+        let id = RequestId(*self.request_count);
+        self.actions.push(ClientAction::Ask { node, id, request, timeout_ms });
         id
     }
 
@@ -214,7 +214,7 @@ impl Context<'_> {
 
     /// Sets a timer that calls [`Workload::wake`] at `at_us`. `token` identifies the timer.
     pub fn wake_at(&mut self, at_us: u64, token: u32) {
-        self.orders.push(ClientAction::Wake { at_us: at_us.max(self.now_us), token });
+        self.actions.push(ClientAction::Wake { at_us: at_us.max(self.now_us), token });
     }
 
     /// Returns the state machine of a node, or None if the node does not run.

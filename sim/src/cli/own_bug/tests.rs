@@ -126,8 +126,8 @@ fn dep_info_shows_which_files_are_not_compiled() {
 
 #[test]
 fn caught_bug_is_reported_with_the_invariant() {
-    let first_catch = Some(Catch { invariant: "linearizable", runs: 3 });
-    let verdict = Verdict { runs: 9, first_catch, has_failed: true, is_replay: false };
+    let first_violation = Some(Catch { invariant: "linearizable", runs: 3 });
+    let verdict = Verdict { runs: 9, first_violation, has_failed: true, is_replay: false };
     let bug = own_bug(Simulator::Sim, &[]);
     let expected = "Caught: my bug violates the invariant \"linearizable\" after 3 seeds.";
     assert_eq!(verdict.to_text(&bug), expected);

@@ -14,7 +14,7 @@ const MORE_SEEDS_FACTOR: u64 = 10;
 pub(crate) struct Verdict {
     /// Number of finished runs.
     pub runs: u64,
-    pub first_catch: Option<Catch>,
+    pub first_violation: Option<Catch>,
     /// True if a simulation has failed, or if the simulations have tested too little.
     pub has_failed: bool,
     /// True if the command has replayed one recorded run (`--replay`) instead of running seeds.
@@ -44,8 +44,7 @@ impl Verdict {
     }
 
     pub fn to_json(self, bug: &OwnBug) -> String {
-        // `first_catch` is the first run that detected the user's bug by violating an invariant.
-        let (invariant, seeds_tried) = match self.first_catch {
+        let (invariant, seeds_tried) = match self.first_violation {
             Some(catch) => (json_string(catch.invariant), catch.runs),
             None => ("null".to_owned(), self.runs),
         };
@@ -53,7 +52,7 @@ impl Verdict {
         let commands: Vec<_> = steps.iter().map(|(_, command)| json_string(command)).collect();
         json_object(&[
             ("bug", json_string(&bug.path.to_string_lossy())),
-            ("caught", self.first_catch.is_some().to_string()),
+            ("caught", self.first_violation.is_some().to_string()),
             ("promise", invariant), // The JSON format calls an invariant a "promise".
             ("seeds", seeds_tried.to_string()),
             ("answer", json_string(&self.summary(bug))),
@@ -63,7 +62,7 @@ impl Verdict {
 
     fn summary(self, bug: &OwnBug) -> String {
         let path = bug.path.display();
-        if let Some(Catch { invariant, runs }) = self.first_catch {
+        if let Some(Catch { invariant, runs }) = self.first_violation {
             let after_runs = self.describe_runs("after", runs);
             return format!("Caught: {path} violates the invariant \"{invariant}\" {after_runs}.");
         }
@@ -95,7 +94,7 @@ impl Verdict {
 
     /// Returns labeled commands that may still catch a bug that the simulator has missed.
     fn next_steps(self, bug: &OwnBug) -> Vec<(&'static str, String)> {
-        let is_caught = self.first_catch.is_some();
+        let is_caught = self.first_violation.is_some();
         if is_caught {
             return Vec::new();
         }

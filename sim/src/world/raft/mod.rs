@@ -183,8 +183,8 @@ impl World {
             nodes: &*self.hosts,
             choices: &mut self.run.choices,
             coverage: &mut self.run.coverage,
-            orders: &mut self.raft.client_actions, // The clients queue requests and timers here.
-            requests: &mut self.request_count,     // Counter for new request ids.
+            actions: &mut self.raft.client_actions, // The clients queue requests and timers here.
+            request_count: &mut self.request_count,
         };
         call(self.raft.workload.as_mut(), &mut context);
     }
@@ -199,7 +199,7 @@ impl World {
                     self.queue.push(at_us, RaftEvent::WorkloadTimer { token }.into());
                 }
                 // A client sends a request, which reaches the node after a short network delay.
-                ClientAction::Ask { node, id, request, patience_ms: timeout_ms } => {
+                ClientAction::Ask { node, id, request, timeout_ms } => {
                     let request = Box::new(SentRequest { id, request, timeout_ms });
                     let arrival = RaftEvent::ReceiveRequest { node, request };
                     self.queue.push(self.run.now_us + CLIENT_DELAY_US, arrival.into());
