@@ -105,7 +105,7 @@ pub(crate) struct Args {
     #[arg(long)]
     once: bool,
     /// Print how often each fault and notable event, such as a change of leader, occurred. Fail if
-    /// any of them never occurred.
+    /// any of them never occurred. A single scenario with Raft only has to inject its own faults.
     #[arg(long)]
     coverage: bool,
     /// With --coverage: also print untested combinations, such as a full disk and a snapshot in the

@@ -266,7 +266,7 @@ impl Coverage {
     }
 
     /// Lists the possible outcomes of operations that never occurred, such as a conflicting `put`.
-    fn missing_operations(&self) -> Vec<String> {
+    pub(crate) fn missing_operations(&self) -> Vec<String> {
         Cell::all()
             .filter(|operation| operation.why_impossible().is_none())
             .filter(|operation| self.operation_count(*operation) == 0)

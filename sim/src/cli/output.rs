@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::totals::Totals;
 use super::{Args, own_bug, run_name, shell};
-use crate::coverage::{Coverage, Situation};
+use crate::coverage::Coverage;
 use crate::promises::Violation;
 use crate::runner::{Job, Report};
 use crate::scenario::Scenario;
@@ -61,47 +61,59 @@ fn print_hash(args: &Args, job: &Job, report: &Report) {
 fn print_failure(args: &Args, job: &Job, report: &Report, violation: &Violation) {
     clear_progress_line();
 
-    // If the file cannot be saved, the report shows the error in place of its path.
-    let replay_file = save_replay_file(args, job, report).unwrap_or_else(|error_text| error_text);
-    let rerun_command = command_to_rerun_job(args, job, &replay_file);
-    if args.json {
-        print_failure_as_json(job, report, violation, &replay_file, &rerun_command);
-        return;
-    }
-
-    let failure = report.failure.clone().unwrap_or_default();
-    print!("{}", failure.report(&run_name(job), violation));
-    println!("faults: {}, listed in {replay_file}", report.schedule.faults().len());
-    // A seed reproduces the run only at this commit, but the replay file survives code changes.
-    if let Job::Seed { .. } = job {
-        println!("reproduce at a later commit: {}", command_to_replay_file(args, &replay_file));
-    }
-    println!("reproduce: {rerun_command}");
+    let replay_file = save_replay_file(args, job, report);
+    let replay_file = replay_file.inspect_err(|error| eprintln!("error: {error}")).ok();
+    let format = if args.json { failure_as_json } else { failure_as_text };
+    println!("{}", format(args, job, report, violation, replay_file.as_deref()));
 }
 
-fn print_failure_as_json(
+/// Describes a failed run. `replay_file` is None if the schedule could not be saved.
+fn failure_as_text(
+    args: &Args,
     job: &Job,
     report: &Report,
     violation: &Violation,
-    replay_file: &str,
-    rerun_command: &str,
-) {
-    let failure = json_object(&[
+    replay_file: Option<&str>,
+) -> String {
+    let failure = report.failure.clone().unwrap_or_default();
+    let mut text = failure.report(&run_name(job), violation);
+    text += &format!("faults: {}", report.schedule.faults().len());
+    if let Some(replay_file) = replay_file {
+        text += &format!(", listed in {replay_file}");
+        // A seed reproduces the run only at this commit, but the replay file survives code changes.
+        if let Job::Seed { .. } = job {
+            let command = command_to_replay_file(args, replay_file);
+            text += &format!("\nreproduce at a later commit: {command}");
+        }
+    }
+    text + "\nreproduce: " + &command_to_rerun_job(args, job, replay_file)
+}
+
+fn failure_as_json(
+    args: &Args,
+    job: &Job,
+    report: &Report,
+    violation: &Violation,
+    replay_file: Option<&str>,
+) -> String {
+    json_object(&[
         ("failed", json_string(&run_name(job))),
         ("step", report.steps.to_string()),
         // The JSON format calls an invariant a "promise", and the replay file a "schedule".
         ("promise", json_string(violation.name)),
         ("sentence", json_string(violation.sentence)),
         ("details", json_string(&violation.details)),
-        ("schedule", json_string(replay_file)),
-        ("reproduce", json_string(rerun_command)),
-    ]);
-    println!("{failure}");
+        ("schedule", replay_file.map_or("null".to_owned(), json_string)),
+        ("reproduce", json_string(&command_to_rerun_job(args, job, replay_file))),
+    ])
 }
 
-fn command_to_rerun_job(args: &Args, job: &Job, replay_file: &str) -> String {
+fn command_to_rerun_job(args: &Args, job: &Job, replay_file: Option<&str>) -> String {
     match job {
-        Job::Schedule(_) => command_to_replay_file(args, replay_file),
+        Job::Schedule(_) => {
+            let original = args.replay.as_ref().expect("a schedule comes from --replay");
+            command_to_replay_file(args, replay_file.unwrap_or(&original.to_string_lossy()))
+        }
         Job::Seed { scenario, seed, nodes } => {
             let nodes = nodes.map_or(String::new(), |nodes| format!(" --nodes {nodes}"));
             let bug = bug_argument(args);
@@ -134,7 +146,8 @@ fn save_replay_file(args: &Args, job: &Job, report: &Report) -> Result<String, S
     let path = args.schedule_folder.join(file_name);
     let text = format!("# Recorded at commit {}.\n{}", git_commit(), report.schedule);
 
-    let describe_error = |error| format!("not written to {}: {error}", path.display());
+    let describe_error =
+        |error| format!("{}: {error}; set --schedules to a writable folder", path.display());
     fs::create_dir_all(&args.schedule_folder).map_err(describe_error)?;
     fs::write(&path, text).map_err(describe_error)?;
     Ok(path.display().to_string())
@@ -147,10 +160,14 @@ pub(super) fn print_summary(args: &Args, totals: &Totals, elapsed: Duration) -> 
     clear_progress_line();
     let mut has_failed = totals.failed_runs > 0;
 
-    // On request, show which faults and events the runs have exercised. Any gap is a failure.
+    // On request, show which faults and events the runs have exercised.
     if args.coverage {
         println!("{}", totals.coverage.report().trim_end());
-        for gap in coverage_gaps(args, &totals.coverage) {
+        let gaps = coverage_gaps(args, &totals.coverage);
+        for gap in gaps.optional {
+            println!("not reached (optional): {gap}");
+        }
+        for gap in gaps.required {
             println!("never reached: {gap}");
             has_failed = true;
         }
@@ -171,20 +188,27 @@ pub(super) fn print_summary(args: &Args, totals: &Totals, elapsed: Duration) -> 
     has_failed
 }
 
-/// Lists what the simulations should have tested but did not, such as a kind of fault.
-fn coverage_gaps(args: &Args, coverage: &Coverage) -> Vec<String> {
-    // A gap is a kind of fault, or a situation such as a leader change, that no run has produced.
-    // If only the CRDT scenario ran, we expect only its faults and the situations of CRDT nodes.
-    if let Some(scenario) = args.single_scenario()
-        && scenario.is_crdt()
-    {
-        let mut gaps = coverage.missing_faults(|fault| scenario.can_inject(fault));
-        gaps.extend(coverage.missing_situations(Situation::is_crdt));
-        return gaps;
+/// Faults, situations and operations that occurred in no run.
+struct CoverageGaps {
+    /// Gaps that fail the command.
+    required: Vec<String>,
+    /// Gaps that the summary only lists.
+    optional: Vec<String>,
+}
+
+fn coverage_gaps(args: &Args, coverage: &Coverage) -> CoverageGaps {
+    let Some(scenario) = args.single_scenario() else {
+        return CoverageGaps { required: coverage.find_all_gaps(), optional: Vec::new() };
+    };
+    let faults = coverage.missing_faults(|fault| scenario.can_inject(fault));
+    let situations = coverage.missing_situations(|situation| scenario.can_reach(situation));
+    if scenario.is_crdt() {
+        return CoverageGaps { required: [faults, situations].concat(), optional: Vec::new() };
     }
 
-    // Otherwise, we expect everything to have occurred.
-    coverage.find_all_gaps()
+    // The Raft scenarios complement each other, so a single one need not reach everything.
+    let optional = [situations, coverage.missing_operations()].concat();
+    CoverageGaps { required: faults, optional }
 }
 
 /// Lists the combinations that no simulation has tested, such as a full disk plus a snapshot.
@@ -238,7 +262,75 @@ pub(super) fn json_string(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
+    use clap::Parser;
+
     use super::*;
+    use crate::choices::Schedule;
+    use crate::coverage::Situation;
+    use crate::faults::FaultKind;
+
+    fn parse_args(arguments: &str) -> Args {
+        Args::parse_from(std::iter::once("sim").chain(arguments.split_whitespace()))
+    }
+
+    #[test]
+    fn failure_report_omits_an_unsaved_schedule() {
+        let scenario = Scenario::named("calm").unwrap();
+        let schedule = Schedule { plan: scenario.plan_for_seed(1), deviations: BTreeMap::new() };
+        let violation = crate::promises::REPEATABLE.broken("the runs differ");
+        let report = Report {
+            result: Err(violation.clone()),
+            hash: 0,
+            steps: 0,
+            simulated: Duration::ZERO,
+            wall: Duration::ZERO,
+            coverage: Coverage::default(),
+            schedule: schedule.clone(),
+            skipped: 0,
+            newest: Vec::new(),
+            overview: String::new(),
+            failure: None,
+        };
+        for (arguments, job) in [
+            ("--seed 1 --scenario calm", Job::Seed { scenario, seed: 1, nodes: None }),
+            ("--replay original.schedule", Job::Schedule(Box::new(schedule))),
+        ] {
+            let args = parse_args(arguments);
+            let text = failure_as_text(&args, &job, &report, &violation, None);
+            let ending = format!("\nfaults: 0\nreproduce: cargo sim {arguments}");
+            assert!(text.ends_with(&ending), "{text}");
+            let json = failure_as_json(&args, &job, &report, &violation, None);
+            let ending = format!(r#""schedule":null,"reproduce":"cargo sim {arguments}"}}"#);
+            assert!(json.ends_with(&ending), "{json}");
+        }
+    }
+
+    #[test]
+    fn single_raft_scenario_requires_only_its_faults() {
+        let args = parse_args("--coverage --scenario calm");
+        let mut coverage = Coverage::default();
+        for fault in [FaultKind::Drop, FaultKind::Reorder, FaultKind::Transfer] {
+            coverage.count_fault(fault);
+        }
+        let gaps = coverage_gaps(&args, &coverage);
+        assert_eq!(gaps.required, [format!("fault {}", FaultKind::SlowDisk.as_str())]);
+        assert!(lists(&gaps.optional, Situation::SecondLeader));
+        assert!(!lists(&gaps.optional, Situation::Collected));
+    }
+
+    #[test]
+    fn crdt_scenario_requires_its_situations() {
+        let gaps = coverage_gaps(&parse_args("--coverage --scenario crdt"), &Coverage::default());
+        assert!(lists(&gaps.required, Situation::Collected));
+        assert!(!lists(&gaps.required, Situation::SecondLeader));
+        assert!(gaps.optional.is_empty());
+    }
+
+    fn lists(gaps: &[String], situation: Situation) -> bool {
+        gaps.iter().any(|gap| gap.ends_with(situation.as_str()))
+    }
 
     #[test]
     fn json_string_escapes_special_characters() {
