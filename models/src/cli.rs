@@ -157,7 +157,7 @@ fn run_model<G: ModelGroup>(
 
     // Exploring the states by hand runs no check, so there is nothing to fail.
     if args.explore {
-        serve_states_to_browser::<G>(model, mutant_test);
+        serve_states_to_browser::<G>(model, mutant_test, custom_bounds);
         return Ok(Verdict::Passed);
     }
     match mutant_test {
@@ -188,7 +188,7 @@ fn check_model<G: ModelGroup>(
         Verdict::Passed => println!("{name} {statistics} holds"),
         Verdict::Failed => {
             println!("{name} {statistics} violated");
-            print_rerun_command(name, if args.deep { " --deep" } else { "" });
+            print_rerun_command(args, name, if args.deep { " --deep" } else { "" });
         }
     }
     verdict
@@ -235,7 +235,7 @@ fn check_mutant<G: ModelGroup>(
 
     let Some(violation) = &result.violation else {
         println!("{summary} {BUG_UNDETECTED}");
-        print_rerun_command(test.model, &mutant_option);
+        print_rerun_command(args, test.model, &mutant_option);
         return Verdict::Failed;
     };
     print_counterexample(&buggy_model, violation);
@@ -248,14 +248,15 @@ fn check_mutant<G: ModelGroup>(
     };
     println!("{summary} {BUG_DETECTED}");
     if verdict == Verdict::Failed {
-        print_rerun_command(test.model, &mutant_option);
+        print_rerun_command(args, test.model, &mutant_option);
     }
     verdict
 }
 
-fn print_rerun_command(model_name: &str, options: &str) {
+fn print_rerun_command(args: &Args, model_name: &str, options: &str) {
     // Show the user how to run only the failed check again.
-    eprintln!("again: cargo models {model_name}{options}");
+    let bounds = args.bounds.as_ref().map_or(String::new(), |bounds| format!(" --bounds {bounds}"));
+    eprintln!("again: cargo models {model_name}{options}{bounds}");
 }
 
 /// Checks that a counterexample violates the expected invariant and has the expected length.
@@ -271,12 +272,22 @@ fn compare_with_expected<M, B>(test: &MutantTest<M, B>, invariant: &str, steps: 
 fn serve_states_to_browser<G: ModelGroup>(
     named_model: &NamedModel<G::Bounds>,
     mutant_test: Option<&MutantTest<G::Mutant, G::Bounds>>,
+    custom_bounds: Option<G::Bounds>,
 ) {
     let mutant = mutant_test.map(|test| test.mutant);
-    let bounds = mutant_test.map_or(named_model.standard.bounds, |test| test.bounds);
+    let bounds = bounds_to_explore::<G>(named_model, mutant_test, custom_bounds);
     let model = G::for_search(mutant, bounds).for_browser();
     println!("http://{EXPLORER_ADDRESS}");
     let _ = model.checker().serve(EXPLORER_ADDRESS);
+}
+
+fn bounds_to_explore<G: ModelGroup>(
+    named_model: &NamedModel<G::Bounds>,
+    mutant_test: Option<&MutantTest<G::Mutant, G::Bounds>>,
+    custom_bounds: Option<G::Bounds>,
+) -> G::Bounds {
+    let preset = mutant_test.map_or(named_model.standard.bounds, |test| test.bounds);
+    custom_bounds.unwrap_or(preset)
 }
 
 /// Prints the models, invariants and mutants (deliberate bugs) of one protocol, for `cargo models --list`.
@@ -323,5 +334,23 @@ fn format_statistics<S>(result: &SearchResult<S>) -> String {
 fn print_counterexample<G: ModelGroup>(model: &G, violation: &Violation<G::State>) {
     for line in model.describe(&violation.states, violation.invariant) {
         println!("{line}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn explorer_prefers_custom_bounds() {
+        let model = &ExchangeModel::MODELS[0];
+        let custom = "puts=1,authors=1".parse().unwrap();
+        for mutant_test in [None, ExchangeModel::MUTANTS.first()] {
+            assert_ne!(bounds_to_explore::<ExchangeModel>(model, mutant_test, None), custom);
+            assert_eq!(
+                bounds_to_explore::<ExchangeModel>(model, mutant_test, Some(custom)),
+                custom
+            );
+        }
     }
 }

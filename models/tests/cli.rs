@@ -52,6 +52,17 @@ fn model_without_the_expected_events_fails_the_command() {
 }
 
 #[test]
+fn rerun_command_keeps_the_bounds() {
+    for arguments in [
+        "collection --bounds puts=1,plain=2",
+        "collection --mutant replica-without-data-accepts-reads-and-writes --bounds puts=1,plain=2",
+    ] {
+        let hint = String::from_utf8(run_cli(arguments).stderr).unwrap();
+        assert_eq!(hint, format!("again: cargo models {arguments}\n"));
+    }
+}
+
+#[test]
 fn valid_model_is_reported_in_the_last_line() {
     let output = run_cli("collection --bounds puts=1,deletes=1,plain=2 --progress");
     assert_eq!(output.status.code(), Some(0));
