@@ -10,6 +10,7 @@ use plimsoll::gossip;
 use super::events::ProcessId;
 use super::host::Pause;
 use super::{Event, HostIndex, POWER_FAILURE_SEED, ProcessEvent, World};
+use crate::faults::FaultKind;
 use crate::promises::Violation;
 
 impl World {
@@ -66,7 +67,10 @@ impl World {
             // The last phase of a run has no faults, so we drop a crash that was scheduled earlier.
             ProcessEvent::Crash(_) if self.run.have_faults_ended() => Ok(()),
             ProcessEvent::Crash(fault) => {
-                self.run.coverage.count_fault(fault.kind);
+                // A misdirected write was counted at its injection. The crash only reveals it.
+                if fault.kind != FaultKind::Misdirection {
+                    self.run.coverage.count_fault(fault.kind);
+                }
                 self.crash_and_restart(index, fault.crash_seed(), fault.duration_us())
             }
             ProcessEvent::Raft(event) => self.handle_raft_process_event(index, event),

@@ -9,7 +9,7 @@ use super::*;
 use crate::choices::Subject;
 use crate::clients::Clients;
 use crate::faults::{Fault, FaultKind, Rates};
-use crate::scenario::Scenario;
+use crate::scenario::{Plan, Scenario};
 
 const SECOND_US: u64 = 1_000_000;
 /// Random seeds with which a crash kills only the process, unless a failed disk forces a reboot.
@@ -20,8 +20,13 @@ fn running_world() -> World {
     let mut plan = Scenario::named("whole-node").unwrap().plan(1, Some(3));
     plan.founding = 0;
     plan.duration_ms = 4_000;
+    start_world(plan, Rates::none())
+}
+
+/// Starts a cluster, and runs it for one second.
+fn start_world(plan: Plan, rates: Rates) -> World {
     let clients = Box::new(Clients::new(&plan));
-    let mut world = World::new(plan, FaultSource::Drawn(1, Rates::none()), clients, None).unwrap();
+    let mut world = World::new(plan, FaultSource::Drawn(1, rates), clients, None).unwrap();
     run_for(&mut world, SECOND_US);
     world
 }
@@ -100,6 +105,33 @@ fn pause_of_any_length_leaves_one_raft_tick_scheduled() {
         };
         assert_eq!(std::iter::from_fn(|| world.queue.pop()).filter(is_tick).count(), 1);
     }
+}
+
+#[test]
+fn removed_node_stays_down_despite_a_pending_restart() {
+    let mut plan = Scenario::named("whole-node").unwrap().plan(1, Some(4));
+    plan.founding = 0;
+    let mut world = start_world(plan, Rates::none());
+    let removal = Fault { node: 3, ..Fault::new(FaultKind::Remove) };
+    assert!(matches!(world.inject_raft_fault(removal), Ok(Injection::Done)));
+
+    // The operator empties the disk 8 s after the removal, while the node is down.
+    run_for(&mut world, 7 * SECOND_US);
+    world.crash_and_restart(3, POWER_FAILURE_SEED, 3 * SECOND_US).unwrap();
+    run_for(&mut world, 4 * SECOND_US);
+    assert!(world.hosts[3].has_replacement_disk());
+    assert!(!world.hosts[3].is_running());
+}
+
+#[test]
+fn misdirected_write_counts_as_one_fault() {
+    let mut plan = Scenario::named("whole-node").unwrap().plan(1, Some(3));
+    plan.founding = 0;
+    let mut world = start_world(plan, Rates::none().with(FaultKind::Misdirection, 500_000));
+    run_for(&mut world, 3 * SECOND_US);
+    assert!(world.hosts.iter().any(|host| host.last_crash_or_pause_us > 0));
+    let injected = world.schedule().faults().len() as u64;
+    assert_eq!(world.coverage().fault_count(FaultKind::Misdirection), injected);
 }
 
 #[test]

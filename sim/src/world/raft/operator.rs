@@ -133,6 +133,7 @@ impl World {
 
             // Stop the node. With an empty disk, its host is a spare that a new member can use.
             self.stop_node(index)?;
+            self.hosts[index].cancel_scheduled_events(); // A crashed node has a pending restart.
             self.hosts[index].raft.removal_decided_us = None;
             self.replace_disk(index);
         }
