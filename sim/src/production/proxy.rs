@@ -93,10 +93,8 @@ struct ProxyState {
     /// Network links that a fault has blocked. The proxy holds back their traffic until the fault
     /// ends.
     blocked_links: BTreeSet<Link>,
-    /// Number of cuts so far. A cut is an injected fault that closes connections.
-    cut_count: u64,
-    /// Links whose connections were closed by the most recent fault.
-    last_cut_links: BTreeSet<Link>,
+    /// Number of cuts of each link so far. A cut is an injected fault that closes connections.
+    cut_counts: BTreeMap<Link, u64>,
     /// Pending truncation, if any. This injected fault closes a connection in the middle of its
     /// stream.
     truncation: Option<Truncation>,
@@ -126,10 +124,8 @@ impl Proxy {
 
     /// Closes all connections on the given links.
     pub fn cut(&self, links: BTreeSet<Link>) {
-        {
-            let mut state = self.lock();
-            state.cut_count += 1;
-            state.last_cut_links = links;
+        for link in links {
+            *self.lock().cut_counts.entry(link).or_default() += 1;
         }
         self.0.faults_changed.notify_waiters();
     }
@@ -216,17 +212,10 @@ impl Proxy {
     async fn wait_until_cut(&self, link: Link) {
         // A cut is an injected fault that closes the open connections of some links. Earlier cuts
         // don't affect a new connection, so we watch for the number of cuts to grow.
-        let mut previous_cut_count = self.lock().cut_count;
-        loop {
+        let cut_count = || self.lock().cut_counts.get(&link).copied();
+        let initial_count = cut_count();
+        while cut_count() == initial_count {
             self.wait_for_fault_change().await;
-
-            // We also wake up for other kinds of faults, and for cuts of other links.
-            let state = self.lock();
-            let is_new_cut = state.cut_count > previous_cut_count;
-            if is_new_cut && state.last_cut_links.contains(&link) {
-                return;
-            }
-            previous_cut_count = state.cut_count;
         }
     }
 
