@@ -92,14 +92,17 @@ impl Bounds {
     /// Returns the field that a command-line name such as `puts` in `--bounds puts=2` sets, or None
     /// for an unknown name.
     fn field_by_option_name(&mut self, name: &str) -> Option<&mut u8> {
-        // The command line uses short names for the fields, as in `--bounds leases=1,older=1`.
+        // The names come from the command line, as in `--bounds puts=2,deletes=1`.
         Some(match name {
             "members" => &mut self.members,
+            // `first=1` models the first start of a cluster, `first=0` a running cluster.
             "first" => &mut self.starts_as_new_cluster,
+            // `plain=1` or `plain=2` selects a plainer protocol, with fewer kinds of messages.
             "plain" => &mut self.message_omission_level,
             "puts" => &mut self.puts,
             "leases" => &mut self.expiring_puts,
             "deletes" => &mut self.deletes,
+            // A member restarts with all its data, with an empty disk, or from an older snapshot.
             "durable" => &mut self.durable_restarts,
             "empty" => &mut self.empty_restarts,
             "older" => &mut self.snapshot_restarts,

@@ -24,31 +24,29 @@ pub fn state_after_event(state: &State, event: Event) -> State {
 
 fn apply_event(state: &mut State, event: Event) {
     match event {
-        // Writes and expiry.
+        // Writes, garbage collection and expiry.
         Event::Write { member, kind, stamp } => accept_write(state, member, kind, stamp),
         Event::DeleteExpired { member, stamp } => {
             accept_write(state, member, WriteKind::ExpiryDelete, stamp);
         }
         Event::DropTombstone { member } => drop_tombstone(state, member),
-        Event::PassDeadline { member } => state.members_past_deadline.insert(member),
+        Event::PassExpiryDeadline { member } => state.members_past_deadline.insert(member),
 
-        // Messages that arrive immediately.
-        Event::Push { stamp, to } => receive_write_from_author(state, to, stamp),
+        // Messages that arrive at once. They carry one write (push, relay), a list of received
+        // writes (digest), or the sender's full state (exchange).
+        Event::Push { stamp, to } => receive_push(state, to, stamp),
         Event::Relay { from, to } => {
-            receive_forwarded_write(state, to, &copy_sender_state(state, from))
+            receive_relayed_write(state, to, &copy_sender_state(state, from));
         }
         Event::Digest { from, to } => receive_digest(state, to, &copy_sender_state(state, from)),
         Event::Exchange { from, to } => exchange(state, from, to),
-        Event::PartialExchange { from, to } => interrupted_exchange(state, from, to),
+        Event::PartialExchange { from, to } => partial_exchange(state, from, to),
 
-        // Delayed messages.
-        Event::DelaySync { from } => delay_message(state, unrequested_message(state, from)),
-        Event::DelayAnswer { from, to } => {
-            let answer = answer_state_request(state, from, to);
-            delay_message(state, answer);
-        }
-        Event::ReceiveDelayed { message: index, to, payload } => {
-            let message = state.delayed_messages[index].expect("the message is in transit");
+        // The network delays a member's full state, sent unasked (sync) or on request (answer).
+        Event::DelaySync { from } => delay_sync(state, from),
+        Event::DelayAnswer { from, to } => delay_answer(state, from, to),
+        Event::ReceiveDelayed { slot, to, payload } => {
+            let message = state.delayed_messages[slot].expect("the message is in transit");
             receive_message(state, to, payload, message);
         }
 
@@ -57,7 +55,9 @@ fn apply_event(state: &mut State, event: Event) {
         Event::Restart { member, data } => restart(state, member, data),
         Event::RemoveMember { member } => remove_member(state, member),
         Event::AddMember { member } => add_member(state, member),
-        Event::AdoptList { member, epoch } => adopt_list(state, member, state.list_of(epoch)),
+        Event::AdoptMemberList { member, epoch } => {
+            adopt_member_list(state, member, state.list_of(epoch))
+        }
     }
 }
 
@@ -88,7 +88,7 @@ fn accept_write(state: &mut State, author: usize, kind: WriteKind, stamp: Stamp)
 /// The model checker reports a violation if any member later serves a value from before the delete.
 pub fn drop_tombstone(state: &mut State, member: usize) {
     let tombstone = state.replicas[member].entry.take();
-    state.replicated_delete_stamp = state.replicated_delete_stamp.max(tombstone);
+    state.fully_replicated_delete = state.fully_replicated_delete.max(tombstone);
 }
 
 /// Copies the full state of member `from` to member `to`, with one request and its answer.
@@ -98,7 +98,7 @@ pub fn exchange(state: &mut State, from: usize, to: usize) {
 }
 
 /// Copies part of the state of member `from` to member `to`, as if the connection failed halfway.
-fn interrupted_exchange(state: &mut State, from: usize, to: usize) {
+fn partial_exchange(state: &mut State, from: usize, to: usize) {
     let answer = answer_state_request(state, from, to);
     rule::merge_partial_state(&mut state.replicas[to], to, &answer.sender_state);
 }
@@ -113,9 +113,16 @@ fn answer_state_request(state: &mut State, server: usize, requester: usize) -> M
     Message { sender_state, answered_request: Some(request) }
 }
 
-/// Builds the message by which the member `from` broadcasts its state.
-fn unrequested_message(state: &State, from: usize) -> Message {
-    Message { sender_state: copy_sender_state(state, from), answered_request: None }
+/// Lets member `from` broadcast its full state, and delays the message.
+fn delay_sync(state: &mut State, from: usize) {
+    let sender_state = copy_sender_state(state, from);
+    delay_message(state, Message { sender_state, answered_request: None });
+}
+
+/// Lets member `to` request the full state of member `from`, and delays the answer.
+fn delay_answer(state: &mut State, from: usize, to: usize) {
+    let answer = answer_state_request(state, from, to);
+    delay_message(state, answer);
 }
 
 /// Copies the parts of a member's state that go into an outgoing message.
@@ -128,9 +135,10 @@ fn copy_sender_state(state: &State, sender_index: usize) -> SenderState {
         incarnations: sender.incarnations,
         has_joined: sender.has_joined,
         has_exchanged_with_all: has_exchanged_with_all(sender, sender_index),
-        // The received writes appear twice: the receiver merges `coverage` into its own state,
-        // and keeps `reported_writes` as an acknowledgement from the sender.
+        // The writes that the sender's data covers. The receiver merges them into its own set.
         coverage: sender.received_writes(),
+        // The same writes as an acknowledgement, which lets the receiver drop tombstones. The field
+        // is separate so that a mutation test can falsify the acknowledgement alone.
         reported_writes: sender.received_writes(),
     }
 }
@@ -145,13 +153,13 @@ fn delay_message(state: &mut State, message: Message) {
 /// Delivers a message of the kind `payload` to member `to`.
 fn receive_message(state: &mut State, to: usize, payload: Payload, message: Message) {
     match payload {
-        Payload::Push => receive_forwarded_write(state, to, &message.sender_state),
+        Payload::Push => receive_relayed_write(state, to, &message.sender_state),
         Payload::Digest => receive_digest(state, to, &message.sender_state),
         Payload::Sync => receive_full_state(state, to, message),
     }
 }
 
-fn receive_forwarded_write(state: &mut State, to: usize, sender_state: &SenderState) {
+fn receive_relayed_write(state: &mut State, to: usize, sender_state: &SenderState) {
     let receiver = &mut state.replicas[to];
     rule::record_data_loss_count(receiver, sender_state.index(), sender_state.incarnation());
 
@@ -176,7 +184,7 @@ fn receive_full_state(state: &mut State, to: usize, message: Message) {
     rule::receive_sync(&mut state.replicas[to], to, &message.sender_state, answered_request);
 }
 
-fn receive_write_from_author(state: &mut State, to: usize, stamp: Stamp) {
+fn receive_push(state: &mut State, to: usize, stamp: Stamp) {
     let write = state.write(stamp);
     rule::record_data_loss_count(&mut state.replicas[to], write.author(), write.incarnation);
     merge_write(state, to, stamp);
@@ -249,7 +257,7 @@ fn commit_member_list(state: &mut State, members: MemberSet) {
 }
 
 /// Switches a member to a newer version of the member list.
-pub fn adopt_list(state: &mut State, member: usize, new_list: MemberList) {
+pub fn adopt_member_list(state: &mut State, member: usize, new_list: MemberList) {
     rule::set_member_list(&mut state.replicas[member], member, new_list);
 
     // Peers with the new list reject messages that were sent under an older one.
@@ -282,5 +290,5 @@ fn record_fully_replicated_delete(state: &mut State) {
         .tombstone_stamps()
         .filter(|stamp| state.current_replicas().all(|replica| replica.has_received(*stamp)))
         .max();
-    state.replicated_delete_stamp = state.replicated_delete_stamp.max(newest_delete_stamp);
+    state.fully_replicated_delete = state.fully_replicated_delete.max(newest_delete_stamp);
 }

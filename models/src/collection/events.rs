@@ -36,12 +36,12 @@ pub enum Event {
     DelayAnswer { from: usize, to: usize },
     /// A delayed message arrives at member `to`.
     ///
-    /// `message` is its index in the list of delayed messages, and `payload` is its kind.
-    ReceiveDelayed { message: usize, to: usize, payload: Payload },
+    /// `slot` is its index in the list of delayed messages, and `payload` is its kind.
+    ReceiveDelayed { slot: usize, to: usize, payload: Payload },
     /// A member garbage-collects the tombstone of the deleted key. The model has only one key.
     DropTombstone { member: usize },
     /// The key's value expires on one member, because that member's clock passes the deadline.
-    PassDeadline { member: usize },
+    PassExpiryDeadline { member: usize },
     /// A member deletes an expired value by making a new write.
     ///
     /// Only a deliberate bug causes this event.
@@ -55,7 +55,7 @@ pub enum Event {
     /// The cluster agrees to add a member, and the new member starts.
     AddMember { member: usize },
     /// A member adopts a newer version (`epoch`) of the member list.
-    AdoptList { member: usize, epoch: u8 },
+    AdoptMemberList { member: usize, epoch: u8 },
 }
 
 /// The data that a member still has when it restarts.
@@ -147,8 +147,8 @@ fn add_possible_write_deliveries(state: &State, to: usize, events: &mut Vec<Even
 /// Appends to `events` each delayed message that could arrive at member `to`.
 fn add_possible_delayed_deliveries(state: &State, to: usize, events: &mut Vec<Event>) {
     let receiver = &state.replicas[to];
-    for (message_index, slot) in state.delayed_messages.iter().enumerate() {
-        let Some(message) = slot else { continue };
+    for (slot, content) in state.delayed_messages.iter().enumerate() {
+        let Some(message) = content else { continue };
         if !message.is_addressed_to(to) {
             continue;
         }
@@ -158,7 +158,7 @@ fn add_possible_delayed_deliveries(state: &State, to: usize, events: &mut Vec<Ev
         let header = MessageHeader::for_delayed_message(&message.sender_state);
         for payload in [Payload::Push, Payload::Sync, Payload::Digest] {
             if header.is_accepted_by(receiver, payload) {
-                events.push(Event::ReceiveDelayed { message: message_index, to, payload });
+                events.push(Event::ReceiveDelayed { slot, to, payload });
             }
         }
     }
@@ -224,7 +224,7 @@ fn add_possible_value_expiry(state: &State, member: usize, events: &mut Vec<Even
     let has_expiring_value =
         state.stamped_writes().any(|(_, write)| write.kind == WriteKind::ExpiringPut);
     if has_expiring_value && !state.members_past_deadline.contains(member) {
-        events.push(Event::PassDeadline { member });
+        events.push(Event::PassExpiryDeadline { member });
     }
 }
 
@@ -285,7 +285,7 @@ fn add_possible_member_list_updates(state: &State, member: usize, events: &mut V
     for epoch in own_epoch + 1..=state.epoch {
         // The member adopts only lists that contain it. With any other list, it would stay idle.
         if state.list_of(epoch).members.contains(member) {
-            events.push(Event::AdoptList { member, epoch });
+            events.push(Event::AdoptMemberList { member, epoch });
         }
     }
 }

@@ -80,11 +80,11 @@ impl Model for TombstoneModel {
     }
 
     fn actions(&self, state: &State, events: &mut Vec<Event>) {
-        self.rules.with_bug(|| events::add_possible_events(state, events));
+        self.rules.add_possible_events(state, events);
     }
 
     fn next_state(&self, state: &State, event: Event) -> Option<State> {
-        let next = self.rules.with_bug(|| effects::state_after_event(state, event));
+        let next = self.rules.state_after_event(state, event);
 
         // Skip events that change nothing.
         if next == *state {

@@ -5,8 +5,10 @@
 //!
 //! The file `models/bugs/collection/NAME.bug` describes the mutant NAME and contains its code.
 
-use super::TombstoneModel;
 use super::bounds::{Bounds, OMIT_ALL_BUT_FULL_STATES, OMIT_NOTHING, OMIT_RARE_MESSAGES};
+use super::events::{self, Event};
+use super::state::State;
+use super::{TombstoneModel, effects};
 use crate::group::{ModelGroup as _, MutantTest};
 use crate::mutant;
 
@@ -65,6 +67,16 @@ impl Rules {
     /// Calls `run` while the selected bug, if any, is active on this thread.
     pub fn with_bug<T>(self, run: impl FnOnce() -> T) -> T {
         mutant::with(self.mutant.map(|mutant| TombstoneModel::mutant_test(mutant).name), run)
+    }
+
+    /// Appends every event that could happen next in a cluster that follows these rules.
+    pub(super) fn add_possible_events(self, state: &State, events: &mut Vec<Event>) {
+        self.with_bug(|| events::add_possible_events(state, events));
+    }
+
+    /// Returns the state after an event, in a cluster that follows these rules.
+    pub(super) fn state_after_event(self, state: &State, event: Event) -> State {
+        self.with_bug(|| effects::state_after_event(state, event))
     }
 }
 

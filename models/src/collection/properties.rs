@@ -13,7 +13,7 @@ use stateright::Property;
 
 use super::TombstoneModel;
 use super::bounds::Bounds;
-use super::effects::{adopt_list, drop_tombstone, exchange};
+use super::effects::{adopt_member_list, drop_tombstone, exchange};
 use super::mutants::Rules;
 use super::rule;
 use super::state::{INITIAL_EPOCH, State};
@@ -77,7 +77,8 @@ pub fn properties(bounds: &Bounds) -> Vec<Property<TombstoneModel>> {
 }
 
 fn invariants() -> Vec<Property<TombstoneModel>> {
-    // `hide_later_violations` passes on only the first violation, whose counterexample is shortest.
+    // Each closure returns true if its invariant holds. Once a search has found a violation,
+    // `hide_later_violations` always returns true, so only the shortest counterexample is reported.
     vec![
         // These invariants hold in every state.
         Property::always(NEWEST_WRITE_IS_STORED, |model: &TombstoneModel, state| {
@@ -167,7 +168,7 @@ fn is_newest_write_stored(state: &State) -> bool {
 fn is_deleted_value_served(state: &State) -> bool {
     state.current_replicas().any(|replica| {
         let serves_value = replica.has_joined && stored_value(state, replica).is_some();
-        let is_older_than_delete = replica.entry < state.replicated_delete_stamp;
+        let is_older_than_delete = replica.entry < state.fully_replicated_delete;
         serves_value && is_older_than_delete
     })
 }
@@ -209,6 +210,8 @@ fn cached_recovery(rules: Rules, state: &State) -> Recovery {
         {
             return cached.recovery;
         }
+
+        // A mutation test injects a deliberate bug into `rules`. Enable that bug, if there is one.
         let recovery = rules.with_bug(|| simulate_recovery(state));
         *cache = Some(CachedRecovery { rules, state: state.clone(), recovery });
         recovery
@@ -258,7 +261,7 @@ fn adopt_latest_member_list(state: &mut State) {
     let latest_list = state.latest_list();
     for member in latest_list.members.iter() {
         if state.replicas[member].list != latest_list {
-            adopt_list(state, member, latest_list);
+            adopt_member_list(state, member, latest_list);
         }
     }
 }
@@ -292,7 +295,7 @@ fn expected_final_value(state: &State) -> Option<Stamp> {
     let (winner, _) = state
         .stamped_writes()
         .filter(|(_, write)| write.kind.is_by_client())
-        .filter(|(stamp, _)| state.current_replicas().any(|replica| replica.has_received(*stamp)))
+        .filter(|(stamp, _)| state.is_known_to_any_member(*stamp))
         .max_by_key(|(stamp, _)| *stamp)?;
 
     // If a delete wins, no value remains.

@@ -156,10 +156,11 @@ pub fn merge_state(
     peer_entry: Option<Stamp>,
     peer_received_writes: WriteSet,
 ) {
-    if let Some(own_write) = replica.entry
-        && has_peer_deleted(own_write, peer_entry, peer_received_writes)
+    if let Some(stored_write) = replica.entry
+        && has_peer_deleted(stored_write, peer_entry, peer_received_writes)
     {
-        // The peer has already dropped the tombstone for our write, so we delete the write here.
+        // The peer has received the write that we store, but holds neither it nor a newer one. So
+        // the key was deleted, and the peer has already dropped the tombstone. Delete our copy too.
         replica.entry = None;
     } else if let Some(peer_write) = peer_entry {
         // The newer write wins.
@@ -263,8 +264,10 @@ fn receive_state_while_joining(
     sender: &SenderState,
     request: &Request,
 ) {
-    // The sender has responded to our request for its full state. Copy that state.
+    // Learn how often each peer has lost its data, so that we can reject its stale messages.
     merge_data_loss_counts(receiver, own_index, sender);
+
+    // The sender has responded to our request for its full state. Copy that state.
     merge_senders_writes(receiver, sender);
     receiver.exchanged_with.insert(sender.index());
 
@@ -284,12 +287,13 @@ fn join_if_caught_up(
     sender: &SenderState,
     request: &Request,
 ) {
-    // Keep track of the peers that have not joined the cluster. If none has, the cluster is new.
+    // Collect the "not joined" answers. If every peer gives this answer, the cluster is new.
     if !sender.has_joined {
         record_not_joined_answer(replica, own_index, sender, request);
     }
 
-    // We have caught up if we have just copied a joined peer's state, or if the cluster is new.
+    // We may join once we have copied a joined peer's state. A new cluster has no state to copy,
+    // so there we may join without it.
     if may_join(replica, own_index, sender) {
         replica.has_joined = true;
         replica.forget_unjoined_peers();
@@ -315,16 +319,18 @@ fn record_not_joined_answer(
     sender: &SenderState,
     request: &Request,
 ) {
-    // The request holds a copy of our list of unjoined peers from the time when we sent it.
-    let is_list_unchanged =
-        replica.unjoined_peer_incarnations == request.unjoined_peer_incarnations;
-    add_unjoined_peer(replica, sender);
+    // To prove that the cluster is new, we need one moment at which no peer had joined. A peer can
+    // join while we ask the next one, so we ask again in a second round. A request belongs to that
+    // round if all other peers had answered "not joined" before we sent it.
+    let answers_before_request = request.unjoined_peer_incarnations;
+    let is_second_round = peers(replica, own_index)
+        .filter(|peer| *peer != sender.index())
+        .all(|peer| answers_before_request[peer].is_some());
+    let are_answers_unchanged = replica.unjoined_peer_incarnations == answers_before_request;
 
-    // A peer can join the cluster right after it answers "not joined". Its answer is therefore
-    // confirmed only if all other peers were already on the list when we sent the request.
-    let are_all_peers_listed =
-        peers(replica, own_index).all(|peer| replica.unjoined_peer_incarnations[peer].is_some());
-    if are_all_peers_listed && is_list_unchanged {
+    // Record this answer. In the second round, it also confirms that the peer has still not joined.
+    add_unjoined_peer(replica, sender);
+    if is_second_round && are_answers_unchanged {
         replica.confirmed_unjoined_peers.insert(sender.index());
     }
 }
@@ -381,8 +387,10 @@ pub fn restart_with_data_loss(
     own_index: usize,
     member_list: MemberList,
 ) -> Replica {
-    // Start out empty. Restore the snapshot only if it was taken after the previous data loss.
+    // The member has lost everything but its snapshot, which may be empty.
     let mut replica = Replica { list: member_list, ..Replica::default() };
+
+    // A snapshot from before an earlier data loss could revive deleted keys, so it is not restored.
     if is_snapshot_since_last_data_loss(before_restart, snapshot, own_index) {
         replica.restore_from(snapshot);
     }
@@ -401,10 +409,13 @@ fn is_snapshot_since_last_data_loss(
     snapshot: &Replica,
     own_index: usize,
 ) -> bool {
-    // A member's incarnation number grows with each data loss.
-    //
-    // An older snapshot is unsafe: it may hold a put that the cluster has since lost. The peers
-    // may then have dropped a newer tombstone, so restoring the put would revive a deleted key.
+    // A snapshot from before the member's last data loss is unsafe. For example:
+    // 1. The member takes a snapshot with a put that no peer has received.
+    // 2. It restarts with an empty disk, so no replica knows of the put any more.
+    // 3. A client deletes the key. All replicas receive the delete, and drop its tombstone.
+    // 4. The member restores the snapshot. With the tombstone gone, the put revives the key.
+
+    // The incarnation number counts a member's data losses, so it must still be the same.
     snapshot.incarnations[own_index] == before_restart.incarnations[own_index]
 }
 

@@ -36,7 +36,7 @@ pub struct State {
     ///
     /// A delete counts as fully replicated once all members have received it, or once any member
     /// has dropped its tombstone.
-    pub replicated_delete_stamp: Option<Stamp>,
+    pub fully_replicated_delete: Option<Stamp>,
     /// Number of writes and faults of each kind that the model checker may still try.
     pub remaining_budget: Bounds,
 }
@@ -120,7 +120,7 @@ impl State {
             members_past_deadline: MemberSet::default(),
             delayed_messages: [None; DELAYED_MAX],
             snapshot: None,
-            replicated_delete_stamp: None,
+            fully_replicated_delete: None,
             remaining_budget: *bounds,
         }
     }
@@ -158,6 +158,11 @@ impl State {
     /// Returns the replicas of the current members, without removed members.
     pub fn current_replicas(&self) -> impl Iterator<Item = &Replica> {
         self.latest_list().members.iter().map(|member| &self.replicas[member])
+    }
+
+    /// Returns true if at least one current member has received a write, and has not lost it since.
+    pub(super) fn is_known_to_any_member(&self, write: Stamp) -> bool {
+        self.current_replicas().any(|replica| replica.has_received(write))
     }
 
     /// Returns how many times a member has restarted with data loss.
@@ -253,7 +258,7 @@ impl State {
         for message in self.delayed_messages.iter_mut().flatten() {
             message.sender_state.shift_stamps_from(stamp);
         }
-        if let Some(delete_stamp) = &mut self.replicated_delete_stamp {
+        if let Some(delete_stamp) = &mut self.fully_replicated_delete {
             *delete_stamp = delete_stamp.shifted_from(stamp);
         }
     }
@@ -261,11 +266,11 @@ impl State {
     /// Clears irrelevant fields and sorts the delayed messages, so that equivalent states compare equal.
     pub fn normalize(&mut self) {
         // The model checker visits equal states only once, so clear whatever no longer matters.
-        // A replicated delete no longer matters once every member has lost it.
-        if let Some(delete_stamp) = self.replicated_delete_stamp
-            && self.current_replicas().all(|replica| !replica.has_received(delete_stamp))
-        {
-            self.replicated_delete_stamp = None;
+
+        // A delete that once reached all members no longer matters if restarts with data loss have
+        // since erased it from all of them.
+        if self.fully_replicated_delete.is_some_and(|delete| !self.is_known_to_any_member(delete)) {
+            self.fully_replicated_delete = None;
         }
 
         // The snapshot no longer matters once no member can restart from it.

@@ -4,11 +4,12 @@
 //! the writes in the order of the events. `n1.0 holds T2 {X1 T2}, n0.0: {X1}` means that member 1 stores the
 //! delete T2, has received X1 and T2, and knows that member 0 has received X1.
 
-use super::events::{Event, RestartData, add_possible_events};
+use super::TombstoneModel;
+use super::events::{Event, RestartData};
+use super::mutants::Rules;
 use super::properties::INVARIANTS;
 use super::state::{INITIAL_EPOCH, Message, State, WriteKind};
 use super::types::{Incarnation, MEMBERS_MAX, Payload, Replica, Stamp, WriteSet};
-use super::{TombstoneModel, effects};
 use crate::group::violation_line;
 use crate::trace_format::{
     DELETE_LETTER, EXPIRING_PUT_LETTER, INITIAL_STEP, PUT_LETTER, format_set, step_line,
@@ -30,7 +31,7 @@ pub fn describe(
 
     // The counterexample contains only states, so replay each step to find its event.
     for (step, recorded_state) in counterexample.iter().enumerate().skip(1) {
-        let (event, next_state) = model.rules.with_bug(|| replay_step(&state, recorded_state));
+        let (event, next_state) = replay_step(model.rules, &state, recorded_state);
         let event_text = formatter.describe_event(&state, event);
         formatter.assign_name_to_new_write(event);
         let changes = formatter.describe_changes(event, &state, &next_state);
@@ -82,15 +83,15 @@ fn describe_initial_state(state: &State) -> &'static str {
 ///
 /// The resulting state keeps the member ids of `state`, even if the model checker has renumbered
 /// them in `target`.
-fn replay_step(state: &State, target: &State) -> (Event, State) {
+fn replay_step(rules: Rules, state: &State, target: &State) -> (Event, State) {
     let mut events = Vec::new();
-    add_possible_events(state, &mut events);
+    rules.add_possible_events(state, &mut events);
 
     // Find the event that leads to `target`. We compare canonical forms, which ignore how the
     // members are numbered.
     let canonical_target = target.canonical();
     for event in events {
-        let next_state = effects::state_after_event(state, event);
+        let next_state = rules.state_after_event(state, event);
         if next_state.canonical() == canonical_target {
             return (event, next_state);
         }
@@ -133,7 +134,7 @@ impl TraceFormatter {
                 self.describe_write(member, WriteKind::ExpiryDelete)
             }
             Event::DropTombstone { member } => self.describe_tombstone_drop(state, member),
-            Event::PassDeadline { member } => {
+            Event::PassExpiryDeadline { member } => {
                 format!("the deadline passes by the clock of n{member}")
             }
 
@@ -149,8 +150,8 @@ impl TraceFormatter {
             // Delayed messages.
             Event::DelaySync { from } => self.describe_delayed_sync(state, from),
             Event::DelayAnswer { from, to } => describe_delayed_answer(state, from, to),
-            Event::ReceiveDelayed { message: index, to, payload } => {
-                let message = state.delayed_messages[index].expect("the message is in transit");
+            Event::ReceiveDelayed { slot, to, payload } => {
+                let message = state.delayed_messages[slot].expect("the message is in transit");
                 self.describe_delayed_arrival(&message, to, payload)
             }
 
@@ -165,7 +166,9 @@ impl TraceFormatter {
             Event::AddMember { member } => {
                 format!("epoch {} is agreed on, with n{member}", state.epoch + 1)
             }
-            Event::AdoptList { member, epoch } => format!("n{member} moves on to epoch {epoch}"),
+            Event::AdoptMemberList { member, epoch } => {
+                format!("n{member} moves on to epoch {epoch}")
+            }
         }
     }
 
@@ -191,8 +194,8 @@ impl TraceFormatter {
 
     fn describe_delayed_sync(&self, state: &State, from: usize) -> String {
         let sender = current_member_name(state, from);
-        let data = self.describe_data(&state.replicas[from]);
-        format!("{sender} sends a sync that will be late: {data}")
+        let writes = self.describe_stored_and_received_writes(&state.replicas[from]);
+        format!("{sender} sends a sync that will be late: {writes}")
     }
 
     fn describe_delayed_arrival(&self, message: &Message, to: usize, payload: Payload) -> String {
@@ -212,7 +215,8 @@ impl TraceFormatter {
 
     /// Describes the new state of each member that an event has changed.
     fn describe_changes(&self, event: Event, before: &State, after: &State) -> String {
-        // A new write changes only its author. In other replicas, it merely renumbers the writes.
+        // A new write changes only its author. Comparing the replicas would show false changes:
+        // they refer to writes by position in a sorted list, and the insertion shifts positions.
         if let Event::Write { member, .. } | Event::DeleteExpired { member, .. } = event {
             return self.describe_member(after, member);
         }
@@ -229,13 +233,14 @@ impl TraceFormatter {
 
     /// Describes a member's own data, followed by what it knows about its peers.
     fn describe_member(&self, state: &State, member: usize) -> String {
-        // Example: "n1.0 in epoch 1 holds T2 {X1 T2}". The epoch is the version of the member list.
         let replica = &state.replicas[member];
         let name = current_member_name(state, member);
-        let data = self.describe_data(replica);
+        let writes = self.describe_stored_and_received_writes(replica);
+
+        // Mention the version (epoch) of the member list only after a membership change.
         let mut parts = match replica.list.epoch {
-            INITIAL_EPOCH => vec![format!("{name} {data}")],
-            epoch => vec![format!("{name} in epoch {epoch} {data}")],
+            INITIAL_EPOCH => vec![format!("{name} {writes}")],
+            epoch => vec![format!("{name} in epoch {epoch} {writes}")],
         };
 
         // Add the writes that each peer has reported receiving.
@@ -253,7 +258,7 @@ impl TraceFormatter {
         parts.join(", ")
     }
 
-    fn describe_data(&self, replica: &Replica) -> String {
+    fn describe_stored_and_received_writes(&self, replica: &Replica) -> String {
         let entry = self.entry_name(replica.entry);
         let received_writes = self.format_writes(replica.received_writes());
         format!("holds {entry} {received_writes}")

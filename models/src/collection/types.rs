@@ -88,7 +88,9 @@ pub struct SenderState {
     pub entry: Option<Stamp>,
     /// All writes that the sender has received, including those that newer writes have replaced.
     pub coverage: WriteSet,
-    /// The writes that the message's sender reports having received.
+    /// The writes that the sender acknowledges to its peers.
+    ///
+    /// Equal to `coverage`, unless a deliberate bug leaves some of them out.
     pub reported_writes: WriteSet,
     /// Number of times that each member has lost its data, as far as the sender knows.
     pub incarnations: [Incarnation; MEMBERS_MAX],
