@@ -97,16 +97,15 @@ impl RunMode {
     /// counterexample with a longer one. The browser shows all violations.
     #[must_use]
     pub fn hide_later_violations(&self, invariant_holds: bool) -> bool {
-        if invariant_holds {
-            return true;
+        // Only an automatic search hides violations. A person who explores by hand sees them all.
+        if !invariant_holds && let Self::Search(has_violation) = self {
+            // The first violation has the shortest counterexample, so we report only that one.
+            let had_earlier_violation = has_violation.swap(true, Ordering::Relaxed);
+            if had_earlier_violation {
+                return true; // Pretend that the invariant holds.
+            }
         }
-        match self {
-            // The first violation has the shortest counterexample. It finds the flag unset and
-            // returns false. Later violations return true, as if the invariant held.
-            Self::Search(has_violation) => has_violation.swap(true, Ordering::Relaxed),
-            // A person who explores the states by hand sees every violation.
-            Self::Browser => false,
-        }
+        invariant_holds
     }
 }
 

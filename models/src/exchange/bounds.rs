@@ -44,8 +44,10 @@ impl Bounds {
             "deletes" => &mut self.deletes,
             "authors" => &mut self.authors,
             "snapshots" => &mut self.snapshot_restarts,
+            // How often the server can start over (`anew`) with an empty disk.
             "anew" => &mut self.server_data_losses,
-            "heard" => &mut self.drops_wait_for_requester, // A switch: 0 or 1.
+            // If 1, the server drops a tombstone only after the requesting replica has heard of it.
+            "heard" => &mut self.drops_wait_for_requester,
             _ => return None,
         })
     }

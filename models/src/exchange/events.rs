@@ -141,11 +141,10 @@ fn can_server_drop_tombstone(state: &State, tombstone: Stamp) -> bool {
         return false;
     }
 
-    // An option of the model makes the server keep each tombstone until the other replica (the
-    // requester) has received it. The server waits only for a replica that has joined the cluster.
+    // The server can be configured to keep each tombstone until its peer, the requester, has
+    // received it. It never waits for a peer that is still joining the cluster.
     let requester = state.requester();
-    let is_waiting_enabled = state.remaining_budget.drops_wait_for_requester != 0;
-    if is_waiting_enabled && requester.has_joined {
+    if state.is_server_configured_to_wait() && requester.has_joined {
         return requester.map.has_received(tombstone);
     }
     true
@@ -173,16 +172,10 @@ pub fn state_after_event(state: &State, event: Event) -> State {
             next.server.map.merge(state.history.key_of(write), write)
         }
         Event::ServerDropsTombstone { tombstone } => drop_tombstone_at_server(&mut next, tombstone),
-        Event::RequesterDropsTombstone { key } => {
-            let tombstone =
-                next.requester_mut().map.entries[key].take().expect("the key has a tombstone");
-            next.tombstones_dropped_anywhere.insert(tombstone);
-        }
-        Event::StartExchange => {
-            let requester = next.requester_mut();
-            requester.exchange = Some(Exchange::new(&requester.map));
-            remove_answer_from_network(&mut next);
-        }
+        Event::RequesterDropsTombstone { key } => drop_tombstone_at_requester(&mut next, key),
+        // In an exchange, the requester copies the server's state through requests and answers.
+        Event::StartExchange => start_exchange(&mut next),
+        // The server sends an answer, which stays in transit until the requester receives it.
         Event::Answer { answer } => next.answer = Some(answer),
         Event::ReceiveAnswer => {
             let answer = state.answer.expect("an answer is in transit");
@@ -192,18 +185,8 @@ pub fn state_after_event(state: &State, event: Event) -> State {
             let answer = state.stale_answer.expect("a stale answer is in transit");
             deliver_answer(&mut next, &answer);
         }
-        Event::RestartRequesterFromSnapshot => {
-            let requester = next.requester_mut();
-            requester.has_joined = false;
-            requester.exchange = None;
-            next.remaining_budget.snapshot_restarts -= 1;
-            remove_answer_from_network(&mut next);
-        }
-        Event::RestartServerWithoutData => {
-            next.server =
-                Server { incarnation: state.server.incarnation.next(), ..Server::default() };
-            next.remaining_budget.server_data_losses -= 1;
-        }
+        Event::RestartRequesterFromSnapshot => restart_requester_from_snapshot(&mut next),
+        Event::RestartServerWithoutData => restart_server_without_data(&mut next),
     }
     next
 }
@@ -215,7 +198,15 @@ fn deliver_write_to_requester(state: &mut State, write: Stamp, lists_older_write
     } else {
         WriteSet::default()
     };
-    rule::receive_push(state.requester_mut(), key, write, listed_writes);
+    rule::receive_write_from_peer(state.requester_mut(), key, write, listed_writes);
+}
+
+fn start_exchange(state: &mut State) {
+    let requester = state.requester_mut();
+    requester.exchange = Some(Exchange::new(&requester.map));
+
+    // The requester abandons its previous request, so it would ignore the answer.
+    remove_answer_from_network(state);
 }
 
 /// Delivers the server's answer to the replica that copies the server's state.
@@ -227,8 +218,10 @@ fn deliver_answer(state: &mut State, answer: &Answer) {
     let Some(exchange) = requester.exchange else { return };
 
     // The exchange must deliver all writes that the server had when it sent its first answer.
-    let status_at_start = exchange.server_status_at_start.unwrap_or(answer.server_status);
-    let expected_writes = status_at_start.received_writes();
+    let expected_writes = match exchange.server_status_at_start {
+        Some(first_status) => first_status.received_writes(),
+        None => answer.server_status.received_writes(), // This is the first answer.
+    };
 
     rule::receive_answer(requester, answer);
     let has_exchange_ended = requester.exchange.is_none();
@@ -256,9 +249,29 @@ fn drop_tombstone_at_server(state: &mut State, tombstone: Stamp) {
     let tombstone_and_older_writes = state.history.write_and_overwritten_writes(tombstone);
     server.map.mark_received(tombstone_and_older_writes);
 
-    // The server forgets its own record if it loses its data, so the invariants use a second one.
+    // Record the dropped tombstone in two sets. The server's own set is lost if the server loses
+    // its data, so the model checker's invariants read the global set.
     server.dropped_tombstones.insert(tombstone);
     state.tombstones_dropped_anywhere.insert(tombstone);
+}
+
+fn drop_tombstone_at_requester(state: &mut State, key: usize) {
+    let tombstone = state.requester_mut().map.entries[key].take().expect("the key has a tombstone");
+    state.tombstones_dropped_anywhere.insert(tombstone);
+}
+
+fn restart_requester_from_snapshot(state: &mut State) {
+    // The requester keeps its data, but must rejoin the cluster, and forgets its pending request.
+    let requester = state.requester_mut();
+    requester.has_joined = false;
+    requester.exchange = None;
+    remove_answer_from_network(state);
+    state.remaining_budget.snapshot_restarts -= 1;
+}
+
+fn restart_server_without_data(state: &mut State) {
+    state.server = Server { incarnation: state.server.incarnation.next(), ..Server::default() };
+    state.remaining_budget.server_data_losses -= 1;
 }
 
 /// Removes the server's answer from the network, once it is delivered or its request is abandoned.

@@ -45,16 +45,15 @@ const REQUESTS_MAX: usize = 16;
 #[must_use]
 pub fn properties() -> Vec<Property<ExchangeModel>> {
     vec![
-        // These invariants must hold in every state. We report only the first violation.
-        Property::always(NEWEST_WRITE_IS_STORED, |model: &ExchangeModel, state| {
-            model.run_mode.hide_later_violations(is_newest_write_stored(state))
+        // The model checker verifies these invariants in every reachable state.
+        Property::always(NEWEST_WRITE_IS_STORED, |model, state| {
+            check_invariant(model, || is_newest_write_stored(state))
         }),
-        Property::always(NO_WRITE_IS_MISSED, |model: &ExchangeModel, state: &State| {
-            model.run_mode.hide_later_violations(!state.has_missed_write)
+        Property::always(NO_WRITE_IS_MISSED, |model, state: &State| {
+            check_invariant(model, || !state.has_missed_write)
         }),
-        Property::always(EXCHANGE_TERMINATES, |model: &ExchangeModel, state| {
-            let terminates = model.rules.with_bug(|| exchange_terminates(state));
-            model.run_mode.hide_later_violations(terminates)
+        Property::always(EXCHANGE_TERMINATES, |model, state| {
+            check_invariant(model, || exchange_terminates(state))
         }),
         // These difficult cases must occur in at least one state, or the invariants prove little.
         Property::sometimes(DELETED_KEY_FOUND, |_, state| has_found_deleted_key(state)),
@@ -63,6 +62,13 @@ pub fn properties() -> Vec<Property<ExchangeModel>> {
             has_server_dropped_needed_tombstone(state)
         }),
     ]
+}
+
+/// Evaluates an invariant for the model checker, which sees only the first violation of a search.
+fn check_invariant(model: &ExchangeModel, invariant: impl FnOnce() -> bool) -> bool {
+    // In a mutation test, the deliberate bug must also affect the code that the invariant calls.
+    let holds = model.rules.with_bug(invariant);
+    model.run_mode.hide_later_violations(holds)
 }
 
 /// Checks that a replica loses no write while it copies a peer's state. For each key, the replica

@@ -169,18 +169,20 @@ enum Progress {
 
 /// Merges a single write that a peer has pushed to the requester, unless the write could bring a
 /// deleted value back.
-pub fn receive_push(
+pub fn receive_write_from_peer(
     requester: &mut Requester,
     key: KeyIndex,
     write: Stamp,
     overwritten_writes: WriteSet,
 ) {
+    // A peer has pushed one write to this replica. Merge it, unless that could undo a delete.
     if could_revive_deleted_value(requester, write) {
         return;
     }
     requester.map.merge(key, write);
 
-    // The overwritten writes are obsolete, so we need not wait for them.
+    // The peer may also list older writes that this write has overwritten. Mark them as received,
+    // so that the replica does not request them in a later state transfer.
     requester.map.mark_received(overwritten_writes);
 }
 
@@ -320,14 +322,15 @@ fn receive_key_comparison(
     key: KeyIndex,
     is_missing_on_server: bool,
 ) -> Progress {
-    // The requester asks the server about each key, to find missed deletes. This is one answer.
+    // To find missed deletes, the requester has asked the server whether it still has `key`.
     let Phase::ComparingKeys { remaining_keys } = &mut exchange.phase else {
+        // Ignore the answer in any other phase of the state transfer.
         return Progress::Continue;
     };
     remaining_keys.remove(key);
     let was_last_key = remaining_keys.is_empty();
 
-    // If the key is missing because the server deleted it, mark our own entry for removal.
+    // If the key is missing because the server deleted it, mark the requester's entry for removal.
     mark_if_deleted(requester, exchange, key, is_missing_on_server);
 
     if was_last_key {

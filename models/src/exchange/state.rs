@@ -67,6 +67,7 @@ impl State {
     /// later events.
     #[must_use]
     pub fn new(history: History, bounds: &Bounds) -> Self {
+        // The model has two replicas. The asker requests a copy of the server's state.
         Self {
             history,
             asker: Requester::empty_cluster_member(),
@@ -87,6 +88,13 @@ impl State {
 
     pub(super) fn requester_mut(&mut self) -> &mut Requester {
         &mut self.asker
+    }
+
+    /// Returns true if the model is configured so that the server keeps each tombstone until the
+    /// other replica (the requester) has received it.
+    pub(super) fn is_server_configured_to_wait(&self) -> bool {
+        // This field is a switch, so it never counts down.
+        self.remaining_budget.drops_wait_for_requester != 0
     }
 }
 

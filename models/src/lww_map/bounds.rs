@@ -53,7 +53,7 @@ impl Bounds {
 
     /// Returns true if the model simulates a faulty node, which gives the same timestamp to the
     /// last two client writes.
-    pub(super) const fn has_equal_stamps(self) -> bool {
+    pub(super) const fn last_two_writes_share_timestamp(self) -> bool {
         self.equal_stamps != 0
     }
 
@@ -64,10 +64,11 @@ impl Bounds {
             "replicas" => &mut self.replicas,
             "keys" => &mut self.keys,
             "puts" => &mut self.puts,
-            "leases" => &mut self.expiring_puts,
+            "leases" => &mut self.expiring_puts, // A lease is a put that expires.
             "deletes" => &mut self.deletes,
             "snapshots" => &mut self.snapshot_restarts,
-            "faults" => &mut self.equal_stamps, // If 1, a faulty node uses a timestamp twice.
+            // The model has only one kind of fault: a node gives two writes equal timestamps.
+            "faults" => &mut self.equal_stamps,
             _ => return None,
         })
     }
@@ -91,7 +92,7 @@ impl Bounds {
         if self.writes() > WRITES_MAX {
             return Err(format!("at most {WRITES_MAX} writes"));
         }
-        if self.has_equal_stamps() && self.writes() < 2 {
+        if self.last_two_writes_share_timestamp() && self.writes() < 2 {
             return Err("a faulty node needs at least 2 writes to reuse a timestamp".to_owned());
         }
         Ok(())

@@ -71,9 +71,9 @@ impl History {
         // The keys are interchangeable, so keep only the sequences that start with the first key.
         sequences.retain(|sequence| sequence.first().is_none_or(|write| write.key == 0));
 
-        // If the last two writes share a timestamp, the last one must win the tie-break, because a
-        // history lists its writes from the oldest to the newest.
-        if bounds.has_equal_stamps() {
+        // The model can simulate a faulty node that gives the last two writes the same timestamp.
+        // Keep only the sequences in which the last write still wins, so that it is the newest.
+        if bounds.last_two_writes_share_timestamp() {
             sequences.retain(|sequence| tie_break_favors_final_write(sequence));
         }
 
@@ -85,7 +85,8 @@ impl History {
         let mut writes = Vec::new();
         for (index, &PlannedWrite { key, kind }) in sequence.iter().enumerate() {
             // To simulate a faulty node, the last write can reuse the timestamp of its predecessor.
-            let reuses_stamp = bounds.has_equal_stamps() && index + 1 == sequence.len();
+            let is_last = index + 1 == sequence.len();
+            let reuses_stamp = is_last && bounds.last_two_writes_share_timestamp();
             let stamp_index = if reuses_stamp { index - 1 } else { index };
             writes.push(Write { key, kind, entry: build_entry(stamp_index, key, kind) });
         }
@@ -151,6 +152,15 @@ impl Writes {
     #[must_use]
     pub const fn contains_all(self, other: Self) -> bool {
         other.0 & !self.0 == 0
+    }
+
+    /// Returns true if this set contains all writes of the other one, and at least one more.
+    pub(super) fn is_strict_superset_of(self, other: Self) -> bool {
+        self.contains_all(other) && self != other
+    }
+
+    pub(super) const fn is_empty(self) -> bool {
+        self.0 == 0
     }
 
     /// Returns a set with the writes of both sets.

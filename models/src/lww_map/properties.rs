@@ -64,33 +64,36 @@ pub fn properties(bounds: &Bounds) -> Vec<Property<LwwMapModel>> {
 }
 
 fn invariants() -> Vec<Property<LwwMapModel>> {
-    // These invariants must hold in every state. We report only the first violation.
+    // The model checker verifies these invariants in every reachable state.
     vec![
-        Property::always(NO_STALE_VALUE_IS_VISIBLE, |model: &LwwMapModel, state| {
-            let holds = for_all_replicas_and_keys(state, no_stale_value_is_visible);
-            model.run_mode.hide_later_violations(holds)
+        Property::always(NO_STALE_VALUE_IS_VISIBLE, |model, state| {
+            check_invariant(model, || for_all_replicas_and_keys(state, no_stale_value_is_visible))
         }),
-        Property::always(NEWEST_VALUE_IS_VISIBLE, |model: &LwwMapModel, state| {
-            let holds = for_all_replicas_and_keys(state, newest_value_is_visible);
-            model.run_mode.hide_later_violations(holds)
+        Property::always(NEWEST_VALUE_IS_VISIBLE, |model, state| {
+            check_invariant(model, || for_all_replicas_and_keys(state, newest_value_is_visible))
         }),
-        Property::always(NEWEST_WRITE_WINS, |model: &LwwMapModel, state| {
-            let holds = for_all_replicas_and_keys(state, stored_entry_is_newest_write);
-            model.run_mode.hide_later_violations(holds)
+        Property::always(NEWEST_WRITE_WINS, |model, state| {
+            check_invariant(model, || {
+                for_all_replicas_and_keys(state, stored_entry_is_newest_write)
+            })
         }),
-        Property::always(SAME_WRITES_GIVE_SAME_MAP, |model: &LwwMapModel, state| {
-            let holds = model.map_impl.with_bug(|| same_writes_give_same_map(state));
-            model.run_mode.hide_later_violations(holds)
+        Property::always(SAME_WRITES_GIVE_SAME_MAP, |model, state| {
+            check_invariant(model, || same_writes_give_same_map(state))
         }),
-        Property::always(MERGE_LAWS_HOLD, |model: &LwwMapModel, state| {
-            let holds = model.map_impl.with_bug(|| merge_laws_hold(state));
-            model.run_mode.hide_later_violations(holds)
+        Property::always(MERGE_LAWS_HOLD, |model, state| {
+            check_invariant(model, || merge_laws_hold(state))
         }),
-        Property::always(SNAPSHOTS_ROUND_TRIP, |model: &LwwMapModel, state| {
-            let holds = model.map_impl.with_bug(|| snapshots_round_trip(state));
-            model.run_mode.hide_later_violations(holds)
+        Property::always(SNAPSHOTS_ROUND_TRIP, |model, state| {
+            check_invariant(model, || snapshots_round_trip(state))
         }),
     ]
+}
+
+/// Evaluates an invariant for the model checker, which sees only the first violation of a search.
+fn check_invariant(model: &LwwMapModel, invariant: impl FnOnce() -> bool) -> bool {
+    // In a mutation test, the deliberate bug must also affect the code that the invariant calls.
+    let holds = model.map_impl.with_bug(invariant);
+    model.run_mode.hide_later_violations(holds)
 }
 
 /// Returns conditions that must each be true in at least one state of the model.
@@ -117,7 +120,7 @@ fn reachability_checks(bounds: Bounds) -> Vec<Property<LwwMapModel>> {
         must_reach(OUTDATED_SNAPSHOT, |_, state| is_snapshot_outdated(state));
     }
     // The model can simulate a faulty node that gives two writes the same timestamp.
-    if bounds.has_equal_stamps() {
+    if bounds.last_two_writes_share_timestamp() {
         must_reach(EQUAL_STAMPS_MERGED, |_, state| has_merged_equal_stamps(state));
     }
     checks
@@ -291,14 +294,13 @@ fn is_freed_on_only_one_replica(state: &State) -> bool {
 /// Returns true if there is a non-empty snapshot, and every replica has all of its writes and more.
 fn is_snapshot_outdated(state: &State) -> bool {
     let Some(snapshot) = &state.snapshot else { return false };
-    if snapshot.received_writes == Writes::default() {
+
+    // An empty snapshot does not count, because it has no old values that a restore could revive.
+    let saved = snapshot.received_writes;
+    if saved.is_empty() {
         return false;
     }
-    state.replicas.iter().all(|replica| {
-        let replica_writes = replica.received_writes();
-        replica_writes.contains_all(snapshot.received_writes)
-            && replica_writes != snapshot.received_writes
-    })
+    state.replicas.iter().all(|replica| replica.received_writes().is_strict_superset_of(saved))
 }
 
 fn has_merged_equal_stamps(state: &State) -> bool {
