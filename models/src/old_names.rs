@@ -44,7 +44,7 @@ pub mod collection_effects {
     #[deprecated(note = "renamed to `state_after_event`")]
     #[must_use]
     pub fn after(state: &State, rules: Rules, action: Action) -> State {
-        rules.with_bug(|| state_after_event(state, action))
+        rules.with_injected_bug_if_any(|| state_after_event(state, action))
     }
 }
 
@@ -63,7 +63,7 @@ pub mod exchange_events {
     #[deprecated(note = "renamed to `state_after_event`")]
     #[must_use]
     pub fn after(state: &State, rules: Rules, action: Action) -> State {
-        rules.with_bug(|| state_after_event(state, action))
+        rules.with_injected_bug_if_any(|| state_after_event(state, action))
     }
 }
 
@@ -89,7 +89,7 @@ pub mod lww_map_events {
     #[deprecated(note = "renamed to `state_after_event`")]
     #[must_use]
     pub fn after(state: &State, map_impl: MapImplementation, action: Action) -> State {
-        map_impl.with_bug(|| state_after_event(state, action))
+        map_impl.with_injected_bug_if_any(|| state_after_event(state, action))
     }
 }
 
@@ -212,7 +212,7 @@ impl lww_map::state::State {
         rule: MapImplementation,
         bounds: &lww_map::bounds::Bounds,
     ) -> Self {
-        rule.with_bug(|| Self::with_empty_maps(history, bounds))
+        rule.with_injected_bug_if_any(|| Self::with_empty_maps(history, bounds))
     }
 
     /// Returns the ids of the given writes. Deprecated alias of [`Self::write_ids`].
@@ -235,13 +235,15 @@ impl collection::mutants::Rules {
     /// Former place of [`collection::rule::merge_entry`].
     #[deprecated(note = "moved to `rule::merge_entry`")]
     pub fn merge_entry(self, replica: &mut Replica, write: Stamp) {
-        self.with_bug(|| collection::rule::merge_entry(replica, write));
+        self.with_injected_bug_if_any(|| collection::rule::merge_entry(replica, write));
     }
 
     /// Former name of [`collection::rule::record_requester_data_losses`].
     #[deprecated(note = "renamed to `rule::record_requester_data_losses`")]
     pub fn record_joiner(self, server: &mut Replica, joiner: usize, count: Incarnation) {
-        self.with_bug(|| collection::rule::record_requester_data_losses(server, joiner, count));
+        self.with_injected_bug_if_any(|| {
+            collection::rule::record_requester_data_losses(server, joiner, count)
+        });
     }
 }
 
@@ -250,7 +252,7 @@ impl exchange::mutants::Rules {
     #[deprecated(note = "moved to `rule::reply`")]
     #[must_use]
     pub fn reply(self, server_map: &Map, request: Request) -> Reply {
-        self.with_bug(|| exchange::rule::reply(server_map, request))
+        self.with_injected_bug_if_any(|| exchange::rule::reply(server_map, request))
     }
 }
 
@@ -258,39 +260,39 @@ impl MapImplementation {
     /// Former place of [`operations::merge`].
     #[deprecated(note = "moved to `operations::merge`")]
     pub fn merge(self, map: &mut LwwMap, entry: &Entry) {
-        self.with_bug(|| operations::merge(map, entry));
+        self.with_injected_bug_if_any(|| operations::merge(map, entry));
     }
 
     /// Former place of [`operations::merge_map`].
     #[deprecated(note = "moved to `operations::merge_map`")]
     pub fn merge_map(self, map: &mut LwwMap, other: &LwwMap) {
-        self.with_bug(|| operations::merge_map(map, other));
+        self.with_injected_bug_if_any(|| operations::merge_map(map, other));
     }
 
     /// Former place of [`operations::advance`].
     #[deprecated(note = "moved to `operations::advance`")]
     pub fn advance(self, map: &mut LwwMap, now: UnixMillis) {
-        self.with_bug(|| operations::advance(map, now));
+        self.with_injected_bug_if_any(|| operations::advance(map, now));
     }
 
     /// Former place of [`operations::save`].
     #[deprecated(note = "moved to `operations::save`")]
     #[must_use]
     pub fn save(self, map: &LwwMap) -> Bytes {
-        self.with_bug(|| operations::save(map))
+        self.with_injected_bug_if_any(|| operations::save(map))
     }
 
     /// Former place of [`operations::restore`].
     #[deprecated(note = "moved to `operations::restore`")]
     #[must_use]
     pub fn restore(self, encoded: &Bytes, received: &WriteIdSet, now: UnixMillis) -> LwwMap {
-        self.with_bug(|| operations::restore(encoded, received, now))
+        self.with_injected_bug_if_any(|| operations::restore(encoded, received, now))
     }
 
     /// Former place of [`operations::is_equal`].
     #[deprecated(note = "moved to `operations::is_equal`")]
     #[must_use]
     pub fn is_equal(self, left: &LwwMap, right: &LwwMap) -> bool {
-        self.with_bug(|| operations::is_equal(left, right))
+        self.with_injected_bug_if_any(|| operations::is_equal(left, right))
     }
 }

@@ -153,7 +153,9 @@ fn bug_is_active_only_during_a_call_with_its_rules() {
     let (joining, incarnation) = (Replica::default(), Incarnation(0));
     let accepts_push = || rule::accepts_message(&joining, 1, incarnation, Payload::Push);
     let rules = Rules { mutant: Some(Mutant::MessagesBeforeJoin) };
-    assert!(rules.with_bug(accepts_push));
-    assert!(!rules.with_bug(|| Rules::CORRECT.with_bug(accepts_push)));
+    assert!(rules.with_injected_bug_if_any(accepts_push));
+    assert!(
+        !rules.with_injected_bug_if_any(|| Rules::CORRECT.with_injected_bug_if_any(accepts_push))
+    );
     assert!(!accepts_push());
 }

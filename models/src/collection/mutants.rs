@@ -65,18 +65,18 @@ impl Rules {
     pub const CORRECT: Self = Self { mutant: None };
 
     /// Calls `run` while the selected bug, if any, is active on this thread.
-    pub fn with_bug<T>(self, run: impl FnOnce() -> T) -> T {
+    pub fn with_injected_bug_if_any<T>(self, run: impl FnOnce() -> T) -> T {
         mutant::with(self.mutant.map(|mutant| TombstoneModel::mutant_test(mutant).name), run)
     }
 
     /// Appends every event that could happen next in a cluster that follows these rules.
     pub(super) fn add_possible_events(self, state: &State, events: &mut Vec<Event>) {
-        self.with_bug(|| events::add_possible_events(state, events));
+        self.with_injected_bug_if_any(|| events::add_possible_events(state, events));
     }
 
     /// Returns the state after an event, in a cluster that follows these rules.
     pub(super) fn state_after_event(self, state: &State, event: Event) -> State {
-        self.with_bug(|| effects::state_after_event(state, event))
+        self.with_injected_bug_if_any(|| effects::state_after_event(state, event))
     }
 }
 

@@ -212,7 +212,7 @@ fn cached_recovery(rules: Rules, state: &State) -> Recovery {
         }
 
         // A mutation test injects a deliberate bug into `rules`. Enable that bug, if there is one.
-        let recovery = rules.with_bug(|| simulate_recovery(state));
+        let recovery = rules.with_injected_bug_if_any(|| simulate_recovery(state));
         *cache = Some(CachedRecovery { rules, state: state.clone(), recovery });
         recovery
     })

@@ -62,12 +62,12 @@ impl Model for ExchangeModel {
     }
 
     fn actions(&self, state: &State, events: &mut Vec<Event>) {
-        self.rules.with_bug(|| events::add_possible_events(state, events));
+        self.rules.with_injected_bug_if_any(|| events::add_possible_events(state, events));
     }
 
     fn next_state(&self, state: &State, event: Event) -> Option<State> {
         // Skip events that change nothing.
-        let next = self.rules.with_bug(|| events::state_after_event(state, event));
+        let next = self.rules.with_injected_bug_if_any(|| events::state_after_event(state, event));
         (next != *state).then_some(next)
     }
 

@@ -67,7 +67,7 @@ pub fn properties() -> Vec<Property<ExchangeModel>> {
 /// Evaluates an invariant for the model checker, which sees only the first violation of a search.
 fn check_invariant(model: &ExchangeModel, invariant: impl FnOnce() -> bool) -> bool {
     // In a mutation test, the deliberate bug must also affect the code that the invariant calls.
-    let holds = model.rules.with_bug(invariant);
+    let holds = model.rules.with_injected_bug_if_any(invariant);
     model.run_mode.hide_later_violations(holds)
 }
 

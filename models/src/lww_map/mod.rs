@@ -58,7 +58,7 @@ impl Model for LwwMapModel {
         // Each possible sequence of writes is a separate initial state.
         let histories = History::all(&self.bounds).into_iter();
         let states = histories.map(|history| State::with_empty_maps(history, &self.bounds));
-        self.map_impl.with_bug(|| states.collect())
+        self.map_impl.with_injected_bug_if_any(|| states.collect())
     }
 
     fn actions(&self, state: &State, events: &mut Vec<Event>) {
@@ -66,7 +66,8 @@ impl Model for LwwMapModel {
     }
 
     fn next_state(&self, state: &State, event: Event) -> Option<State> {
-        let mut next = self.map_impl.with_bug(|| events::state_after_event(state, event));
+        let mut next =
+            self.map_impl.with_injected_bug_if_any(|| events::state_after_event(state, event));
         self.replica_cache.intern(&mut next.replicas);
 
         // Skip events that change nothing.

@@ -32,7 +32,7 @@ pub struct MapImplementation {
 
 impl MapImplementation {
     /// Calls `run` while the selected bug, if any, is active on this thread.
-    pub fn with_bug<T>(self, run: impl FnOnce() -> T) -> T {
+    pub fn with_injected_bug_if_any<T>(self, run: impl FnOnce() -> T) -> T {
         mutant::with(self.mutant.map(|mutant| LwwMapModel::mutant_test(mutant).name), run)
     }
 }

@@ -92,7 +92,7 @@ fn invariants() -> Vec<Property<LwwMapModel>> {
 /// Evaluates an invariant for the model checker, which sees only the first violation of a search.
 fn check_invariant(model: &LwwMapModel, invariant: impl FnOnce() -> bool) -> bool {
     // In a mutation test, the deliberate bug must also affect the code that the invariant calls.
-    let holds = model.map_impl.with_bug(invariant);
+    let holds = model.map_impl.with_injected_bug_if_any(invariant);
     model.run_mode.hide_later_violations(holds)
 }
 
