@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs fuzz targets in turn, each for SECONDS seconds, and adds a row for each to EXECUTIONS.md:
+# Runs fuzz targets in turn, each for SECONDS seconds, and prints the figures of each:
 #
 #     fuzz/run.sh SECONDS [TARGET...]
 #
@@ -17,8 +17,6 @@ fi
 fuzz() { cargo +nightly fuzz "$1" --sanitizer none "${@:2}"; }
 
 fuzz build
-commit=$(git rev-parse --short HEAD)
-git diff --quiet HEAD -- ../src src fuzz_targets || commit="$commit, changed"
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT
 status=0
@@ -36,8 +34,7 @@ for target in "$@"; do
     fuzz run "$target" "found/$target" "corpus/$target" -- "${options[@]}" >"$log" 2>&1 || status=1
     findings=$(($(count "artifacts/$target") - before))
     [ "$findings" -eq 0 ] || grep -a -A 2 panicked "$log" || true
-    row="| $(date -u +%F) | $target | $(stat number_of_executed_units) | $(stat average_exec_per_sec)"
-    row="$row | $(stat new_units_added) | $findings | $commit |"
-    echo "$row" | tee -a EXECUTIONS.md
+    echo "$target executions=$(stat number_of_executed_units) per_second=$(stat average_exec_per_sec)" \
+        "new_inputs=$(stat new_units_added) findings=$findings"
 done
 exit "$status"
