@@ -370,6 +370,16 @@ pub const HISTORY_LINE_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of lines in a history file.
 pub const HISTORY_LINES_MAX: usize = 100_000_000;
 
+/// Maximum number of states that the search for an order of a history keeps in memory, beyond a few
+/// for each call.
+pub const SEARCH_STATES_MAX: usize = 4_000_000;
+
+/// Maximum number of steps in the search for an order of a history, beyond a few for each call.
+pub const SEARCH_STEPS_MAX: usize = 500_000_000;
+
+/// Maximum depth of nested collections in a history of Jepsen.
+pub const HISTORY_EDN_DEPTH_MAX: usize = 64;
+
 /// Maximum size of an input of `plimsoll repl`, in bytes. The program compiles the whole input
 /// after each line.
 pub const REPL_CHUNK_BYTES_MAX: usize = 256 << 10;

@@ -13,7 +13,8 @@
 //! - [`zones`] needs no log positions. A key cannot have two versions at the same time, so this
 //!   checker compares the times at which calls observed each version.
 //!
-//! [`verdict`] combines the two results. A [`violation`] explains a contradiction with a few calls.
+//! [`verdict`] combines the two results. If neither decides, [`search`] tries the possible orders.
+//! A [`violation`] explains a contradiction with a few calls.
 //! The page `docs/design/history.md` describes histories and their file format.
 //!
 //! **Invariant:** this module imports shared types such as keys and values, but never the state
@@ -24,6 +25,7 @@ pub mod certificate;
 mod deliveries;
 pub mod history;
 mod operations;
+pub mod search;
 pub mod session;
 pub mod spec;
 pub mod verdict;

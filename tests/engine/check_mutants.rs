@@ -3,6 +3,7 @@
 //! The histories of `check_histories.rs` or the properties of `check_properties.rs` must find each
 //! bug. `cargo mutants` prints which of them did.
 
+use crate::support::searches;
 use crate::support::tiny;
 use crate::support::verdicts;
 use plimsoll::check::certificate::verify;
@@ -24,9 +25,11 @@ fn check_that_fails() -> Option<String> {
     }
     let compared = (0..SEEDS).find(|seed| tiny::compare(*seed).is_err());
     let replayed = || (0..SEEDS / 10).find(|seed| tiny::compare_replays(*seed).is_err());
+    let searched = || (0..SEEDS).find(|seed| searches::compare(*seed).is_err());
     compared
         .map(|seed| format!("tiny history {seed}"))
         .or_else(|| replayed().map(|seed| format!("long history {seed}")))
+        .or_else(|| searched().map(|seed| format!("search of tiny history {seed}")))
 }
 
 /// The order of a right history, backwards.

@@ -10,6 +10,7 @@ mod check_histories;
 #[cfg(deliberate_bugs)]
 mod check_mutants;
 mod check_properties;
+mod check_search;
 mod history_file;
 mod hlc_properties;
 #[cfg(deliberate_bugs)]

@@ -17,6 +17,21 @@ use plimsoll::value::Value;
 
 /// Returns true if some order of the calls explains the history.
 pub fn is_linearizable(history: &History) -> bool {
+    is_linearizable_under(history, Rules::Plimsoll)
+}
+
+/// The behavior that the checker expects of a store.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Rules {
+    /// Versions are unique in the whole store, and results are complete.
+    #[default]
+    Plimsoll,
+    /// Versions are unique for each key. Expiry times and details of rejections may be missing.
+    AnyStore,
+}
+
+/// Returns true if some order of the calls explains the history under these rules.
+pub fn is_linearizable_under(history: &History, rules: Rules) -> bool {
     let calls: Vec<&Call> = history
         .calls
         .iter()
@@ -26,7 +41,7 @@ pub fn is_linearizable(history: &History) -> bool {
         })
         .collect();
     assert!(calls.len() <= 10, "only for tiny histories");
-    search(&calls, (1 << calls.len()) - 1, &State::default())
+    search(&calls, (1 << calls.len()) - 1, &State { rules, ..State::default() })
 }
 
 /// Tries each remaining call that may come next. `left` is a bit set of the remaining calls.
@@ -42,22 +57,24 @@ fn search(calls: &[&Call], left: u32, state: &State) -> bool {
     };
     remaining().any(|number| {
         let call = calls[number];
-        let mut next = state.clone();
         call.called_at <= first_end
-            && next.make(call).is_some()
-            && search(calls, left & !(1 << number), &next)
+            && state.after(call).iter().any(|next| search(calls, left & !(1 << number), next))
     })
 }
 
 #[derive(Clone, Default)]
 struct State {
+    rules: Rules,
     entries: BTreeMap<FullKey, Held>,
     /// All versions seen so far.
-    given: Vec<Version>,
+    given: Vec<(Scope, Version)>,
     /// Versions of writes with an unknown outcome, by the number of the call. A later call has
     /// revealed them.
-    found: BTreeMap<u64, Version>,
+    found: BTreeMap<(Scope, u64), Version>,
 }
+
+/// The key within which a version is unique, or None for the whole store.
+type Scope = Option<FullKey>;
 
 /// Entry of the model.
 #[derive(Clone)]
@@ -68,6 +85,8 @@ struct Held {
     made_by: u64,
     value: Value,
     has_ttl: bool,
+    /// Versions that the entry does not have, according to rejections.
+    other_versions: Vec<Version>,
     /// Deadline of the entry, or None until a call reveals it.
     deadline: Option<Option<UnixMillis>>,
 }
@@ -80,6 +99,41 @@ fn only_if(condition: bool) -> Possible {
 }
 
 impl State {
+    /// Returns the states that the call can lead to.
+    fn after(&self, call: &Call) -> Vec<Self> {
+        let attempt = |change: &dyn Fn(&mut Self) -> Possible| {
+            let mut next = self.clone();
+            change(&mut next).map(|()| next)
+        };
+        match (&call.request, &call.outcome) {
+            (Request::Transact(operations), CallResult::Failed(refusal))
+                if self.rules == Rules::AnyStore && refusal.index.is_none() =>
+            {
+                let fail = |operation| attempt(&|next| next.condition_fails(call, operation));
+                operations.iter().filter_map(fail).collect()
+            }
+            _ => attempt(&|next| next.make(call)).into_iter().collect(),
+        }
+    }
+
+    fn scope(&self, name: &FullKey) -> Scope {
+        (self.rules == Rules::AnyStore).then(|| name.clone())
+    }
+
+    fn condition_fails(&mut self, call: &Call, operation: &Operation) -> Possible {
+        let name = (call.keyspace.clone(), operation.key().clone());
+        let required = match operation.condition() {
+            Condition::None => return None,
+            Condition::Absent => return self.see_present(&name),
+            Condition::Version(required) => required,
+        };
+        let scope = self.scope(&name);
+        let Some(held) = self.entries.get_mut(&name) else { return Some(()) };
+        held.other_versions.push(required);
+        let version = held.version.or_else(|| self.found.get(&(scope, held.made_by)).copied());
+        if version == Some(required) { self.see_absent(&name) } else { Some(()) }
+    }
+
     fn make(&mut self, call: &Call) -> Possible {
         let name = |key: &Key| (call.keyspace.clone(), key.clone());
         match (&call.request, &call.outcome) {
@@ -150,18 +204,23 @@ impl State {
     }
 
     fn see(&mut self, name: &FullKey, version: Version, seen: Option<&Observation>) -> Possible {
-        let is_new = !self.given.contains(&version);
+        let scope = self.scope(name);
+        let is_new = !self.given.contains(&(scope.clone(), version));
         let held = self.entries.get_mut(name)?;
-        match held.version.or_else(|| self.found.get(&held.made_by).copied()) {
+        match held.version.or_else(|| self.found.get(&(scope.clone(), held.made_by)).copied()) {
             Some(known) => only_if(known == version)?,
             None => {
-                only_if(is_new)?;
-                self.found.insert(held.made_by, version);
-                self.given.push(version);
+                only_if(is_new && !held.other_versions.contains(&version))?;
+                self.found.insert((scope.clone(), held.made_by), version);
+                self.given.push((scope, version));
             }
         }
         let Some(seen) = seen else { return Some(()) };
-        only_if(*seen.value == held.value && seen.expires_at.is_some() == held.has_ttl)?;
+        only_if(*seen.value == held.value)?;
+        if self.rules == Rules::AnyStore {
+            return Some(());
+        }
+        only_if(seen.expires_at.is_some() == held.has_ttl)?;
         let deadline = *held.deadline.get_or_insert(seen.expires_at);
         only_if(deadline == seen.expires_at)
     }
@@ -190,6 +249,11 @@ impl State {
         let name = (call.keyspace.clone(), operation.key().clone());
         match (refusal.kind, operation.condition(), refusal.current) {
             (ErrorKind::NotFound, Condition::Version(_), _) => self.see_absent(&name),
+            (ErrorKind::AlreadyExists, Condition::Absent, None)
+            | (ErrorKind::Conflict, Condition::Version(_), None) => {
+                only_if(self.rules == Rules::AnyStore)?;
+                self.condition_fails(call, operation)
+            }
             (ErrorKind::AlreadyExists, Condition::Absent, Some(current)) => {
                 self.see(&name, current, None)
             }
@@ -208,7 +272,7 @@ impl State {
         results: Option<&[OperationResult]>,
     ) -> Possible {
         only_if(results.is_none_or(|results| results.len() == operations.len()))?;
-        let mut made: Vec<Version> = Vec::new();
+        let mut made = Vec::new();
         for (position, operation) in operations.iter().enumerate() {
             let name = (call.keyspace.clone(), operation.key().clone());
             match (operation, results.map(|results| &results[position])) {
@@ -216,10 +280,12 @@ impl State {
                     self.entries.insert(name, held(call, value, options, None));
                 }
                 (Operation::Put { value, options, .. }, Some(OperationResult::Put(entry))) => {
-                    only_if(!self.given.contains(&entry.version))?;
+                    let version = (self.scope(&name), entry.version);
+                    only_if(!self.given.contains(&version))?;
                     only_if(entry.value == *value)?;
-                    only_if(entry.expires_at.is_some() == options.ttl.is_some())?;
-                    made.push(entry.version);
+                    let reports_ttl = entry.expires_at.is_some() == options.ttl.is_some();
+                    only_if(reports_ttl || self.rules == Rules::AnyStore)?;
+                    made.push(version);
                     self.entries.insert(name, held(call, value, options, Some(entry)));
                 }
                 (Operation::Delete { .. }, None) => {
@@ -277,6 +343,7 @@ fn held(call: &Call, value: &Value, options: &PutOptions, entry: Option<&Entry>)
         made_by: call.id,
         value: value.clone(),
         has_ttl: options.ttl.is_some(),
+        other_versions: Vec::new(),
         deadline: entry.map(|entry| entry.expires_at),
     }
 }

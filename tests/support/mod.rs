@@ -30,6 +30,7 @@ pub mod raft;
 pub mod raft_kind;
 pub mod reach;
 pub mod replicas;
+pub mod searches;
 pub mod storage_runs;
 pub mod stores;
 pub mod tiny;

@@ -8,6 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use plimsoll::check::history::History;
+use plimsoll::check::search::{self, SearchResult};
 use plimsoll::check::verdict::{Verdict, judge};
 use plimsoll::check::witness::{self, WitnessError};
 use plimsoll::check::zones;
@@ -45,7 +46,15 @@ pub fn said(history: &History) -> String {
         Ok(()) => "nothing".to_owned(),
         Err(violation) => violation.explanation,
     };
-    format!("{verdict}\n\nrecorded order: {witness}\nzones: {zones}\n")
+    let search = match search::check(history) {
+        SearchResult::Linearizable => "an order".to_owned(),
+        SearchResult::Violated(violation) => {
+            let ids: Vec<u64> = violation.calls.iter().map(|call| call.id).collect();
+            format!("{}; calls {ids:?}", violation.explanation)
+        }
+        SearchResult::Undecided(limit) => limit,
+    };
+    format!("{verdict}\n\nrecorded order: {witness}\nzones: {zones}\nsearch: {search}\n")
 }
 
 /// Returns the expected verdicts for a history file.

@@ -1,0 +1,120 @@
+//! Numbers the keys, values and versions of a history, so that the search compares only integers.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::ValueHistory;
+use crate::check::history::{Call, CallResult, History, Request, ReturnValue};
+use crate::check::operations::operations_of;
+use crate::entry::{Key, ListQuery, StampVersion, Version};
+use crate::keyspace::Keyspace;
+use crate::value::{Encoded, Value};
+
+/// Position of a key among the sorted keys of the history.
+pub(super) type KeyId = u32;
+pub(super) type ValueId = u32;
+/// Number of a version of one key. Equal versions of different keys have different numbers.
+pub(super) type VersionId = u32;
+
+/// A version in a form that can be sorted.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum SortableVersion {
+    Unversioned,
+    Numbered(u64, u64),
+    Stamped(StampVersion),
+}
+
+pub(super) struct Names<'a> {
+    keys: Vec<(&'a Keyspace, &'a Key)>,
+    /// Values by their encoding, or by their text if they are too large to encode.
+    values: BTreeMap<Result<Bytes, String>, ValueId>,
+    versions: BTreeMap<(KeyId, SortableVersion), VersionId>,
+    /// For each version, the successful write that created it.
+    pub creators: Vec<Option<&'a Call>>,
+    /// True for a [`ValueHistory`].
+    pub versions_are_values: bool,
+}
+
+impl<'a> Names<'a> {
+    /// Numbers the keys of a history. `values` are those of a [`ValueHistory`].
+    pub fn new(history: &'a History, values: Option<&[Arc<Value>]>) -> Self {
+        let mut keys = Vec::new();
+        for call in &history.calls {
+            let mut add = |key| keys.push((&call.keyspace, key));
+            operations_of(&call.request).for_each(|operation| add(operation.key));
+            if let Request::Get(key) | Request::Entry(key) | Request::Has(key) = &call.request {
+                add(key);
+            }
+            if let CallResult::Ok(ReturnValue::Page(page)) = &call.outcome {
+                page.items.iter().for_each(|item| add(&item.key));
+            }
+        }
+        keys.sort_unstable();
+        keys.dedup();
+
+        let mut names = Self {
+            keys,
+            values: BTreeMap::new(),
+            versions: BTreeMap::new(),
+            creators: Vec::new(),
+            versions_are_values: values.is_some(),
+        };
+        // The number of each value becomes its index, which `version_for_value` relies on.
+        for value in values.unwrap_or_default() {
+            names.value(value);
+        }
+        names
+    }
+
+    pub fn key_count(&self) -> usize {
+        self.keys.len()
+    }
+
+    pub fn key(&self, keyspace: &Keyspace, key: &Key) -> KeyId {
+        self.keys.partition_point(|other| *other < (keyspace, key)) as KeyId
+    }
+
+    pub fn key_name(&self, key: KeyId) -> &'a Key {
+        self.keys[key as usize].1
+    }
+
+    /// Returns the keys that match a query, regardless of its limit.
+    pub fn keys_matching(&self, keyspace: &Keyspace, query: &ListQuery) -> Range<KeyId> {
+        let count_leading = |is_leading: &dyn Fn(&[u8]) -> bool| {
+            self.keys.partition_point(|(other, key)| {
+                *other < keyspace || (*other == keyspace && is_leading(key.as_str().as_bytes()))
+            }) as KeyId
+        };
+        let (prefix, after) = (query.prefix.as_slice(), query.after.as_slice());
+        let start = count_leading(&|key| key < prefix || key <= after);
+        let end = count_leading(&|key| key < prefix || key.starts_with(prefix));
+        start..end.max(start)
+    }
+
+    pub fn value(&mut self, value: &Value) -> ValueId {
+        let encoded = Encoded::new(value).map(|encoded| encoded.as_bytes().clone());
+        let next = self.values.len() as ValueId;
+        *self.values.entry(encoded.map_err(|_| format!("{value:?}"))).or_insert(next)
+    }
+
+    pub fn version(&mut self, key: KeyId, version: Version) -> VersionId {
+        let version = match version {
+            Version::Unversioned => SortableVersion::Unversioned,
+            Version::Numbered { epoch, revision } => SortableVersion::Numbered(epoch, revision),
+            Version::Stamped(stamp) => SortableVersion::Stamped(stamp),
+        };
+        *self.versions.entry((key, version)).or_insert_with(|| {
+            self.creators.push(None);
+            (self.creators.len() - 1) as VersionId
+        })
+    }
+
+    /// Returns the version that stands for a value, or None if versions are not values.
+    pub fn version_for_value(&mut self, key: KeyId, value: ValueId) -> Option<VersionId> {
+        let version = ValueHistory::version_of(value as usize);
+        self.versions_are_values.then(|| self.version(key, version))
+    }
+}

@@ -1,0 +1,196 @@
+//! The content of the store during a search, with a log to undo changes.
+//!
+//! The state decides as late as possible. An entry expires only when a call needs its key to be
+//! absent, and an unknown write gets its version only when a call reveals it.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use super::names::{KeyId, Names, ValueId, VersionId};
+use super::steps::Step;
+use super::visited::fingerprint;
+
+/// The state of one key.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Slot {
+    pub entry: Option<Entry>,
+    /// Index of the action that last wrote or deleted the key.
+    pub writer: Option<usize>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Entry {
+    value: ValueId,
+    /// None until a call reveals the version of an unknown write.
+    pub version: Option<VersionId>,
+    has_ttl: bool,
+    /// Fingerprint of the versions that the entry is known not to have.
+    exclusions: u128,
+}
+
+enum Undo {
+    Slot(KeyId, Slot),
+    Reveal(VersionId),
+    Exclude(Option<usize>, VersionId),
+}
+
+pub(super) struct State {
+    slots: Vec<Slot>,
+    /// For each version, whether an unknown write can still turn out to have created it.
+    is_unclaimed: Vec<bool>,
+    /// Unknown writes, each with a version that it did not create.
+    exclusions: BTreeSet<(Option<usize>, VersionId)>,
+    undo_log: Vec<Undo>,
+    /// Fingerprint of all entries.
+    pub fingerprint: u128,
+    /// Work done for the current group of calls.
+    pub steps_taken: usize,
+}
+
+impl State {
+    pub fn new(names: &Names) -> Self {
+        let is_unclaimed = |creator: &Option<_>| creator.is_none() && !names.versions_are_values;
+        Self {
+            slots: vec![Slot::default(); names.key_count()],
+            is_unclaimed: names.creators.iter().map(is_unclaimed).collect(),
+            exclusions: BTreeSet::new(),
+            undo_log: Vec::new(),
+            fingerprint: 0,
+            steps_taken: 0,
+        }
+    }
+
+    /// Prepares for the next group of calls. Its keys are still untouched.
+    pub fn begin_group(&mut self) {
+        self.undo_log.clear();
+        self.steps_taken = 0;
+    }
+
+    pub fn slot(&self, key: KeyId) -> Slot {
+        self.slots[key as usize]
+    }
+
+    pub fn is_unclaimed(&self, version: VersionId) -> bool {
+        self.is_unclaimed[version as usize]
+    }
+
+    /// Returns the position for a later [`Self::undo`].
+    pub fn mark(&self) -> usize {
+        self.undo_log.len()
+    }
+
+    /// Returns the keys that changed after the mark.
+    pub fn changed_keys(&self, mark: usize) -> impl Iterator<Item = KeyId> {
+        self.undo_log[mark..].iter().filter_map(|undo| match undo {
+            Undo::Slot(key, _) => Some(*key),
+            Undo::Reveal(_) | Undo::Exclude(..) => None,
+        })
+    }
+
+    pub fn undo(&mut self, mark: usize) {
+        while self.undo_log.len() > mark
+            && let Some(undo) = self.undo_log.pop()
+        {
+            match undo {
+                Undo::Slot(key, slot) => _ = self.replace(key, slot),
+                Undo::Reveal(version) => self.is_unclaimed[version as usize] = true,
+                Undo::Exclude(writer, version) => _ = self.exclusions.remove(&(writer, version)),
+            }
+        }
+    }
+
+    /// Applies a step of the action with the index `action`.
+    ///
+    /// # Errors
+    /// Returns the keys that violate a condition. The caller must undo the changes.
+    pub fn apply(&mut self, step: Step, action: usize) -> Result<(), Range<KeyId>> {
+        self.steps_taken += 1;
+        let holds = match step {
+            Step::Absent { start, end } => {
+                let blocker = (start..end).find(|key| !self.make_absent(*key));
+                self.steps_taken += (blocker.unwrap_or(end) - start) as usize;
+                return blocker.map_or(Ok(()), |key| Err(key..key + 1));
+            }
+            Step::Present { start, end } => {
+                let found = (start..end).find(|key| self.slot(*key).entry.is_some());
+                self.steps_taken += (found.unwrap_or(end) - start) as usize;
+                found.is_some()
+            }
+            Step::Has { key, version, value } => self.observe(key, version, value),
+            Step::Lacks { key, version } => self.exclude(key, version),
+            Step::Put { key, value, version, has_ttl } => {
+                let entry = Some(Entry { value, version, has_ttl, exclusions: 0 });
+                self.set(key, Slot { entry, writer: Some(action) });
+                true
+            }
+            Step::Delete { key } => {
+                self.set(key, Slot { entry: None, writer: Some(action) });
+                true
+            }
+        };
+        if holds { Ok(()) } else { Err(step.keys()) }
+    }
+
+    /// Returns true if the key is absent, or expires now.
+    fn make_absent(&mut self, key: KeyId) -> bool {
+        let slot = self.slot(key);
+        let Some(entry) = slot.entry else { return true };
+        if entry.has_ttl {
+            self.set(key, Slot { entry: None, ..slot });
+        }
+        entry.has_ttl
+    }
+
+    /// Returns true if the key can have the version and the value.
+    fn observe(&mut self, key: KeyId, version: VersionId, value: Option<ValueId>) -> bool {
+        let slot = self.slot(key);
+        let Some(entry) = slot.entry else { return false };
+        if value.is_some_and(|value| value != entry.value) {
+            return false;
+        }
+        if let Some(current) = entry.version {
+            return current == version;
+        }
+        if !self.is_unclaimed(version) || self.exclusions.contains(&(slot.writer, version)) {
+            return false;
+        }
+        self.is_unclaimed[version as usize] = false;
+        self.undo_log.push(Undo::Reveal(version));
+        let entry = Entry { version: Some(version), exclusions: 0, ..entry };
+        self.set(key, Slot { entry: Some(entry), ..slot });
+        true
+    }
+
+    /// Returns true if the key can be absent or have another version.
+    fn exclude(&mut self, key: KeyId, version: VersionId) -> bool {
+        let slot = self.slot(key);
+        let Some(mut entry) = slot.entry else { return true };
+        if let Some(current) = entry.version {
+            return current != version || self.make_absent(key);
+        }
+        if self.is_unclaimed(version) && self.exclusions.insert((slot.writer, version)) {
+            self.undo_log.push(Undo::Exclude(slot.writer, version));
+            entry.exclusions ^= fingerprint(&[version.into()]);
+            self.set(key, Slot { entry: Some(entry), ..slot });
+        }
+        true
+    }
+
+    fn set(&mut self, key: KeyId, slot: Slot) {
+        let previous = self.replace(key, slot);
+        self.undo_log.push(Undo::Slot(key, previous));
+    }
+
+    fn replace(&mut self, key: KeyId, slot: Slot) -> Slot {
+        let previous = std::mem::replace(&mut self.slots[key as usize], slot);
+        for Entry { value, version, has_ttl, exclusions } in
+            [previous.entry, slot.entry].into_iter().flatten()
+        {
+            let version = version.map_or(u64::MAX, u64::from);
+            let (high, low) = ((exclusions >> 64) as u64, exclusions as u64);
+            self.fingerprint ^=
+                fingerprint(&[key.into(), value.into(), version, has_ttl.into(), high, low]);
+        }
+        previous
+    }
+}
