@@ -12,6 +12,7 @@ mod check_mutants;
 mod check_properties;
 mod check_search;
 mod history_file;
+mod history_formats;
 mod hlc_properties;
 #[cfg(deliberate_bugs)]
 mod machine_mutants;

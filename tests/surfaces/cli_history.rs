@@ -54,6 +54,36 @@ fn non_linearizable_history_exits_with_one_and_the_reason() {
 }
 
 #[test]
+fn history_without_labels_is_decided_by_the_search() {
+    let (code, stdout, stderr) = run(&["executed_call_has_no_label.jsonl"], "");
+    assert_eq!(code, 0, "{stderr}");
+    let end =
+        "a search found an order\nnot checked without labels: expiry times, watch deliveries\n";
+    assert!(stdout.starts_with("linearizable: ") && stdout.ends_with(end), "{stdout}");
+    let (_, stdout, _) = run(&["executed_call_has_no_label.jsonl", "--json"], "");
+    let json: serde_json::Value = serde_json::from_str(&stdout).unwrap();
+    assert_eq!(json["verdict"], "linearizable");
+    assert_eq!(json["unchecked"][1], "watch deliveries");
+}
+
+#[test]
+fn jepsen_history_gets_both_verdicts() {
+    let history = |read: u8| {
+        format!(
+            "{{:process 0 :type :invoke :f :write :value 1}}
+             {{:process 0 :type :ok :f :write :value 1}}
+             {{:process 1 :type :invoke :f :read :value nil}}
+             {{:process 1 :type :ok :f :read :value {read}}}"
+        )
+    };
+    let (code, stdout, _) = run(&["-"], &history(1));
+    assert_eq!((code, stdout.as_str()), (0, "linearizable: 2 calls; a search found an order\n"));
+    let (code, stdout, _) = run(&["-"], &history(2));
+    assert_eq!(code, 1);
+    assert!(stdout.ends_with("\n  call 2, process 1, lines 3 to 4: read -> 2\n"), "{stdout}");
+}
+
+#[test]
 fn undecidable_history_exits_with_two() {
     for (argument, stdin, problem) in [
         ("history_without_any_results.jsonl", "", "nothing to check"),
@@ -62,7 +92,9 @@ fn undecidable_history_exits_with_two() {
         ("-", "{\"plimsoll_history\":1}\n{\"id\":1}\n", "-: line 2: the line needs the field from"),
         ("absent.jsonl", "", "absent.jsonl: No such file"),
         (".", "", ".: cannot read line 1"),
-        ("executed_call_has_no_label.jsonl", "", "undecided: no violation was found"),
+        ("-", "[]", "nothing to check"),
+        ("-", "hello", "-: line 1: unknown format"),
+        ("-", "{:process 0 :type :invoke :f :append}", "line 1: f: \":append\" is not supported"),
     ] {
         let (code, stdout, stderr) = run(&[argument], stdin);
         assert_eq!((code, stdout.as_str()), (2, ""), "{argument}: {stderr}");

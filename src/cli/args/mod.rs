@@ -351,7 +351,7 @@ pub struct DemoArgs {
 /// Arguments of `plimsoll check-history`.
 #[derive(Debug, Args)]
 pub struct CheckHistoryArgs {
-    /// The history, one JSON object per line; `-` reads it from standard input
+    /// The history, in the format of Plimsoll, Jepsen or Porcupine; `-` reads it from standard input
     #[arg(value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
     /// Print the verdict as JSON
@@ -361,7 +361,7 @@ pub struct CheckHistoryArgs {
 
 const CHECK_HISTORY_CODES: &str = "\
 Exit codes: 0 linearizable, 1 not linearizable (prints a counterexample), 2 unreadable, nothing to
-check, or undecided because labels are missing";
+check, or undecided because the search reached a limit";
 
 const EXAMPLES: &str = "\
 Examples:

@@ -9,10 +9,11 @@
 
 mod fields;
 mod read;
-mod strict;
+pub(super) mod strict;
 mod write;
 
 pub use read::read;
+pub(super) use read::read_lines;
 pub use write::{call_line, write};
 
 /// The first line of a file.

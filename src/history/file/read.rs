@@ -20,14 +20,11 @@ use crate::entry::{
     Change, Condition, Entry, Event, EventKind, Key, ListQuery, Operation, OperationResult, Page,
     PutOptions, Ttl, Version,
 };
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{ErrorKind, Result};
+use crate::history::lines::{Lines, line_error};
 use crate::json;
 use crate::keyspace::Keyspace;
-use crate::limits::{HISTORY_LINE_BYTES_MAX, HISTORY_LINES_MAX};
 use crate::value::{Encoded, Value};
-
-/// Some editors write this mark at the start of a file.
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// The JSON field that contains the return value of a successful call.
 const RETURN_VALUE_FIELD: &str = "ok";
@@ -41,13 +38,15 @@ const LOG_INDEX_MAX: u64 = i64::MAX.cast_unsigned();
 /// - `INVALID` if a line does not match the documented format. `details.line` contains its number.
 /// - `UNAVAILABLE` if the reader fails
 pub fn read(reader: impl BufRead) -> Result<History> {
+    read_lines(Lines::new(reader))
+}
+
+pub(in crate::history) fn read_lines(mut lines: Lines<impl BufRead>) -> Result<History> {
     let mut parser = Parser::default();
-    let mut lines = Lines { reader, lines_max: HISTORY_LINES_MAX, number: 0, line: Vec::new() };
-    let header = lines.next()?.unwrap_or_default();
-    if header.strip_prefix(BYTE_ORDER_MARK).unwrap_or(header) != HEADER.as_bytes() {
+    if lines.next_with_text()? != Some(HEADER.as_bytes()) {
         return Err(line_error(1, format!("the first line must be {HEADER}")));
     }
-    while let Some(line) = lines.next()? {
+    while let Some(line) = lines.next_with_text()? {
         let result = match serde_json::from_slice(line) {
             Ok(Strict(json)) => parser.add_line(json),
             Err(error) => Err(format!("invalid JSON: {error}")),
@@ -55,53 +54,6 @@ pub fn read(reader: impl BufRead) -> Result<History> {
         result.map_err(|problem| line_error(lines.number, problem))?;
     }
     Ok(parser.history)
-}
-
-/// Returns the error for a problem in a line.
-fn line_error(line: usize, problem: impl std::fmt::Display) -> Error {
-    Error::invalid(format!("line {line}: {problem}")).with_detail("line", line)
-}
-
-/// Reads lines, and checks their number and length.
-struct Lines<R> {
-    reader: R,
-    lines_max: usize,
-    /// Number of the current line, starting at 1.
-    number: usize,
-    line: Vec<u8>,
-}
-
-impl<R: BufRead> Lines<R> {
-    /// Returns the next line without its line break, or None at the end.
-    fn next(&mut self) -> Result<Option<&[u8]>> {
-        self.line.clear();
-        let limit = HISTORY_LINE_BYTES_MAX as u64 + 1;
-        let mut limited = std::io::Read::take(&mut self.reader, limit);
-        let bytes_read = limited.read_until(b'\n', &mut self.line).map_err(|error| {
-            Error::unavailable(format!("cannot read line {}: {error}", self.number + 1))
-        })?;
-        if bytes_read == 0 {
-            return Ok(None);
-        }
-        self.number += 1;
-        if self.line.last() == Some(&b'\n') {
-            self.line.pop();
-            if self.line.last() == Some(&b'\r') {
-                self.line.pop();
-            }
-        }
-        if self.line.len() > HISTORY_LINE_BYTES_MAX {
-            let problem = format!("the line is longer than {HISTORY_LINE_BYTES_MAX} bytes");
-            return Err(
-                line_error(self.number, problem).with_detail("limit", HISTORY_LINE_BYTES_MAX)
-            );
-        }
-        if self.number > self.lines_max {
-            let problem = format!("a history has at most {} lines", self.lines_max);
-            return Err(line_error(self.number, problem).with_detail("limit", self.lines_max));
-        }
-        Ok(Some(&self.line))
-    }
 }
 
 /// Builds a history from JSON lines. Interns repeated keys and values to save memory.
@@ -477,21 +429,4 @@ fn read_maintenance(fields: &mut Fields) -> ParseResult<Maintenance> {
         other => return Err(format!("upkeep must be advance, restore or execute, not {other:?}")),
     };
     Ok(Maintenance { label: log_position, work })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Allows only two lines, because reaching the real limit would take too long.
-    #[test]
-    fn history_with_too_many_lines_is_rejected() {
-        let mut lines =
-            Lines { reader: &b"1\n2\n3\n"[..], lines_max: 2, number: 0, line: Vec::new() };
-        assert_eq!(lines.next(), Ok(Some(&b"1"[..])));
-        assert_eq!(lines.next(), Ok(Some(&b"2"[..])));
-        let error = lines.next().expect_err("the third line exceeds the limit");
-        assert_eq!(error.message(), "line 3: a history has at most 2 lines");
-        assert_eq!(error.detail("limit"), Some(&2.into()));
-    }
 }

@@ -1,0 +1,186 @@
+//! Turns operations on registers into the calls of a [`ValueHistory`].
+//!
+//! A register is a key, and `nil` is its absence. For `get` and `put`, the empty string is absence too.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde_json::Value as Json;
+
+use super::operations::{Event, Function, Operation, Status};
+use crate::check::history::{Call, CallResult, Observation, Request, ReturnValue};
+use crate::check::search::ValueHistory;
+use crate::check::spec::Rejection;
+use crate::entry::{self, Condition, Entry, Key, OperationResult, PutOptions};
+use crate::error::{ErrorKind, Result};
+use crate::history::lines::line_error;
+use crate::json;
+use crate::keyspace::Keyspace;
+use crate::value::Encoded;
+
+/// The key of a history that has only one register.
+const ONLY_KEY: &str = "register";
+
+pub(super) fn convert(operations: &[Operation]) -> Result<ValueHistory> {
+    let mut converter = Converter {
+        has_key_tuples: has_key_tuples(operations),
+        recorded: ValueHistory::default(),
+        observations: BTreeMap::new(),
+    };
+    let keyspace = Keyspace::new("jepsen")?;
+    for (id, operation) in (1..).zip(operations) {
+        let (request, outcome) = converter.request_and_result(operation)?;
+        converter.recorded.history.calls.push(Call {
+            id,
+            client: operation.invocation.process,
+            node: 0,
+            keyspace: keyspace.clone(),
+            request,
+            command: None,
+            called_at: operation.invoked_at,
+            returned_at: operation.completed_at,
+            outcome,
+            label: None,
+        });
+    }
+    Ok(converter.recorded)
+}
+
+/// Returns true if the values are `[key value]` tuples, and not pairs in a single register.
+fn has_key_tuples(operations: &[Operation]) -> bool {
+    let mut invocations = operations.iter().map(|operation| &operation.invocation);
+    let reads_a_key = |event: &Event| {
+        event.function.is_read() && pair(&event.value).is_some_and(|(_, value)| value.is_null())
+    };
+    let may_be_tuple = |event: &Event| {
+        pair(&event.value).is_some_and(|it| event.function != Function::Cas || pair(it.1).is_some())
+    };
+    invocations.clone().any(reads_a_key) || invocations.all(may_be_tuple)
+}
+
+fn pair(value: &Json) -> Option<(&Json, &Json)> {
+    match value.as_array()?.as_slice() {
+        [first, second] => Some((first, second)),
+        _ => None,
+    }
+}
+
+fn contains_nil(value: &Json) -> bool {
+    match value {
+        Json::Array(items) => items.iter().any(contains_nil),
+        Json::Object(map) => map.values().any(contains_nil),
+        _ => value.is_null(),
+    }
+}
+
+fn failed(kind: ErrorKind) -> CallResult {
+    CallResult::failed(Rejection::new(kind))
+}
+
+struct Converter {
+    has_key_tuples: bool,
+    recorded: ValueHistory,
+    /// Each value with the version that stands for it, by its encoding.
+    observations: BTreeMap<Bytes, Arc<Observation>>,
+}
+
+impl Converter {
+    fn request_and_result(&mut self, operation: &Operation) -> Result<(Request, CallResult)> {
+        let Operation { invocation, completion, .. } = operation;
+        let (name, argument) = self.key_and_value(invocation)?;
+        let key = match name {
+            None => Key::new(ONLY_KEY),
+            Some(Json::String(name)) => Key::new(name),
+            Some(name) => Key::new(&name.to_string()),
+        };
+        let key = key.map_err(|error| line_error(invocation.line, error.message()))?;
+
+        let (request, success) = match (invocation.function.is_read(), completion) {
+            (false, _) => self.write(invocation, key, argument)?,
+            (true, Some(completion)) if completion.status == Status::Ok => {
+                let (returned_name, value) = self.key_and_value(completion)?;
+                if returned_name.is_some() && returned_name != name {
+                    let problem = format!("line {} invoked a read of another key", invocation.line);
+                    return Err(line_error(completion.line, problem));
+                }
+                let seen = self.observation(completion, value)?.map(ReturnValue::Entry);
+                (Request::Get(key), seen.map_or(failed(ErrorKind::NotFound), CallResult::Ok))
+            }
+            (true, _) => (Request::Get(key), CallResult::Unknown),
+        };
+        let result = match (completion.as_ref().map(|event| event.status), &request) {
+            (Some(Status::Ok), _) => success,
+            (Some(Status::Fail), _) => failed(ErrorKind::Unavailable),
+            (Some(Status::Mismatch), Request::Put(put)) if put.condition == Condition::Absent => {
+                failed(ErrorKind::AlreadyExists)
+            }
+            (Some(Status::Mismatch), _) => failed(ErrorKind::Conflict),
+            (Some(Status::Info | Status::Invoke) | None, _) => CallResult::Unknown,
+        };
+        Ok((request, result))
+    }
+
+    /// Returns the request of a write or compare-and-set, and the result that it has if it succeeds.
+    fn write(&mut self, event: &Event, key: Key, argument: &Json) -> Result<(Request, CallResult)> {
+        let mut options = PutOptions::default();
+        let mut new_value = argument;
+        if event.function == Function::Cas {
+            let (old, new) = pair(argument)
+                .ok_or_else(|| line_error(event.line, "the value of a cas must be [old new]"))?;
+            let old = self.observation(event, old)?;
+            options.condition = old.map_or(Condition::Absent, |it| Condition::Version(it.version));
+            new_value = new;
+        }
+        if let Some(written) = self.observation(event, new_value)? {
+            let request = Request::put(key, Arc::clone(&written.value), options);
+            return Ok((request, CallResult::Ok(ReturnValue::Entry(written))));
+        }
+
+        // A write of nil deletes the key. A delete must report whether the key existed, which the
+        // history does not record, so the same transaction first puts a placeholder.
+        let Observation { value, version, expires_at } = &*self.intern(event, &false.into())?;
+        let (value, version, expires_at) = (value.as_ref().clone(), *version, *expires_at);
+        let entry = Entry { key: key.clone(), value: value.clone(), version, expires_at };
+        let request = Request::transact(vec![
+            entry::Operation::Put { key: key.clone(), value, options },
+            entry::Operation::Delete { key, if_version: None },
+        ]);
+        let results = vec![OperationResult::Put(entry), OperationResult::Deleted(true)];
+        Ok((request, CallResult::Ok(ReturnValue::transacted(results))))
+    }
+
+    fn key_and_value<'e>(&self, event: &'e Event) -> Result<(Option<&'e Json>, &'e Json)> {
+        if event.key.is_some() || !self.has_key_tuples {
+            return Ok((event.key.as_ref(), &event.value));
+        }
+        let problem = "the value must be [key value], as in the other events";
+        let (key, value) = pair(&event.value).ok_or_else(|| line_error(event.line, problem))?;
+        Ok((Some(key), value))
+    }
+
+    /// Returns the entry of a register with this value, or None if the register is empty.
+    fn observation(&mut self, event: &Event, value: &Json) -> Result<Option<Arc<Observation>>> {
+        let is_key_value = matches!(event.function, Function::Get | Function::Put);
+        if value.is_null() || (is_key_value && value == "") {
+            return Ok(None);
+        }
+        self.intern(event, value).map(Some)
+    }
+
+    fn intern(&mut self, event: &Event, json: &Json) -> Result<Arc<Observation>> {
+        // A table drops nil, which would make different values equal.
+        let value = json::from_json(json.clone())
+            .filter(|_| !contains_nil(json))
+            .ok_or_else(|| line_error(event.line, "nil inside a value is not supported"))?;
+        let encoded = Encoded::new(&value).map_err(|it| line_error(event.line, it.message()))?;
+        let values = &mut self.recorded.values;
+        let observation =
+            self.observations.entry(encoded.as_bytes().clone()).or_insert_with(|| {
+                let (value, version) = (Arc::new(value), ValueHistory::version_of(values.len()));
+                values.push(Arc::clone(&value));
+                Arc::new(Observation { value, version, expires_at: None })
+            });
+        Ok(Arc::clone(observation))
+    }
+}

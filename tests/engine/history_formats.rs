@@ -1,0 +1,148 @@
+//! Tests the readers for the histories of Jepsen and Porcupine, and the search on their values.
+
+use plimsoll::check::search::{Limits, SearchResult, check_values};
+use plimsoll::history::formats::{Recording, read};
+use plimsoll::history::jepsen::JepsenHistory;
+
+use crate::support::histories::Dice;
+
+fn parse(text: &str) -> JepsenHistory {
+    match read(text.as_bytes()) {
+        Ok(Recording::Jepsen(history)) => history,
+        other => panic!("{text}: {other:?}"),
+    }
+}
+
+fn is_linearizable(text: &str) -> bool {
+    match check_values(&parse(text).calls, Limits::default()) {
+        SearchResult::Linearizable => true,
+        SearchResult::Violated(_) => false,
+        SearchResult::Undecided(limit) => panic!("{limit}"),
+    }
+}
+
+/// Writes one line for each event of a list such as `0 invoke write 1; 0 ok write 1`.
+fn lines(events: &str, line: impl Fn([&str; 4]) -> String) -> String {
+    let fields = events.split(';').map(|event| event.trim().splitn(4, ' ').collect::<Vec<_>>());
+    fields.map(|fields| line(fields.try_into().unwrap()) + "\n").collect()
+}
+
+fn edn(events: &str) -> String {
+    lines(events, |[p, t, f, v]| format!("{{:process {p}, :type :{t}, :f :{f}, :value {v}}}"))
+}
+
+fn json(events: &str) -> String {
+    lines(events, |[p, t, f, v]| {
+        let v = v.replace(' ', ",").replace("nil", "null");
+        format!(r#"{{"process":{p},"type":"{t}","f":"{f}","value":{v}}}"#)
+    })
+}
+
+fn log(events: &str) -> String {
+    lines(events, |[p, t, f, v]| format!("INFO  jepsen.util - {p}\t:{t}\t:{f}\t{v}"))
+}
+
+/// Returns the events of operations that succeed one after another.
+fn in_turn(operations: &[&str]) -> String {
+    let events: Vec<_> = operations.iter().map(|it| format!("0 invoke {it}; 0 ok {it}")).collect();
+    events.join(";")
+}
+
+#[test]
+fn all_formats_give_the_same_verdicts() {
+    let late = "1 invoke write 2; 1 info write 2;";
+    let keys = "0 invoke write [7 1]; 0 ok write [7 1]; 0 invoke cas [7 [1 2]]; 0 ok cas [7 [1 2]]";
+    for (events, expected) in [
+        (in_turn(&["read nil", "write 1", "cas [1 2]", "write 1", "cas [1 3]", "read 3"]), true),
+        (in_turn(&["write 1", "cas [2 3]"]), false),
+        (in_turn(&["write 1", "read nil"]), false),
+        (in_turn(&["cas [nil 1]", "write nil", "write nil", "read nil"]), true),
+        (in_turn(&["write 1", "write nil", "read 1"]), false),
+        (late.to_owned() + &in_turn(&["write 1", "read 1", "read 2"]), true),
+        (late.to_owned() + &in_turn(&["read 2", "write 1", "read 2"]), false),
+        ("1 invoke write 2; 1 fail write 2;".to_owned() + &in_turn(&["read 2"]), false),
+        (format!("{keys}; 0 invoke read [8 nil]; 0 ok read [8 nil]"), true),
+        (format!("{keys}; 0 invoke read [7 nil]; 0 ok read [7 1]"), false),
+    ] {
+        let (vector, list) = (format!("[{}]", edn(&events)), format!("(\n{})", edn(&events)));
+        let one_line = vector.replace('\n', "");
+        for text in [edn(&events), vector, list, one_line, json(&events), log(&events)] {
+            assert_eq!(is_linearizable(&text), expected, "{text}");
+            let edited = format!("\u{feff}\r\n{}", text.replace('\n', "\r\n \r\n"));
+            assert_eq!(is_linearizable(&edited), expected, "{edited}");
+        }
+    }
+}
+
+#[test]
+fn failed_cas_is_a_failed_comparison_only_in_a_text_log() {
+    let events = in_turn(&["write 1"]) + "; 0 invoke cas [1 2]; 0 fail cas [1 2]";
+    assert!(is_linearizable(&edn(&events)));
+    assert!(!is_linearizable(&log(&events)));
+    assert!(is_linearizable(&log(&(events + " :no-leader"))));
+}
+
+#[test]
+fn key_value_format_reads_an_absent_key_as_empty() {
+    let history = |key: &str| {
+        format!(
+            r#"; A comment
+            {{:process 0, :type :invoke, :f :put, :key "a", :value "x \"y\""}}
+            {{:process :nemesis, :type :info, :f :cut, :value {{"n1" #{{"n2"}}, [1] \]}}}}
+            #jepsen.history.Op{{:process 0, :type :ok, :f :put, :key "a", :time 1.5 #_ :old}}
+            {{:process 0, :type :invoke, :f :get, :key "{key}", :value nil}}
+            {{:process 0, :type :ok, :f :get, :key "{key}", :value ""}}"#
+        )
+    };
+    assert!(is_linearizable(&history("b")));
+    assert!(!is_linearizable(&history("a")));
+}
+
+#[test]
+fn invalid_event_is_rejected_with_its_line() {
+    let first = edn("0 invoke read nil");
+    for (second, problem) in [
+        (edn("0 invoke read nil"), "process 0 has not completed its operation of line 1"),
+        (edn("1 ok read 1"), "process 1 completes an operation without invoking it"),
+        (edn("0 ok write 1"), "process 0 invoked another operation in line 1"),
+        (edn("1 invoke append 1"), "f: \":append\" is not supported"),
+        (edn("1 invoke cas 1"), "the value of a cas must be [old new]"),
+        (edn("0 done read 1"), "type: \":done\" is unknown"),
+        (edn("-1 invoke read nil"), "process: -1 is invalid"),
+        ("{:process 0 :type :ok :f :read}".into(), "the event has no value"),
+        ("{:process 0 :process 1}".into(), "the key process occurs twice"),
+        ("{:process 0".into(), "the input ends before }"),
+        ("{:error \"text\n\n".into(), "a string has no closing quote"),
+        ("]".into(), "unexpected ]"),
+        ("[".repeat(100_000), "values are nested more than 64 deep"),
+        ("#tag ".repeat(100_000), "values are nested more than 64 deep"),
+    ] {
+        let error = read(format!("{first}{second}").as_bytes()).unwrap_err();
+        assert!(error.message().starts_with(&format!("line 2: {problem}")), "{error}");
+    }
+}
+
+#[test]
+fn damaged_edn_never_panics() {
+    let text = edn(&in_turn(&["write \"a\\u0041\"", "cas [#{1} {:a \\b}]"])).into_bytes();
+    let mut dice = Dice::new(1);
+    for _ in 0..5_000 {
+        let mut text = text[..=dice.below(text.len())].to_vec();
+        let position = dice.below(text.len());
+        text[position] = b"\\\"#_[]{}(;\n\xff"[dice.below(12)];
+        if let Err(error) = read(text.as_slice()) {
+            assert!(error.message().starts_with("line "), "{error}");
+        }
+    }
+}
+
+#[test]
+fn violation_shows_values_and_lines() {
+    let history = parse(&edn(&in_turn(&["write 1", "write 2", "cas [1 3]"])));
+    let result = check_values(&history.calls, Limits::default());
+    let SearchResult::Violated(violation) = result else { panic!("{result:?}") };
+    assert!(violation.explanation.contains("\"register\" holds 2 (written by call 2)"));
+    let calls: Vec<_> = violation.calls.iter().map(|call| history.describe(call)).collect();
+    assert_eq!(calls[0], "call 1, process 0, lines 1 to 2: write 1 -> ok");
+    assert_eq!(calls[2], "call 3, process 0, lines 5 to 6: cas [1,3] -> ok");
+}
