@@ -72,7 +72,7 @@ fn search_agrees_with_brute_force() {
 }
 
 #[test]
-#[ignore = "takes half a minute"]
+#[ignore = "slow in the dev profile"]
 fn search_agrees_with_brute_force_on_100_000_histories() {
     compare_with_brute_force(100_000);
 }
@@ -99,7 +99,7 @@ fn sequential_calls_take_linear_work() {
 }
 
 #[test]
-#[ignore = "takes half a minute"]
+#[ignore = "slow in the dev profile"]
 fn million_sequential_calls_take_linear_work() {
     check_sequential_calls(1_000_000);
 }

@@ -28,16 +28,29 @@ pub(super) struct Entry {
     exclusions: u128,
 }
 
+/// The way in which a key can still get a version.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    /// A successful write creates the version, and is not placed yet.
+    KnownWrite,
+    /// No successful write creates the version, so an unknown write may have.
+    Unclaimed,
+    /// The key has had the version, and cannot get it again.
+    Used,
+    /// The version stands for a value, which any write can restore.
+    Value,
+}
+
 enum Undo {
     Slot(KeyId, Slot),
-    Reveal(VersionId),
+    Version(VersionId, Origin),
     Exclude(Option<usize>, VersionId),
 }
 
 pub(super) struct State {
     slots: Vec<Slot>,
-    /// For each version, whether an unknown write can still turn out to have created it.
-    is_unclaimed: Vec<bool>,
+    /// Origin of each version.
+    origins: Vec<Origin>,
     /// Unknown writes, each with a version that it did not create.
     exclusions: BTreeSet<(Option<usize>, VersionId)>,
     undo_log: Vec<Undo>,
@@ -49,10 +62,14 @@ pub(super) struct State {
 
 impl State {
     pub fn new(names: &Names) -> Self {
-        let is_unclaimed = |creator: &Option<_>| creator.is_none() && !names.versions_are_values;
+        let origin = |creator: &Option<_>| match creator {
+            _ if names.versions_are_values => Origin::Value,
+            Some(_) => Origin::KnownWrite,
+            None => Origin::Unclaimed,
+        };
         Self {
             slots: vec![Slot::default(); names.key_count()],
-            is_unclaimed: names.creators.iter().map(is_unclaimed).collect(),
+            origins: names.creators.iter().map(origin).collect(),
             exclusions: BTreeSet::new(),
             undo_log: Vec::new(),
             fingerprint: 0,
@@ -71,7 +88,32 @@ impl State {
     }
 
     pub fn is_unclaimed(&self, version: VersionId) -> bool {
-        self.is_unclaimed[version as usize]
+        self.origins[version as usize] == Origin::Unclaimed
+    }
+
+    /// Returns true if the step requires a version that the key has lost for good.
+    pub fn is_too_late_for(&self, step: Step) -> bool {
+        self.origin_of_missing_version(step) == Some(Origin::Used)
+    }
+
+    /// Returns true if the step requires a version that only an unplaced, successful write creates.
+    pub fn is_too_early_for(&self, step: Step) -> bool {
+        self.origin_of_missing_version(step) == Some(Origin::KnownWrite)
+    }
+
+    fn origin_of_missing_version(&self, step: Step) -> Option<Origin> {
+        let Step::Has { key, version, .. } = step else { return None };
+        let current = self.slot(key).entry.and_then(|entry| entry.version);
+        (current != Some(version)).then(|| self.origins[version as usize])
+    }
+
+    fn mark_used(&mut self, version: VersionId) {
+        // A version that no call has seen has no origin.
+        if let Some(origin) = self.origins.get_mut(version as usize)
+            && *origin != Origin::Value
+        {
+            self.undo_log.push(Undo::Version(version, std::mem::replace(origin, Origin::Used)));
+        }
     }
 
     /// Returns the position for a later [`Self::undo`].
@@ -83,7 +125,7 @@ impl State {
     pub fn changed_keys(&self, mark: usize) -> impl Iterator<Item = KeyId> {
         self.undo_log[mark..].iter().filter_map(|undo| match undo {
             Undo::Slot(key, _) => Some(*key),
-            Undo::Reveal(_) | Undo::Exclude(..) => None,
+            Undo::Version(..) | Undo::Exclude(..) => None,
         })
     }
 
@@ -93,7 +135,7 @@ impl State {
         {
             match undo {
                 Undo::Slot(key, slot) => _ = self.replace(key, slot),
-                Undo::Reveal(version) => self.is_unclaimed[version as usize] = true,
+                Undo::Version(version, origin) => self.origins[version as usize] = origin,
                 Undo::Exclude(writer, version) => _ = self.exclusions.remove(&(writer, version)),
             }
         }
@@ -119,6 +161,9 @@ impl State {
             Step::Has { key, version, value } => self.observe(key, version, value),
             Step::Lacks { key, version } => self.exclude(key, version),
             Step::Put { key, value, version, has_ttl } => {
+                if let Some(version) = version {
+                    self.mark_used(version);
+                }
                 let entry = Some(Entry { value, version, has_ttl, exclusions: 0 });
                 self.set(key, Slot { entry, writer: Some(action) });
                 true
@@ -154,8 +199,7 @@ impl State {
         if !self.is_unclaimed(version) || self.exclusions.contains(&(slot.writer, version)) {
             return false;
         }
-        self.is_unclaimed[version as usize] = false;
-        self.undo_log.push(Undo::Reveal(version));
+        self.mark_used(version);
         let entry = Entry { version: Some(version), exclusions: 0, ..entry };
         self.set(key, Slot { entry: Some(entry), ..slot });
         true

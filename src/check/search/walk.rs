@@ -46,6 +46,8 @@ struct Frame {
     moves_start: usize,
     /// True until the frame has listed the unknown writes, which it tries last.
     may_try_unknown: bool,
+    /// An action that needs a version that is gone, which makes this position a dead end.
+    too_late: Option<usize>,
 }
 
 pub(super) struct Walk<'w> {
@@ -115,11 +117,14 @@ impl<'w> Walk<'w> {
 
     /// Enters a new position, and lists the calls with a known outcome that may come next.
     fn push_frame(&mut self, placed: Option<(usize, usize)>) {
-        let mut frame = Frame { placed, moves_start: self.moves.len(), may_try_unknown: false };
+        let mut frame =
+            Frame { placed, moves_start: self.moves.len(), may_try_unknown: false, too_late: None };
         let mut moves = self.known_moves();
         // A read that fits the state as it is cannot harm any other call, so it needs no alternative.
         if let Some(read) = moves.iter().find(|next| self.is_harmless_read(**next)) {
             self.moves.push(*read);
+        } else if let Some(late) = moves.iter().find(|next| self.is_too_late(next.action)) {
+            frame.too_late = Some(late.action);
         } else {
             if let Some(key) = placed.and_then(|(action, _)| self.key_to_observe(action)) {
                 moves.retain(|next| self.actions[next.action].observes(key));
@@ -159,6 +164,10 @@ impl<'w> Walk<'w> {
         moves
     }
 
+    fn is_too_late(&self, action: usize) -> bool {
+        self.actions[action].steps.iter().any(|step| self.state.is_too_late_for(*step))
+    }
+
     fn is_harmless_read(&mut self, next: Move) -> bool {
         let mark = self.state.mark();
         let is_harmless = self.actions[next.action].is_read_only()
@@ -182,6 +191,10 @@ impl<'w> Walk<'w> {
         // that an entry expired, or that it has a certain version.
         let mut needed = Vec::new();
         for next in self.known_moves() {
+            let steps = &self.actions[next.action].steps;
+            if steps.iter().any(|step| self.state.is_too_early_for(*step)) {
+                continue;
+            }
             let mark = self.state.mark();
             needed.extend(self.apply_conditions(next).err().map(|(_, keys)| keys));
             needed.extend(self.state.changed_keys(mark).map(|key| key..key + 1));
@@ -227,9 +240,9 @@ impl<'w> Walk<'w> {
     }
 
     fn pop_frame(&mut self) {
-        let placed = self.frames.pop().and_then(|frame| frame.placed);
+        let Some(Frame { placed, too_late, .. }) = self.frames.pop() else { return };
         if placed.is_none_or(|(action, _)| !self.actions[action].is_unknown()) {
-            self.record_dead_end();
+            self.record_dead_end(too_late);
         }
         if let Some((action, mark)) = placed {
             self.take_back(action, mark, true);
@@ -249,12 +262,12 @@ impl<'w> Walk<'w> {
     }
 
     /// Records why the current order cannot continue, if it is the longest so far.
-    fn record_dead_end(&mut self) {
+    fn record_dead_end(&mut self, too_late: Option<usize>) {
         let placed = self.known_count - self.by_start.len();
         if self.dead_end.as_ref().is_some_and(|longest| longest.placed >= placed) {
             return;
         }
-        let Some(&(_, action)) = self.by_end.first() else { return };
+        let Some(action) = too_late.or(self.by_end.first().map(|it| it.1)) else { return };
         let mark = self.state.mark();
         let failure = self.apply_conditions(Move { action, variant: 0 }).err();
         self.state.undo(mark);
