@@ -25,7 +25,7 @@ pub(super) fn violation(group: &[Action], names: &Names, dead_end: &DeadEnd) -> 
     let (id, client) = (call.id, call.client);
     let explanation = format!(
         "no order of the calls explains the result of call {id} by client {client}: \
-         in the order that explains the most calls, {content} when call {id} must take effect"
+         in the longest valid order found, {content} when call {id} must take effect"
     );
 
     // The write of the entry that the call expected, and a call that saw the actual entry.
