@@ -13,8 +13,7 @@ use imbl::{OrdMap, OrdSet};
 
 use super::digest::Digest;
 use super::key::{KeyRef, QualifiedKey};
-use super::record::Record;
-use super::wire::encoded_len;
+use super::record::{Record, encoded_len};
 use crate::clock::UnixMillis;
 
 /// Entries of all keyspaces, including expired entries that have not been removed yet.

@@ -11,8 +11,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::digest::{Digest, ElementKind};
 use super::key::QualifiedKey;
-use super::record::Record;
-use super::wire::encoded_events_len;
+use super::record::{Record, byte_string_len, encoded_len};
+use crate::codec::varint_len;
 use crate::entry::{Entry, Event, EventKind};
 use crate::limits::{HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX};
 
@@ -185,4 +185,14 @@ impl History {
     fn newest_revision(&self) -> u64 {
         self.changes.back().map_or(self.compacted_revision, |stored| stored.change.revision)
     }
+}
+
+/// Returns the number of bytes that `wire::encode_events` writes.
+fn encoded_events_len(events: &[KeyEvent]) -> usize {
+    const KIND_BYTES: usize = 1;
+    let event_len = |event: &KeyEvent| match &event.record {
+        Some(record) => KIND_BYTES + encoded_len(&event.key, record),
+        None => KIND_BYTES + byte_string_len(event.key.as_bytes().len()),
+    };
+    varint_len(events.len() as u64) + events.iter().map(event_len).sum::<usize>()
 }

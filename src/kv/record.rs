@@ -3,6 +3,7 @@
 use super::digest::{Digest, entry_hash};
 use super::key::QualifiedKey;
 use crate::clock::UnixMillis;
+use crate::codec::varint_len;
 use crate::entry::Version;
 use crate::value::Encoded;
 
@@ -57,4 +58,22 @@ impl Record {
     pub(super) const fn hash(&self) -> Digest {
         self.hash
     }
+}
+
+/// Returns the encoded size of a key and its record in bytes, in the format of [`super::wire`].
+pub(super) fn encoded_len(key: &QualifiedKey, record: &Record) -> usize {
+    let key_len = byte_string_len(key.as_bytes().len());
+    let value_len = byte_string_len(record.value.len());
+
+    // The version is a fixed-width epoch, followed by a varint revision.
+    let version_len = size_of::<u64>() + varint_len(record.revision());
+
+    // The optional deadline is a flag byte, followed by a varint if the record has a deadline.
+    let deadline_len = 1 + record.deadline.map_or(0, |UnixMillis(millis)| varint_len(millis));
+    key_len + value_len + version_len + deadline_len
+}
+
+/// Returns the encoded size of a byte string: a varint length, followed by the bytes.
+pub(super) const fn byte_string_len(length: usize) -> usize {
+    varint_len(length as u64) + length
 }

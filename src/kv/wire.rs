@@ -27,7 +27,7 @@ use super::history::KeyEvent;
 use super::key::QualifiedKey;
 use super::record::Record;
 use crate::clock::UnixMillis;
-use crate::codec::{DecodeError, Reader, Writer, varint_len};
+use crate::codec::{DecodeError, Reader, Writer};
 use crate::entry::{EventKind, Version};
 use crate::value::Encoded;
 
@@ -88,24 +88,6 @@ pub fn encode_record(writer: &mut Writer, record: &Record) {
     writer.optional(record.deadline.map(|deadline| deadline.0));
 }
 
-/// Returns the encoded size of a key and its record, in bytes.
-pub(super) fn encoded_len(key: &QualifiedKey, record: &Record) -> usize {
-    let key_len = byte_string_len(key.as_bytes().len());
-    let value_len = byte_string_len(record.value.len());
-
-    // The version is a fixed-width epoch, followed by a varint revision.
-    let version_len = size_of::<u64>() + varint_len(record.revision());
-
-    // The optional deadline is a flag byte, followed by a varint if the record has a deadline.
-    let deadline_len = 1 + record.deadline.map_or(0, |UnixMillis(millis)| varint_len(millis));
-    key_len + value_len + version_len + deadline_len
-}
-
-/// Returns the encoded size of a byte string: a varint length, followed by the bytes.
-const fn byte_string_len(length: usize) -> usize {
-    varint_len(length as u64) + length
-}
-
 /// Decodes the value, version and expiry time that are stored for `key`. The value is not copied.
 ///
 /// # Errors
@@ -161,16 +143,6 @@ pub fn encode_events(writer: &mut Writer, events: &[KeyEvent]) {
             encode_record(writer, record);
         }
     }
-}
-
-/// Returns the number of bytes that [`encode_events`] writes.
-pub(super) fn encoded_events_len(events: &[KeyEvent]) -> usize {
-    const KIND_BYTES: usize = 1;
-    let event_len = |event: &KeyEvent| match &event.record {
-        Some(record) => KIND_BYTES + encoded_len(&event.key, record),
-        None => KIND_BYTES + byte_string_len(event.key.as_bytes().len()),
-    };
-    varint_len(events.len() as u64) + events.iter().map(event_len).sum::<usize>()
 }
 
 /// Decodes the key changes (puts, deletes and expiries) that one command has made.
