@@ -106,6 +106,8 @@ cfg_if::cfg_if! {
         pub mod config;
         #[cfg(feature = "store")]
         pub mod engine;
+        #[cfg(feature = "cli")]
+        mod fuzz;
         #[cfg(feature = "http")]
         pub mod http;
         #[cfg(feature = "lua")]

@@ -19,6 +19,7 @@ mod copy;
 mod delete;
 mod demo;
 mod external;
+mod fuzz;
 mod inherited;
 mod init;
 mod input;
@@ -174,6 +175,7 @@ async fn execute(command: Command) -> Exit {
             return repl::repl(args).await;
         }
         Command::Demo(args) => return demo::demo(args).await,
+        Command::Fuzz(args) => return fuzz::fuzz(args).await,
         Command::Status(args) => admin::status(args).await,
         Command::Member(args) => admin::member(args).await,
         Command::Backup(args) => admin::backup(args).await,

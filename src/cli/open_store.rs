@@ -19,9 +19,18 @@ pub struct OpenStore {
 impl OpenStore {
     /// Opens a store of the configuration, or of the cluster that the arguments name.
     pub async fn open(location: &LocationArgs, name: &str) -> Result<Self, Error> {
-        let (engine, id) = match location.cluster.addresses().is_empty() {
+        Self::open_at(location, &location.cluster.addresses(), name).await
+    }
+
+    /// Opens a store like [`OpenStore::open`], but reaches its cluster at the given addresses.
+    pub async fn open_at(
+        location: &LocationArgs,
+        addresses: &[String],
+        name: &str,
+    ) -> Result<Self, Error> {
+        let (engine, id) = match addresses.is_empty() {
             true => (open(&location.config).await?, name.to_owned()),
-            false => connect(location, name).await?,
+            false => connect(location, addresses, name).await?,
         };
         let store = open_store(&engine, &id).await?;
         Ok(Self { engine, store })
@@ -79,7 +88,11 @@ pub async fn open_store(engine: &Plimsoll, id: &str) -> Result<StoreHandle, Erro
 ///
 /// The user writes `NAMESPACE` for a `store.kv.raft`, and `crdt:NAMESPACE` or `crdt-durable:NAMESPACE` for a
 /// `store.kv.crdt`.
-async fn connect(location: &LocationArgs, store: &str) -> Result<(Plimsoll, String), Error> {
+async fn connect(
+    location: &LocationArgs,
+    addresses: &[String],
+    store: &str,
+) -> Result<(Plimsoll, String), Error> {
     check_cluster(location)?;
     let (namespace, crdt_durable) = match store.split_once(':') {
         None => (store, None),
@@ -100,7 +113,6 @@ async fn connect(location: &LocationArgs, store: &str) -> Result<(Plimsoll, Stri
     let mut options = ClusterOptions::new("client", ".");
     options.secret_file.clone_from(&location.cluster.secret_file);
     options.raft.role = RaftRole::Client;
-    let addresses = location.cluster.addresses();
     let addresses = addresses.iter().map(|address| HostAddress::parse(address, CLIENT_PORT));
     options.membership.join_addrs = addresses.collect::<Result<_, _>>()?;
     let id = format!("cluster:{namespace}");
@@ -129,4 +141,4 @@ pub fn check_cluster(location: &LocationArgs) -> Result<(), Error> {
 const CRDT: &str = "crdt";
 const CRDT_DURABLE: &str = "crdt-durable";
 /// Default port on which nodes serve clients.
-const CLIENT_PORT: u16 = 7947;
+pub const CLIENT_PORT: u16 = 7947;

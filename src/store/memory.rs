@@ -162,7 +162,7 @@ impl MemoryStore {
     }
 
     /// Removes a limited number of expired entries, and returns how many. Returns 0 if none has expired.
-    fn remove_expired_batch(&self) -> Result<usize> {
+    pub(crate) fn remove_expired_batch(&self) -> Result<usize> {
         let mut machine = self.write_lock()?;
         let now = self.clock.now();
         let has_expired = machine.next_deadline().is_some_and(|deadline| deadline <= now);

@@ -121,7 +121,7 @@ fn every_example_is_short_and_has_a_test() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
     let mut found = BTreeSet::new();
     for file in fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()) {
-        if file.is_file() {
+        if file.extension().is_some_and(|extension| extension == "rs") {
             let name = file.file_stem().unwrap().to_str().unwrap().to_owned();
             let text = fs::read_to_string(&file).unwrap();
             assert!(text.lines().count() < 60, "{name} has 60 lines or more");

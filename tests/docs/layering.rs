@@ -41,6 +41,7 @@ const LAYERS: &[(&str, u32)] = &[
     ("config", 8),
     ("engine", 9),
     ("blocking", 10),
+    ("fuzz", 10),
     ("lua", 10),
     ("cli", 11),
 ];

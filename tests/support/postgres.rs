@@ -139,6 +139,12 @@ impl Server {
         }
     }
 
+    /// Returns the URL with which a role connects to the server.
+    pub fn url(&self, role: &str) -> String {
+        let password = PASSWORD.replace(' ', "%20");
+        format!("postgres://{role}:{password}@127.0.0.1:{}/{DATABASE}", self.port)
+    }
+
     /// Runs statements as the superuser.
     pub fn run(&self, sql: &str) {
         self.run_as(SUPERUSER, sql);

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod environment;
+mod fuzz;
 mod scripts;
 mod stores;
 mod usage;
@@ -26,6 +27,8 @@ pub use cluster::{
     NodeArgs, RecoverArgs, RestoreArgs, StatusArgs,
 };
 pub use environment::is_set;
+use fuzz::FUZZ_EXAMPLES;
+pub use fuzz::{FaultList, FuzzArgs};
 use scripts::{REPL_EXAMPLES, RUN_EXAMPLES};
 pub use scripts::{ReplArgs, RunArgs};
 use stores::{COPY_EXAMPLES, DELETE_EXAMPLES, DELETE_USAGE, LIST_EXAMPLES};
@@ -148,6 +151,9 @@ pub enum Command {
     /// Check whether a recorded history of calls is linearizable
     #[command(after_help = CHECK_HISTORY_CODES)]
     CheckHistory(CheckHistoryArgs),
+    /// Test conditional writes with random programs, in Plimsoll or in another store
+    #[command(after_help = FUZZ_EXAMPLES)]
+    Fuzz(FuzzArgs),
     /// Simulate whole clusters with faults; runs the program plimsoll-sim
     Sim(ExternalArgs),
     /// Search the models of the protocols for errors; runs the program plimsoll-models

@@ -1,0 +1,209 @@
+//! Result of `plimsoll fuzz`, as text, as JSON and as JUnit XML.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use serde_json::json;
+
+use crate::cli::Exit;
+use crate::cli::args::FuzzArgs;
+use crate::cli::output::say;
+use crate::error::{Error, Result};
+use crate::fuzz::faults::Fault;
+use crate::fuzz::{Failure, Totals};
+use crate::quote::shell_word;
+
+pub struct Report<'a> {
+    pub args: &'a FuzzArgs,
+    pub seed: u64,
+    /// Names of the operations that the programs used.
+    pub operations: Vec<&'static str>,
+    pub fault_kinds: &'a [Fault],
+    pub totals: &'a Totals,
+    pub failure: Option<Failure>,
+}
+
+impl Report<'_> {
+    /// Prints the result, and writes the JUnit file. Fails if the run has proved too little.
+    pub fn publish(&self) -> Result<Exit> {
+        if self.args.json {
+            say!("{}", self.to_json());
+        } else {
+            self.lines().iter().for_each(|line| say!("{line}"));
+        }
+        if let Some(path) = &self.args.junit {
+            std::fs::write(path, self.to_junit())
+                .map_err(|error| Error::invalid(format!("--junit {}: {error}", path.display())))?;
+        }
+        match self.verdict() {
+            "failed" => Ok(Exit::Negative),
+            "undecided" => Err(Error::invalid(self.why_undecided())),
+            _ => Ok(Exit::Done),
+        }
+    }
+
+    fn verdict(&self) -> &'static str {
+        if self.failure.is_some() {
+            "failed"
+        } else if count(&self.totals.programs) <= count(&self.totals.undecided) {
+            "undecided"
+        } else {
+            "passed"
+        }
+    }
+
+    fn why_undecided(&self) -> String {
+        let (reason, problem) =
+            (text(&self.totals.undecided_reason), text(&self.totals.last_problem));
+        let details = [reason, problem].into_iter().filter(|detail| !detail.is_empty());
+        details
+            .fold("too few programs were decided".to_owned(), |all, next| format!("{all}: {next}"))
+    }
+
+    fn seconds(&self) -> f64 {
+        count(&self.totals.elapsed_us) as f64 / 1e6
+    }
+
+    fn programs_per_second(&self) -> u64 {
+        count(&self.totals.programs) * 1_000_000 / count(&self.totals.elapsed_us).max(1)
+    }
+
+    fn lines(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        if let Some(failure) = &self.failure {
+            lines.push(format!("FAILED: {}", failure.sentence));
+            lines.push(format!("program: {}", failure.program));
+            lines.extend(failure.calls.iter().map(|call| format!("  {call}")));
+            lines.push(format!("repeat: {}", self.repeat_command(failure)));
+        }
+        lines.push(format!("operations: {}", self.operations.join(", ")));
+        let Totals { programs, calls, unknown_outcomes, faults, undecided, .. } = self.totals;
+        if count(undecided) > 0 {
+            let reason = text(&self.totals.undecided_reason);
+            lines.push(format!(
+                "undecided: {} programs, the last because {reason}",
+                count(undecided)
+            ));
+        }
+        lines.push(format!(
+            "{}: {} programs in {:.1} s ({} per second), {} calls, {} faults, {} unknown outcomes, seed {}",
+            self.verdict(),
+            count(programs),
+            self.seconds(),
+            self.programs_per_second(),
+            count(calls),
+            count(faults),
+            count(unknown_outcomes),
+            self.seed,
+        ));
+        lines
+    }
+
+    /// Returns the command that runs the failed program again.
+    fn repeat_command(&self, failure: &Failure) -> String {
+        let word = |text: &str| shell_word(text.as_bytes());
+        let mut command = format!("plimsoll fuzz {}", word(&without_password(&self.args.target)));
+        command += &self.args.location.command_line();
+        for start_command in &self.args.start_commands {
+            command += &format!(" --start {}", word(start_command));
+        }
+        if failure.had_faults {
+            let names: Vec<_> = self.fault_kinds.iter().map(Fault::to_string).collect();
+            command += &format!(" --faults {}", names.join(","));
+        } else if !self.fault_kinds.is_empty() || self.args.faults.is_some() {
+            command += " --faults none";
+        }
+        format!("{command} --program {}", word(&failure.program.to_string()))
+    }
+
+    fn to_json(&self) -> serde_json::Value {
+        let failure = self.failure.as_ref().map(|failure| {
+            json!({
+                "explanation": failure.sentence,
+                "program": failure.program.to_string(),
+                "steps": failure.program.step_count(),
+                "calls": failure.calls,
+                "repeat": self.repeat_command(failure),
+            })
+        });
+        json!({
+            "verdict": self.verdict(),
+            "programs": count(&self.totals.programs),
+            "programs_per_second": self.programs_per_second(),
+            "undecided": count(&self.totals.undecided),
+            "calls": count(&self.totals.calls),
+            "faults": count(&self.totals.faults),
+            "unknown_outcomes": count(&self.totals.unknown_outcomes),
+            "seconds": self.seconds(),
+            "seed": self.seed,
+            "operations": self.operations,
+            "failure": failure,
+        })
+    }
+
+    fn to_junit(&self) -> String {
+        let details = xml_text(&self.lines().join("\n"));
+        let (failures, errors, body) = match (&self.failure, self.verdict()) {
+            (Some(failure), _) => {
+                let message = xml_text(&failure.sentence);
+                (1, 0, format!(r#"<failure message="{message}">{details}</failure>"#))
+            }
+            (None, "undecided") => {
+                let message = xml_text(&self.why_undecided());
+                (0, 1, format!(r#"<error message="{message}">{details}</error>"#))
+            }
+            (None, _) => (0, 0, format!("<system-out>{details}</system-out>")),
+        };
+        let (name, seconds) = (xml_text(&without_password(&self.args.target)), self.seconds());
+        format!(
+            r#"<?xml version="1.0" encoding="UTF-8"?>
+<testsuite name="plimsoll fuzz" tests="1" failures="{failures}" errors="{errors}" time="{seconds:.3}">
+<testcase classname="plimsoll.fuzz" name="{name}" time="{seconds:.3}">{body}</testcase>
+</testsuite>
+"#
+        )
+    }
+}
+
+/// Replaces the password in a URL, because reports end up in logs.
+pub fn without_password(target: &str) -> String {
+    let Some((scheme, rest)) = target.split_once("://").filter(|(scheme, _)| !scheme.contains(':'))
+    else {
+        return target.to_owned();
+    };
+    let rest = match rest.split_once("password=") {
+        Some((before, after)) => {
+            let other_parameters = after.find('&').map_or("", |start| &after[start..]);
+            format!("{before}password=PASSWORD{other_parameters}")
+        }
+        None => rest.to_owned(),
+    };
+    let Some((login, server)) = rest.rsplit_once('@') else { return format!("{scheme}://{rest}") };
+    match login.split_once(':') {
+        Some((user, _password)) => format!("{scheme}://{user}:PASSWORD@{server}"),
+        // In a Redis URL, a login without a colon is a password.
+        None if scheme.starts_with("redis") => format!("{scheme}://PASSWORD@{server}"),
+        None => format!("{scheme}://{rest}"),
+    }
+}
+
+/// Escapes text for XML, which cannot contain most control characters.
+fn xml_text(text: &str) -> String {
+    let mut escaped = String::new();
+    for character in text.chars() {
+        match character {
+            '&' | '<' | '>' | '"' | '\n' => escaped += &format!("&#{};", u32::from(character)),
+            _ if character.is_control() => escaped.extend(character.escape_default()),
+            _ => escaped.push(character),
+        }
+    }
+    escaped
+}
+
+fn count(counter: &AtomicU64) -> u64 {
+    counter.load(Ordering::Relaxed)
+}
+
+fn text(shared: &Mutex<String>) -> String {
+    shared.lock().unwrap_or_else(PoisonError::into_inner).clone()
+}

@@ -1,0 +1,145 @@
+//! Starts the servers of a run, puts a proxy in front of each, and opens the store behind them.
+
+use std::sync::Arc;
+
+use clap::ValueEnum as _;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::cli::args::{FaultList, FuzzArgs};
+use crate::cli::open_store::{CLIENT_PORT, OpenStore};
+use crate::cli::output;
+use crate::config::HostAddress;
+use crate::error::{Error, Result};
+use crate::fuzz::drivers::{PlimsollDriver, Target};
+use crate::fuzz::faults::{Fault, Injector, Proxy, Server};
+use crate::fuzz::{CONNECT_TIMEOUT, Driver, Mode, wait_until_available};
+
+/// An open store, with its servers and proxies.
+pub struct Setup {
+    pub driver: Arc<dyn Driver>,
+    pub faults: Injector,
+    /// The engine, if the store is one of Plimsoll's.
+    own_store: Option<OpenStore>,
+}
+
+impl Setup {
+    pub async fn open(args: &FuzzArgs) -> Result<Self> {
+        let foreign = Target::parse(&args.target)?;
+        let mut addresses = server_addresses(args, foreign.as_ref())?;
+        let mut faults =
+            Injector { kinds: choose_faults(args, &addresses)?, ..Injector::default() };
+        let is_starting = !args.start_commands.is_empty();
+        check_addresses(&addresses, is_starting).await?;
+
+        for command in &args.start_commands {
+            faults.servers.push(Server::start(command)?);
+        }
+        if faults.kinds.iter().any(|fault| fault.needs_proxy()) {
+            for address in &mut addresses {
+                let cannot_start = |error| Error::unavailable(format!("no proxy: {error}"));
+                let proxy = Proxy::start(address).await.map_err(cannot_start)?;
+                address.clone_from(&proxy.address);
+                faults.proxies.push(proxy);
+            }
+        }
+
+        let (driver, own_store) =
+            faults.while_servers_run(open_driver(args, foreign, addresses)).await?;
+        let mut setup = Self { driver, faults, own_store };
+        if let Err(error) = setup.check_store(args).await {
+            setup.close().await;
+            return Err(error);
+        }
+        Ok(setup)
+    }
+
+    async fn check_store(&mut self, args: &FuzzArgs) -> Result<()> {
+        if !self.driver.capabilities().is_linearizable {
+            if args.faults.as_ref().is_some_and(|FaultList(faults)| !faults.is_empty()) {
+                return Err(Error::invalid(
+                    "--faults: an eventually consistent store is tested without faults",
+                ));
+            }
+            self.faults.kinds.clear();
+        }
+        self.faults.while_servers_run(wait_until_available(&*self.driver)).await
+    }
+
+    pub async fn close(self) {
+        if let Err(error) = self.driver.close().await {
+            output::warning(error.message());
+        }
+        if let Some(store) = self.own_store {
+            store.close().await;
+        }
+    }
+}
+
+async fn open_driver(
+    args: &FuzzArgs,
+    foreign: Option<Target>,
+    mut addresses: Vec<String>,
+) -> Result<(Arc<dyn Driver>, Option<OpenStore>)> {
+    if let Some(target) = foreign {
+        let is_starting = !args.start_commands.is_empty();
+        let driver = Target { address: addresses.pop(), ..target }.open(is_starting).await?;
+        return Ok((driver, None));
+    }
+    let opened = OpenStore::open_at(&args.location, &addresses, &args.target).await?;
+    Ok((Arc::new(PlimsollDriver::new(opened.store.clone())?), Some(opened)))
+}
+
+/// Returns the addresses of the servers that the user has named, in a URL or with `--cluster`.
+fn server_addresses(args: &FuzzArgs, foreign: Option<&Target>) -> Result<Vec<String>> {
+    if let Some(target) = foreign {
+        return Ok(target.address.iter().cloned().collect());
+    }
+    let with_port = |address: &String| Ok(HostAddress::parse(address, CLIENT_PORT)?.to_string());
+    args.location.cluster.addresses().iter().map(with_port).collect()
+}
+
+/// Returns the faults to inject. Fails if the user has asked for one that is not possible.
+fn choose_faults(args: &FuzzArgs, addresses: &[String]) -> Result<Vec<Fault>> {
+    let obstacle = |fault: &Fault| match fault.needs_proxy() {
+        true if addresses.is_empty() => {
+            Some("needs a server; name one with a URL or with --cluster")
+        }
+        false if args.start_commands.is_empty() => Some("needs a server that --start has started"),
+        _ => None,
+    };
+    let Some(FaultList(requested)) = &args.faults else {
+        let all_faults = Fault::value_variants().iter().copied();
+        return Ok(all_faults.filter(|fault| obstacle(fault).is_none()).collect());
+    };
+    for fault in requested {
+        if let Some(obstacle) = obstacle(fault) {
+            return Err(Error::invalid(format!("--faults: {fault} {obstacle}")));
+        }
+    }
+    if args.mode == Some(Mode::One) && !requested.is_empty() {
+        return Err(Error::invalid("--faults: --mode one has no faults; use --mode many"));
+    }
+    Ok(requested.clone())
+}
+
+/// Checks that a server listens, or with `is_starting`, that no other server has taken an address.
+async fn check_addresses(addresses: &[String], is_starting: bool) -> Result<()> {
+    let mut problems = Vec::new();
+    for address in addresses {
+        match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+            Ok(Ok(_)) if is_starting => {
+                return Err(Error::invalid(format!(
+                    "--start: a server already listens at {address}; stop it, or use another port"
+                )));
+            }
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(error)) => problems.push(format!("cannot connect to {address}: {error}")),
+            Err(_) => problems.push(format!("cannot connect to {address}: no answer")),
+        }
+    }
+    match problems.pop() {
+        Some(problem) if !is_starting => Err(Error::unavailable(problem)),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,241 @@
+//! A client of a program: it turns steps into requests, sends them, and remembers versions.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::driver::{
+    CONNECT_TIMEOUT, Connection, Driver, RETRY_PAUSE, is_answer, is_fatal, within,
+};
+use super::program::{Action, Requirement, Step, Write};
+use super::results::Totals;
+use crate::check::history::{CallResult, Request, ReturnValue};
+use crate::check::spec::Rejection;
+use crate::entry::{
+    Condition, Key, ListQuery, Operation, OperationResult, PutOptions, Ttl, Version,
+};
+use crate::error::{ErrorKind, Outcome, Result};
+
+/// Time after which a client gives up a call.
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(1);
+const LONG_TTL_MS: u64 = 600_000;
+/// Distance between the first values of two clients. A client writes fewer values in one program.
+const VALUES_PER_CLIENT: i64 = 1_000;
+
+/// Sends requests to a store. It opens a new connection after each call without an answer.
+pub struct Client {
+    driver: Arc<dyn Driver>,
+    totals: Arc<Totals>,
+    connection: Option<Box<dyn Connection>>,
+    /// Number of writes of this client that may still take effect.
+    pub unknown_outcomes: u64,
+}
+
+impl Client {
+    pub fn new(driver: Arc<dyn Driver>, totals: Arc<Totals>) -> Self {
+        Self { driver, totals, connection: None, unknown_outcomes: 0 }
+    }
+
+    /// Sends a request, and returns its result.
+    ///
+    /// # Errors
+    /// Fails if the test cannot continue, for example because the store denies access.
+    pub async fn call(&mut self, request: &Request) -> Result<CallResult> {
+        self.totals.calls.fetch_add(1, Ordering::Relaxed);
+        let error = match self.execute(request).await {
+            Ok(returned) => return Ok(CallResult::Ok(returned)),
+            Err(error) if is_answer(&error) => return Ok(failed(error.kind())),
+            Err(error) if is_fatal(&error) => return Err(error),
+            Err(error) => error,
+        };
+
+        // A late answer on the old connection must not count as the answer to the next request.
+        self.connection = None;
+        self.totals.record_problem(error.message());
+        sleep(RETRY_PAUSE).await;
+
+        let may_take_effect = request.is_write() && error.outcome() != Some(Outcome::None);
+        if !may_take_effect {
+            return Ok(failed(ErrorKind::Unavailable));
+        }
+        self.unknown_outcomes += 1;
+        self.totals.unknown_outcomes.fetch_add(1, Ordering::Relaxed);
+        Ok(CallResult::Unknown)
+    }
+
+    async fn execute(&mut self, request: &Request) -> Result<ReturnValue> {
+        let connection = match &mut self.connection {
+            Some(connection) => connection,
+            None => {
+                let connected = within(CONNECT_TIMEOUT, self.driver.connect()).await;
+                self.connection
+                    .insert(connected.map_err(|error| error.with_outcome(Outcome::None))?)
+            }
+        };
+        within(CALL_TIMEOUT, connection.execute(request)).await
+    }
+}
+
+fn failed(kind: ErrorKind) -> CallResult {
+    CallResult::failed(Rejection::new(kind))
+}
+
+/// Returns true if the store has answered a call, with a success or with a failed condition.
+pub fn is_answered(result: &CallResult) -> bool {
+    match result {
+        CallResult::Ok(_) => true,
+        CallResult::Failed(rejection) => rejection.kind != ErrorKind::Unavailable,
+        CallResult::Unknown => false,
+    }
+}
+
+/// Returns the key in the store for a key of a program.
+pub fn full_key(key_prefix: &str, key: char) -> Key {
+    Key::new(&format!("{key_prefix}{key}")).expect("the keys of programs are short")
+}
+
+/// Returns each key and version that the answer to a request reveals.
+pub fn revealed_versions(request: &Request, result: &CallResult) -> Vec<(Key, Version)> {
+    let CallResult::Ok(returned) = result else { return Vec::new() };
+    match (request, returned) {
+        (Request::Get(key), ReturnValue::Entry(entry)) => vec![(key.clone(), entry.version)],
+        (Request::Put(put), ReturnValue::Entry(entry)) => vec![(put.key.clone(), entry.version)],
+        (_, ReturnValue::Page(page)) => {
+            page.items.iter().map(|entry| (entry.key.clone(), entry.version)).collect()
+        }
+        (_, ReturnValue::Transacted(results)) => {
+            let written_version = |result: &OperationResult| match result {
+                OperationResult::Put(entry) => Some((entry.key.clone(), entry.version)),
+                OperationResult::Deleted(_) | OperationResult::Checked => None,
+            };
+            results.iter().filter_map(written_version).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Builds the requests of one client during one program.
+pub struct RequestBuilder {
+    key_prefix: String,
+    short_ttl_ms: u64,
+    last_value: i64,
+    /// Each key and version that the client has seen, oldest first.
+    seen_versions: Vec<(Key, Version)>,
+    last_write: Option<Request>,
+}
+
+impl RequestBuilder {
+    pub fn new(key_prefix: &str, client_index: usize, short_ttl_ms: u64) -> Self {
+        Self {
+            key_prefix: key_prefix.to_owned(),
+            short_ttl_ms,
+            last_value: client_index as i64 * VALUES_PER_CLIENT,
+            seen_versions: Vec::new(),
+            last_write: None,
+        }
+    }
+
+    /// Returns the request for a step. Returns None for a wait, and for a step that needs a version
+    /// or an earlier write which the client does not have.
+    pub fn request_for(&mut self, step: &Step) -> Option<Request> {
+        let write = match step {
+            Step::Wait | Step::WaitHalf => return None,
+            Step::Get(key) => return Some(Request::Get(full_key(&self.key_prefix, *key))),
+            Step::List { limit, after } => return Some(self.list_request(*limit, *after)),
+            Step::Write(write) => match self.operation_for(*write)? {
+                Operation::Put { key, value, options } => Request::put(key, value, options),
+                Operation::Delete { key, if_version } => Request::delete(key, if_version),
+                Operation::Check { .. } => unreachable!("only transactions contain checks"),
+            },
+            Step::Transact(writes) => {
+                let operations = writes.iter().map(|write| self.operation_for(*write));
+                Request::transact(operations.collect::<Option<_>>()?)
+            }
+            Step::Retry => self.last_write.take().map(|write| self.with_new_values(write))?,
+        };
+        self.last_write = Some(write.clone());
+        Some(write)
+    }
+
+    pub fn remember_versions(&mut self, request: &Request, result: &CallResult) {
+        for key_and_version in revealed_versions(request, result) {
+            if !self.seen_versions.contains(&key_and_version) {
+                self.seen_versions.push(key_and_version);
+            }
+        }
+    }
+
+    fn list_request(&self, limit: usize, after: Option<char>) -> Request {
+        let query = ListQuery::new().prefix(self.key_prefix.as_str()).limit(limit);
+        Request::list(match after {
+            Some(key) => query.after(full_key(&self.key_prefix, key).as_str()),
+            None => query,
+        })
+    }
+
+    fn operation_for(&mut self, write: Write) -> Option<Operation> {
+        let key = full_key(&self.key_prefix, write.key);
+        let condition = self.condition_for(&key, write.condition);
+        let ttl_ms = match (write.action, condition) {
+            (Action::Check, _) => return Some(Operation::Check { key, condition }),
+            (Action::Delete, Condition::Absent) => return None,
+            (Action::Delete, Condition::None) => {
+                return Some(Operation::Delete { key, if_version: None });
+            }
+            (Action::Delete, Condition::Version(version)) => {
+                return Some(Operation::Delete { key, if_version: Some(version) });
+            }
+            (Action::Put, _) => None,
+            (Action::PutWithTtl, _) => Some(self.short_ttl_ms),
+            (Action::PutWithLongTtl, _) => Some(LONG_TTL_MS),
+        };
+        let ttl = ttl_ms.and_then(|ttl_ms| Ttl::from_ms(ttl_ms).expect("the TTL is short"));
+        let value = self.next_value().into();
+        Some(Operation::Put { key, value, options: PutOptions { ttl, condition } })
+    }
+
+    /// Resolves a requirement. A client that lacks the required version expects the key to be absent.
+    fn condition_for(&self, key: &Key, requirement: Option<Requirement>) -> Condition {
+        let seen_for_key = self.seen_versions.iter().filter(|(seen_key, _)| seen_key == key);
+        let mut newest_first = seen_for_key.rev().map(|(_, version)| *version);
+        let version = match requirement {
+            None => return Condition::None,
+            Some(Requirement::Absent) => None,
+            Some(Requirement::LatestVersion) => newest_first.next(),
+            Some(Requirement::OlderVersion) => newest_first.nth(1),
+            Some(Requirement::ForeignVersion) => newest_first.next().map(from_another_store),
+        };
+        version.map_or(Condition::Absent, Condition::Version)
+    }
+
+    /// Replaces the values of a write, because each value must identify its write.
+    fn with_new_values(&mut self, mut write: Request) -> Request {
+        match &mut write {
+            Request::Put(put) => put.value = Arc::new(self.next_value().into()),
+            Request::Transact(operations) => {
+                for operation in operations {
+                    if let Operation::Put { value, .. } = operation {
+                        *value = self.next_value().into();
+                    }
+                }
+            }
+            _ => {}
+        }
+        write
+    }
+
+    const fn next_value(&mut self) -> i64 {
+        self.last_value += 1;
+        self.last_value
+    }
+}
+
+/// Returns a version with the same revision, but from a store with another id (epoch).
+const fn from_another_store(version: Version) -> Version {
+    match version {
+        Version::Numbered { epoch, revision } => Version::Numbered { epoch: !epoch, revision },
+        Version::Unversioned | Version::Stamped(_) => version,
+    }
+}

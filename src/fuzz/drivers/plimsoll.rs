@@ -1,0 +1,123 @@
+//! Driver for every kind of Plimsoll store. It uses the operations that the store's `info` lists.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+use crate::check::history::{Request, ReturnValue};
+use crate::clock::{ManualClock, UnixMillis};
+use crate::entry::{Entry, OperationResult, PutOptions};
+use crate::error::{Error, Result};
+use crate::fuzz::driver::{
+    Capabilities, Connection, Driver, Expiry, entry_answer, page_answer, unsupported, value_number,
+    version_from_number,
+};
+use crate::store::{Backend, Consistency, Info, MemoryOptions, MemoryStore, StoreHandle};
+
+const SQL_EXPIRY: Expiry = Expiry::in_real_time(200, 0);
+/// Replicated stores judge expiry by timestamps that may lag behind the clock or run ahead of it.
+const REPLICATED_EXPIRY: Expiry = Expiry::in_real_time(500, 2_000);
+const SIMULATED_EXPIRY: Expiry = Expiry { ttl_ms: 100, late_ms: 0, has_simulated_clock: true };
+const PARALLEL_PROGRAMS: usize = 32;
+
+#[derive(Clone)]
+pub struct PlimsollDriver {
+    store: StoreHandle,
+    info: Arc<Info>,
+    /// The store and its clock, if it is a memory store of this driver.
+    memory: Option<(Arc<MemoryStore>, ManualClock)>,
+}
+
+impl PlimsollDriver {
+    /// Creates a driver for a store. A memory store is replaced by one whose clock the driver sets,
+    /// so that programs hit deadlines exactly, and need not wait for them.
+    pub fn new(store: StoreHandle) -> Result<Self> {
+        if store.backend() == Backend::Memory {
+            return Self::in_memory();
+        }
+        Ok(Self { info: Arc::new(store.info()?), store, memory: None })
+    }
+
+    pub fn in_memory() -> Result<Self> {
+        let clock = ManualClock::new(UnixMillis(0));
+        let options = MemoryOptions { cleanup_interval: None, ..MemoryOptions::default() };
+        let memory = MemoryStore::with_clock(options, fastrand::u64(..), Arc::new(clock.clone()));
+        let store = StoreHandle::new("fuzz", memory.clone());
+        Ok(Self { info: Arc::new(store.info()?), store, memory: Some((memory, clock)) })
+    }
+
+    /// Makes the value serve as the version, unless the store numbers its versions.
+    fn with_numbered_version(entry: Entry) -> Entry {
+        let value_as_version = version_from_number(value_number(&entry.value));
+        let version = if entry.version.is_numbered() { entry.version } else { value_as_version };
+        Entry { version, expires_at: None, ..entry }
+    }
+}
+
+#[async_trait]
+impl Driver for PlimsollDriver {
+    fn capabilities(&self) -> Capabilities {
+        let expiry = match self.info.backend {
+            Backend::Memory => SIMULATED_EXPIRY,
+            Backend::Sql => SQL_EXPIRY,
+            Backend::KvRaft | Backend::KvCrdt => REPLICATED_EXPIRY,
+        };
+        Capabilities {
+            conditions: self.info.conditional_put,
+            transactions: self.info.transact,
+            listing: self.info.list,
+            expiry: self.info.ttl.then_some(expiry),
+            rejects_foreign_versions: self.info.conditional_put,
+            is_linearizable: self.info.consistency != Consistency::Eventual,
+            // Parallel programs would disturb each other by advancing a simulated clock.
+            parallel_programs: if self.memory.is_some() { 1 } else { PARALLEL_PROGRAMS },
+        }
+    }
+
+    async fn connect(&self) -> Result<Box<dyn Connection>> {
+        Ok(Box::new(self.clone()))
+    }
+
+    fn advance_clock(&self, milliseconds: u64) {
+        let Some((store, clock)) = &self.memory else { return };
+        // Remove expired entries first, so that programs also meet some that are not removed yet.
+        // If the store is broken, the next request reports it.
+        let _ = store.remove_expired_batch();
+        clock.advance_ms(milliseconds);
+    }
+}
+
+#[async_trait]
+impl Connection for PlimsollDriver {
+    async fn execute(&mut self, request: &Request) -> Result<ReturnValue> {
+        let entry = match request {
+            Request::Get(key) => {
+                self.store.entry(key.as_str()).await?.ok_or_else(|| Error::absent(key.as_str()))?
+            }
+            Request::Put(put) => {
+                let options = PutOptions { ttl: put.ttl, condition: put.condition };
+                self.store.put(put.key.as_str(), put.value.as_ref().clone(), options).await?
+            }
+            Request::Delete(delete) => {
+                let existed = self.store.delete(delete.key.as_str(), delete.if_version).await?;
+                return Ok(ReturnValue::Present(existed));
+            }
+            Request::List(query) => {
+                let page = self.store.list(query).await?;
+                let items = page.items.into_iter().map(Self::with_numbered_version).collect();
+                return Ok(page_answer(items, page.has_more));
+            }
+            Request::Transact(operations) => {
+                let mut results = self.store.transact(operations).await?;
+                for result in &mut results {
+                    if let OperationResult::Put(entry) = result {
+                        entry.expires_at = None;
+                    }
+                }
+                return Ok(ReturnValue::transacted(results));
+            }
+            Request::Entry(_) | Request::Has(_) => return Err(unsupported(request)),
+        };
+        Ok(entry_answer(Self::with_numbered_version(entry)))
+    }
+}

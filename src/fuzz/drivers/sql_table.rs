@@ -1,0 +1,193 @@
+//! Driver for a plain table in PostgreSQL or SQLite. It has conditions, which compare the value.
+//!
+//! The driver creates the table, and drops it at the end. Each request is one statement.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use async_trait::async_trait;
+use rusqlite::OptionalExtension as _;
+use tokio_postgres::NoTls;
+use tokio_postgres::types::{ToSql, Type};
+
+use super::connect_tcp;
+use crate::check::history::{Request, ReturnValue};
+use crate::entry::Condition;
+use crate::error::{Error, Result};
+use crate::fuzz::driver::{
+    CONNECT_TIMEOUT, Capabilities, Connection, Driver, answer_from_value, unavailable, unsupported,
+    value_number, version_number, within,
+};
+
+pub struct SqlTable {
+    database: Database,
+    table: String,
+}
+
+enum Database {
+    Postgres { address: String, config: Box<tokio_postgres::Config> },
+    Sqlite { path: String },
+}
+
+enum SqlConnection {
+    Postgres(tokio_postgres::Client),
+    Sqlite(Arc<Mutex<rusqlite::Connection>>),
+}
+
+/// SQL text and its parameters: `$1` is the key, and the numbers follow.
+#[derive(Default)]
+struct Statement {
+    sql: String,
+    key: Option<String>,
+    numbers: Vec<i64>,
+}
+
+impl SqlTable {
+    pub async fn in_postgres(address: String, config: Box<tokio_postgres::Config>) -> Result<Self> {
+        Self::create(Database::Postgres { address, config }).await
+    }
+
+    pub async fn in_sqlite(path: String) -> Result<Self> {
+        Self::create(Database::Sqlite { path }).await
+    }
+
+    async fn create(database: Database) -> Result<Self> {
+        let table = format!("plimsoll_fuzz_{:08x}", fastrand::u32(..));
+        let sql = format!("CREATE TABLE {table} (name TEXT PRIMARY KEY, value BIGINT NOT NULL)");
+        database.connect().await?.query(Statement { sql, ..Statement::default() }).await?;
+        Ok(Self { database, table })
+    }
+}
+
+#[async_trait]
+impl Driver for SqlTable {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities::CONDITIONS_ONLY
+    }
+
+    async fn connect(&self) -> Result<Box<dyn Connection>> {
+        let connection = self.database.connect().await?;
+        Ok(Box::new(TableConnection { connection, table: self.table.clone() }))
+    }
+
+    async fn close(&self) -> Result<()> {
+        let sql = format!("DROP TABLE {}", self.table);
+        let drop_table = async {
+            self.database.connect().await?.query(Statement { sql, ..Statement::default() }).await
+        };
+        let with_table = |error: Error| error.context(format_args!("table {} remains", self.table));
+        within(CONNECT_TIMEOUT, drop_table).await.map(drop).map_err(with_table)
+    }
+}
+
+struct TableConnection {
+    connection: SqlConnection,
+    table: String,
+}
+
+#[async_trait]
+impl Connection for TableConnection {
+    async fn execute(&mut self, request: &Request) -> Result<ReturnValue> {
+        let value = self.connection.query(statement_for(request, &self.table)?).await?;
+        answer_from_value(request, value)
+    }
+}
+
+/// Returns a statement whose result is the value that the request reads, writes or deletes.
+fn statement_for(request: &Request, table: &str) -> Result<Statement> {
+    let insert = format!("INSERT INTO {table} VALUES ($1, $2) ON CONFLICT (name)");
+    let (key, sql, numbers) = match request {
+        Request::Get(key) => (key, format!("SELECT value FROM {table} WHERE name = $1"), vec![]),
+        Request::Put(put) => {
+            let mut numbers = vec![value_number(&put.value)];
+            let sql = match put.condition {
+                Condition::None => format!("{insert} DO UPDATE SET value = $2"),
+                Condition::Absent => format!("{insert} DO NOTHING"),
+                Condition::Version(version) => {
+                    numbers.push(version_number(version));
+                    format!("UPDATE {table} SET value = $2 WHERE name = $1 AND value = $3")
+                }
+            };
+            (&put.key, sql + " RETURNING value", numbers)
+        }
+        Request::Delete(delete) => {
+            let numbers: Vec<_> = delete.if_version.map(version_number).into_iter().collect();
+            let condition = if numbers.is_empty() { "" } else { " AND value = $2" };
+            let sql = format!("DELETE FROM {table} WHERE name = $1{condition} RETURNING value");
+            (&delete.key, sql, numbers)
+        }
+        _ => return Err(unsupported(request)),
+    };
+    Ok(Statement { sql, key: Some(key.to_string()), numbers })
+}
+
+impl Database {
+    async fn connect(&self) -> Result<SqlConnection> {
+        match self {
+            Self::Postgres { address, config } => {
+                let stream = connect_tcp(address).await?;
+                let (client, traffic) =
+                    config.connect_raw(stream, NoTls).await.map_err(from_postgres)?;
+                tokio::spawn(traffic);
+                Ok(SqlConnection::Postgres(client))
+            }
+            Self::Sqlite { path } => {
+                let connection = rusqlite::Connection::open(path).map_err(unavailable)?;
+                Ok(SqlConnection::Sqlite(Arc::new(Mutex::new(connection))))
+            }
+        }
+    }
+}
+
+impl SqlConnection {
+    /// Runs a statement, and returns the number in its only row, or None if there is no row.
+    async fn query(&self, statement: Statement) -> Result<Option<i64>> {
+        match self {
+            Self::Postgres(client) => {
+                query_postgres(client, &statement).await.map_err(from_postgres)
+            }
+            Self::Sqlite(connection) => {
+                let connection = Arc::clone(connection);
+                let query = tokio::task::spawn_blocking(move || {
+                    let connection = connection.lock().unwrap_or_else(PoisonError::into_inner);
+                    query_sqlite(&connection, statement)
+                });
+                query.await.map_err(unavailable)?.map_err(unavailable)
+            }
+        }
+    }
+}
+
+async fn query_postgres(
+    client: &tokio_postgres::Client,
+    statement: &Statement,
+) -> Result<Option<i64>, tokio_postgres::Error> {
+    let mut parameters: Vec<(&(dyn ToSql + Sync), Type)> = Vec::new();
+    parameters.extend(statement.key.iter().map(|key| (key as _, Type::TEXT)));
+    parameters.extend(statement.numbers.iter().map(|number| (number as _, Type::INT8)));
+    let rows = client.query_typed(&statement.sql, &parameters).await?;
+    rows.first().map(|row| row.try_get(0)).transpose()
+}
+
+fn query_sqlite(
+    connection: &rusqlite::Connection,
+    statement: Statement,
+) -> rusqlite::Result<Option<i64>> {
+    let key = statement.key.map(rusqlite::types::Value::Text);
+    let parameters = key.into_iter().chain(statement.numbers.into_iter().map(Into::into));
+    let mut prepared = connection.prepare(&statement.sql.replace('$', "?"))?;
+    // `query_one` steps to the end of the statement, and so reports a commit that fails.
+    prepared.query_one(rusqlite::params_from_iter(parameters), |row| row.get(0)).optional()
+}
+
+fn from_postgres(error: tokio_postgres::Error) -> Error {
+    let Some(server_error) = error.as_db_error() else {
+        let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}"));
+        return unavailable(format!("{error}{}", cause.unwrap_or_default()));
+    };
+    // The classes 28, 3D and 42 mean a wrong login, an unknown database and a denied statement.
+    let class = server_error.code().code().get(..2);
+    match class {
+        Some("28" | "3D" | "42") => Error::invalid(server_error.message()),
+        _ => unavailable(server_error.message()),
+    }
+}

@@ -1,0 +1,92 @@
+//! A server process that a run has started with a shell command.
+
+use std::fs::{self, File};
+use std::io;
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+use tempfile::TempDir;
+
+use crate::error::{Error, Result};
+use crate::fuzz::process_group::{Signal, shell_command, signal_group};
+use crate::quote::{shell_path, visible};
+
+/// Number of lines of a server's output that an error shows.
+const SHOWN_LOG_LINES: usize = 5;
+const LOG_FILE: &str = "output.log";
+
+/// A running server. Dropping it kills the server, and removes its data.
+pub struct Server {
+    command: String,
+    process: Child,
+    /// Contains the server's output and its data folder.
+    folder: TempDir,
+}
+
+impl Server {
+    /// Starts a command, in which `{dir}` stands for a new, empty folder.
+    pub fn start(command: &str) -> Result<Self> {
+        if cfg!(not(unix)) {
+            return Err(Error::invalid(
+                "--start: this system has no signals; start the server yourself",
+            ));
+        }
+        let start = || {
+            let folder = tempfile::Builder::new().prefix("plimsoll-fuzz-").tempdir()?;
+            let data_folder = folder.path().join("data");
+            fs::create_dir(&data_folder)?;
+            let command = command.replace("{dir}", &shell_path(&data_folder));
+            Ok(Self { process: spawn(&command, &folder)?, command, folder })
+        };
+        start().map_err(|error: io::Error| Error::invalid(format!("--start: {error}")))
+    }
+
+    pub(super) fn kill_and_restart(&mut self) -> Result<()> {
+        self.kill();
+        self.process = spawn(&self.command, &self.folder)
+            .map_err(|error| Error::unavailable(format!("--start: {error}")))?;
+        Ok(())
+    }
+
+    pub(super) async fn pause_for(&self, duration: Duration) {
+        signal_group(self.process.id(), Signal::Stop);
+        tokio::time::sleep(duration).await;
+        signal_group(self.process.id(), Signal::Continue);
+    }
+
+    /// Fails with the end of the server's output if the server has ended by itself.
+    pub(super) fn check_runs(&mut self) -> Result<()> {
+        let Ok(Some(status)) = self.process.try_wait() else { return Ok(()) };
+        let log = fs::read(self.folder.path().join(LOG_FILE)).unwrap_or_default();
+        let lines: Vec<_> = log.trim_ascii().split(|byte| *byte == b'\n').map(visible).collect();
+        let last_lines = lines[lines.len().saturating_sub(SHOWN_LOG_LINES)..].join("\n");
+        Err(Error::invalid(format!(
+            "--start: the server has ended ({status}); it must stay in the foreground. Its last \
+             output:\n{last_lines}"
+        )))
+    }
+
+    fn kill(&mut self) {
+        signal_group(self.process.id(), Signal::Kill);
+        let _ = self.process.wait();
+
+        // The shell may end before its children, which still hold the server's port and files.
+        for _ in 0..500 {
+            if !signal_group(self.process.id(), Signal::Kill) {
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(2));
+        }
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+fn spawn(command: &str, folder: &TempDir) -> io::Result<Child> {
+    let log = File::create(folder.path().join(LOG_FILE))?;
+    shell_command(command).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()
+}

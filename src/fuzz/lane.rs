@@ -1,0 +1,93 @@
+//! A *lane* runs one program after the other with the same clients. Several lanes run in parallel.
+//!
+//! Each program gets a key prefix that no other program has had, and its keys are deleted afterwards.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::client::{Client, full_key, is_answered};
+use super::driver::Driver;
+use super::program::{CLIENTS_MAX, Program};
+use super::results::{Totals, Verdict};
+use super::{many_clients, one_client};
+use crate::check::history::Request;
+use crate::entry::Key;
+use crate::error::{Error, Result};
+
+/// Number of leftover keys above which a lane deletes the oldest ones.
+const LEFTOVER_KEYS_MAX: usize = 100;
+
+pub struct Lane {
+    driver: Arc<dyn Driver>,
+    clients: Vec<Client>,
+    key_prefix: String,
+    program_count: u64,
+    /// Keys to delete later, oldest first. A write without an answer may still create them.
+    leftover_keys: VecDeque<Key>,
+}
+
+impl Lane {
+    /// Creates a lane. `key_prefix` must differ from that of all other lanes.
+    pub fn new(driver: &Arc<dyn Driver>, totals: &Arc<Totals>, key_prefix: String) -> Self {
+        let new_client = |_| Client::new(Arc::clone(driver), Arc::clone(totals));
+        Self {
+            driver: Arc::clone(driver),
+            clients: (0..CLIENTS_MAX).map(new_client).collect(),
+            key_prefix,
+            program_count: 0,
+            leftover_keys: VecDeque::new(),
+        }
+    }
+
+    /// Runs a program once. Under faults, even the calls of a single client can overlap, so the
+    /// checker for concurrent calls judges them.
+    pub async fn run(&mut self, program: &Program, has_faults: bool) -> Result<Verdict> {
+        if self.clients.len() < CLIENTS_MAX {
+            return Err(Error::unavailable("an earlier error has ended the clients"));
+        }
+        self.program_count += 1;
+        let prefix = format!("{}{}/", self.key_prefix, self.program_count);
+        let keys: Vec<_> = program.written_keys().map(|key| full_key(&prefix, key)).collect();
+        let unknown_before = self.unknown_outcomes();
+
+        let verdict = match &program.clients[..] {
+            [steps] if !has_faults => {
+                one_client::run(&*self.driver, &mut self.clients[0], steps, &prefix).await?
+            }
+            _ => many_clients::run(&self.driver, &mut self.clients, program, &prefix).await?,
+        };
+
+        let had_unknown_outcome = self.unknown_outcomes() > unknown_before;
+        for key in keys {
+            if had_unknown_outcome || !self.delete(&key).await {
+                self.leftover_keys.push_back(key);
+            }
+        }
+        self.delete_leftover_keys_above(LEFTOVER_KEYS_MAX).await;
+        Ok(verdict.without_key_prefix(&prefix))
+    }
+
+    /// Deletes leftover keys until `count` remain. Returns false if the store does not answer.
+    pub async fn delete_leftover_keys_above(&mut self, count: usize) -> bool {
+        while self.leftover_keys.len() > count {
+            let key = self.leftover_keys[0].clone();
+            // The first attempt may use a connection that a fault has broken.
+            if !self.delete(&key).await && !self.delete(&key).await {
+                return false;
+            }
+            self.leftover_keys.pop_front();
+        }
+        true
+    }
+
+    async fn delete(&mut self, key: &Key) -> bool {
+        // A program that has ended with an error has not returned its clients.
+        let Some(client) = self.clients.first_mut() else { return false };
+        let result = client.call(&Request::delete(key.clone(), None)).await;
+        result.is_ok_and(|result| is_answered(&result))
+    }
+
+    fn unknown_outcomes(&self) -> u64 {
+        self.clients.iter().map(|client| client.unknown_outcomes).sum()
+    }
+}

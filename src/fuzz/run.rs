@@ -1,0 +1,253 @@
+//! Runs programs against a store until one fails or the time is over.
+//!
+//! A run has two phases of equal length. In the first, each program has one client, and there are no
+//! faults. In the second, programs have several clients, and faults occur.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use fastrand::Rng;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::driver::{Capabilities, Driver};
+use super::faults::Injector;
+use super::generate;
+use super::lane::Lane;
+use super::program::{CLIENTS_MAX, Program};
+use super::results::{Failure, Totals, Verdict};
+use super::shrink::{SHRINK_TIME, is_minimal, random_simpler_program, shrink};
+use crate::error::{Error, Result};
+
+/// Only every fourth lane uses TTLs, because its programs spend most of their time waiting.
+const LANES_PER_LANE_WITH_TTL: usize = 4;
+
+/// Number of clients in the programs of a phase.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Mode {
+    /// One client without faults; each answer is compared with the specification
+    One,
+    /// Concurrent clients with faults; their history must be linearizable
+    Many,
+}
+
+#[derive(Clone, Debug)]
+pub struct Options {
+    pub duration: Duration,
+    pub seed: u64,
+    /// The only phase to run, or None for both.
+    pub mode: Option<Mode>,
+    /// Program to run again and again, instead of random ones.
+    pub program: Option<Program>,
+}
+
+/// A test of one store.
+pub struct Run {
+    pub totals: Arc<Totals>,
+    /// Start of all keys of this run.
+    pub key_prefix: String,
+    driver: Arc<dyn Driver>,
+    options: Options,
+    is_interrupted: AtomicBool,
+    has_lane_stopped: AtomicBool,
+}
+
+#[derive(Clone)]
+struct Phase {
+    mode: Mode,
+    has_faults: bool,
+    end: Instant,
+    /// Failed program, if the phase runs only simpler variants of it.
+    program_to_shrink: Option<Program>,
+}
+
+impl Run {
+    /// Prepares a run.
+    ///
+    /// # Errors
+    /// `INVALID` if the options need an operation or a guarantee that the store does not claim.
+    pub fn new(driver: Arc<dyn Driver>, options: Options) -> Result<Arc<Self>> {
+        let store = driver.capabilities();
+        let program = options.program.as_ref();
+        if let Some(step) = program.and_then(|program| program.unsupported_step(&store)) {
+            return Err(Error::invalid(format!("--program: the store does not support `{step}`")));
+        }
+        let has_concurrent_program = program.is_some_and(|program| !program.has_one_client());
+        if (options.mode == Some(Mode::Many) || has_concurrent_program) && !store.is_linearizable {
+            return Err(Error::invalid(
+                "the store is eventually consistent, so concurrent clients have no single order; \
+                 test it with one client",
+            ));
+        }
+        Ok(Arc::new(Self {
+            totals: Arc::default(),
+            key_prefix: format!("fuzz-{:08x}-", fastrand::u32(..)),
+            driver,
+            options,
+            is_interrupted: AtomicBool::new(false),
+            has_lane_stopped: AtomicBool::new(false),
+        }))
+    }
+
+    /// Ends the run early. Programs that have started run to their end.
+    pub fn interrupt(&self) {
+        self.is_interrupted.store(true, Ordering::Relaxed);
+    }
+
+    fn is_interrupted(&self) -> bool {
+        self.is_interrupted.load(Ordering::Relaxed)
+    }
+
+    /// Runs programs, and returns the first failure after shrinking it. Removes the keys of the run.
+    pub async fn execute(self: &Arc<Self>, faults: &mut Injector) -> Result<Option<Failure>> {
+        let new_lane =
+            |index| Lane::new(&self.driver, &self.totals, format!("{}{index}-", self.key_prefix));
+        let mut lanes: Vec<_> =
+            (0..self.driver.capabilities().parallel_programs).map(new_lane).collect();
+
+        let started = Instant::now();
+        let mut failure = None;
+        let modes = self.modes(faults.is_enabled());
+        for mode in &modes {
+            let has_faults = *mode == Mode::Many && faults.is_enabled();
+            let end = Instant::now() + self.options.duration / modes.len() as u32;
+            let phase = Phase { mode: *mode, has_faults, end, program_to_shrink: None };
+            failure = self.run_phase(&phase, &mut lanes, faults).await?;
+            if failure.is_some() {
+                break;
+            }
+        }
+        if let Some(found) = failure {
+            let shrunk = shrink(&mut lanes[0], found, &self.is_interrupted).await;
+            failure = Some(self.shrink_with_faults(shrunk, &mut lanes, faults).await);
+        }
+        self.totals.elapsed_us.store(started.elapsed().as_micros() as u64, Ordering::Relaxed);
+
+        for lane in &mut lanes {
+            if !lane.delete_leftover_keys_above(0).await {
+                self.totals.has_leftover_keys.store(true, Ordering::Relaxed);
+                break;
+            }
+        }
+        Ok(failure)
+    }
+
+    /// Shrinks a program that fails only if a fault hits it. All lanes try simpler variants at once.
+    async fn shrink_with_faults(
+        self: &Arc<Self>,
+        mut failure: Failure,
+        lanes: &mut Vec<Lane>,
+        faults: &mut Injector,
+    ) -> Failure {
+        let end = Instant::now() + SHRINK_TIME;
+        while failure.had_faults && !is_minimal(&failure.program) {
+            let program_to_shrink = Some(failure.program.clone());
+            let phase = Phase { mode: Mode::Many, has_faults: true, end, program_to_shrink };
+            let Ok(Some(simpler)) = self.run_phase(&phase, lanes, faults).await else { break };
+            failure = simpler;
+        }
+        failure
+    }
+
+    fn modes(&self, has_faults: bool) -> Vec<Mode> {
+        match (self.options.mode, &self.options.program) {
+            _ if !self.driver.capabilities().is_linearizable => vec![Mode::One],
+            (Some(mode), _) => vec![mode],
+            (None, Some(program)) if program.has_one_client() && !has_faults => vec![Mode::One],
+            (None, Some(_)) => vec![Mode::Many],
+            (None, None) => vec![Mode::One, Mode::Many],
+        }
+    }
+
+    async fn run_phase(
+        self: &Arc<Self>,
+        phase: &Phase,
+        lanes: &mut Vec<Lane>,
+        faults: &mut Injector,
+    ) -> Result<Option<Failure>> {
+        let mut tasks = JoinSet::new();
+        for (index, mut lane) in lanes.drain(..).enumerate() {
+            let run = Arc::clone(self);
+            let phase = phase.clone();
+            tasks.spawn(async move {
+                let result = run.run_lane(&mut lane, index, &phase).await;
+                run.has_lane_stopped.store(true, Ordering::Relaxed);
+                (lane, result)
+            });
+        }
+
+        while phase.has_faults && self.may_continue(phase) {
+            Injector::wait_between_faults().await;
+            if self.may_continue(phase) {
+                faults.inject_one(&*self.driver).await?;
+                self.totals.faults.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+
+        let mut failures = Vec::new();
+        let mut error = None;
+        for (lane, result) in tasks.join_all().await {
+            lanes.push(lane);
+            match result {
+                Ok(failure) => failures.extend(failure),
+                Err(lane_error) => error = Some(lane_error),
+            }
+        }
+        self.has_lane_stopped.store(false, Ordering::Relaxed);
+        if let Some(error) = error {
+            self.totals.has_leftover_keys.store(true, Ordering::Relaxed);
+            if failures.is_empty() {
+                return Err(error);
+            }
+        }
+        Ok(failures.into_iter().min_by_key(|failure| failure.program.step_count()))
+    }
+
+    fn may_continue(&self, phase: &Phase) -> bool {
+        let must_stop = self.is_interrupted() || self.has_lane_stopped.load(Ordering::Relaxed);
+        !must_stop && Instant::now() < phase.end
+    }
+
+    async fn run_lane(
+        &self,
+        lane: &mut Lane,
+        index: usize,
+        phase: &Phase,
+    ) -> Result<Option<Failure>> {
+        let mut rng = Rng::with_seed(self.options.seed ^ ((index as u64) << 32));
+        let may_use_ttl = index.is_multiple_of(LANES_PER_LANE_WITH_TTL);
+        while self.may_continue(phase) {
+            let program = self.next_program(&mut rng, phase, may_use_ttl);
+            match lane.run(&program, phase.has_faults).await? {
+                Verdict::Undecided(reason) => self.totals.record_undecided(reason),
+                Verdict::Passed => _ = self.totals.programs.fetch_add(1, Ordering::Relaxed),
+                Verdict::Violated { sentence, calls } => {
+                    self.totals.programs.fetch_add(1, Ordering::Relaxed);
+                    let had_faults = phase.has_faults;
+                    return Ok(Some(Failure { program, sentence, calls, had_faults }));
+                }
+            }
+            // A store in this process may never block, so give signals and other lanes a turn.
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(None)
+    }
+
+    fn next_program(&self, rng: &mut Rng, phase: &Phase, may_use_ttl: bool) -> Program {
+        if let Some(program) = &phase.program_to_shrink {
+            return random_simpler_program(rng, program).expect("the program is not minimal");
+        }
+        if let Some(program) = &self.options.program {
+            return program.clone();
+        }
+        let client_count = match phase.mode {
+            Mode::One => 1,
+            Mode::Many => rng.usize(2..=CLIENTS_MAX),
+        };
+        let store = self.driver.capabilities();
+        let uses_ttl = may_use_ttl && rng.bool();
+        let expiry = store.expiry.filter(|_| uses_ttl);
+        generate::program(rng, &Capabilities { expiry, ..store }, client_count)
+    }
+}

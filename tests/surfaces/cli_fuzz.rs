@@ -1,0 +1,219 @@
+//! Tests `plimsoll fuzz` as a user runs it. Tests of servers that are not installed are skipped.
+#![cfg(unix)]
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use serde_json::Value as Json;
+use tempfile::{TempDir, tempdir};
+
+use crate::support::address::free_address;
+use crate::support::postgres;
+
+const PLIMSOLL: &str = env!("CARGO_BIN_EXE_plimsoll");
+const PYTHON_DRIVER: &str = include_str!("../../examples/fuzz_driver.py");
+
+fn plimsoll(folder: &TempDir, arguments: &[&str]) -> Output {
+    Command::new(PLIMSOLL).args(arguments).current_dir(folder).output().unwrap()
+}
+
+/// Runs `plimsoll fuzz --json`, requires an exit code, and returns the report.
+#[track_caller]
+fn fuzz(folder: &TempDir, arguments: &[&str], exit_code: i32) -> Json {
+    let run = || plimsoll(folder, &[&["fuzz", "--json"], arguments].concat());
+    // On a busy machine, one stall can leave most programs of a short run undecided.
+    let is_decided = |output: &Output| !output.stdout.starts_with(br#"{"verdict":"undecided""#);
+    let output = (0..2).map(|_| run()).find(is_decided).unwrap_or_else(run);
+    assert_eq!(output.status.code(), Some(exit_code), "{arguments:?}: {output:?}");
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+/// Runs `plimsoll fuzz`, requires the exit code 2, and returns the error.
+#[track_caller]
+fn fuzz_error(folder: &TempDir, arguments: &[&str]) -> String {
+    let output = plimsoll(folder, &[&["fuzz"], arguments].concat());
+    assert_eq!(output.status.code(), Some(2), "{arguments:?}: {output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+fn is_installed(program: &str) -> bool {
+    let is_found = Command::new(program).arg("--version").output().is_ok();
+    if !is_found {
+        postgres::skipped(&format!("{program} is not installed"));
+    }
+    is_found
+}
+
+/// Returns the URL of a Redis server, and the command that starts it.
+fn redis(settings: &str) -> (String, String) {
+    let address = free_address();
+    let (host, port) = address.rsplit_once(':').unwrap();
+    let command = format!("redis-server --bind {host} --port {port} --dir {{dir}} {settings}");
+    (format!("redis://{address}"), command)
+}
+
+fn count_rows(file: &Path, table: &str) -> i64 {
+    let database = rusqlite::Connection::open(file).unwrap();
+    database.query_row(&format!("SELECT count(*) FROM {table}"), [], |row| row.get(0)).unwrap()
+}
+
+#[test]
+fn every_kind_of_store_passes_and_keeps_only_its_own_keys() {
+    let folder = tempdir().unwrap();
+    let report = fuzz(&folder, &["app:cache", "--for", "600ms"], 0);
+    let all = ["get", "put", "delete", "conditions", "ttl", "transactions", "list"];
+    assert_eq!(report["operations"], serde_json::json!(all));
+    assert!(report["programs_per_second"].is_u64(), "{report}");
+
+    for store in ["app:records", "app:deployments", "app:sessions"] {
+        plimsoll(&folder, &["set", store, "mine", "1"]);
+        fuzz(&folder, &[store, "--for", "600ms"], 0);
+        let listed = String::from_utf8(plimsoll(&folder, &["list", store]).stdout).unwrap();
+        assert!(listed.contains("mine") && !listed.contains("fuzz-"), "{store}: {listed}");
+    }
+}
+
+#[test]
+fn python_driver_of_the_manual_passes_and_its_keys_are_removed() {
+    assert!(include_str!("../../docs/fuzzing.md").contains(PYTHON_DRIVER));
+    assert!(PYTHON_DRIVER.lines().count() <= 30);
+    if !is_installed("python3") {
+        return;
+    }
+    let folder = tempdir().unwrap();
+    fs::write(folder.path().join("driver.py"), PYTHON_DRIVER).unwrap();
+    fuzz(&folder, &["exec:python3 driver.py test.db", "--for", "1s"], 0);
+    assert_eq!(count_rows(&folder.path().join("test.db"), "kv"), 0);
+}
+
+#[test]
+fn wrong_driver_gets_a_short_program_that_repeats_the_failure() {
+    if !is_installed("python3") {
+        return;
+    }
+    let folder = tempdir().unwrap();
+    let overwrites_always = PYTHON_DRIVER.replace("\"IGNORE\"", "\"REPLACE\"");
+    fs::write(folder.path().join("driver.py"), overwrites_always).unwrap();
+    let arguments = ["exec:python3 driver.py '<&>.db'", "--for", "60s", "--junit", "report.xml"];
+    let failure = fuzz(&folder, &arguments, 1)["failure"].take();
+    assert_eq!(failure["steps"], 2, "{failure}");
+
+    let repeat = failure["repeat"].as_str().unwrap().replacen("plimsoll", "\"$0\"", 1);
+    let mut shell = Command::new("sh");
+    let repeated = shell.args(["-c", &repeat, PLIMSOLL]).current_dir(&folder).output().unwrap();
+    assert_eq!(repeated.status.code(), Some(1), "{repeated:?}");
+    assert!(repeated.stdout.starts_with(b"FAILED: "), "{repeated:?}");
+
+    let has_failure = "import xml.etree.ElementTree as xml; \
+                       assert '<&>' in xml.parse('report.xml').find('testcase/failure').text";
+    let mut python = Command::new("python3");
+    assert!(python.args(["-c", has_failure]).current_dir(&folder).status().unwrap().success());
+}
+
+#[test]
+fn sqlite_table_passes_and_is_dropped() {
+    let folder = tempdir().unwrap();
+    fuzz(&folder, &["sqlite:test.db", "--for", "600ms"], 0);
+    assert_eq!(count_rows(&folder.path().join("test.db"), "sqlite_schema"), 0);
+}
+
+#[test]
+fn postgres_table_passes_with_network_faults() {
+    let Some(server) = postgres::shared() else { return };
+    let role = server.new_role();
+    let report = fuzz(&tempdir().unwrap(), &[&server.url(&role), "--for", "2s"], 0);
+    assert_ne!(report["faults"], 0);
+    let tables = format!("SELECT count(*)::text FROM pg_tables WHERE schemaname = '{role}'");
+    assert_eq!(server.value(&role, &tables).as_deref(), Some("0"));
+}
+
+#[test]
+fn redis_passes_if_it_syncs_every_write() {
+    if !is_installed("redis-server") {
+        return;
+    }
+    let (url, start) = redis("--appendonly yes --appendfsync always");
+    let arguments = [&url, "--start", &start, "--for", "2s", "--faults"];
+    let report = fuzz(&tempdir().unwrap(), &[&arguments[..], &["drop-answer"]].concat(), 0);
+    assert_ne!(report["unknown_outcomes"], 0);
+    fuzz(&tempdir().unwrap(), &[&arguments[..], &["kill"]].concat(), 0);
+}
+
+#[test]
+fn redis_with_default_settings_loses_a_write_when_it_is_killed() {
+    if !is_installed("redis-server") {
+        return;
+    }
+    let (url, start) = redis("");
+    let arguments = [&url, "--start", &start, "--mode", "many", "--faults", "kill", "--for", "60s"];
+    let failure = fuzz(&tempdir().unwrap(), &arguments, 1)["failure"].take();
+    assert!(failure["repeat"].as_str().unwrap().contains("--faults kill"), "{failure}");
+}
+
+#[test]
+fn etcd_passes_with_all_faults() {
+    if !is_installed("etcd") {
+        return;
+    }
+    let (address, peer_address) = (free_address(), free_address());
+    let start = format!(
+        "etcd --data-dir {{dir}} --listen-client-urls http://{address} \
+         --advertise-client-urls http://{address} --listen-peer-urls http://{peer_address}"
+    );
+    let url = format!("etcd://{address}");
+    let report = fuzz(&tempdir().unwrap(), &[&url, "--start", &start, "--for", "3s"], 0);
+    assert_ne!(report["faults"], 0);
+}
+
+#[test]
+fn run_that_cannot_test_the_store_is_refused_with_the_cause() {
+    let folder = tempdir().unwrap();
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let taken = format!("redis://{}", listener.local_addr().unwrap());
+    let closed = format!("redis://user:secret@{}", free_address());
+    for (arguments, cause) in [
+        (&["app:cache", "--faults", "cut"][..], "cut needs a server"),
+        (&[&closed, "--faults", "kill"], "kill needs a server that --start has started"),
+        (&[&closed], "cannot connect to"),
+        (&[&closed, "--start", "echo no license; exit 7"], "no license"),
+        (&[&taken, "--start", "true"], "a server already listens"),
+        (&["rediss://secret@127.0.0.1"], "no driver"),
+        (&["postgres://user@127.0.0.1:port/db?password=a@secret"], "write postgres://HOST:PORT"),
+        (&["redis://127.0.0.1:port"], "write redis://HOST:PORT"),
+        (&["app:missing"], "its stores: app:cache"),
+        (&["app:sessions", "--mode", "many"], "eventually consistent"),
+        (&["sqlite:test.db", "--program", "wait"], "does not support `wait`"),
+        (&["app:cache", "--program", "put z"], "is not a step"),
+        (&["app:cache", "--for", "0s"], "above zero"),
+        (&["exec:true"], "the driver ended"),
+        (&["exec:read line; echo hello"], "no JSON object"),
+        (&["exec:while read line; do echo {}; done"], "does not fit"),
+    ] {
+        let error = fuzz_error(&folder, arguments);
+        assert!(error.contains(cause) && !error.contains("secret"), "{arguments:?}: {error}");
+    }
+}
+
+#[test]
+fn store_that_answers_no_write_is_undecided() {
+    let driver = r#"exec:while read -r line; do case $line in
+        *hello*|*'"get"'*) echo '{"value":null}';; *) echo '{"error":"disk full"}';; esac; done"#;
+    for program in ["put a", "put a | put a; get a"] {
+        let arguments = [driver, "--for", "200ms", "--program", program];
+        let error = fuzz_error(&tempdir().unwrap(), &arguments);
+        assert!(
+            error.contains("too few programs were decided") && error.contains("disk full"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn failure_is_reported_although_the_driver_ends_afterwards() {
+    // The driver finds a value that nobody wrote, and then exits.
+    let driver = r#"exec:while read -r line; do case $line in
+        *hello*) echo {};; *probe*) echo '{"value":null}';; *) echo '{"value":7}'; exit;; esac; done"#;
+    let report = fuzz(&tempdir().unwrap(), &[driver, "--program", "get a; put a; put b"], 1);
+    assert!(report["failure"]["explanation"].as_str().unwrap().contains("returns 7"), "{report}");
+}
