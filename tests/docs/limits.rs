@@ -20,7 +20,18 @@ macro_rules! constants {
 fn constants() -> BTreeMap<&'static str, u128> {
     let mut all = constants_of_stores();
     all.extend(constants_of_members_and_tools());
+    all.extend(constants_of_histories());
     all
+}
+
+fn constants_of_histories() -> BTreeMap<&'static str, u128> {
+    constants![
+        HISTORY_LINE_BYTES_MAX,
+        HISTORY_LINES_MAX,
+        HISTORY_EDN_DEPTH_MAX,
+        SEARCH_STATES_MAX,
+        SEARCH_STEPS_MAX,
+    ]
 }
 
 fn constants_of_stores() -> BTreeMap<&'static str, u128> {
@@ -134,11 +145,6 @@ fn constants_of_members_and_tools() -> BTreeMap<&'static str, u128> {
         HTTP_PROBE_MS_MAX,
         SEGMENT_BYTES,
         IDENTITY_BYTES_MAX,
-        HISTORY_LINE_BYTES_MAX,
-        HISTORY_LINES_MAX,
-        HISTORY_EDN_DEPTH_MAX,
-        SEARCH_STATES_MAX,
-        SEARCH_STEPS_MAX,
         REPL_CHUNK_BYTES_MAX,
         REPL_HISTORY_CHUNKS_MAX,
         REPL_CANDIDATES_MAX,
