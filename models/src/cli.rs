@@ -25,6 +25,27 @@ const BUG_UNDETECTED: &str = "survived";
 const EXIT_CHECK_FAILED: u8 = 1;
 const EXIT_INVALID_ARGUMENTS: u8 = 2;
 
+const GROUPS: &[Group] =
+    &[Group::of::<TombstoneModel>(), Group::of::<ExchangeModel>(), Group::of::<LwwMapModel>()];
+
+struct Group {
+    print_list: fn(),
+    check_all_models: fn(&Args) -> Vec<Verdict>,
+    check_all_mutants: fn(&Args) -> Vec<Verdict>,
+    run_model_if_known: fn(&Args, &str) -> Option<Result<Verdict, String>>,
+}
+
+impl Group {
+    const fn of<G: ModelGroup>() -> Self {
+        Self {
+            print_list: print_list::<G>,
+            check_all_models: check_all_models::<G>,
+            check_all_mutants: check_all_mutants::<G>,
+            run_model_if_known: |args, name| Some(run_model::<G>(args, find_model::<G>(name)?)),
+        }
+    }
+}
+
 /// Arguments of `cargo models`.
 #[derive(Clone, Debug, Parser)]
 #[command(
@@ -85,9 +106,7 @@ enum Verdict {
 pub fn main() -> ExitCode {
     let args = Args::parse();
     if args.list {
-        print_list::<TombstoneModel>();
-        print_list::<ExchangeModel>();
-        print_list::<LwwMapModel>();
+        GROUPS.iter().for_each(|group| (group.print_list)());
         return ExitCode::SUCCESS;
     }
 
@@ -107,13 +126,9 @@ pub fn main() -> ExitCode {
 
 /// Checks all models and all deliberate bugs. A failed check does not stop the remaining checks.
 fn check_everything(args: &Args) -> Verdict {
-    let mut verdicts = Vec::new();
-    verdicts.extend(check_all_models::<TombstoneModel>(args));
-    verdicts.extend(check_all_models::<ExchangeModel>(args));
-    verdicts.extend(check_all_models::<LwwMapModel>(args));
-    verdicts.extend(check_all_mutants::<TombstoneModel>(args));
-    verdicts.extend(check_all_mutants::<ExchangeModel>(args));
-    verdicts.extend(check_all_mutants::<LwwMapModel>(args));
+    let models = GROUPS.iter().flat_map(|group| (group.check_all_models)(args));
+    let mutants = GROUPS.iter().flat_map(|group| (group.check_all_mutants)(args));
+    let verdicts: Vec<_> = models.chain(mutants).collect();
     if verdicts.contains(&Verdict::Failed) { Verdict::Failed } else { Verdict::Passed }
 }
 
@@ -129,15 +144,8 @@ fn check_all_mutants<G: ModelGroup>(args: &Args) -> Vec<Verdict> {
 }
 
 fn run_model_by_name(args: &Args, name: &str) -> Result<Verdict, String> {
-    if let Some(model) = find_model::<TombstoneModel>(name) {
-        run_model::<TombstoneModel>(args, model)
-    } else if let Some(model) = find_model::<ExchangeModel>(name) {
-        run_model::<ExchangeModel>(args, model)
-    } else if let Some(model) = find_model::<LwwMapModel>(name) {
-        run_model::<LwwMapModel>(args, model)
-    } else {
-        Err(format!("unknown model {name:?}; --list shows all models"))
-    }
+    let result = GROUPS.iter().find_map(|group| (group.run_model_if_known)(args, name));
+    result.unwrap_or_else(|| Err(format!("unknown model {name:?}; --list shows all models")))
 }
 
 /// Runs the model checker on one protocol model. With `--explore`, serves the model's states to a
