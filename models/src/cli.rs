@@ -13,6 +13,9 @@ use crate::collection::TombstoneModel;
 use crate::exchange::ExchangeModel;
 use crate::group::{ModelGroup, MutantTest};
 use crate::lww_map::LwwMapModel;
+use crate::membership::MembershipModel;
+use crate::raft::RaftModel;
+use crate::read_index::ReadIndexModel;
 use crate::search::{SearchOptions, SearchResult, Violation, search};
 
 /// Address of the web server for `--explore`. Only this machine can reach it.
@@ -25,8 +28,14 @@ const BUG_UNDETECTED: &str = "survived";
 const EXIT_CHECK_FAILED: u8 = 1;
 const EXIT_INVALID_ARGUMENTS: u8 = 2;
 
-const GROUPS: &[Group] =
-    &[Group::of::<TombstoneModel>(), Group::of::<ExchangeModel>(), Group::of::<LwwMapModel>()];
+const GROUPS: &[Group] = &[
+    Group::of::<RaftModel>(),
+    Group::of::<ReadIndexModel>(),
+    Group::of::<MembershipModel>(),
+    Group::of::<TombstoneModel>(),
+    Group::of::<ExchangeModel>(),
+    Group::of::<LwwMapModel>(),
+];
 
 struct Group {
     print_list: fn(),

@@ -43,6 +43,12 @@ where
     /// Formats a counterexample for printing: one line for each event, then the violated invariant.
     fn describe(&self, states: &[Self::State], violated: &str) -> Vec<String>;
 
+    /// Returns a counterexample as a script for `cargo sim --replay`, or None if the simulator
+    /// cannot run the events of this model.
+    fn script(&self, _states: &[Self::State]) -> Option<String> {
+        None
+    }
+
     /// Returns the test for a deliberate bug.
     #[must_use]
     fn mutant_test(mutant: Self::Mutant) -> &'static MutantTest<Self::Mutant, Self::Bounds> {

@@ -20,13 +20,17 @@ cfg_if::cfg_if! {
     } else {
         pub mod catalogue;
         pub mod cli;
+        pub mod cluster;
         pub mod collection;
         pub mod engine_bug;
         pub mod exchange;
         pub mod group;
         pub mod lww_map;
+        pub mod membership;
         mod mutant;
         mod old_names;
+        pub mod raft;
+        pub mod read_index;
         pub mod search;
         mod trace_format;
 

@@ -239,6 +239,10 @@ impl Log {
         self.follower_needs_snapshot.set(false);
     }
 
+    pub(super) fn sendable_snapshot_id(&self) -> Option<SnapshotId> {
+        self.sendable_snapshot.as_ref().map(|snapshot| snapshot.id)
+    }
+
     /// Stops offering the snapshot to followers. A follower that needs one triggers a new snapshot.
     pub(super) fn clear_sendable_snapshot(&mut self) {
         self.sendable_snapshot = None;

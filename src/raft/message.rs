@@ -159,7 +159,7 @@ pub enum ForwardRejection {
 /// Identifies a snapshot by its log position, size and hash.
 ///
 /// Raft messages carry this id instead of the snapshot's data, which can be large.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SnapshotId {
     /// Last log index that the snapshot covers.
     pub index: u64,

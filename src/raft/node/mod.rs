@@ -10,11 +10,13 @@
 //! - `clock_checks` compares the node's wall clock with the clocks of the other voters.
 //! - `snapshots` takes snapshots; `snapshot_sender` and `snapshot_receiver` transfer them.
 //! - `membership` changes the members.
+//! - `fingerprint` hashes the state for a model checker.
 
 mod apply;
 mod clock_checks;
 mod disk_write;
 mod elections;
+mod fingerprint;
 mod leading;
 mod membership;
 mod raft_rs;

@@ -10,6 +10,10 @@
 //! - A committed membership change. Removed members may shut down as soon as others know of the
 //!   change, and a node that forgot the change in a crash would still need their votes.
 
+use std::collections::BTreeSet;
+use std::hash::{Hash, Hasher};
+
+use protobuf::Message as _;
 use raft::Ready;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
@@ -45,6 +49,17 @@ pub(super) struct DeferredWork {
     snapshot: Option<ReceivedSnapshot>,
     /// Membership change to acknowledge to the client once the change is saved to disk.
     completed_membership_change: Option<CompletedMembershipChange>,
+}
+
+impl DeferredWork {
+    /// Hashes all but the sequence number, and the order and repetition of the messages.
+    pub fn hash_content(&self, hasher: &mut impl Hasher) {
+        let messages = self.messages_after_sync.iter().map(|message| message.write_to_bytes().ok());
+        messages.collect::<BTreeSet<_>>().hash(hasher);
+        let snapshot_id = self.snapshot.as_ref().map(|snapshot| snapshot.id);
+        let change = self.completed_membership_change.map(|change| (change.request, change.index));
+        (self.has_disk_write, self.blocks_messages, snapshot_id, change).hash(hasher);
+    }
 }
 
 /// New data that the Raft library asks the node to store in its log.

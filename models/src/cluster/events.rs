@@ -1,0 +1,171 @@
+//! The events that can happen in a state.
+//!
+//! An event is one input of one node, together with the fate of the node's disk write and of the
+//! messages. The network holds a limited number of messages, and delivers each of them at any time
+//! and any number of times. If there are too many, it loses some, and the search tries every choice.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::Arc;
+
+use super::bounds::Bounds;
+use super::input::{ClientRequest, Input, Message};
+use super::member::{Member, Step, StepCache};
+use super::state::{Cluster, EventCounts, State};
+
+/// A transition between two states of a cluster model.
+#[derive(Clone)]
+pub struct Event {
+    pub(super) effect: Arc<Effect>,
+    /// One bit for each of `effect.messages`. The network loses the messages whose bit is 0.
+    kept: u32,
+}
+
+/// The result of an input, before the network loses messages.
+pub struct Effect {
+    /// The step for the input, and then the sync or the crash that ends its disk write, if any.
+    pub steps: Vec<Arc<Step>>,
+    pub cluster: Arc<Cluster>,
+    /// The old and the new messages, sorted by fingerprint.
+    messages: Vec<Arc<Message>>,
+}
+
+/// Returns the state in which the search starts, and the events that have led to it.
+pub fn start(cache: &StepCache, bounds: &Bounds) -> (State, Vec<Event>) {
+    let mut state = State { cluster: Arc::new(Cluster::new(cache, bounds)), network: Vec::new() };
+    let election = (bounds.leader > 0).then_some(Input::Timeout);
+    let demotion = (bounds.promotions > 0).then_some(Input::Request(ClientRequest::Demote));
+
+    // Deliver all messages in order, and sync each write at once.
+    let mut events = Vec::new();
+    for input in election.into_iter().chain(demotion) {
+        let mut queue = VecDeque::from([(0, input)]);
+        while let Some((node, input)) = queue.pop_front() {
+            let mut steps = vec![cache.step(&state.cluster.members[usize::from(node)], input)];
+            if steps[0].after.has_unsynced_writes {
+                steps.push(cache.step(&steps[0].after, Input::Sync));
+            }
+            while let Some(last) = steps.last().filter(|last| last.after.has_snapshot_to_save) {
+                steps.push(cache.step(&last.after, Input::SaveSnapshot));
+            }
+            let effect = Effect::new(&state, steps, false);
+            let sent = effect.steps.iter().flat_map(|step| &step.output.sent);
+            queue.extend(sent.map(|it| (it.receiver(), Input::Receive(Arc::clone(it)))));
+            let event = Event { effect: Arc::new(effect), kept: 0 };
+            state = event.next_state();
+            events.push(event);
+        }
+    }
+    Arc::make_mut(&mut state.cluster).counts = EventCounts::default();
+    (state, events)
+}
+
+pub fn add_possible_events(
+    cache: &StepCache,
+    bounds: &Bounds,
+    state: &State,
+    events: &mut Vec<Event>,
+) {
+    let counts = state.cluster.counts;
+    let mut add = |steps, is_slow_sync| {
+        add_each_loss(Effect::new(state, steps, is_slow_sync), bounds, events);
+    };
+    for member in state.cluster.members.iter().filter(|member| member.failure.is_none()) {
+        for input in possible_inputs(bounds, state, member) {
+            let step = cache.step(member, input);
+
+            // The network can repeat a forwarded put forever. Allow one repetition.
+            let has_too_many_puts = step.after.put_count > (bounds.puts + bounds.forwards).into();
+            if !step.has_effect() || has_too_many_puts {
+                continue;
+            }
+
+            let starts_write = step.after.has_unsynced_writes && !member.has_unsynced_writes;
+            if !starts_write || step.after.failure.is_some() {
+                add(vec![step], false);
+                continue;
+            }
+            add(vec![Arc::clone(&step), cache.step(&step.after, Input::Sync)], false);
+            if counts.crashes < bounds.crashes && step.input != Input::Crash {
+                add(vec![Arc::clone(&step), cache.step(&step.after, Input::Crash)], false);
+            }
+            if counts.slow_syncs < bounds.slow_syncs {
+                add(vec![step], true);
+            }
+        }
+    }
+}
+
+fn possible_inputs(bounds: &Bounds, state: &State, member: &Member) -> impl Iterator<Item = Input> {
+    let counts = state.cluster.counts;
+    let takes_writes = member.is_leader() || bounds.forwards > 0;
+    let may_change = bounds.has_membership_change() && counts.changes == 0;
+    let local_inputs = [
+        (Input::Timeout, counts.timeouts < bounds.timeouts),
+        (Input::Tick, member.is_leader() || member.status.waiting > 0),
+        (
+            Input::Request(ClientRequest::Put(counts.puts + 1)),
+            takes_writes && counts.puts < bounds.puts,
+        ),
+        (Input::Request(ClientRequest::Read(counts.reads + 1)), counts.reads < bounds.reads),
+        (Input::Request(ClientRequest::Change), takes_writes && may_change),
+        (Input::SaveSnapshot, member.has_snapshot_to_save && !member.has_unsynced_writes),
+        (Input::Sync, member.has_unsynced_writes),
+        (Input::Crash, counts.crashes < bounds.crashes),
+    ];
+    let arriving = state.network.iter().filter(|message| message.receiver() == member.index);
+    let deliveries = arriving.cloned().map(Input::Receive);
+    deliveries.chain(local_inputs.into_iter().filter_map(|(input, may)| may.then_some(input)))
+}
+
+/// Adds one event for each choice of the messages that fit into the network.
+fn add_each_loss(effect: Effect, bounds: &Bounds, events: &mut Vec<Event>) {
+    let message_count = effect.messages.len() as u32;
+    let kept_count = message_count.min(bounds.messages.into());
+    let effect = Arc::new(effect);
+    let choices = (0..1_u32 << message_count).filter(|kept| kept.count_ones() == kept_count);
+    events.extend(choices.map(|kept| Event { effect: Arc::clone(&effect), kept }));
+}
+
+impl Effect {
+    fn new(state: &State, steps: Vec<Arc<Step>>, is_slow_sync: bool) -> Self {
+        let mut cluster = Cluster::clone(&state.cluster);
+        cluster.counts.slow_syncs += u8::from(is_slow_sync);
+        let mut messages = state.network.clone();
+        for step in &steps {
+            cluster.take(step);
+            messages.extend_from_slice(&step.output.sent);
+        }
+        messages.sort_by_key(|message| message.fingerprint);
+        messages.dedup();
+        Self { steps, cluster: Arc::new(cluster), messages }
+    }
+}
+
+impl Event {
+    pub(super) fn next_state(&self) -> State {
+        let network = self.kept_messages().cloned().collect();
+        State { cluster: Arc::clone(&self.effect.cluster), network }
+    }
+
+    fn kept_messages(&self) -> impl Iterator<Item = &Arc<Message>> {
+        let numbered = self.effect.messages.iter().enumerate();
+        numbered.filter(|(position, _)| self.kept >> position & 1 == 1).map(|(_, message)| message)
+    }
+}
+
+impl PartialEq for Event {
+    fn eq(&self, other: &Self) -> bool {
+        self.next_state() == other.next_state()
+    }
+}
+
+/// The label of the event in the explorer.
+impl fmt::Debug for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let inputs: Vec<_> = self.effect.steps.iter().map(|step| step.input.to_string()).collect();
+        let kept: Vec<_> = self.kept_messages().map(ToString::to_string).collect();
+        let node = self.effect.steps[0].after.index;
+        write!(f, "n{node} {}; the network keeps: {}", inputs.join(" and "), kept.join(", "))
+    }
+}

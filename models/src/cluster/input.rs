@@ -1,0 +1,111 @@
+//! The inputs and the output of one node.
+
+use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+
+use plimsoll::raft::Envelope;
+
+use super::entry::{NodeIndex, node_index};
+
+/// Something that happens to one node.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Input {
+    /// The node ticks until it campaigns, or as leader until it steps down.
+    Timeout,
+    /// The node ticks once. A leader sends heartbeats, and any node retries its waiting requests.
+    Tick,
+    Receive(Arc<Message>),
+    Request(ClientRequest),
+    SaveSnapshot,
+    Sync,
+    /// The node loses its memory and its unsynced writes, and restarts.
+    Crash,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum ClientRequest {
+    /// A write of the given value. Each write has its own value.
+    Put(u8),
+    /// A read with the given number.
+    Read(u8),
+    /// Turns the last voter into a learner, before the search starts.
+    Demote,
+    /// The membership change that the bounds describe.
+    Change,
+}
+
+#[derive(Debug)]
+pub struct Message {
+    pub envelope: Envelope,
+    pub fingerprint: u64,
+}
+
+/// The visible effects of an input.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Output {
+    /// The distinct messages, in the order in which the node has sent them.
+    pub sent: Vec<Arc<Message>>,
+    /// The successful requests, each with the log index that its response names.
+    pub responses: Vec<(ClientRequest, u64)>,
+}
+
+impl fmt::Display for Input {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Timeout => f.write_str("times out"),
+            Self::Tick => f.write_str("ticks"),
+            Self::Receive(message) => write!(f, "receives {message}"),
+            Self::Request(ClientRequest::Put(value)) => write!(f, "puts {value}"),
+            Self::Request(ClientRequest::Read(_)) => f.write_str("reads"),
+            Self::Request(_) => f.write_str("changes the membership"),
+            Self::SaveSnapshot => f.write_str("saves a snapshot"),
+            Self::Sync => f.write_str("syncs"),
+            Self::Crash => f.write_str("crashes"),
+        }
+    }
+}
+
+impl Message {
+    pub fn new(envelope: Envelope) -> Self {
+        Self { fingerprint: hash_of(&envelope.encode()), envelope }
+    }
+
+    pub fn kind(&self) -> &'static str {
+        self.envelope.body.kind()
+    }
+
+    pub const fn sender(&self) -> NodeIndex {
+        node_index(self.envelope.from)
+    }
+
+    pub const fn receiver(&self) -> NodeIndex {
+        node_index(self.envelope.to)
+    }
+}
+
+impl PartialEq for Message {
+    fn eq(&self, other: &Self) -> bool {
+        self.fingerprint == other.fingerprint
+    }
+}
+
+impl Eq for Message {}
+
+impl Hash for Message {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.fingerprint.hash(hasher);
+    }
+}
+
+impl fmt::Display for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} from n{} to n{}", self.kind(), self.sender(), self.receiver())
+    }
+}
+
+pub fn hash_of(value: &impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}

@@ -1,0 +1,222 @@
+//! The states of a single host, and a cache of the steps between them.
+//!
+//! A [`Member`] contains no node. It contains the facts that the invariants need, and the inputs
+//! from which [`StepCache`] rebuilds the node for a step that it has not run yet.
+
+use std::cell::Cell;
+use std::collections::HashMap;
+use std::hash::{Hash, Hasher};
+use std::panic::{self, AssertUnwindSafe};
+use std::sync::{Arc, Mutex, Once};
+
+use plimsoll::kv::Digest;
+use plimsoll::raft::{Role, Status};
+use plimsoll::storage::{HardState, StoredEntry};
+use raft_rs::eraftpb::EntryType;
+
+use super::bounds::Bounds;
+use super::entry::{Content, Entry, NodeIndex, node_index};
+use super::host::{Host, RemovalNotice};
+use super::input::{Input, Output};
+use crate::engine_bug::EngineBug;
+
+/// One state of a node and its disk.
+#[derive(Debug)]
+pub struct Member {
+    pub index: NodeIndex,
+    pub status: Status,
+    /// The entries in memory. A snapshot covers all earlier ones.
+    pub log: Vec<Entry>,
+    /// Hash of the state machine.
+    pub digest: Digest,
+    /// Number of puts that the node has applied or will apply, if it keeps its log.
+    pub put_count: u64,
+    pub durable: DurableState,
+    pub has_unsynced_writes: bool,
+    pub has_snapshot_to_save: bool,
+    pub has_restarted: bool,
+    pub removal_notice: RemovalNotice,
+    /// Reason why the node has stopped or panicked, or None while it runs.
+    pub failure: Option<String>,
+    pub(super) fingerprint: u64,
+    /// Inputs that lead to this state.
+    pub(super) inputs: Vec<Input>,
+}
+
+/// The part of a member that survives a crash.
+#[derive(Debug)]
+pub struct DurableState {
+    pub hard_state: HardState,
+    pub snapshot_index: u64,
+    pub log: Vec<Entry>,
+}
+
+/// The reaction of a member to an input.
+#[derive(Debug)]
+pub struct Step {
+    pub before: Arc<Member>,
+    pub input: Input,
+    pub output: Output,
+    pub after: Arc<Member>,
+}
+
+/// All states and steps of members that a search has met.
+#[derive(Debug)]
+pub struct StepCache {
+    bounds: Bounds,
+    bug: Option<EngineBug>,
+    members: Mutex<HashMap<u64, Arc<Member>>>,
+    /// Steps by the fingerprint of the member before the step, and by the input.
+    steps: Mutex<HashMap<(u64, Input), Arc<Step>>>,
+}
+
+impl StepCache {
+    pub fn new(bounds: Bounds, bug: Option<EngineBug>) -> Self {
+        Self { bounds, bug, members: Mutex::default(), steps: Mutex::default() }
+    }
+
+    pub fn first_member(&self, index: NodeIndex) -> Arc<Member> {
+        self.member_for(&self.rebuild(index, &[]), Vec::new())
+    }
+
+    /// Returns the reaction of a member to an input.
+    pub fn step(&self, member: &Arc<Member>, input: Input) -> Arc<Step> {
+        let key = (member.fingerprint, input);
+        if let Some(step) = self.steps.lock().expect("no thread panics with the lock").get(&key) {
+            return Arc::clone(step);
+        }
+        let step = Arc::new(self.run(member, key.1.clone()));
+        self.steps.lock().expect("no thread panics with the lock").insert(key, Arc::clone(&step));
+        step
+    }
+
+    fn run(&self, before: &Arc<Member>, input: Input) -> Step {
+        let mut host = self.rebuild(before.index, &before.inputs);
+        let inputs = before.inputs.iter().chain([&input]).cloned().collect();
+        let (output, after) = match catch_panic(|| host.handle(&input)) {
+            Ok(output) => (output, self.member_for(&host, inputs)),
+            Err(message) => {
+                // The panic may have left the node in any state, so describe the one before.
+                let unchanged = Member::new(&self.rebuild(before.index, &before.inputs), inputs);
+                let (fingerprint, failure) = (!before.fingerprint, Some(message));
+                (Output::default(), Arc::new(Member { fingerprint, failure, ..unchanged }))
+            }
+        };
+        Step { before: Arc::clone(before), input, output, after }
+    }
+
+    fn rebuild(&self, index: NodeIndex, inputs: &[Input]) -> Host {
+        EngineBug::activate(self.bug);
+        let mut host = Host::new(index, self.bounds);
+        inputs.iter().for_each(|input| drop(host.handle(input)));
+        host
+    }
+
+    /// Returns the member for the state of a host. A known state keeps the inputs that it has.
+    fn member_for(&self, host: &Host, inputs: Vec<Input>) -> Arc<Member> {
+        let fingerprint = host.fingerprint();
+        let mut members = self.members.lock().expect("no thread panics with the lock");
+        let new_member = || Arc::new(Member { fingerprint, ..Member::new(host, inputs) });
+        Arc::clone(members.entry(fingerprint).or_insert_with(new_member))
+    }
+}
+
+impl Member {
+    /// Describes a host. The caller sets the fingerprint.
+    fn new(host: &Host, inputs: Vec<Input>) -> Self {
+        let Host { node, durable, .. } = host;
+        let status = node.status();
+        let entries = (status.first_index..=status.last_index).filter_map(|i| node.log().entry(i));
+        let log: Vec<_> = entries
+            .map(|entry| {
+                let is_change = entry.entry_type != EntryType::EntryNormal;
+                Entry::decode(entry.index, entry.term, is_change, &entry.data)
+            })
+            .collect();
+        let unapplied = log.iter().filter(|entry| entry.index > status.applied);
+        let unapplied_puts = unapplied.filter(|it| matches!(it.content, Content::Put { .. }));
+        let decode_stored = |entry: &StoredEntry| {
+            let is_change = entry.kind != EntryType::EntryNormal as u8;
+            Entry::decode(entry.index, entry.term, is_change, &entry.data)
+        };
+        Self {
+            index: node_index(node.id()),
+            put_count: node.machine().revision() + unapplied_puts.count() as u64,
+            status,
+            log,
+            digest: node.machine().digest(),
+            durable: DurableState {
+                hard_state: durable.hard_state,
+                snapshot_index: durable.snapshot.as_ref().map_or(0, |(meta, _)| meta.index),
+                log: durable.entries.iter().map(decode_stored).collect(),
+            },
+            has_unsynced_writes: !host.unsynced.is_empty(),
+            has_snapshot_to_save: host.snapshot_job.is_some(),
+            has_restarted: host.identity.start > 1,
+            removal_notice: host.removal_notice,
+            failure: node.stopped().map(str::to_owned),
+            fingerprint: 0,
+            inputs,
+        }
+    }
+
+    pub fn is_leader(&self) -> bool {
+        self.status.role == Role::Leader
+    }
+
+    /// Returns true if the log in memory contains the entry, or starts after it.
+    pub fn has(&self, entry: &Entry) -> bool {
+        entry.index < self.status.first_index || self.log.contains(entry)
+    }
+}
+
+impl DurableState {
+    /// Returns true if the log on disk contains the entry, or the snapshot covers it.
+    pub fn has(&self, entry: &Entry) -> bool {
+        entry.index <= self.snapshot_index || self.log.contains(entry)
+    }
+}
+
+impl Step {
+    pub fn has_effect(&self) -> bool {
+        self.after != self.before || self.output != Output::default()
+    }
+}
+
+impl PartialEq for Member {
+    fn eq(&self, other: &Self) -> bool {
+        self.fingerprint == other.fingerprint
+    }
+}
+
+impl Eq for Member {}
+
+impl Hash for Member {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.fingerprint.hash(hasher);
+    }
+}
+
+/// Calls a function, and returns the message of its panic instead of printing it.
+fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, String> {
+    thread_local! {
+        static IS_SILENT: Cell<bool> = const { Cell::new(false) };
+    }
+    static INSTALL_HOOK: Once = Once::new();
+    INSTALL_HOOK.call_once(|| {
+        let print = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            if !IS_SILENT.get() {
+                print(info)
+            }
+        }));
+    });
+
+    IS_SILENT.set(true);
+    let result = panic::catch_unwind(AssertUnwindSafe(run));
+    IS_SILENT.set(false);
+    result.map_err(|payload| {
+        let text = payload.downcast_ref::<&str>().map(ToString::to_string);
+        text.or_else(|| payload.downcast_ref::<String>().cloned()).unwrap_or_default()
+    })
+}

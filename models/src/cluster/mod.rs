@@ -1,0 +1,181 @@
+//! A cluster of the engine's own Raft nodes, on which the models [`crate::raft`],
+//! [`crate::read_index`] and [`crate::membership`] check their invariants.
+//!
+//! | module | content |
+//! |---|---|
+//! | `host`, `input` | one `plimsoll::raft::Node` with a disk, and its inputs |
+//! | `entry` | log entries, and the voters that they prescribe |
+//! | `member` | the states of one host, and the steps between them |
+//! | `state` | the members and the network |
+//! | `events` | the events that can happen in a state |
+//! | `history` | the elections, commits and responses so far |
+//! | `bounds` | limits for the number of events |
+//! | `trace`, `script` | a counterexample for a reader, and for `cargo sim --replay` |
+//!
+//! A model checker must copy its states, but a node cannot be copied. The model therefore remembers
+//! the inputs that led to each state of a node, and rebuilds the node from them. A node has far
+//! fewer states than the cluster, so the model runs each step of a node only once, and looks up its
+//! result afterwards.
+
+mod bounds;
+mod entry;
+mod events;
+mod history;
+mod host;
+mod input;
+mod member;
+mod script;
+mod state;
+#[cfg(test)]
+mod tests;
+mod trace;
+
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+use stateright::{Model, Property};
+
+use crate::catalogue::NamedModel;
+use crate::engine_bug::EngineBug;
+use crate::group::{Invariant, ModelGroup, MutantTest, event_between};
+use crate::search::RunMode;
+pub use bounds::Bounds;
+pub(crate) use entry::{Content, node_names};
+pub use events::Event;
+pub(crate) use host::{CORRECT_TIME, RemovalNotice};
+use member::StepCache;
+pub use state::{Cluster, State};
+
+/// The part of Raft that a model checks.
+pub trait Subject: Clone + Send + Sync + 'static {
+    /// The variants of the model, which differ in their bounds.
+    const MODELS: &'static [NamedModel<Bounds>];
+    /// The deliberate bugs that the model must find.
+    const MUTANTS: &'static [MutantTest<EngineBug, Bounds>];
+    /// The invariants that this subject adds to those of [`crate::raft`].
+    const INVARIANTS: &'static [Invariant];
+
+    /// Returns the check of each invariant.
+    fn checks() -> Vec<Check>;
+
+    /// Returns the situations that the cluster must reach within the bounds.
+    fn situations(bounds: &Bounds) -> Vec<Property<ClusterModel<Self>>>;
+}
+
+/// An invariant, and a function that describes how a cluster violates it, or returns None.
+pub type Check = (Invariant, fn(&Cluster) -> Option<String>);
+
+/// Returns the invariants of a list of checks.
+pub(crate) const fn invariants_of<const N: usize>(checks: [Check; N]) -> [Invariant; N] {
+    let mut invariants = [checks[0].0; N];
+    let mut position = 0;
+    while position < N {
+        invariants[position] = checks[position].0;
+        position += 1;
+    }
+    invariants
+}
+
+/// A model of a Raft cluster that checks the invariants of the subject `S`.
+#[derive(Clone, Debug)]
+pub struct ClusterModel<S> {
+    bounds: Bounds,
+    checks: Vec<Check>,
+    steps: Arc<StepCache>,
+    run_mode: RunMode,
+    subject: PhantomData<S>,
+}
+
+/// Largest number of invariants of a subject.
+const CHECKS_MAX: usize = 12;
+
+impl<S: Subject> ClusterModel<S> {
+    /// One function for each position in `checks`, because stateright accepts no closures.
+    const CONDITIONS: [fn(&Self, &State) -> bool; CHECKS_MAX] = [
+        Self::holds::<0>,
+        Self::holds::<1>,
+        Self::holds::<2>,
+        Self::holds::<3>,
+        Self::holds::<4>,
+        Self::holds::<5>,
+        Self::holds::<6>,
+        Self::holds::<7>,
+        Self::holds::<8>,
+        Self::holds::<9>,
+        Self::holds::<10>,
+        Self::holds::<11>,
+    ];
+
+    fn holds<const POSITION: usize>(&self, state: &State) -> bool {
+        let (_, find_violation) = self.checks[POSITION];
+        self.run_mode.hide_later_violations(find_violation(&state.cluster).is_none())
+    }
+
+    fn events_between(&self, states: &[State]) -> Vec<Event> {
+        states.windows(2).map(|pair| event_between(self, &pair[0], &pair[1])).collect()
+    }
+}
+
+impl<S: Subject> Model for ClusterModel<S> {
+    type State = State;
+    type Action = Event;
+
+    fn init_states(&self) -> Vec<State> {
+        vec![events::start(&self.steps, &self.bounds).0]
+    }
+
+    fn actions(&self, state: &State, events: &mut Vec<Event>) {
+        events::add_possible_events(&self.steps, &self.bounds, state, events);
+    }
+
+    fn next_state(&self, _state: &State, event: Event) -> Option<State> {
+        Some(event.next_state())
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        let invariants = self.checks.iter().enumerate().map(|(position, (invariant, _))| {
+            Property::always(invariant.name, Self::CONDITIONS[position])
+        });
+        invariants.chain(S::situations(&self.bounds)).collect()
+    }
+}
+
+impl<S: Subject> ModelGroup for ClusterModel<S> {
+    type Bounds = Bounds;
+    type Mutant = EngineBug;
+
+    const MODELS: &'static [NamedModel<Bounds>] = S::MODELS;
+    const INVARIANTS: &'static [Invariant] = S::INVARIANTS;
+    const MUTANTS: &'static [MutantTest<EngineBug, Bounds>] = S::MUTANTS;
+
+    fn for_search(bug: Option<EngineBug>, bounds: Bounds) -> Self {
+        let mut checks = S::checks();
+
+        // A bug often violates several invariants. Check only the one that its test names, to show
+        // that this invariant finds the bug without the help of the others.
+        if let Some(bug) = bug {
+            checks.retain(|(invariant, _)| invariant.name == Self::mutant_test(bug).violates);
+        }
+        let steps = Arc::new(StepCache::new(bounds, bug));
+        Self { bounds, checks, steps, run_mode: RunMode::new_search(), subject: PhantomData }
+    }
+
+    fn for_browser(&self) -> Self {
+        Self { run_mode: RunMode::Browser, ..self.clone() }
+    }
+
+    fn describe(&self, states: &[State], violated: &str) -> Vec<String> {
+        let last = &states.last().expect("a counterexample has a state").cluster;
+        let check = self.checks.iter().find(|(invariant, _)| invariant.name == violated);
+        let details = check.and_then(|(_, find_violation)| find_violation(last));
+        let mut lines = trace::numbered_lines(&self.bounds, &self.events_between(states));
+        lines.push(format!("      not {violated}: {}", details.unwrap_or_default()));
+        lines
+    }
+
+    fn script(&self, states: &[State]) -> Option<String> {
+        let (_, mut events) = events::start(&self.steps, &self.bounds);
+        events.extend(self.events_between(states));
+        Some(script::write(&self.bounds, &events))
+    }
+}

@@ -1,0 +1,55 @@
+//! Writes a counterexample as a script, which `cargo sim --replay` runs in the simulator.
+
+use std::sync::Arc;
+
+use plimsoll::raft::MemberChange;
+
+use super::bounds::Bounds;
+use super::entry::node_index;
+use super::events::Event;
+use super::host::{LEARNER, WRONG_CLOCK_AHEAD_MS, WRONG_CLOCK_NODE, membership_change};
+use super::input::{ClientRequest, Input, Message};
+
+/// Returns the script for all events since the creation of the cluster.
+pub fn write(bounds: &Bounds, events: &[Event]) -> String {
+    let mut lines = vec![format!("nodes {0} voters {0}", bounds.node_count())];
+    if bounds.wrong_clocks > 0 {
+        lines.push(format!("n{WRONG_CLOCK_NODE} clock {WRONG_CLOCK_AHEAD_MS}"));
+    }
+
+    let mut sent: Vec<Arc<Message>> = Vec::new();
+    for step in events.iter().flat_map(|event| &event.effect.steps) {
+        let action = match &step.input {
+            Input::Receive(message) => {
+                let (kind, number) = (message.kind(), number_on_its_link(message, &sent));
+                format!("receives {kind} {number} from n{}", message.sender())
+            }
+            Input::Request(ClientRequest::Demote) => format!("changes demote n{LEARNER}"),
+            Input::Request(ClientRequest::Change) => format!("changes {}", describe_change(bounds)),
+            input => input.to_string(),
+        };
+        lines.push(format!("n{} {action}", step.after.index));
+        for message in &step.output.sent {
+            if !sent.contains(message) {
+                sent.push(Arc::clone(message));
+            }
+        }
+    }
+    lines.join("\n") + "\n"
+}
+
+/// Returns 1 for the first message of a kind between two nodes, 2 for the next one, and so on.
+fn number_on_its_link(message: &Arc<Message>, sent: &[Arc<Message>]) -> usize {
+    let link = |message: &Message| (message.kind(), message.sender(), message.receiver());
+    let earlier = sent.iter().take_while(|earlier| *earlier != message);
+    earlier.filter(|earlier| link(earlier) == link(message)).count() + 1
+}
+
+/// Describes the membership change of a model, such as `promote n3, remove n2`.
+pub fn describe_change(bounds: &Bounds) -> String {
+    let describe = |change: &MemberChange| {
+        let verb = if matches!(change, MemberChange::Promote(_)) { "promote" } else { "remove" };
+        format!("{verb} n{}", node_index(change.id()))
+    };
+    membership_change(bounds).iter().map(describe).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,145 @@
+//! Describes a counterexample in the words of Raft, one line for each event.
+//!
+//! An event gets no line if it only prepares the next one, as a pre-vote or a heartbeat does.
+
+use plimsoll::raft::{Body, Role};
+
+use super::bounds::Bounds;
+use super::entry::{Entry, node_index};
+use super::events::Event;
+use super::host::{LEARNER, WRONG_CLOCK_NODE};
+use super::input::{ClientRequest, Input, Message};
+use super::member::{Member, Step};
+use super::script::describe_change;
+use crate::trace_format::step_line;
+
+pub fn numbered_lines(bounds: &Bounds, events: &[Event]) -> Vec<String> {
+    let sentences = events.iter().filter_map(|event| describe_event(bounds, event));
+    let numbered = [describe_start(bounds)].into_iter().chain(sentences).enumerate();
+    numbered.map(|(number, sentence)| step_line(number, &sentence)).collect()
+}
+
+fn describe_start(bounds: &Bounds) -> String {
+    let mut facts = vec![match bounds.leader {
+        0 => "n0, n1 and n2 are voters without a leader".to_owned(),
+        _ => "n0 leads the voters n1 and n2 in term 2".to_owned(),
+    }];
+    facts.extend((bounds.promotions > 0).then(|| format!("n{LEARNER} is a learner")));
+    let wrong_clock = format!("the clock of n{WRONG_CLOCK_NODE} is an hour ahead");
+    facts.extend((bounds.wrong_clocks > 0).then_some(wrong_clock));
+    facts.join("; ")
+}
+
+fn describe_event(bounds: &Bounds, event: &Event) -> Option<String> {
+    let steps = &event.effect.steps;
+    let mut phrases = Vec::new();
+    for (position, step) in steps.iter().enumerate() {
+        let is_routine_sync = position > 0 && step.input == Input::Sync;
+        phrases.extend(describe_input(bounds, step).filter(|_| !is_routine_sync));
+        if step.input != Input::Crash {
+            phrases.extend(describe_role_change(&step.before, &step.after));
+            phrases.extend(describe_log_change(&step.before, &step.after));
+            phrases.extend(describe_responses(step));
+        }
+        phrases.extend(step.after.failure.as_ref().map(|reason| format!("stops: {reason}")));
+    }
+    let (first, last) = (&steps[0], &steps[steps.len() - 1]);
+    let is_slow = last.after.has_unsynced_writes && !first.before.has_unsynced_writes;
+    phrases.extend(is_slow.then(|| "waits for its slow disk".to_owned()));
+
+    let last_phrase = phrases.pop()?;
+    let node = first.after.index;
+    Some(match phrases.is_empty() {
+        true => format!("n{node} {last_phrase}"),
+        false => format!("n{node} {} and {last_phrase}", phrases.join(", ")),
+    })
+}
+
+fn describe_input(bounds: &Bounds, step: &Step) -> Option<String> {
+    let Step { before, after, .. } = step;
+    Some(match &step.input {
+        Input::Tick => return None,
+        Input::Timeout if before.is_leader() => "hears from no majority".to_owned(),
+        Input::Timeout if after.status.role == Role::Follower => "times out".to_owned(),
+        Input::Timeout => "times out and asks for pre-votes".to_owned(),
+        Input::Receive(message) => return describe_message(message),
+        Input::Request(ClientRequest::Put(value)) => format!("receives put {value} from a client"),
+        Input::Request(ClientRequest::Read(number)) => {
+            format!("receives read {number} from a client")
+        }
+        Input::Request(_) => format!("receives the request to {}", describe_change(bounds)),
+        Input::SaveSnapshot => {
+            format!("saves a snapshot of entry {}", after.durable.snapshot_index)
+        }
+        Input::Sync => "finishes its sync".to_owned(),
+        Input::Crash if !before.has_unsynced_writes => "crashes and restarts".to_owned(),
+        Input::Crash => {
+            let vote = before.status.vote.map_or(0, |candidate| candidate.0);
+            let saved = before.durable.hard_state;
+            let is_vote_lost = vote != 0 && (before.status.term, vote) != (saved.term, saved.vote);
+            format!("crashes before the {} is saved", if is_vote_lost { "vote" } else { "write" })
+        }
+    })
+}
+
+/// Describes the arrival of a message, unless its effects say enough.
+fn describe_message(message: &Message) -> Option<String> {
+    let sender = message.sender();
+    match (&message.envelope.body, message.kind()) {
+        (Body::NotMember { .. }, _) => Some(format!("learns from n{sender} that it was removed")),
+        (Body::Forward { .. }, _) => Some(format!("receives a put that n{sender} has forwarded")),
+        (_, "read-index") => Some(format!("is asked by n{sender} for its commit index")),
+        (Body::Raft(response), "read-index-response") => {
+            Some(format!("receives the read index {} from n{sender}", response.index))
+        }
+        _ => None,
+    }
+}
+
+fn describe_role_change(before: &Member, after: &Member) -> Vec<String> {
+    let (old, new) = (&before.status, &after.status);
+    let term = new.term;
+    let is_new_vote = (new.term, new.vote) != (old.term, old.vote);
+    let mut phrases = Vec::new();
+    if before.is_leader() && !after.is_leader() {
+        phrases.push("steps down".to_owned());
+    }
+    match new.vote.filter(|_| is_new_vote).map(node_index) {
+        Some(node) if node == after.index => phrases.push(format!("campaigns in term {term}")),
+        Some(node) => phrases.push(format!("votes for n{node} in term {term}")),
+        None if term > old.term => phrases.push(format!("enters term {term}")),
+        None => {}
+    }
+    if after.is_leader() && !before.is_leader() {
+        phrases.push(format!("becomes leader of term {term}"));
+    }
+    phrases
+}
+
+fn describe_log_change(before: &Member, after: &Member) -> Vec<String> {
+    let mut phrases = Vec::new();
+    let dropped = before.log.iter().filter(|entry| !after.has(entry));
+    phrases.extend(list(dropped).map(|entries| format!("drops {entries}")));
+
+    let appended = after.log.iter().filter(|entry| !before.log.contains(entry));
+    let leader = after.status.leader.filter(|_| !after.is_leader());
+    let source = leader.map_or(String::new(), |leader| format!(" from n{}", node_index(leader)));
+    phrases.extend(list(appended).map(|entries| format!("appends {entries}{source}")));
+
+    if after.status.commit > before.status.commit {
+        phrases.push(format!("commits entry {}", after.status.commit));
+    }
+    phrases
+}
+
+fn list<'a>(entries: impl Iterator<Item = &'a Entry>) -> Option<String> {
+    entries.map(ToString::to_string).reduce(|earlier, entry| format!("{earlier}, {entry}"))
+}
+
+fn describe_responses(step: &Step) -> impl Iterator<Item = String> {
+    step.output.responses.iter().map(|(request, index)| match request {
+        ClientRequest::Put(value) => format!("acknowledges put {value}"),
+        ClientRequest::Read(number) => format!("answers read {number} as of entry {index}"),
+        ClientRequest::Demote | ClientRequest::Change => "acknowledges the change".to_owned(),
+    })
+}

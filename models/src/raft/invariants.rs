@@ -1,0 +1,180 @@
+//! The invariants of Raft, and the situations without which they would prove little.
+
+use stateright::Property;
+
+use crate::cluster::{Bounds, CORRECT_TIME, Check, Cluster, ClusterModel, Content, State, Subject};
+use crate::group::Invariant;
+
+pub const ONE_LEADER: &str = "one leader per term";
+pub const EQUAL_LOGS: &str = "equal logs";
+pub const LEADER_COMPLETENESS: &str = "leader completeness";
+pub const EQUAL_STATES: &str = "equal states";
+pub const ACKNOWLEDGED_IS_COMMITTED: &str = "acknowledged is committed";
+pub const CORRECT_TIMESTAMPS: &str = "correct timestamps";
+pub const NO_NODE_STOPS: &str = "no node stops";
+
+pub const CHECKS: [Check; 7] = [
+    (Invariant { name: ONE_LEADER, meaning: "no term has two leaders" }, two_leaders),
+    (
+        Invariant { name: EQUAL_LOGS, meaning: "all nodes commit the same entry at each index" },
+        different_committed_entry,
+    ),
+    (
+        Invariant {
+            name: LEADER_COMPLETENESS,
+            meaning: "a committed entry is in the log of every later leader",
+        },
+        leader_without_committed_entry,
+    ),
+    (
+        Invariant { name: EQUAL_STATES, meaning: "a node's state follows from the committed log" },
+        different_state,
+    ),
+    (
+        Invariant {
+            name: ACKNOWLEDGED_IS_COMMITTED,
+            meaning: "an acknowledged put is committed at the index that its response names",
+        },
+        uncommitted_acknowledged_put,
+    ),
+    (
+        Invariant { name: CORRECT_TIMESTAMPS, meaning: "no timestamp comes from a wrong clock" },
+        timestamp_in_the_future,
+    ),
+    (Invariant { name: NO_NODE_STOPS, meaning: "no node panics or stops" }, stopped_node),
+];
+
+fn two_leaders(cluster: &Cluster) -> Option<String> {
+    // The elections are sorted by term.
+    let leaders = &cluster.history.leaders;
+    let mut neighbors = leaders.iter().zip(leaders.iter().skip(1));
+    let ((term, first), (_, second)) = neighbors.find(|(first, second)| first.0 == second.0)?;
+    Some(format!("n{first} and n{second} are both leaders of term {term}"))
+}
+
+fn different_committed_entry(cluster: &Cluster) -> Option<String> {
+    for member in &cluster.members {
+        for entry in member.log.iter().filter(|entry| entry.index <= member.status.commit) {
+            let first = &cluster.history.commit_at(entry.index)?.entry;
+            if entry != first {
+                return Some(format!("n{} commits {entry} in place of {first}", member.index));
+            }
+        }
+    }
+    None
+}
+
+fn leader_without_committed_entry(cluster: &Cluster) -> Option<String> {
+    for leader in cluster.members.iter().filter(|member| member.is_leader()) {
+        let term = leader.status.term;
+        let mut earlier = cluster.history.committed.iter().filter(|commit| commit.term < term);
+        if let Some(missing) = earlier.find(|commit| !leader.has(&commit.entry)) {
+            let (node, entry) = (leader.index, &missing.entry);
+            return Some(format!("n{node} leads term {term} without the committed {entry}"));
+        }
+    }
+    None
+}
+
+fn different_state(cluster: &Cluster) -> Option<String> {
+    let mut members = cluster.members.iter();
+    let member = members.find(|it| it.digest != cluster.history.digest_at(it.status.applied))?;
+    let (node, applied) = (member.index, member.status.applied);
+    Some(format!("the state of n{node} differs from the result of the log up to entry {applied}"))
+}
+
+fn uncommitted_acknowledged_put(cluster: &Cluster) -> Option<String> {
+    let is_committed = |(value, index): (u8, u64)| {
+        let content = cluster.history.commit_at(index).map(|commit| &commit.entry.content);
+        matches!(content, Some(Content::Put { value: committed, .. }) if *committed == value)
+    };
+    let (value, index) =
+        cluster.history.acknowledged_puts.iter().find(|put| !is_committed(**put))?;
+    Some(format!("put {value} was acknowledged, but it is not the committed entry {index}"))
+}
+
+fn timestamp_in_the_future(cluster: &Cluster) -> Option<String> {
+    let entry = cluster.members.iter().flat_map(|member| &member.log).find(
+        |entry| matches!(entry.content, Content::Put { timestamp, .. } if timestamp > CORRECT_TIME),
+    )?;
+    Some(format!("the timestamp of {entry} is ahead of the clocks of the majority"))
+}
+
+fn stopped_node(cluster: &Cluster) -> Option<String> {
+    let mut members = cluster.members.iter();
+    members.find_map(|member| Some(format!("n{}: {}", member.index, member.failure.as_ref()?)))
+}
+
+/// Returns the situations that the bounds allow.
+pub fn situations<S: Subject>(bounds: &Bounds) -> Vec<Property<ClusterModel<S>>> {
+    // A second election needs two timeouts. A first election needs one more.
+    let has_two_elections = bounds.timeouts + bounds.leader >= 3;
+    let has_puts = bounds.puts > 0;
+    let all = [
+        (has_two_elections, Property::sometimes("a second leader is elected", has_second_leader)),
+        (
+            has_two_elections && has_puts,
+            Property::sometimes("a node holds an entry that lost", holds_entry_that_lost),
+        ),
+        (
+            has_two_elections && has_puts,
+            Property::sometimes("a later leader inherits a committed put", has_inherited_put),
+        ),
+        (has_puts, Property::sometimes("two nodes apply a put", have_two_nodes_applied_a_put)),
+        (has_puts, Property::sometimes("a put is acknowledged", has_acknowledged_put)),
+        (
+            has_puts && bounds.wrong_clocks > 0,
+            Property::sometimes("a leader without the correct time logs a put", has_late_timestamp),
+        ),
+        (
+            bounds.crashes > 0 && (has_two_elections || bounds.leader == 0),
+            Property::sometimes("a leader loses an entry in a crash", has_lost_own_entry),
+        ),
+    ];
+    all.into_iter()
+        .filter_map(|(is_possible, situation)| is_possible.then_some(situation))
+        .collect()
+}
+
+fn has_second_leader<M>(_: &M, state: &State) -> bool {
+    let leaders = &state.cluster.history.leaders;
+    leaders.first().map(|(_, node)| node) != leaders.last().map(|(_, node)| node)
+}
+
+/// Returns true if a node holds an entry at an index at which another entry is committed.
+fn holds_entry_that_lost<M>(_: &M, state: &State) -> bool {
+    let Cluster { members, history, .. } = &*state.cluster;
+    let mut entries = members.iter().flat_map(|member| &member.log);
+    entries.any(|entry| history.commit_at(entry.index).is_some_and(|it| it.entry != *entry))
+}
+
+fn has_inherited_put<M>(_: &M, state: &State) -> bool {
+    let history = &state.cluster.history;
+    let last_term = history.leaders.last().map_or(0, |(term, _)| *term);
+    let mut earlier = history.committed.iter().filter(|commit| commit.term < last_term);
+    earlier.any(|commit| matches!(commit.entry.content, Content::Put { .. }))
+}
+
+fn have_two_nodes_applied_a_put<M>(_: &M, state: &State) -> bool {
+    let Cluster { members, history, .. } = &*state.cluster;
+    members.iter().filter(|member| member.digest != history.digest_at(0)).count() >= 2
+}
+
+fn has_acknowledged_put<M>(_: &M, state: &State) -> bool {
+    !state.cluster.history.acknowledged_puts.is_empty()
+}
+
+fn has_late_timestamp<M>(_: &M, state: &State) -> bool {
+    state.cluster.members.iter().flat_map(|member| &member.log).any(
+        |entry| matches!(entry.content, Content::Put { timestamp, .. } if timestamp < CORRECT_TIME),
+    )
+}
+
+/// Returns true if a former leader lacks the entry with which it started its term.
+fn has_lost_own_entry<M>(_: &M, state: &State) -> bool {
+    let Cluster { members, history, .. } = &*state.cluster;
+    history.leaders.iter().any(|&(term, node)| {
+        let member = &members[usize::from(node)];
+        member.status.term == term && member.log.last().is_none_or(|entry| entry.term < term)
+    })
+}

@@ -1,0 +1,63 @@
+//! The model `raft`: elections and replication among three of the engine's own Raft nodes.
+//!
+//! # What is modelled
+//! Each node is a `plimsoll::raft::Node`, including raft-rs, with a disk in memory. In each step,
+//! one node receives a message or a put, ticks, times out, or crashes and restarts. If the step
+//! starts a disk write, the write is synced at once, or synced later, or lost in a crash. The network
+//! loses, delays, reorders and repeats messages. [`crate::cluster`] contains this machinery.
+//!
+//! # What is left out
+//! - Time stands still. A node can time out at any moment, but no request reaches its deadline and
+//!   no key expires. A node that follows a leader votes only after a timeout or restart of its own.
+//! - A disk write is atomic. The model `recovery` checks that the storage provides this.
+//! - Clients use no sessions, so a forwarded put can be applied twice. The model
+//!   `conditional_write` checks the sessions.
+//! - Liveness: the model shows that a leader can be elected, not that it must be.
+//!
+//! # Bounds
+//! The network holds only a few messages at once. Even with one, it can carry out any chain of
+//! requests and responses. Each further message can be one that arrives arbitrarily late.
+//! [`Bounds`] also limits the timeouts, puts and crashes. The number of states grows quickly with
+//! each bound, so each variant of the model raises other ones.
+//!
+//! # Properties
+//! | invariant | situation that must occur |
+//! |---|---|
+//! | one leader per term | a second leader is elected |
+//! | equal logs | a node holds an entry in whose place another one is committed |
+//! | leader completeness | a later leader inherits a committed put |
+//! | equal states | two nodes have applied a put |
+//! | acknowledged is committed | a put is acknowledged |
+//! | correct timestamps | a leader without the correct time logs a put |
+//! | no node stops | a leader loses an entry in a crash |
+
+pub(crate) mod invariants;
+mod variants;
+
+use stateright::Property;
+
+use crate::catalogue::NamedModel;
+use crate::cluster::{Bounds, Check, ClusterModel, Subject, invariants_of};
+use crate::engine_bug::EngineBug;
+use crate::group::{Invariant, MutantTest};
+
+/// The model `raft` and its variants.
+pub type RaftModel = ClusterModel<Raft>;
+
+/// Elections and replication.
+#[derive(Clone, Debug)]
+pub struct Raft;
+
+impl Subject for Raft {
+    const MODELS: &'static [NamedModel<Bounds>] = variants::MODELS;
+    const MUTANTS: &'static [MutantTest<EngineBug, Bounds>] = variants::MUTANTS;
+    const INVARIANTS: &'static [Invariant] = &invariants_of(invariants::CHECKS);
+
+    fn checks() -> Vec<Check> {
+        invariants::CHECKS.to_vec()
+    }
+
+    fn situations(bounds: &Bounds) -> Vec<Property<RaftModel>> {
+        invariants::situations(bounds)
+    }
+}
