@@ -60,6 +60,8 @@ mod options;
 mod recovery;
 mod request;
 mod state;
+#[doc(hidden)]
+pub mod steps;
 mod wire;
 
 use std::fmt;

@@ -45,7 +45,7 @@ impl Node {
     }
 
     /// Returns the index of the last log entry, including entries that are not durable yet.
-    pub(super) fn last_log_index(&self) -> u64 {
+    pub(in crate::raft) fn last_log_index(&self) -> u64 {
         self.raw_node.raft.raft_log.last_index()
     }
 

@@ -6,7 +6,7 @@ use raft::StateRole;
 
 use super::Node;
 use super::raft_rs::to_raft_ids;
-use crate::raft::{Now, RaftId};
+use crate::raft::{ClusterId, Now, RaftId};
 
 /// Role of a member in its current term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -87,7 +87,6 @@ impl Node {
     #[must_use]
     pub fn status(&self) -> Status {
         let configuration = self.configuration();
-        let vote = self.raw_node.raft.vote;
 
         // Count voters that are being demoted (`learners_next`) as learners.
         let mut learners = to_raft_ids(&configuration.learners);
@@ -97,7 +96,7 @@ impl Node {
             id: self.id,
             role: self.role(),
             term: self.term(),
-            vote: (vote != raft::INVALID_ID).then_some(RaftId(vote)),
+            vote: self.vote(),
             leader: self.leader_id(),
             commit: self.commit(),
             applied: self.applied_index,
@@ -120,6 +119,12 @@ impl Node {
     #[must_use]
     pub const fn id(&self) -> RaftId {
         self.id
+    }
+
+    /// Returns the id of the node's cluster.
+    #[must_use]
+    pub const fn cluster(&self) -> ClusterId {
+        self.cluster
     }
 
     /// Returns the role of the node. Faster than [`Node::status`].
@@ -145,6 +150,14 @@ impl Node {
     #[must_use]
     pub fn term(&self) -> u64 {
         self.raw_node.raft.term
+    }
+
+    /// Returns the candidate that received the node's vote in this term, or None. Faster than
+    /// [`Node::status`].
+    #[must_use]
+    pub fn vote(&self) -> Option<RaftId> {
+        let id = self.raw_node.raft.vote;
+        (id != raft::INVALID_ID).then_some(RaftId(id))
     }
 
     /// Returns the commit index: the last log index that the node knows to be committed. Faster

@@ -1,0 +1,220 @@
+//! Abstract state of a cluster, and the rules that concern several nodes: majorities, commits and
+//! configurations.
+//!
+//! The state is part of every state of a model, so it keeps no history that a rule does not need.
+
+mod node;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::configuration::{Change, Configuration};
+use super::log::{AbstractLog, EntryId};
+use super::step::{Action, Saved, Step};
+use crate::raft::RaftId;
+use node::{AbstractNode, Role, Verdict, require};
+
+/// Specification of one Raft cluster. The default is the state before any node has started.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct RaftSpec {
+    nodes: BTreeMap<RaftId, AbstractNode>,
+    /// Entries that any leader has committed.
+    committed: AbstractLog,
+    /// Each configuration that a node has applied, by the log index at which it begins.
+    configurations: BTreeMap<u64, Configuration>,
+}
+
+impl RaftSpec {
+    /// Takes a step if the rules of Raft allow it.
+    ///
+    /// # Errors
+    /// Returns the rule that forbids the step. The state may then contain a part of the step.
+    pub fn take(&mut self, step: &Step) -> Result<(), String> {
+        self.take_action(step.node, &step.action).map_err(str::to_owned)
+    }
+
+    fn take_action(&mut self, id: RaftId, action: &Action) -> Verdict {
+        let node = self.nodes.entry(id).or_default();
+        match *action {
+            Action::Start { ref recovered, ref voters } => self.start(id, recovered, voters),
+            Action::Write(ref saved) => node.write(saved, &self.committed),
+            Action::Sync => node.sync().map(|()| self.update_replicated(id)),
+
+            Action::EnterTerm { term } => node.enter_term(term),
+            Action::Campaign { term } => self.campaign(id, term),
+            Action::RequestVote { term, last, .. } => node.request_vote(id, term, last),
+            Action::Vote { candidate, last } => node.vote(candidate, last),
+            Action::GrantVote { to, term } => node.grant_vote(to, term),
+            Action::ReceiveVote { from } => {
+                if let Role::Candidate { votes } = &mut node.role {
+                    votes.insert(from);
+                }
+                Ok(())
+            }
+            Action::Lead => self.lead(id),
+            Action::StepDown => {
+                node.role = Role::Follower;
+                Ok(())
+            }
+
+            Action::Append { previous, last } => node.append(previous, last),
+            Action::SendEntries { term, previous, ref entries, commit, .. } => {
+                node.send_entries(id, term, (previous, entries), commit)
+            }
+            Action::Accept { term, previous, ref entries, last } => {
+                node.accept(term, (previous, entries), last)
+            }
+            Action::Restore { snapshot } => node.restore(snapshot, &self.committed),
+            Action::Acknowledge { term, index, .. } => node.acknowledge(term, index),
+            Action::ReceiveAcknowledgement { from, index } => {
+                if let Role::Leader { acknowledged, .. } = &mut node.role
+                    && index > acknowledged.get(&from).copied().unwrap_or(0)
+                {
+                    acknowledged.insert(from, index);
+                    self.update_replicated(id);
+                }
+                Ok(())
+            }
+            Action::Send { term, .. } => node.send(term),
+
+            Action::Commit { index } => self.commit(id, index),
+            Action::Apply { entry, ref changes } => self.apply(id, entry, changes.as_deref()),
+            Action::Install { index } => node.install(index),
+            Action::Configure(ref configuration) => require(
+                configuration == self.configuration_of(id),
+                "a configuration changes only as the applied entries say",
+            ),
+
+            Action::StartRead { request } => {
+                node.reads.insert(request, self.committed.last().index);
+                Ok(())
+            }
+            Action::AnswerRead { request, index } => node.answer_read(request, index),
+            Action::Fail { request } => {
+                node.reads.remove(&request);
+                Ok(())
+            }
+        }
+    }
+
+    fn start(&mut self, id: RaftId, recovered: &Saved, voters: &BTreeSet<RaftId>) -> Verdict {
+        if self.configurations.is_empty()
+            && let Some(first_snapshot) = recovered.snapshot
+        {
+            self.committed.extend_to(first_snapshot);
+            let first = Configuration { voters: voters.clone(), ..Configuration::default() };
+            self.configurations.insert(first_snapshot.index, first);
+        }
+        self.nodes.entry(id).or_default().start(recovered, &self.committed)
+    }
+
+    fn campaign(&mut self, id: RaftId, term: u64) -> Verdict {
+        require(self.configuration_of(id).is_voter(id), "only a voter campaigns")?;
+        let node = self.node_mut(id);
+        node.enter_term(term)?;
+        node.memory.vote = Some(id);
+        node.role = Role::Candidate { votes: BTreeSet::from([id]) };
+        Ok(())
+    }
+
+    fn lead(&mut self, id: RaftId) -> Verdict {
+        let is_elected = match &self.nodes[&id].role {
+            Role::Candidate { votes } => {
+                self.configuration_of(id).has_quorum(|voter| votes.contains(&voter))
+            }
+            Role::Follower | Role::Leader { .. } => false,
+        };
+        require(is_elected, "a leader has the votes of a majority of the new and the old voters")?;
+        self.node_mut(id).role = Role::Leader { acknowledged: BTreeMap::new(), replicated: 0 };
+        Ok(())
+    }
+
+    /// Records how far a leader may commit. Does nothing on other nodes.
+    ///
+    /// The permission outlasts a change of the configuration: a leader can commit under the old
+    /// and the new configuration in one input, and an observer sees only the final commit index.
+    fn update_replicated(&mut self, id: RaftId) {
+        let AbstractNode { role, memory, disk, .. } = &self.nodes[&id];
+        let Role::Leader { acknowledged, replicated } = role else { return };
+        let is_on_majority = |index: &u64| {
+            let entry = EntryId { index: *index, term: memory.term };
+            self.configuration_of(id).has_quorum(|voter| {
+                let has_confirmed = voter == id || acknowledged.get(&voter) >= Some(index);
+                has_confirmed
+                    && self.nodes.get(&voter).is_some_and(|node| node.disk.log.contains(entry))
+            })
+        };
+        let indexes = acknowledged.values().copied().chain([disk.log.last().index]);
+        let highest = indexes.filter(|index| index > replicated).filter(is_on_majority).max();
+        if let Some(index) = highest
+            && let Role::Leader { replicated, .. } = &mut self.node_mut(id).role
+        {
+            *replicated = index;
+        }
+    }
+
+    fn commit(&mut self, id: RaftId, index: u64) -> Verdict {
+        let AbstractNode { role, memory, .. } = self.nodes.entry(id).or_default();
+        require(index >= memory.commit, "a running node's commit index only grows")?;
+        if let Role::Leader { replicated, .. } = role {
+            require(
+                index <= *replicated,
+                "a leader commits only up to an entry of its term that a majority of the new and \
+                 the old voters has acknowledged",
+            )?;
+            if index > self.committed.last().index && self.committed.is_prefix_of(&memory.log) {
+                self.committed = memory.log.prefix(index);
+            }
+        }
+        require(
+            memory.log.common_length(&self.committed) >= index,
+            "all nodes commit the same entries, and a leader commits them first",
+        )?;
+        memory.commit = index;
+        Ok(())
+    }
+
+    fn apply(&mut self, id: RaftId, entry: EntryId, changes: Option<&[Change]>) -> Verdict {
+        const SAME_CHANGES: &str = "all nodes apply the same membership changes";
+        let node = self.nodes.entry(id).or_default();
+        require(entry.index == node.applied + 1, "a node applies entries in order")?;
+        require(
+            entry.index <= node.memory.commit && self.committed.contains(entry),
+            "a node applies only committed entries",
+        )?;
+        node.applied = entry.index;
+        let Some(changes) = changes else {
+            return require(!self.configurations.contains_key(&entry.index), SAME_CHANGES);
+        };
+
+        // A node that forgot the change in a crash would still need the votes of removed members.
+        require(
+            node.written().commit >= entry.index,
+            "a node writes its commit index when it applies a membership change",
+        )?;
+        let next = self.configuration_at(entry.index - 1).after(changes)?;
+        let first_applied = self.configurations.entry(entry.index).or_insert_with(|| next.clone());
+        require(*first_applied == next, SAME_CHANGES)?;
+        self.update_replicated(id);
+        Ok(())
+    }
+
+    /// Returns the configuration that a node uses: that of its applied entries or newest snapshot.
+    fn configuration_of(&self, id: RaftId) -> &Configuration {
+        let node = &self.nodes[&id];
+        self.configuration_at(node.uninstalled_snapshot.unwrap_or(node.applied))
+    }
+
+    fn configuration_at(&self, index: u64) -> &Configuration {
+        static NO_MEMBERS: Configuration = Configuration {
+            voters: BTreeSet::new(),
+            outgoing: BTreeSet::new(),
+            learners: BTreeSet::new(),
+        };
+        let newest = self.configurations.range(..=index).next_back();
+        newest.map_or(&NO_MEMBERS, |(_, configuration)| configuration)
+    }
+
+    fn node_mut(&mut self, id: RaftId) -> &mut AbstractNode {
+        self.nodes.entry(id).or_default()
+    }
+}
