@@ -7,6 +7,9 @@ use std::cell::Cell;
 
 use crate::group::MutantTest;
 
+/// The value of [`MutantTest::weakens`] for all bugs of the engine.
+const ENGINE: &str = "the engine";
+
 thread_local! {
     static ACTIVE: Cell<Option<EngineBug>> = const { Cell::new(None) };
 }
@@ -31,6 +34,11 @@ impl EngineBug {
         assert!(Self::ARE_BUILT, "the engine contains no bugs; build it with PLIMSOLL_BUGS=all");
     }
 
+    /// Returns the bug of a test, or None if the bug is in a model.
+    pub fn of<M, B>(test: &MutantTest<M, B>) -> Option<Self> {
+        (test.weakens == ENGINE).then_some(Self(test.name))
+    }
+
     /// Returns the name that `cargo sim --mutant` accepts.
     #[must_use]
     pub fn name_in_engine(self) -> String {
@@ -45,7 +53,7 @@ impl EngineBug {
         bounds: B,
         events: usize,
     ) -> MutantTest<Self, B> {
-        let (name, weakens) = (self.0, "the engine");
+        let (name, weakens) = (self.0, ENGINE);
         MutantTest { mutant: self, name, model, weakens, bounds, events, violates: invariant }
     }
 }

@@ -20,9 +20,9 @@ where
         >,
 {
     /// Limits for the number of writes and faults, which keep the state space finite.
-    type Bounds: Copy + FromStr<Err = String> + 'static;
+    type Bounds: Copy + FromStr<Err = String> + Sync + 'static;
     /// A deliberate bug that a test can inject into the protocol.
-    type Mutant: Copy + PartialEq + 'static;
+    type Mutant: Copy + PartialEq + Sync + 'static;
 
     /// All models of the protocol.
     const MODELS: &'static [NamedModel<Self::Bounds>];

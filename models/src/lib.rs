@@ -9,8 +9,8 @@
 //! - Each *mutant* is a deliberate bug in one rule. The checker must find a violation for it.
 //!
 //! The models [`collection`] and [`exchange`] have rules of their own, which the engine implements
-//! function by function. The model [`lww_map`] calls the engine's map directly. `docs/models.md`
-//! explains the models and their output.
+//! function by function. All other models run the engine's own code. `docs/models.md` explains the
+//! models and their output.
 
 // Programs use a copy of the modules that contains the deliberate bugs of `models/bugs`. The test
 // build compiles the originals, so that `cargo clippy --all-targets` and editors check them.
@@ -19,12 +19,14 @@ cfg_if::cfg_if! {
         include!(concat!(env!("OUT_DIR"), "/src/modules.rs"));
     } else {
         pub mod catalogue;
+        mod check;
         pub mod cli;
         pub mod cluster;
         pub mod collection;
         pub mod engine_bug;
         pub mod exchange;
         pub mod group;
+        mod jobs;
         pub mod lww_map;
         pub mod membership;
         mod mutant;

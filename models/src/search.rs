@@ -114,8 +114,50 @@ impl RunMode {
 /// Each path leads to a state that violates an invariant or meets a required condition.
 type PathsByProperty<M> = HashMap<&'static str, Path<<M as Model>::State, <M as Model>::Action>>;
 
+/// The state of a search that is still running.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Progress {
+    pub unique_states: usize,
+    pub depth: usize,
+    pub elapsed: Duration,
+}
+
+impl Progress {
+    /// Returns the progress line. It estimates the remaining time if the total is known.
+    pub fn describe(&self, total_states: Option<usize>) -> String {
+        let Self { unique_states, depth, elapsed } = *self;
+        let rate = unique_states as f64 / elapsed.as_secs_f64();
+        let time = match total_states.and_then(|total| total.checked_sub(unique_states)) {
+            Some(remaining) => format!("about {:.0} s left", (remaining as f64 / rate).ceil()),
+            None => format!("{} s so far", elapsed.as_secs()),
+        };
+        format!("{unique_states} states, {rate:.0} a second, depth {depth}, {time}")
+    }
+}
+
 /// Visits all reachable states of a model, and stops early if an invariant is violated.
 pub fn search<M>(model: M, options: SearchOptions) -> SearchResult<M::State>
+where
+    M: Model + Send + Sync + 'static,
+    M::State: Clone + Debug + Hash + PartialEq + Send + Sync + 'static,
+    M::Action: Clone + Debug + PartialEq,
+{
+    let show = |line: &str| {
+        if options.shows_progress {
+            replace_progress_line(line);
+        }
+    };
+    let result = search_with_progress(model, options.threads, |it| show(&it.describe(None)));
+    show("");
+    result
+}
+
+/// Like [`search`], but passes the progress to a function once a second.
+pub(crate) fn search_with_progress<M>(
+    model: M,
+    threads: usize,
+    report_progress: impl FnMut(Progress),
+) -> SearchResult<M::State>
 where
     M: Model + Send + Sync + 'static,
     M::State: Clone + Debug + Hash + PartialEq + Send + Sync + 'static,
@@ -125,12 +167,9 @@ where
     let started_at = Instant::now();
 
     // Search breadth-first, so that counterexamples are as short as possible.
-    let checker = model
-        .checker()
-        .threads(options.threads)
-        .finish_when(HasDiscoveries::AnyFailures)
-        .spawn_bfs();
-    wait_with_progress(&checker, options, started_at);
+    let checker =
+        model.checker().threads(threads).finish_when(HasDiscoveries::AnyFailures).spawn_bfs();
+    wait_with_progress(&checker, report_progress);
     let checker = checker.join();
 
     // A path leads to a violated invariant, or to a situation that the model must be able to reach.
@@ -153,7 +192,7 @@ where
 fn events_on_longest_path<M: Model>(checker: &impl Checker<M>) -> usize {
     // Each state follows from one event, except the initial state.
     let states_on_longest_path = checker.max_depth();
-    states_on_longest_path - 1
+    states_on_longest_path.saturating_sub(1)
 }
 
 /// Returns the violation with the shortest counterexample, or None if all invariants hold.
@@ -186,41 +225,39 @@ fn unreached_situations<M: Model>(
         .collect()
 }
 
-/// Waits until the model checker has finished. Prints its progress to stderr if the options ask for that.
-fn wait_with_progress<M: Model>(
-    checker: &impl Checker<M>,
-    options: SearchOptions,
-    started_at: Instant,
-) {
-    let mut last_printed_at = Instant::now();
-    let mut last_state_count = 0;
+/// Waits until the model checker has finished, and reports its progress meanwhile.
+fn wait_with_progress<M: Model>(checker: &impl Checker<M>, mut report: impl FnMut(Progress)) {
+    let started_at = Instant::now();
+    let mut last_reported_at = started_at;
     while !checker.is_done() {
         thread::sleep(POLL_INTERVAL);
-        let is_update_due =
-            options.shows_progress && last_printed_at.elapsed() >= PROGRESS_INTERVAL;
-        if !is_update_due {
-            continue;
+        if last_reported_at.elapsed() >= PROGRESS_INTERVAL {
+            last_reported_at = Instant::now();
+            report(Progress {
+                unique_states: checker.unique_state_count(),
+                depth: events_on_longest_path(checker),
+                elapsed: started_at.elapsed(),
+            });
         }
-
-        let state_count = checker.unique_state_count();
-        let new_states = u32::try_from(state_count - last_state_count).unwrap_or(u32::MAX);
-        let rate = f64::from(new_states) / last_printed_at.elapsed().as_secs_f64();
-        let depth = events_on_longest_path(checker);
-        let seconds = started_at.elapsed().as_secs();
-        replace_progress_line(&format!(
-            "{state_count} states, {rate:.0} a second, depth {depth}, {seconds} s"
-        ));
-        last_printed_at = Instant::now();
-        last_state_count = state_count;
-    }
-
-    // Erase the progress line, so that only the result remains.
-    if options.shows_progress {
-        replace_progress_line("");
     }
 }
 
-fn replace_progress_line(text: &str) {
+pub(crate) fn replace_progress_line(text: &str) {
     // Ignore errors, so that a closed stderr does not stop the model checker.
     let _ = write!(std::io::stderr(), "{ERASE_LINE}{text}");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_estimates_the_time_only_below_a_known_total() {
+        let progress = Progress { unique_states: 400, depth: 7, elapsed: Duration::from_secs(2) };
+        let start = "400 states, 200 a second, depth 7";
+        assert_eq!(progress.describe(Some(1_000)), format!("{start}, about 3 s left"));
+        for total in [None, Some(300)] {
+            assert_eq!(progress.describe(total), format!("{start}, 2 s so far"));
+        }
+    }
 }

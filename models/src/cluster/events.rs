@@ -48,7 +48,7 @@ pub fn start(cache: &StepCache, bounds: &Bounds) -> (State, Vec<Event>) {
             while let Some(last) = steps.last().filter(|last| last.after.has_snapshot_to_save) {
                 steps.push(cache.step(&last.after, Input::SaveSnapshot));
             }
-            let effect = Effect::new(&state, steps, false);
+            let effect = Effect::new(cache, &state, steps, false);
             let sent = effect.steps.iter().flat_map(|step| &step.output.sent);
             queue.extend(sent.map(|it| (it.receiver(), Input::Receive(Arc::clone(it)))));
             let event = Event { effect: Arc::new(effect), kept: 0 };
@@ -68,7 +68,7 @@ pub fn add_possible_events(
 ) {
     let counts = state.cluster.counts;
     let mut add = |steps, is_slow_sync| {
-        add_each_loss(Effect::new(state, steps, is_slow_sync), bounds, events);
+        add_each_loss(Effect::new(cache, state, steps, is_slow_sync), bounds, events);
     };
     for member in state.cluster.members.iter().filter(|member| member.failure.is_none()) {
         for input in possible_inputs(bounds, state, member) {
@@ -128,12 +128,12 @@ fn add_each_loss(effect: Effect, bounds: &Bounds, events: &mut Vec<Event>) {
 }
 
 impl Effect {
-    fn new(state: &State, steps: Vec<Arc<Step>>, is_slow_sync: bool) -> Self {
+    fn new(cache: &StepCache, state: &State, steps: Vec<Arc<Step>>, is_slow_sync: bool) -> Self {
         let mut cluster = Cluster::clone(&state.cluster);
         cluster.counts.slow_syncs += u8::from(is_slow_sync);
         let mut messages = state.network.clone();
         for step in &steps {
-            cluster.take(step);
+            cluster.take(cache, step);
             messages.extend_from_slice(&step.output.sent);
         }
         messages.sort_by_key(|message| message.fingerprint);

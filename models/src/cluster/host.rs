@@ -10,6 +10,7 @@ use plimsoll::clock::{Now, UnixMillis};
 use plimsoll::entry::{Condition, Key};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{Action, Command, QualifiedKey, Write};
+use plimsoll::raft::steps::Observer;
 use plimsoll::raft::{
     Body, ClusterId, DiskWrite, Envelope, Identity, Member, MemberChange, Node, Options, Request,
     RequestId, SavedSnapshot, SnapshotJob, Success, first_snapshot,
@@ -50,13 +51,14 @@ pub struct Host {
     /// The requests since the last start. The position of a request is its id.
     requests: Vec<ClientRequest>,
     pub identity: Identity,
+    observer: Observer,
     now: Now,
     bounds: Bounds,
 }
 
 impl Host {
     /// Starts a node of a new cluster, in which all nodes are voters.
-    pub fn new(index: NodeIndex, bounds: Bounds) -> Self {
+    pub fn new(index: NodeIndex, bounds: Bounds) -> (Self, Output) {
         let member =
             |node| Member { id: raft_id(node), name: format!("n{node}"), address: String::new() };
         let members: Vec<_> = (0..bounds.node_count()).map(member).collect();
@@ -67,7 +69,10 @@ impl Host {
         let wall = CORRECT_TIME.after(if has_wrong_clock { WRONG_CLOCK_AHEAD_MS } else { 0 });
         let identity =
             Identity { id: raft_id(index), start: 1, cluster: Some(CLUSTER), pledge: None };
-        Self::start(identity, durable, Now { monotonic_ms: 0, wall }, bounds)
+        let mut host = Self::start(identity, durable, Now { monotonic_ms: 0, wall }, bounds);
+        let mut output = Output::default();
+        host.collect(&mut output);
+        (host, output)
     }
 
     fn start(identity: Identity, durable: Recovered, now: Now, bounds: Bounds) -> Self {
@@ -76,9 +81,11 @@ impl Host {
             // The node takes a snapshot after each entry, and keeps no entry that it covers.
             options.log_bytes_max = 0;
         }
-        let node = Node::new(&identity, options, durable.clone(), identity.start, now);
+        let node = Node::new(&identity, options, durable.clone(), identity.start, now)
+            .expect("a node starts from its own disk");
         Self {
-            node: node.expect("a node starts from its own disk"),
+            observer: Observer::after_start(&node),
+            node,
             durable,
             unsynced: Vec::new(),
             snapshot_job: None,
@@ -128,6 +135,7 @@ impl Host {
         if matches!(envelope.body, Body::NotMember { index } if index >= self.node.applied()) {
             self.removal_notice = self.removal_notice.max(RemovalNotice::Received);
         }
+        self.observer.record_received(&self.node, &envelope);
         self.node.handle_message(envelope, self.now);
     }
 
@@ -140,6 +148,7 @@ impl Host {
             ClientRequest::Demote => Request::Change(vec![MemberChange::Demote(raft_id(LEARNER))]),
             ClientRequest::Change => Request::Change(membership_change(&self.bounds)),
         };
+        self.observer.record_request(id, &request);
         let no_deadline = u64::MAX;
         self.node.handle_request(id, request, no_deadline, self.now);
     }
@@ -158,6 +167,7 @@ impl Host {
     fn sync(&mut self, output: &mut Output) {
         while let Some(last_number) = self.unsynced.last().map(|write| write.number) {
             for DiskWrite { snapshot, batch, .. } in self.unsynced.drain(..) {
+                self.observer.record_sync();
                 if snapshot.is_some() {
                     self.durable.snapshot = snapshot;
                     self.durable.entries.clear();
@@ -176,12 +186,14 @@ impl Host {
     /// Polls all output of the node.
     fn collect(&mut self, output: &mut Output) {
         while let Some(envelope) = self.node.poll_transmit() {
+            self.observer.record_sent(&envelope);
             let message = Arc::new(Message::new(envelope));
             if !output.sent.contains(&message) {
                 output.sent.push(message);
             }
         }
         while let Some(response) = self.node.poll_response() {
+            self.observer.record_response(&response);
             if let Ok(
                 Success::Applied { index, .. }
                 | Success::Read { index }
@@ -191,8 +203,14 @@ impl Host {
                 output.responses.push((self.requests[response.request.0 as usize], index));
             }
         }
-        while self.node.poll_state_change().is_some() {}
-        self.unsynced.extend(std::iter::from_fn(|| self.node.poll_disk_write()));
+        while let Some(change) = self.node.poll_state_change() {
+            self.observer.record_state_change(&change);
+        }
+        while let Some(write) = self.node.poll_disk_write() {
+            self.observer.record_write(&write);
+            self.unsynced.push(write);
+        }
+        output.abstract_steps.extend(self.observer.steps(&self.node));
         self.snapshot_job = self.node.poll_snapshot().or(self.snapshot_job.take());
     }
 

@@ -5,6 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use plimsoll::raft::Envelope;
+use plimsoll::raft::steps::Step;
 
 use super::entry::{NodeIndex, node_index};
 
@@ -42,12 +43,13 @@ pub struct Message {
 }
 
 /// The visible effects of an input.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub struct Output {
     /// The distinct messages, in the order in which the node has sent them.
     pub sent: Vec<Arc<Message>>,
     /// The successful requests, each with the log index that its response names.
     pub responses: Vec<(ClientRequest, u64)>,
+    pub abstract_steps: Vec<Step>,
 }
 
 impl fmt::Display for Input {

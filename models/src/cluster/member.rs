@@ -14,6 +14,7 @@ use plimsoll::raft::{Role, Status};
 use plimsoll::storage::{HardState, StoredEntry};
 use raft_rs::eraftpb::EntryType;
 
+use super::abstraction::{AbstractSteps, Abstraction, AbstractionCache};
 use super::bounds::Bounds;
 use super::entry::{Content, Entry, NodeIndex, node_index};
 use super::host::{Host, RemovalNotice};
@@ -57,6 +58,7 @@ pub struct Step {
     pub before: Arc<Member>,
     pub input: Input,
     pub output: Output,
+    pub abstract_steps: AbstractSteps,
     pub after: Arc<Member>,
 }
 
@@ -68,15 +70,27 @@ pub struct StepCache {
     members: Mutex<HashMap<u64, Arc<Member>>>,
     /// Steps by the fingerprint of the member before the step, and by the input.
     steps: Mutex<HashMap<(u64, Input), Arc<Step>>>,
+    /// None if the search does not check the abstract model.
+    abstractions: Option<AbstractionCache>,
 }
 
 impl StepCache {
-    pub fn new(bounds: Bounds, bug: Option<EngineBug>) -> Self {
-        Self { bounds, bug, members: Mutex::default(), steps: Mutex::default() }
+    pub fn new(bounds: Bounds, bug: Option<EngineBug>, has_abstraction: bool) -> Self {
+        let abstractions = has_abstraction.then(AbstractionCache::default);
+        Self { bounds, bug, members: Mutex::default(), steps: Mutex::default(), abstractions }
     }
 
-    pub fn first_member(&self, index: NodeIndex) -> Arc<Member> {
-        self.member_for(&self.rebuild(index, &[]), Vec::new())
+    /// Returns a member of a new cluster, and the abstract steps of its start.
+    pub fn first_member(&self, index: NodeIndex) -> (Arc<Member>, AbstractSteps) {
+        EngineBug::activate(self.bug);
+        let (host, output) = Host::new(index, self.bounds);
+        (self.member_for(&host, Vec::new()), AbstractSteps::new(output.abstract_steps))
+    }
+
+    pub fn take_abstract_steps(&self, abstraction: &mut Arc<Abstraction>, steps: &AbstractSteps) {
+        if let Some(cache) = &self.abstractions {
+            *abstraction = cache.after(abstraction, steps);
+        }
     }
 
     /// Returns the reaction of a member to an input.
@@ -93,7 +107,7 @@ impl StepCache {
     fn run(&self, before: &Arc<Member>, input: Input) -> Step {
         let mut host = self.rebuild(before.index, &before.inputs);
         let inputs = before.inputs.iter().chain([&input]).cloned().collect();
-        let (output, after) = match catch_panic(|| host.handle(&input)) {
+        let (mut output, after) = match catch_panic(|| host.handle(&input)) {
             Ok(output) => (output, self.member_for(&host, inputs)),
             Err(message) => {
                 // The panic may have left the node in any state, so describe the one before.
@@ -102,12 +116,13 @@ impl StepCache {
                 (Output::default(), Arc::new(Member { fingerprint, failure, ..unchanged }))
             }
         };
-        Step { before: Arc::clone(before), input, output, after }
+        let abstract_steps = AbstractSteps::new(std::mem::take(&mut output.abstract_steps));
+        Step { before: Arc::clone(before), input, output, abstract_steps, after }
     }
 
     fn rebuild(&self, index: NodeIndex, inputs: &[Input]) -> Host {
         EngineBug::activate(self.bug);
-        let mut host = Host::new(index, self.bounds);
+        let (mut host, _) = Host::new(index, self.bounds);
         inputs.iter().for_each(|input| drop(host.handle(input)));
         host
     }
@@ -179,7 +194,7 @@ impl DurableState {
 
 impl Step {
     pub fn has_effect(&self) -> bool {
-        self.after != self.before || self.output != Output::default()
+        self.after != self.before || !self.output.sent.is_empty()
     }
 }
 

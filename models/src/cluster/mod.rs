@@ -9,6 +9,7 @@
 //! | `state` | the members and the network |
 //! | `events` | the events that can happen in a state |
 //! | `history` | the elections, commits and responses so far |
+//! | `abstraction` | the same cluster in the abstract model that the simulator also uses |
 //! | `bounds` | limits for the number of events |
 //! | `trace`, `script` | a counterexample for a reader, and for `cargo sim --replay` |
 //!
@@ -17,6 +18,7 @@
 //! fewer states than the cluster, so the model runs each step of a node only once, and looks up its
 //! result afterwards.
 
+mod abstraction;
 mod bounds;
 mod entry;
 mod events;
@@ -85,6 +87,9 @@ pub struct ClusterModel<S> {
     run_mode: RunMode,
     subject: PhantomData<S>,
 }
+
+/// Name of the invariant that needs the abstract model.
+pub(crate) const ALLOWED_STEPS: &str = "allowed steps";
 
 /// Largest number of invariants of a subject.
 const CHECKS_MAX: usize = 12;
@@ -156,7 +161,8 @@ impl<S: Subject> ModelGroup for ClusterModel<S> {
         if let Some(bug) = bug {
             checks.retain(|(invariant, _)| invariant.name == Self::mutant_test(bug).violates);
         }
-        let steps = Arc::new(StepCache::new(bounds, bug));
+        let has_abstraction = checks.iter().any(|(invariant, _)| invariant.name == ALLOWED_STEPS);
+        let steps = Arc::new(StepCache::new(bounds, bug, has_abstraction));
         Self { bounds, checks, steps, run_mode: RunMode::new_search(), subject: PhantomData }
     }
 

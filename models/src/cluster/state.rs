@@ -4,6 +4,7 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use super::abstraction::Abstraction;
 use super::bounds::Bounds;
 use super::history::History;
 use super::input::{ClientRequest, Input, Message, hash_of};
@@ -24,6 +25,7 @@ pub struct Cluster {
     pub(crate) history: Arc<History>,
     /// Hash of `history`, which is expensive to compute and rarely changes.
     history_hash: u64,
+    pub(crate) abstraction: Arc<Abstraction>,
     pub(super) counts: EventCounts,
 }
 
@@ -39,10 +41,18 @@ pub struct EventCounts {
 }
 
 impl Cluster {
-    pub(super) fn new(steps: &StepCache, bounds: &Bounds) -> Self {
+    pub(super) fn new(cache: &StepCache, bounds: &Bounds) -> Self {
+        let mut members = Vec::new();
+        let mut abstraction = Abstraction::initial();
+        for node in 0..bounds.node_count() {
+            let (member, start) = cache.first_member(node);
+            cache.take_abstract_steps(&mut abstraction, &start);
+            members.push(member);
+        }
         let history = Arc::new(History::new(bounds.node_count()));
         Self {
-            members: (0..bounds.node_count()).map(|node| steps.first_member(node)).collect(),
+            members,
+            abstraction,
             history_hash: hash_of(&history),
             history,
             counts: EventCounts::default(),
@@ -50,7 +60,8 @@ impl Cluster {
     }
 
     /// Lets one member take a step.
-    pub(super) fn take(&mut self, step: &Step) {
+    pub(super) fn take(&mut self, cache: &StepCache, step: &Step) {
+        cache.take_abstract_steps(&mut self.abstraction, &step.abstract_steps);
         self.members[usize::from(step.after.index)] = Arc::clone(&step.after);
         match step.input {
             Input::Timeout => self.counts.timeouts += 1,
@@ -71,7 +82,7 @@ impl Cluster {
 
 impl Hash for Cluster {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        (&self.members, self.history_hash, self.counts).hash(hasher);
+        (&self.members, self.history_hash, &self.abstraction, self.counts).hash(hasher);
     }
 }
 

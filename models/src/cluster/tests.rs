@@ -26,7 +26,7 @@ fn rebuilt_node_reacts_like_a_long_lived_node() {
         "messages=3,leader=1,timeouts=1,puts=1,promotions=1,removals=1,snapshots=1,crashes=1",
     ] {
         let bounds: Bounds = bounds.parse().unwrap();
-        let cache = StepCache::new(bounds, None);
+        let cache = StepCache::new(bounds, None, true);
         let shortcuts: usize = (0..WALKS).map(|seed| walk_at_random(&cache, &bounds, seed)).sum();
         assert!(shortcuts > 1_000, "only {shortcuts} steps compared nodes with different pasts");
     }
@@ -35,7 +35,8 @@ fn rebuilt_node_reacts_like_a_long_lived_node() {
 /// Returns the number of steps in which the running node had other inputs than the rebuilt one.
 fn walk_at_random(cache: &StepCache, bounds: &Bounds, seed: u64) -> usize {
     let mut rng = Rng::with_seed(seed);
-    let mut hosts: Vec<_> = (0..bounds.node_count()).map(|node| Host::new(node, *bounds)).collect();
+    let mut hosts: Vec<_> =
+        (0..bounds.node_count()).map(|node| Host::new(node, *bounds).0).collect();
     let mut inputs = vec![Vec::new(); hosts.len()];
     let mut shortcuts = 0;
     let mut compare = |step: &Step| {
@@ -72,6 +73,7 @@ fn walk_at_random(cache: &StepCache, bounds: &Bounds, seed: u64) -> usize {
         tick_count += usize::from(event.effect.steps[0].input == Input::Tick);
         event.effect.steps.iter().for_each(|step| compare(step));
         state = event.next_state();
+        assert_eq!(state.cluster.abstraction.broken_rule(), None, "seed {seed}");
     }
     shortcuts
 }

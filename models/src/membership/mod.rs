@@ -30,8 +30,8 @@ use stateright::Property;
 
 use crate::catalogue::{NamedModel, SearchScope};
 use crate::cluster::{
-    Bounds, Check, Cluster, ClusterModel, Content, RemovalNotice, State, Subject, invariants_of,
-    node_names,
+    ALLOWED_STEPS, Bounds, Check, Cluster, ClusterModel, Content, RemovalNotice, State, Subject,
+    invariants_of, node_names,
 };
 use crate::engine_bug::EngineBug;
 use crate::group::{Invariant, MutantTest};
@@ -67,39 +67,46 @@ const CHECKS: [Check; 2] = [
 const REPLACEMENT: Bounds = Bounds { promotions: 1, removals: 1, ..Bounds::WITH_LEADER };
 const TWO_REMOVALS: Bounds = Bounds { removals: 2, ..Bounds::WITH_LEADER };
 
-const MODELS: &[NamedModel<Bounds>] = &[NamedModel {
-    name: "membership",
-    about: "a learner replaces a voter; one node crashes",
-    standard: SearchScope { bounds: REPLACEMENT, unique_states: 0 },
-    deep: SearchScope { bounds: REPLACEMENT, unique_states: 0 },
-}];
-
-const MUTANTS: &[MutantTest<EngineBug, Bounds>] = &[
-    EngineBug("joint-phase-is-left-early").violates(
-        BOTH_MAJORITIES,
-        "membership",
-        Bounds { puts: 1, ..TWO_REMOVALS },
-        0,
-    ),
-    EngineBug("configuration-missing-in-the-snapshot").violates(
-        BOTH_MAJORITIES,
-        "membership",
-        Bounds { snapshots: 1, crashes: 1, timeouts: 1, ..TWO_REMOVALS },
-        0,
-    ),
-    EngineBug("removed-voter-keeps-its-vote").violates(
-        NO_VOTE,
-        "membership",
-        Bounds { puts: 1, removals: 1, ..Bounds::WITH_LEADER },
-        0,
-    ),
-    EngineBug("removed-node-votes").violates(
-        NO_VOTE,
-        "membership",
-        Bounds { timeouts: 2, removals: 1, ..Bounds::WITH_LEADER },
-        0,
-    ),
+const MODELS: &[NamedModel<Bounds>] = &[
+    NamedModel {
+        name: "membership",
+        about: "a learner replaces a voter, and a node crashes",
+        standard: SearchScope { bounds: Bounds { crashes: 1, ..REPLACEMENT }, unique_states: 0 },
+        deep: SearchScope { bounds: Bounds { timeouts: 1, ..REPLACEMENT }, unique_states: 0 },
+    },
+    NamedModel {
+        name: "membership-removal",
+        about: "two of three voters are removed, while nodes time out",
+        standard: SearchScope { bounds: Bounds { timeouts: 2, ..TWO_REMOVALS }, unique_states: 0 },
+        deep: SearchScope {
+            bounds: Bounds { timeouts: 1, crashes: 1, ..TWO_REMOVALS },
+            unique_states: 0,
+        },
+    },
 ];
+
+const REMOVAL: Bounds = Bounds { removals: 1, ..Bounds::WITH_LEADER };
+const RESTART_FROM_SNAPSHOT: Bounds =
+    Bounds { snapshots: 1, crashes: 1, timeouts: 1, ..TWO_REMOVALS };
+
+#[rustfmt::skip]
+const MUTANTS: &[MutantTest<EngineBug, Bounds>] = &[
+    test("joint-phase-is-left-early", BOTH_MAJORITIES, Bounds { puts: 1, ..TWO_REMOVALS }, 4),
+    test("configuration-missing-in-the-snapshot", BOTH_MAJORITIES, RESTART_FROM_SNAPSHOT, 6),
+    test("removed-voter-keeps-its-vote", NO_VOTE, Bounds { puts: 1, ..REMOVAL }, 6),
+    test("removed-node-votes", NO_VOTE, Bounds { timeouts: 2, ..REMOVAL }, 7),
+    test("membership-change-sent-before-it-is-durable", ALLOWED_STEPS, REMOVAL, 3),
+];
+
+/// Expects a bug to violate an invariant after a number of events.
+const fn test(
+    bug: &'static str,
+    invariant: &'static str,
+    bounds: Bounds,
+    events: usize,
+) -> MutantTest<EngineBug, Bounds> {
+    EngineBug(bug).violates(invariant, "membership", bounds, events)
+}
 
 impl Subject for Membership {
     const MODELS: &'static [NamedModel<Bounds>] = MODELS;

@@ -2,7 +2,9 @@
 
 use stateright::Property;
 
-use crate::cluster::{Bounds, CORRECT_TIME, Check, Cluster, ClusterModel, Content, State, Subject};
+use crate::cluster::{
+    ALLOWED_STEPS, Bounds, CORRECT_TIME, Check, Cluster, ClusterModel, Content, State, Subject,
+};
 use crate::group::Invariant;
 
 pub const ONE_LEADER: &str = "one leader per term";
@@ -13,7 +15,7 @@ pub const ACKNOWLEDGED_IS_COMMITTED: &str = "acknowledged is committed";
 pub const CORRECT_TIMESTAMPS: &str = "correct timestamps";
 pub const NO_NODE_STOPS: &str = "no node stops";
 
-pub const CHECKS: [Check; 7] = [
+pub const CHECKS: [Check; 8] = [
     (Invariant { name: ONE_LEADER, meaning: "no term has two leaders" }, two_leaders),
     (
         Invariant { name: EQUAL_LOGS, meaning: "all nodes commit the same entry at each index" },
@@ -42,6 +44,13 @@ pub const CHECKS: [Check; 7] = [
         timestamp_in_the_future,
     ),
     (Invariant { name: NO_NODE_STOPS, meaning: "no node panics or stops" }, stopped_node),
+    (
+        Invariant {
+            name: ALLOWED_STEPS,
+            meaning: "each step is one that the simulator's abstract model of Raft allows",
+        },
+        |cluster| cluster.abstraction.broken_rule().cloned(),
+    ),
 ];
 
 fn two_leaders(cluster: &Cluster) -> Option<String> {
@@ -107,8 +116,9 @@ fn stopped_node(cluster: &Cluster) -> Option<String> {
 
 /// Returns the situations that the bounds allow.
 pub fn situations<S: Subject>(bounds: &Bounds) -> Vec<Property<ClusterModel<S>>> {
-    // A second election needs two timeouts. A first election needs one more.
-    let has_two_elections = bounds.timeouts + bounds.leader >= 3;
+    // A second election needs a timeout, and a voter that has timed out or restarted as well.
+    let elections = bounds.timeouts + bounds.leader;
+    let has_two_elections = elections >= 2 && elections + bounds.crashes >= 3;
     let has_puts = bounds.puts > 0;
     let all = [
         (has_two_elections, Property::sometimes("a second leader is elected", has_second_leader)),
@@ -127,7 +137,7 @@ pub fn situations<S: Subject>(bounds: &Bounds) -> Vec<Property<ClusterModel<S>>>
             Property::sometimes("a leader without the correct time logs a put", has_late_timestamp),
         ),
         (
-            bounds.crashes > 0 && (has_two_elections || bounds.leader == 0),
+            bounds.crashes > 0 && (bounds.timeouts >= 2 || bounds.leader == 0),
             Property::sometimes("a leader loses an entry in a crash", has_lost_own_entry),
         ),
     ];

@@ -30,6 +30,11 @@
 //! | acknowledged is committed | a put is acknowledged |
 //! | correct timestamps | a leader without the correct time logs a put |
 //! | no node stops | a leader loses an entry in a crash |
+//! | allowed steps | all of the above |
+//!
+//! The last invariant connects the model with the simulator. `plimsoll::raft::steps` contains the
+//! rules of Raft as an abstract model. This model checks every step of a small cluster against those
+//! rules, and `cargo sim` checks every step of its long runs against them.
 
 pub(crate) mod invariants;
 mod variants;

@@ -5,68 +5,99 @@ use super::invariants::{
     NO_NODE_STOPS, ONE_LEADER,
 };
 use crate::catalogue::{NamedModel, SearchScope};
-use crate::cluster::Bounds;
+use crate::cluster::{ALLOWED_STEPS, Bounds};
 use crate::engine_bug::EngineBug;
 use crate::group::MutantTest;
 
-pub const MODELS: &[NamedModel<Bounds>] = &[NamedModel {
-    name: "raft",
-    about: "three nodes elect leaders and replicate a put; one crashes",
-    standard: SearchScope { bounds: Bounds::NO_EVENTS, unique_states: 0 },
-    deep: SearchScope { bounds: Bounds::NO_EVENTS, unique_states: 0 },
-}];
+pub const MODELS: &[NamedModel<Bounds>] = &[
+    NamedModel {
+        name: "raft",
+        about: "a second leader takes over, while a client writes and a node crashes",
+        standard: SearchScope {
+            bounds: Bounds { timeouts: 1, puts: 1, crashes: 1, ..Bounds::WITH_LEADER },
+            unique_states: 0,
+        },
+        deep: SearchScope {
+            bounds: Bounds { timeouts: 2, puts: 1, crashes: 1, ..Bounds::WITH_LEADER },
+            unique_states: 0,
+        },
+    },
+    NamedModel {
+        name: "raft-election",
+        about: "two candidates compete for the first terms, and a node crashes",
+        standard: SearchScope { bounds: TWO_CANDIDATES, unique_states: 0 },
+        deep: SearchScope { bounds: Bounds { timeouts: 3, ..Bounds::NO_EVENTS }, unique_states: 0 },
+    },
+    NamedModel {
+        name: "raft-network",
+        about: "several messages are late at once",
+        standard: SearchScope {
+            bounds: Bounds { messages: 3, timeouts: 1, puts: 1, ..Bounds::WITH_LEADER },
+            unique_states: 0,
+        },
+        deep: SearchScope {
+            bounds: Bounds { messages: 2, timeouts: 2, puts: 1, ..Bounds::WITH_LEADER },
+            unique_states: 0,
+        },
+    },
+    NamedModel {
+        name: "raft-disk",
+        about: "syncs are slow, nodes take snapshots, and one crashes",
+        standard: SearchScope {
+            bounds: Bounds {
+                puts: 1,
+                slow_syncs: 1,
+                snapshots: 1,
+                crashes: 1,
+                ..Bounds::WITH_LEADER
+            },
+            unique_states: 0,
+        },
+        deep: SearchScope {
+            bounds: Bounds { puts: 2, slow_syncs: 2, crashes: 1, ..Bounds::WITH_LEADER },
+            unique_states: 0,
+        },
+    },
+    NamedModel {
+        name: "raft-clock",
+        about: "one wall clock is an hour ahead",
+        standard: SearchScope { bounds: WRONG_CLOCK, unique_states: 0 },
+        deep: SearchScope { bounds: Bounds { crashes: 1, ..WRONG_CLOCK }, unique_states: 0 },
+    },
+];
 
 const TWO_CANDIDATES: Bounds = Bounds { timeouts: 2, crashes: 1, ..Bounds::NO_EVENTS };
 const SECOND_LEADER: Bounds = Bounds { timeouts: 2, puts: 1, ..Bounds::WITH_LEADER };
 const RESTART: Bounds = Bounds { puts: 2, crashes: 1, ..Bounds::WITH_LEADER };
 const WRONG_CLOCK: Bounds = Bounds { timeouts: 1, puts: 1, wrong_clocks: 1, ..Bounds::NO_EVENTS };
+const FORWARDING: Bounds = Bounds { forwards: 1, ..RESTART };
 
+#[rustfmt::skip]
 pub const MUTANTS: &[MutantTest<EngineBug, Bounds>] = &[
-    EngineBug("vote-sent-before-it-is-durable").violates(ONE_LEADER, "raft", TWO_CANDIDATES, 0),
-    EngineBug("restart-forgets-the-vote").violates(ONE_LEADER, "raft", TWO_CANDIDATES, 0),
-    EngineBug("heartbeat-commits-unconfirmed-entries").violates(
-        EQUAL_LOGS,
-        "raft",
-        SECOND_LEADER,
-        0,
-    ),
-    EngineBug("vote-ignores-the-log-of-the-candidate").violates(
-        EQUAL_LOGS,
-        "raft",
-        SECOND_LEADER,
-        0,
-    ),
-    EngineBug("entries-are-not-written-to-disk").violates(
-        LEADER_COMPLETENESS,
-        "raft",
-        TWO_CANDIDATES,
-        0,
-    ),
-    EngineBug("expiry-by-the-local-clock").violates(EQUAL_STATES, "raft", WRONG_CLOCK, 0),
-    EngineBug("restart-skips-committed-entries").violates(EQUAL_STATES, "raft", RESTART, 0),
-    EngineBug("response-from-before-a-restart-is-accepted").violates(
-        ACKNOWLEDGED_IS_COMMITTED,
-        "raft",
-        Bounds { forwards: 1, ..RESTART },
-        0,
-    ),
-    EngineBug("new-leader-trusts-its-own-clock").violates(
-        CORRECT_TIMESTAMPS,
-        "raft",
-        WRONG_CLOCK,
-        0,
-    ),
-    EngineBug("leader-forgets-the-last-log-time").violates(
-        CORRECT_TIMESTAMPS,
-        "raft",
-        WRONG_CLOCK,
-        0,
-    ),
-    EngineBug("stamps-follow-the-wall-clock").violates(CORRECT_TIMESTAMPS, "raft", WRONG_CLOCK, 0),
-    EngineBug("entries-join-a-waiting-message").violates(
-        NO_NODE_STOPS,
-        "raft",
-        Bounds { puts: 2, messages: 2, ..Bounds::WITH_LEADER },
-        0,
-    ),
+    test("vote-sent-before-it-is-durable", ONE_LEADER, TWO_CANDIDATES, 10),
+    test("restart-forgets-the-vote", ONE_LEADER, TWO_CANDIDATES, 10),
+    test("heartbeat-commits-unconfirmed-entries", EQUAL_LOGS, SECOND_LEADER, 11),
+    test("vote-ignores-the-log-of-the-candidate", EQUAL_LOGS, SECOND_LEADER, 11),
+    test("entries-are-not-written-to-disk", LEADER_COMPLETENESS, TWO_CANDIDATES, 13),
+    test("candidate-reports-the-new-term-as-that-of-its-log", LEADER_COMPLETENESS, SECOND_LEADER, 9),
+    test("expiry-by-the-local-clock", EQUAL_STATES, WRONG_CLOCK, 10),
+    test("restart-skips-committed-entries", EQUAL_STATES, RESTART, 5),
+    test("response-from-before-a-restart-is-accepted", ACKNOWLEDGED_IS_COMMITTED, FORWARDING, 7),
+    test("put-is-acknowledged-when-it-is-appended", ACKNOWLEDGED_IS_COMMITTED, RESTART, 1),
+    test("new-leader-trusts-its-own-clock", CORRECT_TIMESTAMPS, WRONG_CLOCK, 6),
+    test("leader-forgets-the-last-log-time", CORRECT_TIMESTAMPS, WRONG_CLOCK, 6),
+    test("stamps-follow-the-wall-clock", CORRECT_TIMESTAMPS, WRONG_CLOCK, 6),
+    test("restart-ignores-the-saved-entries", NO_NODE_STOPS, RESTART, 2),
+    test("follower-keeps-conflicting-entries", NO_NODE_STOPS, SECOND_LEADER, 9),
+    test("entries-are-acknowledged-before-they-are-durable", ALLOWED_STEPS, RESTART, 2),
 ];
+
+/// Expects a bug to violate an invariant after a number of events.
+const fn test(
+    bug: &'static str,
+    invariant: &'static str,
+    bounds: Bounds,
+    events: usize,
+) -> MutantTest<EngineBug, Bounds> {
+    EngineBug(bug).violates(invariant, "raft", bounds, events)
+}

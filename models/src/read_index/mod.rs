@@ -46,20 +46,33 @@ const FRESH_READS: Invariant = Invariant {
 
 const ONE_READ: Bounds = Bounds { puts: 1, reads: 1, ..Bounds::WITH_LEADER };
 const PAUSED_LEADER: Bounds = Bounds { timeouts: 2, ..ONE_READ };
-const LATE_RESPONSE: Bounds = Bounds { messages: 2, reads: 2, crashes: 1, ..ONE_READ };
 
-const MODELS: &[NamedModel<Bounds>] = &[NamedModel {
-    name: "read_index",
-    about: "clients read at any node, while a new leader replaces a paused one",
-    standard: SearchScope { bounds: PAUSED_LEADER, unique_states: 0 },
-    deep: SearchScope { bounds: PAUSED_LEADER, unique_states: 0 },
-}];
+const MODELS: &[NamedModel<Bounds>] = &[
+    NamedModel {
+        name: "read_index",
+        about: "a client reads at any node, while a new leader replaces a paused one",
+        standard: SearchScope { bounds: PAUSED_LEADER, unique_states: 0 },
+        deep: SearchScope {
+            bounds: Bounds { timeouts: 1, crashes: 1, ..ONE_READ },
+            unique_states: 0,
+        },
+    },
+    NamedModel {
+        name: "read_index-network",
+        about: "the messages of a forwarded read are late",
+        standard: SearchScope { bounds: Bounds { messages: 2, ..ONE_READ }, unique_states: 0 },
+        deep: SearchScope {
+            bounds: Bounds { messages: 2, crashes: 1, ..ONE_READ },
+            unique_states: 0,
+        },
+    },
+];
 
 const MUTANTS: &[MutantTest<EngineBug, Bounds>] = &[
-    stale_read_with("read-without-ReadIndex", ONE_READ, 0),
-    stale_read_with("read-is-answered-before-its-index-is-applied", ONE_READ, 0),
-    stale_read_with("read-at-an-old-commit-index", PAUSED_LEADER, 0),
-    stale_read_with("read-ids-repeat-after-a-restart", LATE_RESPONSE, 0),
+    stale_read_with("read-without-ReadIndex", ONE_READ, 4),
+    stale_read_with("read-is-answered-before-its-index-is-applied", ONE_READ, 8),
+    stale_read_with("read-at-an-old-commit-index", PAUSED_LEADER, 10),
+    stale_read_with("leader-trusts-its-lease", PAUSED_LEADER, 12),
 ];
 
 const fn stale_read_with(
