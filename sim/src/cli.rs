@@ -8,12 +8,14 @@ mod known_bugs;
 pub(crate) mod mutants;
 mod output;
 pub(crate) mod own_bug;
+mod script;
 mod shell;
 mod totals;
 
 use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::str::FromStr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -21,7 +23,6 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 
-use crate::choices::Schedule;
 use crate::names::parse_node;
 use crate::promises::PROMISES;
 use crate::runner::{self, Job, RunOptions};
@@ -84,7 +85,7 @@ pub(crate) struct Args {
     /// With --trace: print only events of this node, such as n1.
     #[arg(long, value_parser = parse_node)]
     node: Option<u8>,
-    /// Replay the run that is recorded in this file.
+    /// Replay the run in this file: a schedule, or a script whose name ends with .script.
     #[arg(long)]
     replay: Option<PathBuf>,
     /// Folder in which each failed run saves a file for --replay.
@@ -213,8 +214,13 @@ pub fn main() -> ExitCode {
 fn run(args: &Args) -> Result<ExitCode, String> {
     // With `--replay`, the only job is the run that is recorded in the given file.
     if let Some(path) = &args.replay {
-        let recorded_run = Job::Schedule(Box::new(read_schedule(path)?));
-        return run_jobs_to_exit_code(args, |n| (n == 0).then(|| recorded_run.clone()));
+        if path.extension().is_some_and(|extension| extension == "script") {
+            let script = parse_file(path)?;
+            return run_to_exit_code(args, || script::replay(args, path, &script));
+        }
+        let recorded_run = Job::Schedule(Box::new(parse_file(path)?));
+        let nth_job = |n| (n == 0).then(|| recorded_run.clone());
+        return run_to_exit_code(args, || run_jobs(args, nth_job));
     }
 
     // The user can test the simulator itself, by letting it search for bugs that we've planted.
@@ -224,22 +230,18 @@ fn run(args: &Args) -> Result<ExitCode, String> {
     }
 
     // By default, we test the engine with one random run for each seed.
-    run_jobs_to_exit_code(args, |n| args.nth_job(&scenarios, n))
+    run_to_exit_code(args, || run_jobs(args, |n| args.nth_job(&scenarios, n)))
 }
 
 /// Runs the simulations and returns the exit code. With `--bug`, the engine gets that bug first.
-fn run_jobs_to_exit_code(
-    args: &Args,
-    nth_job: impl Fn(u64) -> Option<Job> + Sync,
-) -> Result<ExitCode, String> {
-    let simulate = || run_jobs(args, nth_job);
+fn run_to_exit_code(args: &Args, simulate: impl FnOnce() -> Verdict) -> Result<ExitCode, String> {
     match &args.bug_file {
         Some(path) => own_bug::try_bug(Simulator::Sim, path, args.json, simulate),
         None => Ok(simulate().exit_code()),
     }
 }
 
-fn read_schedule(path: &Path) -> Result<Schedule, String> {
+fn parse_file<T: FromStr<Err: std::fmt::Display>>(path: &Path) -> Result<T, String> {
     let file_name = path.display();
     let text = std::fs::read_to_string(path).map_err(|error| format!("{file_name}: {error}"))?;
     text.parse().map_err(|error| format!("{file_name}: {error}"))

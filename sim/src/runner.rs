@@ -1,4 +1,4 @@
-//! Runs seeds and recorded schedules, and checks that each run is repeatable.
+//! Runs seeds, recorded schedules and scripts, and checks that each run is repeatable.
 //!
 //! Each run has its own thread with fresh thread-local state, such as the random numbers of
 //! libraries and the active deliberate bug. A run therefore does not depend on earlier runs. If
@@ -13,7 +13,9 @@ use std::time::{Duration, Instant};
 
 use crate::choices::Schedule;
 use crate::clients::Clients;
+use crate::clients::scripted::ScriptedClient;
 use crate::coverage::Coverage;
+use crate::faults::Rates;
 #[allow(deprecated)]
 pub use crate::old_names::Manner;
 pub use crate::panics::quiet_panics;
@@ -24,6 +26,7 @@ use crate::report::text::Replacements;
 use crate::rng::Rng;
 use crate::scenario::{Plan, Scenario};
 use crate::trace::{Filter, SimTime};
+use crate::world::script::{Player, Script};
 use crate::world::{FaultSource, Summary, WALL_START_MS, Workload, World};
 
 /// Constant mixed into a simulation's seed to derive a separate seed for its fault rates.
@@ -207,6 +210,23 @@ pub fn run_with(
     mark_as_failed_if_runs_differ(first, &second)
 }
 
+/// Runs a script once, regardless of [`RunOptions::is_repeated`].
+///
+/// If the script ends early at a message that was never sent, also returns a sentence about it.
+#[must_use]
+pub fn run_script(script: &Script, options: &RunOptions) -> (Report, Option<String>) {
+    in_new_thread(options.deliberate_bug(), || {
+        let started_at = (!IS_WEBASSEMBLY).then(Instant::now);
+        let no_faults = FaultSource::Drawn(0, Rates::none());
+        let client = Box::new(ScriptedClient::new(script));
+        let mut world = World::new(script.plan(), no_faults, client, options.trace_filter())
+            .expect("a new cluster violates no invariant");
+        let mut player = Player::default();
+        let result = world.catch_panic(|world| player.play(script, world));
+        (report_end_of_run(&world, result, started_at), player.early_end)
+    })
+}
+
 /// Compares two runs of the same simulation, and returns the report of the first run.
 ///
 /// If the runs differ, the simulator is not deterministic, so the report is marked as failed.
@@ -277,12 +297,16 @@ fn run_on_this_thread(
     let mut world = World::new(plan, job.fault_source(), clients, trace_filter)
         .expect("a new cluster violates no invariant");
     prepare(&mut world);
-    run_to_end(world, started_at)
+    let result = world.run();
+    report_end_of_run(&world, result, started_at)
 }
 
-/// Runs a simulated cluster to its end. `started_at` is the real time at which its setup began.
-fn run_to_end(mut world: World, started_at: Option<Instant>) -> Report {
-    let mut result = world.run();
+/// Returns the report of a finished run. `started_at` is the real time at which its setup began.
+fn report_end_of_run(
+    world: &World,
+    mut result: Result<Summary, Violation>,
+    started_at: Option<Instant>,
+) -> Report {
     let real_time = started_at.map_or(Duration::ZERO, |started_at| started_at.elapsed());
 
     // If the run has violated an invariant, describe the failure. To make the text readable, we
@@ -291,9 +315,9 @@ fn run_to_end(mut world: World, started_at: Option<Instant>) -> Report {
     if let Err(violation) = &mut result {
         let timestamp_replacements = Replacements::for_timestamps_since(WALL_START_MS);
         violation.details = timestamp_replacements.apply(&violation.details);
-        failure = Some(Failure::from_world(&world, violation, &timestamp_replacements));
+        failure = Some(Failure::from_world(world, violation, &timestamp_replacements));
     }
-    Report::from_world(&world, result, failure, real_time)
+    Report::from_world(world, result, failure, real_time)
 }
 
 /// Enables the named deliberate bug on this thread. None disables all deliberate bugs.

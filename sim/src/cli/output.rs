@@ -40,17 +40,16 @@ pub(super) fn print_run(args: &Args, job: &Job, report: &Report) {
         print_failure(args, job, report, violation);
     }
     if args.print_hashes {
-        print_hash(args, job, report);
+        print_hash(args, &run_name(job), report);
     }
 }
 
-fn print_hash(args: &Args, job: &Job, report: &Report) {
+pub(super) fn print_hash(args: &Args, name: &str, report: &Report) {
     clear_progress_line();
-    let name = run_name(job);
     let hash = format!("{:016x}", report.hash);
     if args.json {
         let steps = report.steps.to_string();
-        let fields = [("run", json_string(&name)), ("hash", json_string(&hash)), ("steps", steps)];
+        let fields = [("run", json_string(name)), ("hash", json_string(&hash)), ("steps", steps)];
         println!("{}", json_object(&fields));
     } else {
         println!("{name}: hash {hash} after {} steps", report.steps);
@@ -96,15 +95,27 @@ fn failure_as_json(
     violation: &Violation,
     replay_file: Option<&str>,
 ) -> String {
+    let command = command_to_rerun_job(args, job, replay_file);
+    failure_object(&run_name(job), report, violation, replay_file, &command)
+}
+
+/// Returns a failed run as a JSON object. `command` reproduces the failure.
+pub(super) fn failure_object(
+    name: &str,
+    report: &Report,
+    violation: &Violation,
+    replay_file: Option<&str>,
+    command: &str,
+) -> String {
     json_object(&[
-        ("failed", json_string(&run_name(job))),
+        ("failed", json_string(name)),
         ("step", report.steps.to_string()),
         // The JSON format calls an invariant a "promise", and the replay file a "schedule".
         ("promise", json_string(violation.name)),
         ("sentence", json_string(violation.sentence)),
         ("details", json_string(&violation.details)),
         ("schedule", replay_file.map_or("null".to_owned(), json_string)),
-        ("reproduce", json_string(&command_to_rerun_job(args, job, replay_file))),
+        ("reproduce", json_string(command)),
     ])
 }
 
@@ -122,7 +133,7 @@ fn command_to_rerun_job(args: &Args, job: &Job, replay_file: Option<&str>) -> St
     }
 }
 
-fn command_to_replay_file(args: &Args, replay_file: &str) -> String {
+pub(super) fn command_to_replay_file(args: &Args, replay_file: &str) -> String {
     format!("cargo sim --replay {}{}", shell::quote(replay_file), bug_argument(args))
 }
 

@@ -46,11 +46,7 @@ pub(super) struct Totals {
 impl Totals {
     /// Adds the result of a run. `job_index` counts the runs from 0, in the order of their seeds.
     pub fn add(&mut self, job_index: u64, job: &Job, report: &Report) {
-        self.runs += 1;
-        match &report.result {
-            Ok(summary) => self.operations += summary.operations,
-            Err(violation) => self.count_failure(job_index, violation.name),
-        }
+        self.add_counts(job_index, report);
 
         // A weak run passes but proves little, for example because no fault was injected.
         if report.is_weak() {
@@ -59,7 +55,15 @@ impl Totals {
                 self.weak_run_examples.push(run_name(job));
             }
         }
+    }
 
+    /// Adds the result of a run without checking whether the run is weak.
+    pub fn add_counts(&mut self, job_index: u64, report: &Report) {
+        self.runs += 1;
+        match &report.result {
+            Ok(summary) => self.operations += summary.operations,
+            Err(violation) => self.count_failure(job_index, violation.name),
+        }
         self.steps += report.steps;
         self.faults += report.coverage.faults_fired();
         self.simulated_time += report.simulated_time();

@@ -19,7 +19,7 @@
 //! `operation` generates random operations, `attempts` sends and repeats them, and `responses`
 //! handles the results. `recording` records and checks the history. `outside` serves the *remote*
 //! clients of the production simulator, which send their operations over the network themselves.
-//! `replicas` is the separate workload of the CRDT replicas.
+//! `replicas` is the separate workload of the CRDT replicas, and `scripted` that of a script.
 
 mod attempts;
 mod operation;
@@ -28,6 +28,7 @@ pub(crate) mod outside;
 mod recording;
 pub(crate) mod replicas;
 mod responses;
+pub(crate) mod scripted;
 pub mod table;
 mod watch;
 

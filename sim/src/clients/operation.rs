@@ -454,7 +454,7 @@ fn percent_chance(rng: &mut Rng, percent: u64) -> bool {
 }
 
 /// Wraps a single write in an `Action`, which the cluster can execute.
-const fn single_write_action(write: Write) -> Action {
+pub(super) const fn single_write_action(write: Write) -> Action {
     // If the store is full, the write must not evict other entries to make room.
     Action::Write { write, make_room: false }
 }

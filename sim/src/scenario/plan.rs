@@ -4,6 +4,7 @@
 
 use std::fmt;
 
+use plimsoll::limits::RAFT_LOG_BYTES_MAX;
 use plimsoll::raft::Options;
 use plimsoll::storage::StorageOptions;
 
@@ -121,7 +122,7 @@ plan! {
     election_ticks,
     /// Maximum tolerated clock skew between two nodes, in milliseconds.
     clock_bound_ms,
-    /// Number of log entries between snapshots.
+    /// Number of log entries between snapshots. With 1, a node takes a snapshot after each entry.
     snapshot_threshold,
     /// Size of the chunks in which a node sends a snapshot or CRDT entries, in bytes.
     chunk_bytes,
@@ -210,6 +211,7 @@ impl Plan {
             election_ticks: to_usize(self.election_ticks),
             clock_bound_ms: self.clock_bound_ms,
             snapshot_threshold: self.snapshot_threshold,
+            log_bytes_max: if self.snapshot_threshold == 1 { 0 } else { RAFT_LOG_BYTES_MAX },
             chunk_bytes: to_usize(self.chunk_bytes),
             snapshot_kept_bytes: self.snapshot_kept_bytes,
             ..Options::default()

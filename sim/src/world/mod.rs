@@ -18,6 +18,7 @@
 //! - `host`, `process` and `clock` simulate a computer; `network` and `delivery` connect them.
 //! - `inject` and `disk_faults` inject the faults, and `heal` ends them.
 //! - `raft` and `replicas` drive the two parts of a node, with their clients and their checks.
+//! - [`script`] runs a given list of events instead of the queue.
 
 mod access;
 mod clock;
@@ -32,6 +33,7 @@ mod process;
 mod raft;
 pub(crate) mod replicas;
 mod run;
+pub mod script;
 #[cfg(test)]
 mod tests;
 mod trace_events;
@@ -153,13 +155,18 @@ impl World {
     /// # Errors
     /// Returns the first violated invariant.
     pub fn run(&mut self) -> Result<Summary, Violation> {
-        let run_to_end = || {
-            while self.step()? {}
-            self.finish()
-        };
+        self.catch_panic(|world| {
+            while world.step()? {}
+            world.finish()
+        })
+    }
 
-        // A panic violates an invariant too. We blame the node of the last trace entry, if any.
-        catch_unwind(AssertUnwindSafe(run_to_end)).unwrap_or_else(|panic| {
+    /// Calls `run_to_end`, and reports a panic as a violation by the node of the last trace entry.
+    pub(crate) fn catch_panic(
+        &mut self,
+        run_to_end: impl FnOnce(&mut Self) -> Result<Summary, Violation>,
+    ) -> Result<Summary, Violation> {
+        catch_unwind(AssertUnwindSafe(|| run_to_end(self))).unwrap_or_else(|panic| {
             let last_active_node = self.run.trace.notes().back().and_then(|entry| entry.node);
             Err(panics::violation(&*panic, last_active_node))
         })

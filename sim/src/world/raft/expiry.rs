@@ -72,6 +72,12 @@ impl World {
         clock.step(new_error_ms - old_error_ms);
     }
 
+    /// Makes a wall clock jump, even if no majority of correct clocks remains.
+    pub(crate) fn jump_clock_without_limit(&mut self, index: HostIndex, jump_ms: i64) {
+        self.hosts[index].clock.step(jump_ms);
+        self.raft.clock_errors.had_too_many_wrong_clocks |= !self.has_majority_of_correct_clocks();
+    }
+
     /// Returns true if the cluster can tolerate a wrong clock on this node.
     ///
     /// A majority of the voters must keep correct clocks.

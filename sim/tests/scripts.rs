@@ -1,0 +1,126 @@
+//! Runs the scripts in `scripts/`, on the correct engine and with deliberate bugs.
+#![allow(clippy::unwrap_used)]
+
+use std::fs;
+use std::process::Command;
+
+use plimsoll_sim::runner::{Report, RunOptions, run_script};
+use plimsoll_sim::world::script::Script;
+
+fn read(name: &str) -> String {
+    fs::read_to_string(format!("tests/scripts/{name}.script")).unwrap()
+}
+
+/// Runs a script that must pass and reach its last line.
+fn pass(text: &str) -> Report {
+    let (report, early_end) = run_script(&text.parse().unwrap(), &RunOptions::default());
+    assert!(report.result.is_ok(), "{:?}", report.result);
+    assert_eq!(early_end, None);
+    report
+}
+
+/// Runs `cargo sim --replay`, and returns the exit code and all output.
+fn replay(file: &str, arguments: &[&str]) -> (i32, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_plimsoll-sim"));
+    let output = command.args(["--replay", file]).args(arguments).output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    (output.status.code().unwrap(), text)
+}
+
+#[test]
+fn correct_engine_answers_only_confirmed_reads() {
+    for (name, answered) in [("lagging-follower", 2), ("deposed-leader", 1)] {
+        let summary = pass(&read(name)).result.unwrap();
+        assert_eq!((summary.operations, summary.definite), (2, answered), "{name}");
+    }
+}
+
+#[test]
+fn repeated_put_is_applied_twice_and_expires_when_time_passes() {
+    let (code, trace) = replay("tests/scripts/repeated-put.script", &["--trace"]);
+    assert_eq!(code, 0, "{trace}");
+    assert!(!trace.contains("The script ends"), "{trace}");
+    let (before, after) = trace.split_once("time passes").unwrap();
+    assert_eq!(before.matches(": put left/a0 = 7 for 500 ms").count(), 2, "{trace}");
+    assert!(before.contains("the wall clock of n0 jumps by 5000 ms"), "{trace}");
+    assert!(!before.contains("remove expired entries"), "{trace}");
+    assert!(after.contains("remove expired entries"), "{trace}");
+}
+
+#[test]
+fn leader_sends_a_snapshot_only_after_it_has_saved_one() {
+    let text = read("compacted-log");
+    pass(&text);
+    let text = text.replace("n0 saves", "n1 saves");
+    let (_, early_end) = run_script(&text.parse().unwrap(), &RunOptions::default());
+    assert!(early_end.unwrap().ends_with("n0 has not sent chunk 1 to n2."));
+}
+
+#[test]
+fn crash_loses_exactly_the_unsynced_writes() {
+    let text = "nodes 1 voters 1\nn0 times out\nn0 syncs\nn0 puts 1\nn0 syncs\nn0 puts 2\n";
+    assert!(pass(text).overview.contains("log up to 4,"));
+    assert!(pass(&format!("{text}n0 crashes")).overview.contains("log up to 3,"));
+}
+
+#[test]
+fn script_ends_at_a_message_that_was_never_sent() {
+    let (code, text) = replay("tests/scripts/unsynced-vote.script", &[]);
+    let sentence = "The script ends at line 11, because n1 has not sent vote-response 1 to n0.\n";
+    assert_eq!(code, 0, "{text}");
+    assert!(text.starts_with(sentence), "{text}");
+}
+
+#[test]
+fn byte_order_mark_and_crlf_do_not_change_the_run() {
+    let text = read("deposed-leader");
+    let from_windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    assert_eq!(pass(&from_windows).hash, pass(&text).hash);
+}
+
+#[test]
+fn invalid_line_is_rejected_with_its_number() {
+    for (line, problem) in [
+        ("n3 ticks", "no node n3"),
+        ("n0 jumps", "unknown event \"jumps\""),
+        ("n0 changes", "unknown event"),
+        ("n0 changes promote n1, evict n2", "unknown change \"evict n2\""),
+        ("n0 receives apend 1 from n1", "unknown kind of message \"apend\""),
+        ("n0 receives append 0 from n1", "messages count from 1"),
+        ("time passes -1", "invalid number \"-1\""),
+    ] {
+        let error = format!("nodes 3 voters 3\n\n{line} # comment").parse::<Script>().unwrap_err();
+        assert!(error.starts_with("line 3: ") && error.contains(problem), "{error}");
+    }
+    for start in ["", "n0 ticks", "nodes 9 voters 3", "nodes 3 voters 4", "nodes 3 voters 0"] {
+        assert!(start.parse::<Script>().is_err(), "{start}");
+    }
+
+    let file = format!("{}/invalid.script", env!("CARGO_TARGET_TMPDIR"));
+    fs::write(&file, "nodes 1 voters 1\nn1 ticks").unwrap();
+    let error = format!("error: {file}: line 2: no node n1; the last node is n0\n");
+    assert_eq!(replay(&file, &[]), (2, error));
+}
+
+#[cfg(deliberate_bugs)]
+#[test]
+fn script_fails_with_its_mutant_and_prints_the_usual_report() {
+    for (name, mutant, invariant) in [
+        ("unsynced-vote", "vote sent before it is durable", "durable before sent"),
+        ("deposed-leader", "read at an old commit index", "linearizable"),
+        ("lagging-follower", "read without ReadIndex", "linearizable"),
+    ] {
+        let file = format!("tests/scripts/{name}.script");
+        let (code, text) = replay(&file, &["--mutant", mutant]);
+        assert_eq!(code, 1, "{text}");
+        assert!(text.starts_with(&format!("FAILED: the script {file}, ")), "{text}");
+        assert!(text.contains(&format!("\nviolated invariant \"{invariant}\"")), "{text}");
+        let command = format!("\nreproduce: cargo sim --replay {file} --mutant {mutant:?}\n");
+        assert!(text.contains(&command), "{text}");
+
+        let (code, json) = replay(&file, &["--mutant", mutant, "--json"]);
+        assert_eq!(code, 1, "{json}");
+        assert!(json.contains(&format!(r#""promise":"{invariant}""#)), "{json}");
+        assert!(json.lines().all(|line| line.starts_with('{')), "{json}");
+    }
+}
