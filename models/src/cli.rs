@@ -10,6 +10,7 @@ use clap::Parser;
 
 use crate::catalogue::NamedModel;
 use crate::collection::TombstoneModel;
+use crate::conditional_write::ConditionalWriteModel;
 use crate::exchange::ExchangeModel;
 use crate::group::{ModelGroup, MutantTest};
 use crate::lww_map::LwwMapModel;
@@ -25,8 +26,12 @@ const BUG_UNDETECTED: &str = "survived";
 const EXIT_CHECK_FAILED: u8 = 1;
 const EXIT_INVALID_ARGUMENTS: u8 = 2;
 
-const GROUPS: &[Group] =
-    &[Group::of::<TombstoneModel>(), Group::of::<ExchangeModel>(), Group::of::<LwwMapModel>()];
+const GROUPS: &[Group] = &[
+    Group::of::<TombstoneModel>(),
+    Group::of::<ExchangeModel>(),
+    Group::of::<LwwMapModel>(),
+    Group::of::<ConditionalWriteModel>(),
+];
 
 struct Group {
     print_list: fn(),

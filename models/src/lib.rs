@@ -21,6 +21,7 @@ cfg_if::cfg_if! {
         pub mod catalogue;
         pub mod cli;
         pub mod collection;
+        pub mod conditional_write;
         pub mod engine_bug;
         pub mod exchange;
         pub mod group;

@@ -1,0 +1,146 @@
+//! The model `conditional_write`: clients write to the engine's `kv::StateMachine` over a bad network.
+//!
+//! # What is modelled
+//! Clients number their writes with the engine's `raft::ClientSession`, and may have several in flight.
+//! A write puts or deletes a key, or is a transaction on two keys. It can have a time to live, and can
+//! require that its key is absent or has a version. That version is any one that a get could have
+//! returned earlier, however long ago.
+//!
+//! The network loses, delays, reorders and repeats requests, and loses and delays responses. A client
+//! without a response retries, or gives up with an unknown outcome. The leader's clock advances and goes
+//! back. The store removes expired entries, evicts sessions and is restored from a backup.
+//!
+//! # What is left out
+//! - Raft: one state machine applies the requests in the order of their arrival. A read sees the newest
+//!   state, at log time. Opening a session is a single step that always succeeds.
+//! - The retry loop of `cluster::ClusterSession`, which does IO. The model's clients take its place.
+//! - Size limits, except the number of sessions. `unrefuted.md` lists the deliberate bugs that exceed them.
+//!
+//! # Bounds
+//! [`Bounds`] limits the writes and faults of a run. All of them at once would be too many states, so each
+//! named model combines a few. `--bounds` starts from [`Bounds::BASE`] and tries other combinations.
+//!
+//! # Properties
+//! An *oracle* runs beside the store: `check::spec`, which shares no code with `kv`. It executes each write
+//! once, when the first valid request arrives. That moment lies between the call and its response. The
+//! clients' history is therefore linearizable if all responses and reads equal those of the oracle.
+//!
+//! | invariant | holds in every state |
+//! |---|---|
+//! | `linearizable` | each received response, a get of each key and each page of a listing match the oracle |
+//! | `unique-versions` | readers never see one version from two writes, even across a restore |
+//! | `applied-once` | at most one request of a write changes the store |
+//! | `sessions` | a client loses its session exactly if it is the least recently used one of a full store, or in a restore |
+//! | `revisions` | a watcher sees the same revisions and events as in the oracle |
+//! | `snapshots` | a snapshot loads as an equal state machine, and does not load with a damaged byte |
+//!
+//! `situations.rs` lists the hard cases that the checker must reach for each invariant. With a deliberate
+//! bug, the checker tests only the invariant that `catalogue.rs` names for it, because most bugs break
+//! several.
+//!
+//! Start reading at `events.rs`, then `effects.rs` and `invariants.rs`.
+
+mod bounds;
+mod catalogue;
+mod effects;
+mod events;
+mod invariants;
+mod oracle;
+mod situations;
+mod state;
+mod store;
+mod trace;
+mod words;
+mod write;
+
+use stateright::{Model, Property};
+
+use crate::catalogue::NamedModel;
+use crate::engine_bug::EngineBug;
+use crate::group::{Invariant, ModelGroup, MutantTest, event_between, violation_line};
+use crate::search::RunMode;
+use crate::trace_format::step_line;
+pub use bounds::Bounds;
+use events::Event;
+use invariants::{APPLIED_ONCE, LINEARIZABLE, REVISIONS, SESSIONS, SNAPSHOTS, UNIQUE_VERSIONS};
+use state::State;
+
+/// A model of clients that write to the engine's state machine.
+#[derive(Clone, Debug)]
+pub struct ConditionalWriteModel {
+    bug: Option<EngineBug>,
+    bounds: Bounds,
+    run_mode: RunMode,
+}
+
+impl ConditionalWriteModel {
+    fn holds(&self, invariant: &str, state: &State) -> bool {
+        EngineBug::activate(self.bug);
+        self.run_mode.hide_later_violations(invariants::check(invariant, state).is_ok())
+    }
+}
+
+impl Model for ConditionalWriteModel {
+    type State = State;
+    type Action = Event;
+
+    fn init_states(&self) -> Vec<State> {
+        EngineBug::activate(self.bug);
+        vec![State::new(self.bounds)]
+    }
+
+    fn actions(&self, state: &State, events: &mut Vec<Event>) {
+        events.extend(events::possible_events(state));
+    }
+
+    fn next_state(&self, state: &State, event: Event) -> Option<State> {
+        EngineBug::activate(self.bug);
+        state.after(event)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        let mut properties: Vec<Property<Self>> = vec![
+            Property::always(LINEARIZABLE, |model, state| model.holds(LINEARIZABLE, state)),
+            Property::always(UNIQUE_VERSIONS, |model, state| model.holds(UNIQUE_VERSIONS, state)),
+            Property::always(APPLIED_ONCE, |model, state| model.holds(APPLIED_ONCE, state)),
+            Property::always(SESSIONS, |model, state| model.holds(SESSIONS, state)),
+            Property::always(REVISIONS, |model, state| model.holds(REVISIONS, state)),
+            Property::always(SNAPSHOTS, |model, state| model.holds(SNAPSHOTS, state)),
+        ];
+        match self.bug {
+            Some(bug) => properties.retain(|it| it.name == Self::mutant_test(bug).violates),
+            None => properties.extend(situations::situations(self.bounds)),
+        }
+        properties
+    }
+}
+
+impl ModelGroup for ConditionalWriteModel {
+    type Bounds = Bounds;
+    type Mutant = EngineBug;
+
+    const MODELS: &'static [NamedModel<Bounds>] = catalogue::MODELS;
+    const INVARIANTS: &'static [Invariant] = invariants::INVARIANTS;
+    const MUTANTS: &'static [MutantTest<EngineBug, Bounds>] = catalogue::MUTANTS;
+
+    fn for_search(bug: Option<EngineBug>, bounds: Bounds) -> Self {
+        Self { bug, bounds, run_mode: RunMode::new_search() }
+    }
+
+    fn for_browser(&self) -> Self {
+        Self { run_mode: RunMode::Browser, ..self.clone() }
+    }
+
+    fn describe(&self, states: &[State], violated: &str) -> Vec<String> {
+        EngineBug::activate(self.bug);
+        let mut lines = Vec::new();
+        for (step, pair) in (1..).zip(states.windows(2)) {
+            let event = event_between(self, &pair[0], &pair[1]);
+            lines.push(step_line(step, &trace::describe_event(&event, &pair[1])));
+        }
+        let violation = states.last().and_then(|last| invariants::check(violated, last).err());
+        lines.extend(violation.map(|sentence| step_line(states.len(), &sentence)));
+        lines.push(violation_line(Self::INVARIANTS, violated));
+        lines
+    }
+}
