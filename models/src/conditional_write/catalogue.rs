@@ -26,8 +26,8 @@ const MAIN: NamedModel<Bounds> = {
     NamedModel {
         name: "conditional_write",
         about: "two clients race with conditional puts and deletes; messages are late or lost",
-        standard: SearchScope { bounds, unique_states: 0 },
-        deep: SearchScope { bounds: Bounds { duplicates: 1, ..bounds }, unique_states: 0 },
+        standard: SearchScope { bounds, unique_states: 300_716 },
+        deep: SearchScope { bounds: Bounds { duplicates: 1, ..bounds }, unique_states: 1_919_655 },
     }
 };
 
@@ -36,8 +36,8 @@ const REPEATS: NamedModel<Bounds> = {
     NamedModel {
         name: "conditional_write-repeats",
         about: "the network also repeats requests, even after their client has moved on",
-        standard: SearchScope { bounds, unique_states: 0 },
-        deep: SearchScope { bounds: Bounds { delays: 3, ..bounds }, unique_states: 0 },
+        standard: SearchScope { bounds, unique_states: 49_799 },
+        deep: SearchScope { bounds: Bounds { delays: 3, ..bounds }, unique_states: 188_658 },
     }
 };
 
@@ -55,10 +55,10 @@ const EXPIRY: NamedModel<Bounds> = {
     NamedModel {
         name: "conditional_write-expiry",
         about: "entries expire and are removed, while the clock advances and goes back",
-        standard: SearchScope { bounds, unique_states: 0 },
+        standard: SearchScope { bounds, unique_states: 77_618 },
         deep: SearchScope {
             bounds: Bounds { leases: 2, duplicates: 1, ..bounds },
-            unique_states: 0,
+            unique_states: 1_224_920,
         },
     }
 };
@@ -69,8 +69,8 @@ const TRANSACT: NamedModel<Bounds> = {
     NamedModel {
         name: "conditional_write-transact",
         about: "a transaction on two keys, among single writes in two keyspaces",
-        standard: SearchScope { bounds, unique_states: 0 },
-        deep: SearchScope { bounds: Bounds { duplicates: 1, ..bounds }, unique_states: 0 },
+        standard: SearchScope { bounds, unique_states: 73_284 },
+        deep: SearchScope { bounds: Bounds { duplicates: 1, ..bounds }, unique_states: 559_576 },
     }
 };
 
@@ -87,8 +87,8 @@ const RESTORE: NamedModel<Bounds> = {
     NamedModel {
         name: "conditional_write-restore",
         about: "the store returns to a backup, while clients keep old sessions and versions",
-        standard: SearchScope { bounds, unique_states: 0 },
-        deep: SearchScope { bounds: Bounds { duplicates: 1, ..bounds }, unique_states: 0 },
+        standard: SearchScope { bounds, unique_states: 40_887 },
+        deep: SearchScope { bounds: Bounds { duplicates: 1, ..bounds }, unique_states: 330_946 },
     }
 };
 
@@ -97,10 +97,10 @@ const EVICTION: NamedModel<Bounds> = {
     NamedModel {
         name: "conditional_write-eviction",
         about: "a full store evicts sessions, while their requests are in flight",
-        standard: SearchScope { bounds, unique_states: 0 },
+        standard: SearchScope { bounds, unique_states: 18_774 },
         deep: SearchScope {
             bounds: Bounds { evictions: 2, retries: 1, ..bounds },
-            unique_states: 0,
+            unique_states: 362_253,
         },
     }
 };
@@ -119,36 +119,39 @@ const DAMAGE: NamedModel<Bounds> = {
     NamedModel {
         name: "conditional_write-damage",
         about: "each byte of each snapshot is damaged in turn",
-        standard: SearchScope { bounds, unique_states: 0 },
-        deep: SearchScope { bounds: Bounds { keys: 2, removals: 1, ..bounds }, unique_states: 0 },
+        standard: SearchScope { bounds, unique_states: 4_910 },
+        deep: SearchScope {
+            bounds: Bounds { keys: 2, removals: 1, ..bounds },
+            unique_states: 173_427,
+        },
     }
 };
 
 pub const MUTANTS: &[MutantTest<EngineBug, Bounds>] = &[
-    refutes(&EXPIRY, "absent-condition-sees-an-expired-entry", LINEARIZABLE, 0),
-    refutes(&RESTORE, "condition-compares-revisions-only", LINEARIZABLE, 0),
-    refutes(&EXPIRY, "delete-finds-an-expired-entry", LINEARIZABLE, 0),
-    refutes(&EXPIRY, "expired-rows-count-towards-the-page-limit", LINEARIZABLE, 0),
-    refutes(&EXPIRY, "expiry-index-keeps-the-old-deadline", LINEARIZABLE, 0),
-    refutes(&TRANSACT, "listing-continues-into-other-keyspaces", LINEARIZABLE, 0),
-    refutes(&EXPIRY, "log-time-goes-back", LINEARIZABLE, 0),
-    refutes(&EXPIRY, "overwriting-keeps-the-old-deadline", LINEARIZABLE, 0),
-    refutes(&MAIN, "page-starts-at-the-cursor", LINEARIZABLE, 0),
-    refutes(&EXPIRY, "ttl-starts-at-the-command-timestamp", LINEARIZABLE, 0),
-    refutes(&TRANSACT, "failed-transaction-keeps-earlier-writes", UNIQUE_VERSIONS, 0),
-    refutes(&RESTORE, "restore-keeps-the-epoch", UNIQUE_VERSIONS, 0),
-    refutes(&REPEATS, "late-retry-is-applied-again", APPLIED_ONCE, 0),
-    refutes(&REPEATS, "only-the-last-reply-is-kept", APPLIED_ONCE, 0),
-    refutes(&MAIN, "repeated-command-is-applied-again", APPLIED_ONCE, 0),
-    refutes(&EVICTION, "unknown-session-is-opened-silently", APPLIED_ONCE, 0),
-    refutes(&RESTORE, "restore-keeps-the-sessions", SESSIONS, 0),
-    refutes(&EVICTION, "sessions-are-evicted-by-age", SESSIONS, 0),
-    refutes(&MAIN, "delete-takes-no-revision", REVISIONS, 0),
-    refutes(&EXPIRY, "expired-entry-is-overwritten-without-its-expire-event", REVISIONS, 0),
-    refutes(&MAIN, "failed-write-takes-a-revision", REVISIONS, 0),
-    refutes(&EXPIRY, "write-and-expiry-get-separate-revisions", REVISIONS, 0),
-    refutes(&DAMAGE, "digest-forgets-the-deadline", SNAPSHOTS, 0),
-    refutes(&RESTORE, "sessions-missing-from-the-snapshot", SNAPSHOTS, 0),
+    refutes(&EXPIRY, "absent-condition-sees-an-expired-entry", LINEARIZABLE, 3),
+    refutes(&RESTORE, "condition-compares-revisions-only", LINEARIZABLE, 5),
+    refutes(&EXPIRY, "delete-finds-an-expired-entry", LINEARIZABLE, 3),
+    refutes(&EXPIRY, "expired-rows-count-towards-the-page-limit", LINEARIZABLE, 3),
+    refutes(&EXPIRY, "expiry-index-keeps-the-old-deadline", LINEARIZABLE, 4),
+    refutes(&TRANSACT, "listing-continues-into-other-keyspaces", LINEARIZABLE, 1),
+    refutes(&EXPIRY, "log-time-goes-back", LINEARIZABLE, 4),
+    refutes(&EXPIRY, "overwriting-keeps-the-old-deadline", LINEARIZABLE, 2),
+    refutes(&MAIN, "page-starts-at-the-cursor", LINEARIZABLE, 1),
+    refutes(&EXPIRY, "ttl-starts-at-the-command-timestamp", LINEARIZABLE, 4),
+    refutes(&TRANSACT, "failed-transaction-keeps-earlier-writes", UNIQUE_VERSIONS, 3),
+    refutes(&RESTORE, "restore-keeps-the-epoch", UNIQUE_VERSIONS, 4),
+    refutes(&REPEATS, "late-retry-is-applied-again", APPLIED_ONCE, 3),
+    refutes(&REPEATS, "only-the-last-reply-is-kept", APPLIED_ONCE, 4),
+    refutes(&MAIN, "repeated-command-is-applied-again", APPLIED_ONCE, 4),
+    refutes(&EVICTION, "unknown-session-is-opened-silently", APPLIED_ONCE, 4),
+    refutes(&RESTORE, "restore-keeps-the-sessions", SESSIONS, 4),
+    refutes(&EVICTION, "sessions-are-evicted-by-age", SESSIONS, 5),
+    refutes(&MAIN, "delete-takes-no-revision", REVISIONS, 2),
+    refutes(&EXPIRY, "expired-entry-is-overwritten-without-its-expire-event", REVISIONS, 3),
+    refutes(&MAIN, "failed-write-takes-a-revision", REVISIONS, 2),
+    refutes(&EXPIRY, "write-and-expiry-get-separate-revisions", REVISIONS, 3),
+    refutes(&DAMAGE, "digest-forgets-the-deadline", SNAPSHOTS, 2),
+    refutes(&RESTORE, "sessions-missing-from-the-snapshot", SNAPSHOTS, 1),
     refutes(&DAMAGE, "snapshot-is-not-compared-with-its-digest", SNAPSHOTS, 0),
 ];
 

@@ -20,7 +20,7 @@ pub const INVARIANTS: &[Invariant] = &[
     Invariant { name: LINEARIZABLE, meaning: "responses and reads match the specification" },
     Invariant { name: UNIQUE_VERSIONS, meaning: "two writes never share a version" },
     Invariant { name: APPLIED_ONCE, meaning: "a write changes the store at most once" },
-    Invariant { name: SESSIONS, meaning: "only eviction or a restore ends a session, and both do" },
+    Invariant { name: SESSIONS, meaning: "a session lasts exactly until eviction or a restore" },
     Invariant { name: REVISIONS, meaning: "watchers see each change as one complete revision" },
     Invariant { name: SNAPSHOTS, meaning: "a snapshot loads as the same state, unless damaged" },
 ];

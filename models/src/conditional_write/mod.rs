@@ -18,7 +18,8 @@
 //!
 //! # Bounds
 //! [`Bounds`] limits the writes and faults of a run. All of them at once would be too many states, so each
-//! named model combines a few. `--bounds` starts from [`Bounds::BASE`] and tries other combinations.
+//! named model in `catalogue.rs` combines a few: up to two clients, three keys and four writes. `--bounds`
+//! starts from [`Bounds::BASE`] and tries other combinations.
 //!
 //! # Properties
 //! An *oracle* runs beside the store: `check::spec`, which shares no code with `kv`. It executes each write
@@ -38,7 +39,8 @@
 //! bug, the checker tests only the invariant that `catalogue.rs` names for it, because most bugs break
 //! several.
 //!
-//! Start reading at `events.rs`, then `effects.rs` and `invariants.rs`.
+//! In a counterexample, `c1` is a client, `w0` is the first write and stores the value 0, and `version 1-2`
+//! has epoch 1 and revision 2. Start reading at `events.rs`, then `effects.rs` and `invariants.rs`.
 
 mod bounds;
 mod catalogue;

@@ -59,7 +59,8 @@ impl Display for Response {
             Self::Executed(results) => f.write_str(&list(results.iter().map(result))),
             Self::ConditionFailed { kind, current, step } => {
                 let found = current.map_or("no entry".to_owned(), version);
-                write!(f, "{} (step {} finds {found})", kind.as_str(), step.unwrap_or(1))
+                let place = step.map_or(String::new(), |step| format!(" in step {step}"));
+                write!(f, "{} (found {found}{place})", kind.as_str())
             }
             Self::SessionExpired => f.write_str("session expired"),
             Self::SequenceRejected => f.write_str("sequence number rejected"),
