@@ -13,6 +13,7 @@ use clap::Parser;
 use crate::catalogue::NamedModel;
 use crate::check::{CheckOptions, check_model, check_mutant};
 use crate::collection::TombstoneModel;
+use crate::conditional_write::ConditionalWriteModel;
 use crate::exchange::ExchangeModel;
 use crate::group::{ModelGroup, MutantTest};
 use crate::jobs::{Job, run_in_parallel};
@@ -31,6 +32,7 @@ const EXIT_CHECK_FAILED: u8 = 1;
 const EXIT_INVALID_ARGUMENTS: u8 = 2;
 
 const GROUPS: &[Group] = &[
+    Group::of::<ConditionalWriteModel>(),
     Group::of::<RaftModel>(),
     Group::of::<ReadIndexModel>(),
     Group::of::<MembershipModel>(),

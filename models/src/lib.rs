@@ -23,6 +23,7 @@ cfg_if::cfg_if! {
         pub mod cli;
         pub mod cluster;
         pub mod collection;
+        pub mod conditional_write;
         pub mod engine_bug;
         pub mod exchange;
         pub mod group;
