@@ -25,8 +25,12 @@ const BUG_UNDETECTED: &str = "survived";
 const EXIT_CHECK_FAILED: u8 = 1;
 const EXIT_INVALID_ARGUMENTS: u8 = 2;
 
-const GROUPS: &[Group] =
-    &[Group::of::<TombstoneModel>(), Group::of::<ExchangeModel>(), Group::of::<LwwMapModel>()];
+const GROUPS: &[Group] = &[
+    Group::of::<TombstoneModel>(),
+    Group::of::<ExchangeModel>(),
+    Group::of::<LwwMapModel>(),
+    Group::of::<crate::recovery::RecoveryModel>(),
+];
 
 struct Group {
     print_list: fn(),

@@ -27,6 +27,7 @@ cfg_if::cfg_if! {
         pub mod lww_map;
         mod mutant;
         mod old_names;
+        pub mod recovery;
         pub mod search;
         mod trace_format;
 

@@ -15,6 +15,7 @@
 //! done. Reads return them and later syncs skip them, but a crash may lose them. To make the data
 //! durable, it must be written to the same place again and synced.
 
+mod digest;
 mod file;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -9,7 +9,7 @@ use super::UnsyncedChange;
 use crate::storage::disk::SECTOR_BYTES;
 
 /// File on the simulated disk, with its current content and the content that survives a power failure.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(super) struct File {
     /// Current content. Clones of the disk share it until one of them writes.
     pub bytes: Arc<Vec<u8>>,
