@@ -108,12 +108,13 @@ fn describe_power_loss(before: &State, lost: u64) -> String {
     process::lose_power(&mut MemDisk::clone(&before.disk), lost, |change| {
         losses.push(match change {
             UnsyncedChange::Sector { name, sector, .. } => {
-                format!("a write to sector {sector} of {name}")
+                format!("the new sector {sector} of {name}")
             }
             UnsyncedChange::Length { name } => format!("the new length of {name}"),
             UnsyncedChange::Name { name } => format!("a change of the name {name}"),
         });
     });
+    losses.dedup();
     let losses = if losses.is_empty() { "nothing".to_owned() } else { losses.join(", and ") };
     format!("the power fails; the disk loses {losses}")
 }
