@@ -21,6 +21,7 @@ use crate::lww_map::LwwMapModel;
 use crate::membership::MembershipModel;
 use crate::raft::RaftModel;
 use crate::read_index::ReadIndexModel;
+use crate::recovery::RecoveryModel;
 
 /// Address of the web server for `--explore`. Only this machine can reach it.
 const EXPLORER_ADDRESS: &str = "127.0.0.1:3000";
@@ -36,6 +37,7 @@ const GROUPS: &[Group] = &[
     Group::of::<RaftModel>(),
     Group::of::<ReadIndexModel>(),
     Group::of::<MembershipModel>(),
+    Group::of::<RecoveryModel>(),
     Group::of::<TombstoneModel>(),
     Group::of::<ExchangeModel>(),
     Group::of::<LwwMapModel>(),

@@ -34,6 +34,7 @@ cfg_if::cfg_if! {
         mod old_names;
         pub mod raft;
         pub mod read_index;
+        pub mod recovery;
         pub mod search;
         mod trace_format;
 
