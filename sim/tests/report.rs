@@ -86,6 +86,14 @@ fn calls_of_a_wrong_history_have_the_times_and_requests_of_the_trace() {
 }
 
 #[test]
+fn forbidden_step_is_reported_with_its_rule() {
+    let (report, text) = fail("membership", "membership change sent before it is durable");
+    assert_eq!(report.result.unwrap_err().name, "allowed steps", "{text}");
+    assert!(text.contains(" applies the membership change in entry "), "{text}");
+    assert!(text.contains("rule: a node writes its commit index"), "{text}");
+}
+
+#[test]
 fn crash_shows_what_the_disk_kept_and_lost() {
     let (_, text) = fail("crash-recovery", "sync is skipped");
     assert!(text.contains("of the changes that were not synced, the disk lost"), "{text}");

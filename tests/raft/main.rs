@@ -9,5 +9,6 @@ mod support;
 mod mutants;
 mod node;
 mod scripts;
+mod steps;
 mod thesis;
 mod wire;

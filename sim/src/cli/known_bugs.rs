@@ -10,6 +10,7 @@ const FASTEST_SCENARIOS: &[(&str, &str)] = &[
     ("damaged batch is dropped as incomplete", "disks"),
     ("dropped read is not issued again", "calm"),
     ("leader forgets the last log time", "clocks"),
+    ("membership change sent before it is durable", "membership"),
     ("new leader trusts its own clock", "clocks"),
     ("node pledges twice", "founding"),
     ("pledge sent before it is durable", "founding"),
@@ -75,11 +76,6 @@ pub(super) const INVISIBLE_BUGS: &[InvisibleBug] = &[
         name: "log time goes back",
         why_invisible: "a leader's timestamps are never before log time",
         test: MACHINE_TEST,
-    },
-    InvisibleBug {
-        name: "membership change sent before it is durable",
-        why_invisible: "it needs a crash during the removal of a member",
-        test: RAFT_TEST,
     },
     InvisibleBug {
         name: "one command removes all expired entries",

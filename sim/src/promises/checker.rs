@@ -6,6 +6,7 @@ use super::bootstrap::BootstrapChecker;
 use super::expiry::ExpiryChecker;
 use super::machine::StateMachineChecker;
 use super::membership::MembershipChecker;
+use super::raft::allowed_steps::StepChecker;
 use super::raft::{LastCheck, RaftChecker, term_grows};
 use crate::promises::Violation;
 
@@ -13,6 +14,7 @@ use crate::promises::Violation;
 #[derive(Debug, Default)]
 pub(crate) struct Checker {
     pub raft: RaftChecker,
+    pub steps: StepChecker,
     pub machines: StateMachineChecker,
     pub expiry: ExpiryChecker,
     pub membership: MembershipChecker,

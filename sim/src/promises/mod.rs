@@ -161,6 +161,7 @@ pub const PROMISES: &[Promise] = &[
     raft::committed_once::COMMITTED_ONCE,
     raft::term_grows::TERM_AND_COMMIT_NEVER_DECREASE,
     ELECTIONS_HAVE_A_CAUSE,
+    raft::allowed_steps::ALLOWED_STEPS,
     durability::nothing_forgotten::NOTHING_FORGOTTEN,
     durability::durable_before_sent::DURABLE_BEFORE_SENT,
     durability::storage_opens::STORAGE_OPENS,

@@ -214,7 +214,9 @@ impl World {
         if !self.run.plan.has_raft() {
             return Ok(replica_summary);
         }
-        Ok(self.raft.workload.finish()?.combine(replica_summary))
+        let raft_summary = self.raft.workload.finish()?;
+        self.raft.checker.steps.finish()?;
+        Ok(raft_summary.combine(replica_summary))
     }
 
     fn schedule_after(&mut self, delay_us: u64, event: impl Into<Event>) {

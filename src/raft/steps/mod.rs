@@ -13,8 +13,6 @@ mod log;
 mod observer;
 mod spec;
 mod step;
-#[cfg(test)]
-mod tests;
 
 pub use configuration::{Change, Configuration};
 pub use log::EntryId;

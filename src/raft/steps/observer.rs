@@ -27,7 +27,7 @@ pub struct Observer {
     before: View,
     /// Configuration before the input, or None if the node has just started.
     configuration: Option<ConfState>,
-    /// Steps of the input itself, followed by those derived so far.
+    /// Actions of the input itself, followed by those derived so far.
     actions: Vec<Action>,
     received: Option<Received>,
     writes: Vec<Action>,

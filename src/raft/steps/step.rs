@@ -136,7 +136,7 @@ fn describe_action(action: &Action, name: &dyn Fn(RaftId) -> String) -> String {
         Action::ReceiveAcknowledgement { from, index } => {
             format!("learns that {} has index {index}", name(*from))
         }
-        Action::Send { to, term, kind } => format!("sends {} a {kind} in term {term}", name(*to)),
+        Action::Send { to, term, kind } => format!("sends {kind} to {} in term {term}", name(*to)),
         Action::Commit { index } => format!("commits index {index}"),
         Action::Apply { entry, changes: None } => format!("applies {entry}"),
         Action::Apply { entry, .. } => format!("applies the membership change in {entry}"),

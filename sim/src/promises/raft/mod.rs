@@ -4,6 +4,7 @@
 //! Understandable Consensus Algorithm". Entries that a snapshot has replaced are not compared here;
 //! `machine` compares the resulting states.
 
+pub(super) mod allowed_steps;
 pub(super) mod committed_once;
 pub(super) mod elections_have_a_cause;
 pub(super) mod leader_completeness;

@@ -18,6 +18,8 @@ impl World {
         let Some(node) = host.raft.node.as_ref() else { return Ok(()) };
         check_node_lives(host_index, node)?;
 
+        self.raft.checker.steps.check(node, &mut host.raft.observer, self.run.time());
+
         // A node must not start a needless election, for example while it hears from a leader.
         host.raft.campaign_monitor.check_campaign_has_reason(node, self.run.plan.election_ticks)?;
 

@@ -125,6 +125,7 @@ impl World {
         let last_synced_write = synced.write_number;
         while let Some(entries) = host.raft.disk_queue.pop_synced_entries(last_synced_write) {
             self.raft.checker.raft.check_entries(&entries)?;
+            host.raft.observer.record_sync();
         }
 
         self.trace_disk_sync(host_index, last_synced_write);

@@ -127,6 +127,7 @@ impl World {
         // checks this rule, so it must see the message too.
         let node = host.raft.node.as_ref().expect("only a running node receives messages");
         host.raft.campaign_monitor.record_message(&envelope, node);
+        host.raft.observer.record_received(node, &envelope);
 
         self.call_node(receiver, |node, now| node.handle_message(envelope, now))
     }
@@ -176,6 +177,7 @@ impl World {
         host.raft.last_local_request_id += 1;
         let local_id = RequestId(host.raft.last_local_request_id);
         host.raft.open_requests.insert(local_id, open_request);
+        host.raft.observer.record_request(local_id, &sent.request);
         self.call_node(index, |node, now| {
             node.handle_request(local_id, sent.request, deadline_ms, now);
         })

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use plimsoll::limits::RAFT_UNSYNCED_WRITES_MAX;
+use plimsoll::raft::steps::Observer;
 use plimsoll::raft::{DiskWrite, Envelope, Identity, Member, Node, RequestId, Role, SnapshotJob};
 use plimsoll::storage::{Batch, MemDisk, Recovered, SnapshotMeta, Storage, StorageOptions};
 
@@ -39,6 +40,8 @@ pub(crate) struct RaftMember {
     pub(super) durable: DurableState,
     /// Log entries received from leaders since the last start.
     pub(super) received_entries: ReceivedEntries,
+    /// Observer that translates the node's inputs and outputs into abstract steps.
+    pub(super) observer: Observer,
     /// State of the node when its invariants were last checked.
     pub last_check: LastCheck,
     /// Monitor that detects needless elections, such as while the node still hears from a leader.
@@ -221,6 +224,7 @@ impl Host {
 
     /// Makes a newly created Raft node the running node of this host.
     pub(super) fn install_node(&mut self, node: Node, storage: Storage<MemDisk>) {
+        self.raft.observer = Observer::after_start(&node);
         self.raft.node = Some(node);
         self.raft.storage = Some(storage);
 

@@ -72,7 +72,7 @@ pub(super) struct RaftCluster {
     /// Actions of the simulated clients (requests and timers) that still have to be scheduled.
     client_actions: Vec<ClientAction>,
     operator: Operator,
-    checker: Checker,
+    pub checker: Checker,
     /// Postponed fault that will destroy all disks but one during the next election, or None.
     pending_majority_loss: Option<Fault>,
     clock_errors: ClockErrors,

@@ -22,12 +22,14 @@ impl World {
     pub(super) fn process_outputs(&mut self, index: HostIndex) -> Result<(), Violation> {
         // A node does no IO itself. After each input, we poll it for the work that it wants done.
         while let Some(write) = self.poll_node(index, Node::poll_disk_write) {
+            self.hosts[index].raft.observer.record_write(&write);
             self.enqueue_disk_write(index, write);
         }
 
         // A node must sync a vote or a log entry before it acknowledges it. We send the message
         // even if the check fails, so that the failure report shows the message.
         while let Some(envelope) = self.poll_node(index, Node::poll_transmit) {
+            self.hosts[index].raft.observer.record_sent(&envelope);
             let check_result = self.hosts[index].check_synced_before_sending(&envelope);
             self.send(index, Packet::Raft(RaftPacket::Member(Box::new(envelope))));
             check_result?;
@@ -35,9 +37,11 @@ impl World {
 
         // Handle state machine changes first, because the responses depend on them.
         while let Some(change) = self.poll_node(index, Node::poll_state_change) {
+            self.hosts[index].raft.observer.record_state_change(&change);
             self.handle_state_change(index, &change)?;
         }
         while let Some(response) = self.poll_node(index, Node::poll_response) {
+            self.hosts[index].raft.observer.record_response(&response);
             self.handle_response(index, response)?;
         }
 

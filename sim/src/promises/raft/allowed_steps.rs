@@ -1,0 +1,52 @@
+//! Each step of a Raft node is one that the abstract model in `plimsoll::raft::steps` allows.
+//!
+//! Otherwise, the proofs of Raft and the results of `cargo models` would not apply to the node.
+//! Checked after every input of a node. The run continues after a forbidden step, and reports the
+//! step at its end: if the step does harm, another invariant shows that harm first.
+
+use std::collections::BTreeMap;
+
+use plimsoll::raft::steps::{Observer, RaftSpec};
+use plimsoll::raft::{ClusterId, Node};
+
+use super::{Promise, Violation};
+use crate::names::MemberName;
+use crate::trace::{Seconds, SimTime};
+
+pub(crate) const ALLOWED_STEPS: Promise = Promise {
+    name: "allowed steps",
+    sentence: "each step of a Raft node is one that the abstract model of Raft allows",
+};
+
+/// Checks the steps of all nodes, up to the first forbidden step.
+#[derive(Debug, Default)]
+pub(crate) struct StepChecker {
+    /// Abstract state of each cluster. A forced recovery starts a new cluster.
+    clusters: BTreeMap<ClusterId, RaftSpec>,
+    violation: Option<Violation>,
+}
+
+impl StepChecker {
+    /// Checks the steps that a node has taken for its last input.
+    pub fn check(&mut self, node: &Node, observer: &mut Observer, time: SimTime) {
+        let steps = observer.steps(node);
+        if self.violation.is_some() {
+            return;
+        }
+        let spec = self.clusters.entry(node.cluster()).or_default();
+        self.violation = steps.iter().find_map(|step| {
+            let rule = spec.take(step).err()?;
+            let action = step.describe(|id| MemberName(id.0).to_string());
+            let (at, number) = (Seconds(time.at_us), time.step);
+            Some(ALLOWED_STEPS.broken(format!(
+                "at {at} (step {number}), {action}\nrule: {rule}\n\
+                 to see the events before it, add --trace --to {number}"
+            )))
+        });
+    }
+
+    /// Returns the first forbidden step of the run as an error.
+    pub fn finish(&mut self) -> Result<(), Violation> {
+        self.violation.take().map_or(Ok(()), Err)
+    }
+}
