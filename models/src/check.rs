@@ -17,8 +17,6 @@ pub struct CheckOptions<B> {
     /// The user's bounds, or None for those of the model or mutant.
     pub bounds: Option<B>,
     pub threads: usize,
-    /// True if an expected counterexample is also saved as a script.
-    pub saves_every_script: bool,
 }
 
 /// The output of a check.
@@ -93,9 +91,7 @@ pub fn check_mutant<G: ModelGroup>(
     };
 
     let mut lines = model.describe(&violation.states, violation.invariant);
-    if options.saves_every_script {
-        lines.extend(save_script(&model, violation, test.name, engine_bug));
-    }
+    lines.extend(save_script(&model, violation, test.name, engine_bug));
 
     // The expected counterexample is known only for the default bounds.
     let (invariant, steps) = (violation.invariant, result.depth);

@@ -158,7 +158,6 @@ fn jobs<G: ModelGroup>(args: &Args) -> Result<Vec<Job>, String> {
         is_deep: args.deep,
         bounds: args.bounds.as_deref().map(str::parse).transpose()?,
         threads: args.threads.into(),
-        saves_every_script: !args.all,
     };
     let model_job = |model| -> Job { Box::new(move |show| check_model::<G>(model, options, show)) };
     let mutant_job = |test| -> Job { Box::new(move |show| check_mutant::<G>(test, options, show)) };

@@ -31,7 +31,8 @@ impl EngineBug {
         }
         #[cfg(deliberate_bugs)]
         plimsoll::mutant::set(bug.map(Self::name_in_engine).as_deref());
-        assert!(Self::ARE_BUILT, "the engine contains no bugs; build it with PLIMSOLL_BUGS=all");
+        #[cfg(not(deliberate_bugs))]
+        panic!("the engine contains no bugs; build it with PLIMSOLL_BUGS=all");
     }
 
     /// Returns the bug of a test, or None if the bug is in a model.

@@ -27,6 +27,7 @@ cfg_if::cfg_if! {
         pub mod engine_bug;
         pub mod exchange;
         pub mod group;
+        pub mod integer_store;
         mod jobs;
         pub mod lww_map;
         pub mod membership;

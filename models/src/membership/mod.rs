@@ -71,15 +71,33 @@ const MODELS: &[NamedModel<Bounds>] = &[
     NamedModel {
         name: "membership",
         about: "a learner replaces a voter, and a node crashes",
-        standard: SearchScope { bounds: Bounds { crashes: 1, ..REPLACEMENT }, unique_states: 0 },
+        standard: SearchScope {
+            bounds: Bounds { crashes: 1, ..REPLACEMENT },
+            unique_states: 689_878,
+        },
         deep: SearchScope { bounds: Bounds { timeouts: 1, ..REPLACEMENT }, unique_states: 0 },
     },
     NamedModel {
         name: "membership-removal",
         about: "two of three voters are removed, while nodes time out",
-        standard: SearchScope { bounds: Bounds { timeouts: 2, ..TWO_REMOVALS }, unique_states: 0 },
+        standard: SearchScope {
+            bounds: Bounds { timeouts: 2, ..TWO_REMOVALS },
+            unique_states: 697_761,
+        },
         deep: SearchScope {
             bounds: Bounds { timeouts: 1, crashes: 1, ..TWO_REMOVALS },
+            unique_states: 0,
+        },
+    },
+    NamedModel {
+        name: "membership-snapshot",
+        about: "the same change, while nodes take snapshots and one crashes",
+        standard: SearchScope {
+            bounds: Bounds { timeouts: 0, ..RESTART_FROM_SNAPSHOT },
+            unique_states: 0,
+        },
+        deep: SearchScope {
+            bounds: Bounds { puts: 1, timeouts: 0, ..RESTART_FROM_SNAPSHOT },
             unique_states: 0,
         },
     },

@@ -15,7 +15,7 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
         about: "a second leader takes over, while a client writes and a node crashes",
         standard: SearchScope {
             bounds: Bounds { timeouts: 1, puts: 1, crashes: 1, ..Bounds::WITH_LEADER },
-            unique_states: 0,
+            unique_states: 55_904,
         },
         deep: SearchScope {
             bounds: Bounds { timeouts: 2, puts: 1, crashes: 1, ..Bounds::WITH_LEADER },
@@ -25,7 +25,7 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
     NamedModel {
         name: "raft-election",
         about: "two candidates compete for the first terms, and a node crashes",
-        standard: SearchScope { bounds: TWO_CANDIDATES, unique_states: 0 },
+        standard: SearchScope { bounds: TWO_CANDIDATES, unique_states: 533_698 },
         deep: SearchScope { bounds: Bounds { timeouts: 3, ..Bounds::NO_EVENTS }, unique_states: 0 },
     },
     NamedModel {
@@ -33,7 +33,7 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
         about: "several messages are late at once",
         standard: SearchScope {
             bounds: Bounds { messages: 3, timeouts: 1, puts: 1, ..Bounds::WITH_LEADER },
-            unique_states: 0,
+            unique_states: 243_194,
         },
         deep: SearchScope {
             bounds: Bounds { messages: 2, timeouts: 2, puts: 1, ..Bounds::WITH_LEADER },
@@ -51,7 +51,7 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
                 crashes: 1,
                 ..Bounds::WITH_LEADER
             },
-            unique_states: 0,
+            unique_states: 44_578,
         },
         deep: SearchScope {
             bounds: Bounds { puts: 2, slow_syncs: 2, crashes: 1, ..Bounds::WITH_LEADER },
@@ -61,11 +61,13 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
     NamedModel {
         name: "raft-clock",
         about: "one wall clock is an hour ahead",
-        standard: SearchScope { bounds: WRONG_CLOCK, unique_states: 0 },
+        standard: SearchScope { bounds: WRONG_CLOCK, unique_states: 171_659 },
         deep: SearchScope { bounds: Bounds { crashes: 1, ..WRONG_CLOCK }, unique_states: 0 },
     },
 ];
 
+const ELECTION: Bounds = Bounds { timeouts: 1, ..Bounds::NO_EVENTS };
+const SNAPSHOTS: Bounds = Bounds { snapshots: 1, crashes: 1, ..Bounds::WITH_LEADER };
 const TWO_CANDIDATES: Bounds = Bounds { timeouts: 2, crashes: 1, ..Bounds::NO_EVENTS };
 const SECOND_LEADER: Bounds = Bounds { timeouts: 2, puts: 1, ..Bounds::WITH_LEADER };
 const RESTART: Bounds = Bounds { puts: 2, crashes: 1, ..Bounds::WITH_LEADER };
@@ -88,8 +90,8 @@ pub const MUTANTS: &[MutantTest<EngineBug, Bounds>] = &[
     test("leader-forgets-the-last-log-time", CORRECT_TIMESTAMPS, WRONG_CLOCK, 6),
     test("stamps-follow-the-wall-clock", CORRECT_TIMESTAMPS, WRONG_CLOCK, 6),
     test("restart-ignores-the-saved-entries", NO_NODE_STOPS, RESTART, 2),
-    test("follower-keeps-conflicting-entries", NO_NODE_STOPS, SECOND_LEADER, 9),
-    test("entries-are-acknowledged-before-they-are-durable", ALLOWED_STEPS, RESTART, 2),
+    test("restart-keeps-a-commit-index-before-the-snapshot", NO_NODE_STOPS, SNAPSHOTS, 1),
+    test("entries-are-acknowledged-before-they-are-durable", ALLOWED_STEPS, ELECTION, 6),
 ];
 
 /// Expects a bug to violate an invariant after a number of events.

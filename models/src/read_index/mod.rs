@@ -51,7 +51,7 @@ const MODELS: &[NamedModel<Bounds>] = &[
     NamedModel {
         name: "read_index",
         about: "a client reads at any node, while a new leader replaces a paused one",
-        standard: SearchScope { bounds: PAUSED_LEADER, unique_states: 0 },
+        standard: SearchScope { bounds: PAUSED_LEADER, unique_states: 1_020_203 },
         deep: SearchScope {
             bounds: Bounds { timeouts: 1, crashes: 1, ..ONE_READ },
             unique_states: 0,
@@ -60,7 +60,10 @@ const MODELS: &[NamedModel<Bounds>] = &[
     NamedModel {
         name: "read_index-network",
         about: "the messages of a forwarded read are late",
-        standard: SearchScope { bounds: Bounds { messages: 2, ..ONE_READ }, unique_states: 0 },
+        standard: SearchScope {
+            bounds: Bounds { messages: 2, ..ONE_READ },
+            unique_states: 134_290,
+        },
         deep: SearchScope {
             bounds: Bounds { messages: 2, crashes: 1, ..ONE_READ },
             unique_states: 0,
