@@ -73,11 +73,6 @@ pub fn check_mutant<G: ModelGroup>(
 ) -> Report {
     let title = format!("{} mutant={}", test.model, test.name);
     let arguments = format!("{} --mutant {}", test.model, test.name);
-    let engine_bug = EngineBug::of(test);
-    if engine_bug.is_some() && !EngineBug::ARE_BUILT {
-        let line = format!("{title}: this build lacks the engine's bugs; set PLIMSOLL_BUGS=all");
-        return Report { lines: vec![line], failed_arguments: Some(arguments) };
-    }
 
     // Use one thread, to get the shortest counterexample.
     let model = G::for_search(Some(test.mutant), options.bounds.unwrap_or(test.bounds));
@@ -91,7 +86,7 @@ pub fn check_mutant<G: ModelGroup>(
     };
 
     let mut lines = model.describe(&violation.states, violation.invariant);
-    lines.extend(save_script(&model, violation, test.name, engine_bug));
+    lines.extend(save_script(&model, violation, test.name, EngineBug::of(test)));
 
     // The expected counterexample is known only for the default bounds.
     let (invariant, steps) = (violation.invariant, result.depth);

@@ -14,6 +14,7 @@ use crate::catalogue::NamedModel;
 use crate::check::{CheckOptions, check_model, check_mutant};
 use crate::collection::TombstoneModel;
 use crate::conditional_write::ConditionalWriteModel;
+use crate::engine_bug::EngineBug;
 use crate::exchange::ExchangeModel;
 use crate::group::{ModelGroup, MutantTest};
 use crate::jobs::{Job, run_in_parallel};
@@ -28,6 +29,9 @@ const EXPLORER_ADDRESS: &str = "127.0.0.1:3000";
 
 /// Largest number of checks that run at the same time. Each can need a few gigabytes with `--deep`.
 const PARALLEL_JOBS_MAX: usize = 4;
+
+const NO_ENGINE_BUGS: &str =
+    "this build lacks the engine's deliberate bugs; build or install it with PLIMSOLL_BUGS=all";
 
 const EXIT_CHECK_FAILED: u8 = 1;
 const EXIT_INVALID_ARGUMENTS: u8 = 2;
@@ -137,6 +141,10 @@ fn run(args: &Args) -> Result<ExitCode, String> {
         jobs.extend((group.jobs)(args)?);
     }
 
+    if args.all && !EngineBug::ARE_BUILT {
+        eprintln!("skipping some mutants: {NO_ENGINE_BUGS}");
+    }
+
     let core_count = available_parallelism().map_or(1, NonZero::get);
     let parallel_jobs = (core_count / usize::from(args.threads)).clamp(1, PARALLEL_JOBS_MAX);
     let shows_progress = args.progress || std::io::stderr().is_terminal();
@@ -165,7 +173,8 @@ fn jobs<G: ModelGroup>(args: &Args) -> Result<Vec<Job>, String> {
         (_, Some(test)) => vec![mutant_job(test)],
         (Some(model), None) => vec![model_job(model)],
         (None, None) => {
-            G::MODELS.iter().map(model_job).chain(G::MUTANTS.iter().map(mutant_job)).collect()
+            let mutants = G::MUTANTS.iter().filter(|test| is_built::<G>(test));
+            G::MODELS.iter().map(model_job).chain(mutants.map(mutant_job)).collect()
         }
     })
 }
@@ -216,7 +225,15 @@ fn selected_mutant<G: ModelGroup>(args: &Args) -> Result<Option<&'static TestOf<
     let Some(name) = &args.mutant else { return Ok(None) };
     let mut tests = G::MUTANTS.iter().filter(|test| Some(test.model) == args.name.as_deref());
     let test = tests.find(|test| test.name == name);
-    test.map(Some).ok_or_else(|| format!("unknown mutant {name:?}; --list shows all mutants"))
+    let test = test.ok_or_else(|| format!("unknown mutant {name:?}; --list shows all mutants"))?;
+    if !is_built::<G>(test) {
+        return Err(format!("--mutant {name}: {NO_ENGINE_BUGS}"));
+    }
+    Ok(Some(test))
+}
+
+fn is_built<G: ModelGroup>(test: &TestOf<G>) -> bool {
+    EngineBug::ARE_BUILT || EngineBug::of(test).is_none()
 }
 
 type TestOf<G> = MutantTest<<G as ModelGroup>::Mutant, <G as ModelGroup>::Bounds>;

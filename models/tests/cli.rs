@@ -5,6 +5,7 @@ use std::process::{Command, Output};
 
 fn run_cli(arguments: &str) -> Output {
     Command::new(env!("CARGO_BIN_EXE_plimsoll-models"))
+        .current_dir(env!("CARGO_TARGET_TMPDIR"))
         .args(arguments.split_whitespace())
         .output()
         .unwrap()
@@ -31,6 +32,30 @@ fn refuted_mutant_is_reported_after_its_counterexample() {
     assert!(last.ends_with(" depth=4 refuted"), "{last}");
     assert!(!text.contains("violated"), "{text}");
     assert!(output.stderr.is_empty(), "no progress without a terminal");
+}
+
+#[cfg(deliberate_bugs)]
+#[test]
+fn counterexample_in_the_manual_is_printed_and_saved() {
+    let (_, example) = include_str!("../../docs/models.md").split_once("$ cargo models ").unwrap();
+    let (arguments, rest) = example.split_once('\n').unwrap();
+    let (expected, _) = rest.split_once("```").unwrap();
+    let text = String::from_utf8(run_cli(arguments).stdout).unwrap();
+
+    // Several counterexamples are equally short, and differ in the names of the nodes.
+    let without_names = |text: &str| text.replace(['0', '1', '2'], "");
+    assert!(without_names(&text).starts_with(&without_names(expected)), "{text}");
+    let path = expected.split_whitespace().find(|word| word.ends_with(".script")).unwrap();
+    let script = std::fs::read_to_string(format!("{}/{path}", env!("CARGO_TARGET_TMPDIR")));
+    assert!(script.unwrap().starts_with("nodes 3 voters 3\n"));
+}
+
+#[cfg(not(deliberate_bugs))]
+#[test]
+fn engine_bug_is_rejected_by_a_build_without_it() {
+    let output = run_cli("raft --mutant restart-forgets-the-vote");
+    assert_eq!(output.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("PLIMSOLL_BUGS=all"));
 }
 
 #[test]
@@ -79,6 +104,8 @@ fn unknown_arguments_are_rejected() {
         "collection --bounds x=1",
         "exchange --bounds empty=1",
         "lww-map --mutant no-walk",
+        "raft --bounds messages=0",
+        "membership --bounds promotions=1",
         "",
     ] {
         let output = run_cli(arguments);

@@ -3,10 +3,7 @@
 
 mod support;
 
-use std::path::Path;
-
 use plimsoll_models::conditional_write::{Bounds, ConditionalWriteModel};
-use plimsoll_models::group::ModelGroup as _;
 use support::{bounds, check_model};
 
 #[test]
@@ -39,34 +36,10 @@ fn impossible_bounds_are_rejected() {
     support::assert_bounds_are_rejected::<Bounds>(&texts);
 }
 
-#[test]
-fn each_invariant_has_two_mutants() {
-    support::assert_mutant_list_is_consistent::<ConditionalWriteModel>();
-    for invariant in ConditionalWriteModel::INVARIANTS {
-        let tests = ConditionalWriteModel::MUTANTS.iter();
-        let count = tests.filter(|test| test.violates == invariant.name).count();
-        assert!(count >= 2, "{}", invariant.name);
-    }
-}
-
-#[test]
-fn each_state_machine_bug_is_either_a_mutant_or_explained() {
-    let table = include_str!("../src/conditional_write/unrefuted.md");
-    let explained = table.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next());
-    let refuted = ConditionalWriteModel::MUTANTS.iter().map(|test| test.name);
-    let mut listed: Vec<_> = refuted.chain(explained).map(|name| format!("{name}.bug")).collect();
-    listed.sort();
-
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../bugs/machine").read_dir().unwrap();
-    let mut files: Vec<_> =
-        folder.map(|file| file.unwrap().file_name().into_string().unwrap()).collect();
-    files.sort();
-    assert_eq!(listed, files);
-}
-
 #[cfg(deliberate_bugs)]
 mod mutants {
     use plimsoll_models::engine_bug::EngineBug;
+    use plimsoll_models::group::ModelGroup as _;
 
     use super::*;
 

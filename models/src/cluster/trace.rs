@@ -41,7 +41,8 @@ fn describe_event(bounds: &Bounds, event: &Event) -> Option<String> {
             phrases.extend(describe_log_change(&step.before, &step.after));
             phrases.extend(describe_responses(step));
         }
-        phrases.extend(step.after.failure.as_ref().map(|reason| format!("stops: {reason}")));
+        let verb = if step.input == Input::Crash { "fails to restart" } else { "stops" };
+        phrases.extend(step.after.failure.as_ref().map(|_| verb.to_owned()));
     }
     let (first, last) = (&steps[0], &steps[steps.len() - 1]);
     let is_slow = last.after.has_unsynced_writes && !first.before.has_unsynced_writes;
@@ -72,6 +73,7 @@ fn describe_input(bounds: &Bounds, step: &Step) -> Option<String> {
             format!("saves a snapshot of entry {}", after.durable.snapshot_index)
         }
         Input::Sync => "finishes its sync".to_owned(),
+        Input::Crash if after.failure.is_some() => "crashes".to_owned(),
         Input::Crash if !before.has_unsynced_writes => "crashes and restarts".to_owned(),
         Input::Crash => {
             let vote = before.status.vote.map_or(0, |candidate| candidate.0);

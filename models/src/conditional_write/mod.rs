@@ -14,7 +14,7 @@
 //! - Raft: one state machine applies the requests in the order of their arrival. A read sees the newest
 //!   state, at log time. Opening a session is a single step that always succeeds.
 //! - The retry loop of `cluster::ClusterSession`, which does IO. The model's clients take its place.
-//! - Size limits, except the number of sessions. `unrefuted.md` lists the deliberate bugs that exceed them.
+//! - Size limits, except the number of sessions. `models/README.md` lists the deliberate bugs that exceed them.
 //!
 //! # Bounds
 //! [`Bounds`] limits the writes and faults of a run. All of them at once would be too many states, so each

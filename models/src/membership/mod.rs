@@ -94,7 +94,7 @@ const MODELS: &[NamedModel<Bounds>] = &[
         about: "the same change, while nodes take snapshots and one crashes",
         standard: SearchScope {
             bounds: Bounds { timeouts: 0, ..RESTART_FROM_SNAPSHOT },
-            unique_states: 0,
+            unique_states: 182_278,
         },
         deep: SearchScope {
             bounds: Bounds { puts: 1, timeouts: 0, ..RESTART_FROM_SNAPSHOT },
