@@ -3,7 +3,8 @@
 //! Each run of the model checker prints its counterexample, if any, and one line with its result to stdout.
 //! The progress goes to stderr.
 
-use std::io::IsTerminal as _;
+use std::io::{IsTerminal as _, Write as _, stdout};
+use std::net::TcpListener;
 use std::num::NonZero;
 use std::process::ExitCode;
 use std::thread::available_parallelism;
@@ -83,10 +84,10 @@ struct Args {
     /// List the models, their invariants and their mutants (deliberate bugs).
     #[arg(long)]
     list: bool,
-    /// Allow more writes and faults in each model. The check then takes minutes.
+    /// Use bounds with more states. The check then takes minutes.
     #[arg(long)]
     deep: bool,
-    /// Override the maximum number of events of each kind, for example puts=2,deletes=1.
+    /// Use these limits instead of the model's own, for example puts=2,deletes=1. Most omitted ones are 0.
     #[arg(long, requires = "name", conflicts_with = "deep")]
     bounds: Option<String>,
     /// Inject this deliberate bug into the model, and expect the checker to find a violation.
@@ -150,7 +151,10 @@ fn run(args: &Args) -> Result<ExitCode, String> {
     let shows_progress = args.progress || std::io::stderr().is_terminal();
     let mut exit_code = ExitCode::SUCCESS;
     run_in_parallel(&jobs, parallel_jobs, shows_progress, |report| {
-        report.lines.iter().for_each(|line| println!("{line}"));
+        if writeln!(stdout(), "{}", report.lines.join("\n")).is_err() {
+            // The program that reads the output has ended.
+            std::process::exit(EXIT_CHECK_FAILED.into());
+        }
         if let Some(arguments) = report.failed_arguments {
             let bounds = args.bounds.as_ref().map(|bounds| format!(" --bounds {bounds}"));
             eprintln!("again: cargo models {arguments}{}", bounds.unwrap_or_default());
@@ -186,6 +190,10 @@ fn explore<G: ModelGroup>(args: &Args) -> Result<(), String> {
     let custom_bounds = args.bounds.as_deref().map(str::parse).transpose()?;
     let bounds = bounds_to_explore::<G>(named_model, mutant_test, custom_bounds);
     let model = G::for_search(mutant_test.map(|test| test.mutant), bounds).for_browser();
+
+    // The explorer would panic if its port is taken.
+    let cannot_listen = |error| format!("--explore: cannot listen on {EXPLORER_ADDRESS}: {error}");
+    drop(TcpListener::bind(EXPLORER_ADDRESS).map_err(cannot_listen)?);
     println!("http://{EXPLORER_ADDRESS}");
     let _ = model.checker().serve(EXPLORER_ADDRESS);
     Ok(())
@@ -223,9 +231,11 @@ fn selected_model<G: ModelGroup>(args: &Args) -> Option<&'static NamedModel<G::B
 
 fn selected_mutant<G: ModelGroup>(args: &Args) -> Result<Option<&'static TestOf<G>>, String> {
     let Some(name) = &args.mutant else { return Ok(None) };
-    let mut tests = G::MUTANTS.iter().filter(|test| Some(test.model) == args.name.as_deref());
-    let test = tests.find(|test| test.name == name);
+    let test = G::MUTANTS.iter().find(|test| test.name == name);
     let test = test.ok_or_else(|| format!("unknown mutant {name:?}; --list shows all mutants"))?;
+    if Some(test.model) != args.name.as_deref() {
+        return Err(format!("--mutant {name}: this mutant belongs to the model {}", test.model));
+    }
     if !is_built::<G>(test) {
         return Err(format!("--mutant {name}: {NO_ENGINE_BUGS}"));
     }

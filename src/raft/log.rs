@@ -156,7 +156,12 @@ impl Log {
         self.hard_state = hard_state;
     }
 
-    pub(super) fn set_configuration(&mut self, configuration: ConfState) {
+    pub(super) fn set_configuration(&mut self, mut configuration: ConfState) {
+        // raft-rs lists the ids in the order of a hash, which differs between platforms.
+        let ConfState { voters, learners, voters_outgoing, learners_next, .. } = &mut configuration;
+        for ids in [voters, learners, voters_outgoing, learners_next] {
+            ids.sort_unstable();
+        }
         self.configuration = configuration;
     }
 

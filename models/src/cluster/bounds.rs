@@ -22,7 +22,7 @@ pub struct Bounds {
     pub puts: u8,
     /// If 1, clients also send their writes to followers, which forward them.
     pub forwards: u8,
-    /// Number of reads of clients.
+    /// Number of reads of clients. Only the model `read_index` checks their results.
     pub reads: u8,
     /// Number of crashes. A node restarts at once, with the durable part of its disk.
     pub crashes: u8,

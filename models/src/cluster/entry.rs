@@ -52,6 +52,10 @@ impl Entry {
         };
         Self { index, term, content }
     }
+
+    pub const fn is_put(&self) -> bool {
+        matches!(self.content, Content::Put { .. })
+    }
 }
 
 fn decode_put(encoded: &Bytes) -> Content {

@@ -48,7 +48,7 @@ pub fn start(cache: &StepCache, bounds: &Bounds) -> (State, Vec<Event>) {
             while let Some(last) = steps.last().filter(|last| last.after.has_snapshot_to_save) {
                 steps.push(cache.step(&last.after, Input::SaveSnapshot));
             }
-            let effect = Effect::new(cache, &state, steps, false);
+            let effect = Effect::new(cache, &state, steps);
             let sent = effect.steps.iter().flat_map(|step| &step.output.sent);
             queue.extend(sent.map(|it| (it.receiver(), Input::Receive(Arc::clone(it)))));
             let event = Event { effect: Arc::new(effect), kept: 0 };
@@ -67,33 +67,38 @@ pub fn add_possible_events(
     events: &mut Vec<Event>,
 ) {
     let counts = state.cluster.counts;
-    let mut add = |steps, is_slow_sync| {
-        add_each_loss(Effect::new(cache, state, steps, is_slow_sync), bounds, events);
-    };
+    let mut add = |steps| add_each_loss(Effect::new(cache, state, steps), bounds, events);
     for member in state.cluster.members.iter().filter(|member| member.failure.is_none()) {
         for input in possible_inputs(bounds, state, member) {
             let step = cache.step(member, input);
-
-            // The network can repeat a forwarded put forever. Allow one repetition.
-            let has_too_many_puts = step.after.put_count > (bounds.puts + bounds.forwards).into();
-            if !step.has_effect() || has_too_many_puts {
+            if !step.has_effect() || has_too_many_puts(bounds, &state.cluster, &step.after) {
+                continue;
+            }
+            if !step.starts_disk_write() {
+                add(vec![step]);
                 continue;
             }
 
-            let starts_write = step.after.has_unsynced_writes && !member.has_unsynced_writes;
-            if !starts_write || step.after.failure.is_some() {
-                add(vec![step], false);
-                continue;
-            }
-            add(vec![Arc::clone(&step), cache.step(&step.after, Input::Sync)], false);
+            // The write is synced at once, or lost in a crash, or stays unsynced for now.
+            add(vec![Arc::clone(&step), cache.step(&step.after, Input::Sync)]);
             if counts.crashes < bounds.crashes && step.input != Input::Crash {
-                add(vec![Arc::clone(&step), cache.step(&step.after, Input::Crash)], false);
+                add(vec![Arc::clone(&step), cache.step(&step.after, Input::Crash)]);
             }
             if counts.slow_syncs < bounds.slow_syncs {
-                add(vec![step], true);
+                add(vec![step]);
             }
         }
     }
+}
+
+/// Limits the length of a log, because the network can repeat a forwarded put forever.
+///
+/// If clients write at followers, one put may be in the log twice.
+fn has_too_many_puts(bounds: &Bounds, cluster: &Cluster, member: &Member) -> bool {
+    let committed = cluster.history.committed.iter().map(|commit| &commit.entry);
+    let compacted = committed.take_while(|entry| entry.index < member.status.first_index);
+    let put_count = compacted.chain(&member.log).filter(|entry| entry.is_put()).count();
+    put_count > usize::from(bounds.puts + bounds.forwards)
 }
 
 fn possible_inputs(bounds: &Bounds, state: &State, member: &Member) -> impl Iterator<Item = Input> {
@@ -127,10 +132,15 @@ fn add_each_loss(effect: Effect, bounds: &Bounds, events: &mut Vec<Event>) {
     events.extend(choices.map(|kept| Event { effect: Arc::clone(&effect), kept }));
 }
 
+/// Returns true if the steps of an event start a disk write, and leave it unsynced.
+pub fn is_slow_sync(steps: &[Arc<Step>]) -> bool {
+    matches!(steps, [only] if only.starts_disk_write())
+}
+
 impl Effect {
-    fn new(cache: &StepCache, state: &State, steps: Vec<Arc<Step>>, is_slow_sync: bool) -> Self {
+    fn new(cache: &StepCache, state: &State, steps: Vec<Arc<Step>>) -> Self {
         let mut cluster = Cluster::clone(&state.cluster);
-        cluster.counts.slow_syncs += u8::from(is_slow_sync);
+        cluster.counts.slow_syncs += u8::from(is_slow_sync(&steps));
         let mut messages = state.network.clone();
         for step in &steps {
             cluster.take(cache, step);

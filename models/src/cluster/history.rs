@@ -29,7 +29,7 @@ pub struct History {
     /// Index of the newest put that a client has seen, in a response to a put or to a read.
     finished_index: u64,
     /// For each waiting read, `finished_index` at its start.
-    waiting_reads: BTreeMap<u8, u64>,
+    pub waiting_reads: BTreeMap<u8, u64>,
     /// The reads that have returned.
     pub reads: BTreeSet<FinishedRead>,
     first_voters: Voters,
@@ -111,12 +111,15 @@ impl History {
         let (node, term) = (leader.index, leader.status.term);
         self.leaders.insert((term, node));
 
-        // A voter that has moved on to a later term no longer shows for whom it voted. The leader
-        // sends nothing until its own vote is durable.
         let has_voted = |member: &Member| {
             let saved = member.durable.hard_state;
             let has_saved_vote = (saved.term, saved.vote) == (term, raft_id(node).0);
-            has_saved_vote || saved.term > term || member.index == node
+
+            // A node in a later term has overwritten its vote, so assume that it voted.
+            let is_in_later_term = saved.term > term;
+
+            // The leader's own vote may be unsynced, because it sends nothing until the sync.
+            has_saved_vote || is_in_later_term || member.index == node
         };
         let supporters = nodes_where(members, has_voted);
         let voters = self.voters_at(candidate.status.applied).clone();
@@ -131,7 +134,8 @@ impl History {
     }
 
     fn record_commit(&mut self, step: &Step, entry: &Entry, members: &[Arc<Member>]) {
-        // A membership change takes effect when the leader applies it, which may be during this step.
+        // One step can apply a membership change and then commit more entries. So accept a quorum of
+        // any voters since the last entry that the node had applied.
         let supporters = nodes_where(members, |member| member.durable.has(entry));
         let mut applied_indexes = step.before.status.applied..entry.index;
         let voters = self.voters_at(entry.index - 1).clone();
@@ -167,8 +171,7 @@ impl History {
         }
 
         // Only puts change what a read returns, so find the last put that the client has seen.
-        let is_seen_put =
-            |entry: &&Entry| entry.index <= index && matches!(entry.content, Content::Put { .. });
+        let is_seen_put = |entry: &&Entry| entry.index <= index && entry.is_put();
         let last_put = self.committed.iter().map(|commit| &commit.entry).rfind(is_seen_put);
         self.finished_index = self.finished_index.max(last_put.map_or(0, |entry| entry.index));
     }

@@ -131,7 +131,7 @@ impl Host {
     }
 
     fn receive(&mut self, envelope: Envelope) {
-        // A sender that is behind may not know yet that this node was added.
+        // Ignore a sender that has applied fewer entries than this node: its members are outdated.
         if matches!(envelope.body, Body::NotMember { index } if index >= self.node.applied()) {
             self.removal_notice = self.removal_notice.max(RemovalNotice::Received);
         }

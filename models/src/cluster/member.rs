@@ -16,9 +16,9 @@ use raft_rs::eraftpb::EntryType;
 
 use super::abstraction::{AbstractSteps, Abstraction, AbstractionCache};
 use super::bounds::Bounds;
-use super::entry::{Content, Entry, NodeIndex, node_index};
+use super::entry::{Entry, NodeIndex, node_index};
 use super::host::{Host, RemovalNotice};
-use super::input::{Input, Output};
+use super::input::{Input, Output, hash_of};
 use crate::engine_bug::EngineBug;
 
 /// One state of a node and its disk.
@@ -30,8 +30,6 @@ pub struct Member {
     pub log: Vec<Entry>,
     /// Hash of the state machine.
     pub digest: Digest,
-    /// Number of puts that the node has applied or will apply, if it keeps its log.
-    pub put_count: u64,
     pub durable: DurableState,
     pub has_unsynced_writes: bool,
     pub has_snapshot_to_save: bool,
@@ -112,7 +110,7 @@ impl StepCache {
             Err(message) => {
                 // The panic may have left the node in any state, so describe the one before.
                 let unchanged = Member::new(&self.rebuild(before.index, &before.inputs), inputs);
-                let (fingerprint, failure) = (!before.fingerprint, Some(message));
+                let (fingerprint, failure) = (hash_of(&(before, &message)), Some(message));
                 (Output::default(), Arc::new(Member { fingerprint, failure, ..unchanged }))
             }
         };
@@ -148,15 +146,12 @@ impl Member {
                 Entry::decode(entry.index, entry.term, is_change, &entry.data)
             })
             .collect();
-        let unapplied = log.iter().filter(|entry| entry.index > status.applied);
-        let unapplied_puts = unapplied.filter(|it| matches!(it.content, Content::Put { .. }));
         let decode_stored = |entry: &StoredEntry| {
             let is_change = entry.kind != EntryType::EntryNormal as u8;
             Entry::decode(entry.index, entry.term, is_change, &entry.data)
         };
         Self {
             index: node_index(node.id()),
-            put_count: node.machine().revision() + unapplied_puts.count() as u64,
             status,
             log,
             digest: node.machine().digest(),
@@ -193,6 +188,12 @@ impl DurableState {
 }
 
 impl Step {
+    /// Returns true if the disk was idle before the step, and has a write to sync after it.
+    pub fn starts_disk_write(&self) -> bool {
+        let is_running = self.after.failure.is_none();
+        is_running && self.after.has_unsynced_writes && !self.before.has_unsynced_writes
+    }
+
     pub fn has_effect(&self) -> bool {
         self.after != self.before || !self.output.sent.is_empty()
     }

@@ -64,15 +64,32 @@ pub trait Subject: Clone + Send + Sync + 'static {
     fn situations(bounds: &Bounds) -> Vec<Property<ClusterModel<Self>>>;
 }
 
-/// An invariant, and a function that describes how a cluster violates it, or returns None.
-pub type Check = (Invariant, fn(&Cluster) -> Option<String>);
+/// An invariant, and the function that checks it.
+#[derive(Clone, Copy, Debug)]
+pub struct Check {
+    invariant: Invariant,
+    find_violation: FindViolation,
+}
+
+/// Describes how a cluster violates an invariant. Returns None if the invariant holds.
+type FindViolation = fn(&Cluster) -> Option<String>;
+
+impl Check {
+    pub(crate) const fn new(
+        name: &'static str,
+        meaning: &'static str,
+        find_violation: FindViolation,
+    ) -> Self {
+        Self { invariant: Invariant { name, meaning }, find_violation }
+    }
+}
 
 /// Returns the invariants of a list of checks.
 pub(crate) const fn invariants_of<const N: usize>(checks: [Check; N]) -> [Invariant; N] {
-    let mut invariants = [checks[0].0; N];
+    let mut invariants = [checks[0].invariant; N];
     let mut position = 0;
     while position < N {
-        invariants[position] = checks[position].0;
+        invariants[position] = checks[position].invariant;
         position += 1;
     }
     invariants
@@ -112,7 +129,7 @@ impl<S: Subject> ClusterModel<S> {
     ];
 
     fn holds<const POSITION: usize>(&self, state: &State) -> bool {
-        let (_, find_violation) = self.checks[POSITION];
+        let Check { find_violation, .. } = self.checks[POSITION];
         self.run_mode.hide_later_violations(find_violation(&state.cluster).is_none())
     }
 
@@ -138,8 +155,8 @@ impl<S: Subject> Model for ClusterModel<S> {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        let invariants = self.checks.iter().enumerate().map(|(position, (invariant, _))| {
-            Property::always(invariant.name, Self::CONDITIONS[position])
+        let invariants = self.checks.iter().enumerate().map(|(position, check)| {
+            Property::always(check.invariant.name, Self::CONDITIONS[position])
         });
         invariants.chain(S::situations(&self.bounds)).collect()
     }
@@ -159,9 +176,9 @@ impl<S: Subject> ModelGroup for ClusterModel<S> {
         // A bug often violates several invariants. Check only the one that its test names, to show
         // that this invariant finds the bug without the help of the others.
         if let Some(bug) = bug {
-            checks.retain(|(invariant, _)| invariant.name == Self::mutant_test(bug).violates);
+            checks.retain(|check| check.invariant.name == Self::mutant_test(bug).violates);
         }
-        let has_abstraction = checks.iter().any(|(invariant, _)| invariant.name == ALLOWED_STEPS);
+        let has_abstraction = checks.iter().any(|check| check.invariant.name == ALLOWED_STEPS);
         let steps = Arc::new(StepCache::new(bounds, bug, has_abstraction));
         Self { bounds, checks, steps, run_mode: RunMode::new_search(), subject: PhantomData }
     }
@@ -172,10 +189,10 @@ impl<S: Subject> ModelGroup for ClusterModel<S> {
 
     fn describe(&self, states: &[State], violated: &str) -> Vec<String> {
         let last = &states.last().expect("a counterexample has a state").cluster;
-        let check = self.checks.iter().find(|(invariant, _)| invariant.name == violated);
-        let details = check.and_then(|(_, find_violation)| find_violation(last));
+        let check = self.checks.iter().find(|check| check.invariant.name == violated);
+        let details = check.and_then(|check| (check.find_violation)(last));
         let mut lines = trace::numbered_lines(&self.bounds, &self.events_between(states));
-        lines.push(format!("      not {violated}: {}", details.unwrap_or_default()));
+        lines.push(format!("      violates {violated:?}: {}", details.unwrap_or_default()));
         lines
     }
 

@@ -26,7 +26,7 @@ pub struct Cluster {
     /// Hash of `history`, which is expensive to compute and rarely changes.
     history_hash: u64,
     pub(crate) abstraction: Arc<Abstraction>,
-    pub(super) counts: EventCounts,
+    pub(crate) counts: EventCounts,
 }
 
 /// Number of events so far, for each kind that has a bound.

@@ -6,7 +6,7 @@ use plimsoll::raft::{Body, Role};
 
 use super::bounds::Bounds;
 use super::entry::{Entry, node_index};
-use super::events::Event;
+use super::events::{Event, is_slow_sync};
 use super::host::{LEARNER, WRONG_CLOCK_NODE};
 use super::input::{ClientRequest, Input, Message};
 use super::member::{Member, Step};
@@ -44,12 +44,10 @@ fn describe_event(bounds: &Bounds, event: &Event) -> Option<String> {
         let verb = if step.input == Input::Crash { "fails to restart" } else { "stops" };
         phrases.extend(step.after.failure.as_ref().map(|_| verb.to_owned()));
     }
-    let (first, last) = (&steps[0], &steps[steps.len() - 1]);
-    let is_slow = last.after.has_unsynced_writes && !first.before.has_unsynced_writes;
-    phrases.extend(is_slow.then(|| "waits for its slow disk".to_owned()));
+    phrases.extend(is_slow_sync(steps).then(|| "waits for its slow disk".to_owned()));
 
     let last_phrase = phrases.pop()?;
-    let node = first.after.index;
+    let node = steps[0].after.index;
     Some(match phrases.is_empty() {
         true => format!("n{node} {last_phrase}"),
         false => format!("n{node} {} and {last_phrase}", phrases.join(", ")),

@@ -7,11 +7,11 @@
 //!
 //! Such a change takes two log entries. The first starts the *joint phase*, in which every decision
 //! needs both majorities, and the second ends it. A node follows each entry from the moment at which
-//! it applies it. Nodes time out and crash at any point in between.
+//! it applies it. In between, nodes crash or elect a new leader, depending on the variant.
 //!
 //! # What is left out
-//! Everything that [`crate::raft`] leaves out, and the rules by which a leader chooses changes by
-//! itself (`src/node/membership`).
+//! Everything that [`crate::raft`] leaves out, the removal of the leader, new nodes, and the rules by
+//! which a leader chooses changes by itself (`src/node/membership`).
 //!
 //! # Bounds
 //! The search starts with an elected leader. `promotions` and `removals` describe the change; the
@@ -48,18 +48,14 @@ const BOTH_MAJORITIES: &str = "both majorities decide";
 const NO_VOTE: &str = "removed node has no vote";
 
 const CHECKS: [Check; 2] = [
-    (
-        Invariant {
-            name: BOTH_MAJORITIES,
-            meaning: "each election and commit has a majority, in a joint phase of both sets of voters",
-        },
+    Check::new(
+        BOTH_MAJORITIES,
+        "each election and commit has a majority, in a joint phase of both sets of voters",
         decision_without_majority,
     ),
-    (
-        Invariant {
-            name: NO_VOTE,
-            meaning: "a removed node counts in no decision, and stops campaigning when notified",
-        },
+    Check::new(
+        NO_VOTE,
+        "a removed node counts in no decision, and stops campaigning when notified",
         removed_node_with_influence,
     ),
 ];
@@ -75,7 +71,7 @@ const MODELS: &[NamedModel<Bounds>] = &[
             bounds: Bounds { crashes: 1, ..REPLACEMENT },
             unique_states: 689_878,
         },
-        deep: SearchScope { bounds: Bounds { timeouts: 1, ..REPLACEMENT }, unique_states: 0 },
+        deep: SearchScope { bounds: Bounds { timeouts: 2, ..REPLACEMENT }, unique_states: 0 },
     },
     NamedModel {
         name: "membership-removal",

@@ -5,7 +5,6 @@ use stateright::Property;
 use crate::cluster::{
     ALLOWED_STEPS, Bounds, CORRECT_TIME, Check, Cluster, ClusterModel, Content, State, Subject,
 };
-use crate::group::Invariant;
 
 pub const ONE_LEADER: &str = "one leader per term";
 pub const EQUAL_LOGS: &str = "equal logs";
@@ -16,39 +15,32 @@ pub const CORRECT_TIMESTAMPS: &str = "correct timestamps";
 pub const NO_NODE_STOPS: &str = "no node stops";
 
 pub const CHECKS: [Check; 8] = [
-    (Invariant { name: ONE_LEADER, meaning: "no term has two leaders" }, two_leaders),
-    (
-        Invariant { name: EQUAL_LOGS, meaning: "all nodes commit the same entry at each index" },
+    Check::new(ONE_LEADER, "no term has two leaders", two_leaders),
+    Check::new(
+        EQUAL_LOGS,
+        "all nodes commit the same entry at each index",
         different_committed_entry,
     ),
-    (
-        Invariant {
-            name: LEADER_COMPLETENESS,
-            meaning: "a committed entry is in the log of every later leader",
-        },
+    Check::new(
+        LEADER_COMPLETENESS,
+        "a committed entry is in the log of every later leader",
         leader_without_committed_entry,
     ),
-    (
-        Invariant { name: EQUAL_STATES, meaning: "a node's state follows from the committed log" },
-        different_state,
-    ),
-    (
-        Invariant {
-            name: ACKNOWLEDGED_IS_COMMITTED,
-            meaning: "an acknowledged put is committed at the index that its response names",
-        },
+    Check::new(EQUAL_STATES, "a node's state follows from the committed log", different_state),
+    Check::new(
+        ACKNOWLEDGED_IS_COMMITTED,
+        "an acknowledged put is committed at the index that its response names",
         uncommitted_acknowledged_put,
     ),
-    (
-        Invariant { name: CORRECT_TIMESTAMPS, meaning: "no timestamp comes from a wrong clock" },
+    Check::new(
+        CORRECT_TIMESTAMPS,
+        "no timestamp comes from a wrong clock",
         timestamp_in_the_future,
     ),
-    (Invariant { name: NO_NODE_STOPS, meaning: "no node panics or stops" }, stopped_node),
-    (
-        Invariant {
-            name: ALLOWED_STEPS,
-            meaning: "each step is one that the simulator's abstract model of Raft allows",
-        },
+    Check::new(NO_NODE_STOPS, "no node panics or stops", stopped_node),
+    Check::new(
+        ALLOWED_STEPS,
+        "each step is one that the simulator's abstract model of Raft allows",
         |cluster| cluster.abstraction.broken_rule().cloned(),
     ),
 ];
@@ -64,8 +56,8 @@ fn two_leaders(cluster: &Cluster) -> Option<String> {
 fn different_committed_entry(cluster: &Cluster) -> Option<String> {
     for member in &cluster.members {
         for entry in member.log.iter().filter(|entry| entry.index <= member.status.commit) {
-            let first = &cluster.history.commit_at(entry.index)?.entry;
-            if entry != first {
+            let first_commit = cluster.history.commit_at(entry.index);
+            if let Some(first) = first_commit.map(|it| &it.entry).filter(|first| *first != entry) {
                 return Some(format!("n{} commits {entry} in place of {first}", member.index));
             }
         }
@@ -116,7 +108,8 @@ fn stopped_node(cluster: &Cluster) -> Option<String> {
 
 /// Returns the situations that the bounds allow.
 pub fn situations<S: Subject>(bounds: &Bounds) -> Vec<Property<ClusterModel<S>>> {
-    // A second election needs a timeout, and a voter that has timed out or restarted as well.
+    // A follower votes only after its own timeout or restart, so a second election needs two
+    // such events, of which one is a timeout.
     let elections = bounds.timeouts + bounds.leader;
     let has_two_elections = elections >= 2 && elections + bounds.crashes >= 3;
     let has_puts = bounds.puts > 0;
@@ -124,7 +117,7 @@ pub fn situations<S: Subject>(bounds: &Bounds) -> Vec<Property<ClusterModel<S>>>
         (has_two_elections, Property::sometimes("a second leader is elected", has_second_leader)),
         (
             has_two_elections && has_puts,
-            Property::sometimes("a node holds an entry that lost", holds_entry_that_lost),
+            Property::sometimes("an entry conflicts with a committed one", has_conflicting_entry),
         ),
         (
             has_two_elections && has_puts,
@@ -134,11 +127,26 @@ pub fn situations<S: Subject>(bounds: &Bounds) -> Vec<Property<ClusterModel<S>>>
         (has_puts, Property::sometimes("a put is acknowledged", has_acknowledged_put)),
         (
             has_puts && bounds.wrong_clocks > 0,
-            Property::sometimes("a leader without the correct time logs a put", has_late_timestamp),
+            Property::sometimes(
+                "a leader without the correct time logs a put",
+                has_fallback_timestamp,
+            ),
         ),
         (
-            bounds.crashes > 0 && (bounds.timeouts >= 2 || bounds.leader == 0),
+            bounds.crashes > 0 && bounds.timeouts >= 2 && bounds.snapshots == 0,
             Property::sometimes("a leader loses an entry in a crash", has_lost_own_entry),
+        ),
+        (
+            has_puts && bounds.slow_syncs > 0,
+            Property::sometimes("a leader commits before its own sync", has_unsynced_commit),
+        ),
+        (
+            bounds.snapshots > 0 && has_puts,
+            Property::sometimes("a leader sends a snapshot", has_sent_snapshot),
+        ),
+        (
+            has_puts && bounds.forwards > 0,
+            Property::sometimes("a forwarded put is committed twice", has_repeated_put),
         ),
     ];
     all.into_iter()
@@ -151,8 +159,7 @@ fn has_second_leader<M>(_: &M, state: &State) -> bool {
     leaders.first().map(|(_, node)| node) != leaders.last().map(|(_, node)| node)
 }
 
-/// Returns true if a node holds an entry at an index at which another entry is committed.
-fn holds_entry_that_lost<M>(_: &M, state: &State) -> bool {
+fn has_conflicting_entry<M>(_: &M, state: &State) -> bool {
     let Cluster { members, history, .. } = &*state.cluster;
     let mut entries = members.iter().flat_map(|member| &member.log);
     entries.any(|entry| history.commit_at(entry.index).is_some_and(|it| it.entry != *entry))
@@ -162,7 +169,7 @@ fn has_inherited_put<M>(_: &M, state: &State) -> bool {
     let history = &state.cluster.history;
     let last_term = history.leaders.last().map_or(0, |(term, _)| *term);
     let mut earlier = history.committed.iter().filter(|commit| commit.term < last_term);
-    earlier.any(|commit| matches!(commit.entry.content, Content::Put { .. }))
+    earlier.any(|commit| commit.entry.is_put())
 }
 
 fn have_two_nodes_applied_a_put<M>(_: &M, state: &State) -> bool {
@@ -174,7 +181,8 @@ fn has_acknowledged_put<M>(_: &M, state: &State) -> bool {
     !state.cluster.history.acknowledged_puts.is_empty()
 }
 
-fn has_late_timestamp<M>(_: &M, state: &State) -> bool {
+/// Returns true if a put has the last timestamp in the log, because no majority of clocks agreed.
+fn has_fallback_timestamp<M>(_: &M, state: &State) -> bool {
     state.cluster.members.iter().flat_map(|member| &member.log).any(
         |entry| matches!(entry.content, Content::Put { timestamp, .. } if timestamp < CORRECT_TIME),
     )
@@ -187,4 +195,20 @@ fn has_lost_own_entry<M>(_: &M, state: &State) -> bool {
         let member = &members[usize::from(node)];
         member.status.term == term && member.log.last().is_none_or(|entry| entry.term < term)
     })
+}
+
+fn has_unsynced_commit<M>(_: &M, state: &State) -> bool {
+    state.cluster.members.iter().filter(|member| member.is_leader()).any(|leader| {
+        let mut committed = leader.log.iter().filter(|entry| entry.index <= leader.status.commit);
+        committed.any(|entry| !leader.durable.has(entry))
+    })
+}
+
+fn has_sent_snapshot<M>(_: &M, state: &State) -> bool {
+    state.network.iter().any(|message| message.envelope.is_snapshot())
+}
+
+fn has_repeated_put<M>(_: &M, state: &State) -> bool {
+    let committed = state.cluster.history.committed.iter();
+    committed.filter(|commit| commit.entry.is_put()).count() > state.cluster.counts.puts.into()
 }

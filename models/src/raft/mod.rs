@@ -9,14 +9,16 @@
 //! # What is left out
 //! - Time stands still. A node can time out at any moment, but no request reaches its deadline and
 //!   no key expires. A node that follows a leader votes only after a timeout or restart of its own.
-//! - A disk write is atomic. The model `recovery` checks that the storage provides this.
+//! - A sync is atomic, and includes the writes that it causes. A node saves a snapshot only while its
+//!   disk is idle. The model `recovery` checks crashes in between.
+//! - Runs with more than three elections, leadership transfers, and reports of unreachable peers.
 //! - Clients use no sessions, so a forwarded put can be applied twice. The model
 //!   `conditional_write` checks the sessions.
 //! - Liveness: the model shows that a leader can be elected, not that it must be.
 //!
 //! # Bounds
-//! The network holds only a few messages at once. Even with one, it can carry out any chain of
-//! requests and responses. Each further message can be one that arrives arbitrarily late.
+//! The network holds only a few messages at once. With one, it can carry out a chain of requests and
+//! responses. Each further message can be one that arrives arbitrarily late.
 //! [`Bounds`] also limits the timeouts, puts and crashes. The number of states grows quickly with
 //! each bound, so each variant of the model raises other ones.
 //!
@@ -24,7 +26,7 @@
 //! | invariant | situation that must occur |
 //! |---|---|
 //! | one leader per term | a second leader is elected |
-//! | equal logs | a node holds an entry in whose place another one is committed |
+//! | equal logs | an entry conflicts with a committed one |
 //! | leader completeness | a later leader inherits a committed put |
 //! | equal states | two nodes have applied a put |
 //! | acknowledged is committed | a put is acknowledged |

@@ -41,6 +41,15 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
         },
     },
     NamedModel {
+        name: "raft-forward",
+        about: "a follower forwards a put, and a node crashes",
+        standard: SearchScope { bounds: Bounds { puts: 1, ..FORWARDING }, unique_states: 0 },
+        deep: SearchScope {
+            bounds: Bounds { puts: 1, timeouts: 1, ..FORWARDING },
+            unique_states: 0,
+        },
+    },
+    NamedModel {
         name: "raft-disk",
         about: "syncs are slow, nodes take snapshots, and one crashes",
         standard: SearchScope {

@@ -22,12 +22,12 @@
 //! before the read began, be it in the response to the put or in another read. These situations must
 //! occur:
 //! - A follower answers a read after a put was acknowledged.
-//! - A deposed leader holds a read while its successor has acknowledged a put.
+//! - A deposed leader receives a read after its successor has acknowledged a put.
 
 use stateright::Property;
 
 use crate::catalogue::{NamedModel, SearchScope};
-use crate::cluster::{Bounds, Check, Cluster, ClusterModel, State, Subject};
+use crate::cluster::{Bounds, Check, Cluster, ClusterModel, State, Subject, invariants_of};
 use crate::engine_bug::EngineBug;
 use crate::group::{Invariant, MutantTest};
 use crate::raft::Raft;
@@ -39,10 +39,12 @@ pub type ReadIndexModel = ClusterModel<ReadIndex>;
 #[derive(Clone, Debug)]
 pub struct ReadIndex;
 
-const FRESH_READS: Invariant = Invariant {
-    name: "fresh reads",
-    meaning: "no read returns an older state than a finished write or read",
-};
+const FRESH_READS: &str = "fresh reads";
+const CHECKS: [Check; 1] = [Check::new(
+    FRESH_READS,
+    "no read returns an older state than a finished write or read",
+    stale_read,
+)];
 
 const ONE_READ: Bounds = Bounds { puts: 1, reads: 1, ..Bounds::WITH_LEADER };
 const PAUSED_LEADER: Bounds = Bounds { timeouts: 2, ..ONE_READ };
@@ -69,6 +71,12 @@ const MODELS: &[NamedModel<Bounds>] = &[
             unique_states: 0,
         },
     },
+    NamedModel {
+        name: "read_index-restart",
+        about: "two reads follow each other; with --deep, a node also crashes",
+        standard: SearchScope { bounds: Bounds { reads: 2, ..ONE_READ }, unique_states: 0 },
+        deep: SearchScope { bounds: Bounds { reads: 2, crashes: 1, ..ONE_READ }, unique_states: 0 },
+    },
 ];
 
 const MUTANTS: &[MutantTest<EngineBug, Bounds>] = &[
@@ -83,23 +91,23 @@ const fn stale_read_with(
     bounds: Bounds,
     events: usize,
 ) -> MutantTest<EngineBug, Bounds> {
-    EngineBug(bug).violates(FRESH_READS.name, "read_index", bounds, events)
+    EngineBug(bug).violates(FRESH_READS, "read_index", bounds, events)
 }
 
 impl Subject for ReadIndex {
     const MODELS: &'static [NamedModel<Bounds>] = MODELS;
     const MUTANTS: &'static [MutantTest<EngineBug, Bounds>] = MUTANTS;
-    const INVARIANTS: &'static [Invariant] = &[FRESH_READS];
+    const INVARIANTS: &'static [Invariant] = &invariants_of(CHECKS);
 
     fn checks() -> Vec<Check> {
-        [Raft::checks(), vec![(FRESH_READS, stale_read)]].concat()
+        [Raft::checks(), CHECKS.to_vec()].concat()
     }
 
     fn situations(bounds: &Bounds) -> Vec<Property<ReadIndexModel>> {
         let mut situations =
             vec![Property::sometimes("a follower answers a read after a put", has_forwarded_read)];
         if bounds.timeouts >= 2 {
-            let name = "a deposed leader holds a read after its successor's put";
+            let name = "a deposed leader receives a read after its successor's put";
             situations.push(Property::sometimes(name, has_read_at_deposed_leader));
         }
         situations
@@ -121,9 +129,9 @@ fn has_forwarded_read(_: &ReadIndexModel, state: &State) -> bool {
 
 fn has_read_at_deposed_leader(_: &ReadIndexModel, state: &State) -> bool {
     let Cluster { members, history, .. } = &*state.cluster;
-    let acknowledged = history.acknowledged_puts.iter();
-    let mut terms_of_puts = acknowledged.filter_map(|(_, index)| history.commit_at(*index));
-    terms_of_puts.any(|put| {
+    let mut earlier_puts =
+        history.waiting_reads.values().filter_map(|seen| history.commit_at(*seen));
+    earlier_puts.any(|put| {
         let mut leaders = members.iter().filter(|member| member.is_leader());
         leaders.any(|leader| leader.status.term < put.entry.term && leader.status.waiting > 0)
     })

@@ -97,9 +97,8 @@ fn hash_log(raft: &Raft<Log>, hasher: &mut impl Hasher) {
     entries.for_each(|entry| hash_entry(entry, hasher));
 
     let members = log.configuration();
-    [&members.voters, &members.voters_outgoing, &members.learners, &members.learners_next]
-        .map(sorted)
-        .hash(hasher);
+    (&members.voters, &members.voters_outgoing).hash(hasher);
+    (&members.learners, &members.learners_next).hash(hasher);
 }
 
 fn hash_entry(entry: &Entry, hasher: &mut impl Hasher) {
