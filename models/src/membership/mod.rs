@@ -82,7 +82,7 @@ const MODELS: &[NamedModel<Bounds>] = &[
         },
         deep: SearchScope {
             bounds: Bounds { timeouts: 1, crashes: 1, ..TWO_REMOVALS },
-            unique_states: 0,
+            unique_states: 1_255_784,
         },
     },
     NamedModel {

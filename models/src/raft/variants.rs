@@ -19,7 +19,7 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
         },
         deep: SearchScope {
             bounds: Bounds { timeouts: 2, puts: 1, crashes: 1, ..Bounds::WITH_LEADER },
-            unique_states: 0,
+            unique_states: 1_191_476,
         },
     },
     NamedModel {
@@ -37,7 +37,7 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
         },
         deep: SearchScope {
             bounds: Bounds { messages: 2, timeouts: 2, puts: 1, ..Bounds::WITH_LEADER },
-            unique_states: 0,
+            unique_states: 3_989_125,
         },
     },
     NamedModel {
@@ -64,7 +64,7 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
         },
         deep: SearchScope {
             bounds: Bounds { puts: 2, slow_syncs: 2, crashes: 1, ..Bounds::WITH_LEADER },
-            unique_states: 0,
+            unique_states: 758_186,
         },
     },
     NamedModel {

@@ -56,7 +56,7 @@ const MODELS: &[NamedModel<Bounds>] = &[
         standard: SearchScope { bounds: PAUSED_LEADER, unique_states: 1_020_203 },
         deep: SearchScope {
             bounds: Bounds { timeouts: 1, crashes: 1, ..ONE_READ },
-            unique_states: 0,
+            unique_states: 1_145_357,
         },
     },
     NamedModel {
@@ -68,7 +68,7 @@ const MODELS: &[NamedModel<Bounds>] = &[
         },
         deep: SearchScope {
             bounds: Bounds { messages: 2, crashes: 1, ..ONE_READ },
-            unique_states: 0,
+            unique_states: 1_138_074,
         },
     },
     NamedModel {
