@@ -85,10 +85,11 @@ fn possible_writes(state: &State) -> Vec<Write> {
     let has_expired_entry = spec.live(state.clock) < spec.len();
     let mut writes = Vec::new();
     for steps in step_lists {
+        // The plain write comes first, so that counterexamples make room only if they need to.
+        writes.push(Write { steps: steps.clone(), makes_room: false });
         if has_expired_entry {
-            writes.push(Write { steps: steps.clone(), makes_room: true });
+            writes.push(Write { steps, makes_room: true });
         }
-        writes.push(Write { steps, makes_room: false });
     }
     writes
 }

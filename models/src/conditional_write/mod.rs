@@ -48,6 +48,7 @@ mod effects;
 mod events;
 mod invariants;
 mod oracle;
+mod script;
 mod situations;
 mod state;
 mod store;
@@ -79,6 +80,11 @@ impl ConditionalWriteModel {
     fn holds(&self, invariant: &str, state: &State) -> bool {
         EngineBug::activate(self.bug);
         self.run_mode.hide_later_violations(invariants::check(invariant, state).is_ok())
+    }
+
+    fn events_between(&self, states: &[State]) -> Vec<Event> {
+        EngineBug::activate(self.bug);
+        states.array_windows().map(|[before, after]| event_between(self, before, after)).collect()
     }
 }
 
@@ -144,5 +150,13 @@ impl ModelGroup for ConditionalWriteModel {
         lines.extend(violation.map(|sentence| step_line(states.len(), &sentence)));
         lines.push(violation_line(Self::INVARIANTS, violated));
         lines
+    }
+
+    fn script(&self, states: &[State]) -> Option<String> {
+        Some(script::write(states, &self.events_between(states)))
+    }
+
+    fn replay_obstacle(&self, states: &[State], violated: &str) -> Option<&'static str> {
+        script::obstacle(states.last()?, &self.events_between(states), violated)
     }
 }

@@ -47,6 +47,7 @@ mod calls;
 mod catalogue;
 mod process;
 mod properties;
+mod script;
 mod state;
 mod trace;
 
@@ -111,5 +112,14 @@ impl ModelGroup for RecoveryModel {
 
     fn describe(&self, states: &[State], violated: &str) -> Vec<String> {
         trace::describe_counterexample(self, states, violated)
+    }
+
+    fn script(&self, states: &[State]) -> Option<String> {
+        Some(script::write(self, states))
+    }
+
+    fn replay_obstacle(&self, states: &[State], _violated: &str) -> Option<&'static str> {
+        EngineBug::activate(self.bug);
+        script::obstacle(self, states)
     }
 }

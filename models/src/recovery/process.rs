@@ -13,7 +13,7 @@ use plimsoll::storage::{
 use super::calls::{Call, SNAPSHOT_DATA};
 
 /// Sectors of a segment that hold its header and its end marker.
-const SEGMENT_OVERHEAD_SECTORS: usize = 2;
+pub const SEGMENT_OVERHEAD_SECTORS: usize = 2;
 
 /// A call, and the fault that interrupts it.
 #[derive(Clone, Debug, PartialEq, Eq)]

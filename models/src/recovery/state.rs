@@ -10,7 +10,7 @@ use super::calls::{self, Call};
 use super::process::{self, Fault, OpenStorage, Step};
 
 /// Offset of the damaged byte in its sector. Even the smallest complete file has this byte.
-const DAMAGE_OFFSET: usize = 32;
+pub const DAMAGE_OFFSET: usize = 32;
 
 /// A node, its disk, and the data that its next start must return.
 #[derive(Clone, Debug)]

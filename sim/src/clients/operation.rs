@@ -460,13 +460,13 @@ pub(super) const fn single_write_action(write: Write) -> Action {
 }
 
 /// Wraps the writes of a transaction in an `Action`, which the cluster can execute.
-const fn transaction_action(writes: Vec<Write>) -> Action {
+pub(super) const fn transaction_action(writes: Vec<Write>) -> Action {
     // If the store is full, the transaction must not evict other entries to make room.
     Action::Transact { writes, make_room: false }
 }
 
 /// Converts one `Operation` of a client's transaction to the `Write` that the cluster executes.
-fn to_cluster_write(step: &Operation, key: QualifiedKey) -> Write {
+pub(super) fn to_cluster_write(step: &Operation, key: QualifiedKey) -> Write {
     match step {
         Operation::Check { condition, .. } => Write::Check { key, condition: *condition },
         Operation::Delete { if_version, .. } => Write::Delete { key, if_version: *if_version },

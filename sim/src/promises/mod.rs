@@ -50,6 +50,7 @@ pub(crate) use durability::DurableState;
 pub(crate) use durability::damage_is_refused::undetected_damage;
 pub(crate) use durability::durable_before_sent::ReceivedEntries;
 pub(crate) use durability::nothing_forgotten::term_was_forgotten;
+pub(crate) use durability::nothing_invented::check_entries_were_written;
 pub(crate) use durability::storage_opens::{disk_does_not_open, start_violation};
 pub(crate) use expiry::ExpiryConditions;
 pub(crate) use expiry::exact_deadline::check_deadline;
@@ -163,6 +164,7 @@ pub const PROMISES: &[Promise] = &[
     ELECTIONS_HAVE_A_CAUSE,
     raft::allowed_steps::ALLOWED_STEPS,
     durability::nothing_forgotten::NOTHING_FORGOTTEN,
+    durability::nothing_invented::NOTHING_INVENTED,
     durability::durable_before_sent::DURABLE_BEFORE_SENT,
     durability::storage_opens::STORAGE_OPENS,
     durability::damage_is_refused::DAMAGE_IS_REFUSED,

@@ -3,6 +3,7 @@
 pub(super) mod damage_is_refused;
 pub(super) mod durable_before_sent;
 pub(super) mod nothing_forgotten;
+pub(super) mod nothing_invented;
 pub(super) mod storage_opens;
 
 use std::collections::BTreeMap;
@@ -73,7 +74,7 @@ impl DurableState {
     }
 
     /// Returns the term of the last recorded entry at or before `index`.
-    fn term_at(&self, index: u64) -> Option<u64> {
+    pub fn term_at(&self, index: u64) -> Option<u64> {
         self.terms_by_first_index.range(..=index).next_back().map(|(_, term)| *term)
     }
 

@@ -261,7 +261,7 @@ fn has_batch_survived(
 /// Returns the last log index that a write batch leaves intact, such as 7 if it starts at index 8.
 ///
 /// Returns None if the batch does not change the log.
-fn last_index_left_intact_by(batch: &Batch) -> Option<u64> {
+pub(super) fn last_index_left_intact_by(batch: &Batch) -> Option<u64> {
     match batch.entries.first() {
         Some(first) => Some(first.index - 1),
         None => batch.reset.map(|(snapshot_index, _term)| snapshot_index),
@@ -275,17 +275,21 @@ fn describe_losses(crash: &DiskCrash) -> String {
     let mut kept = Vec::new();
     let mut lost = Vec::new();
     cut_power_and_report(&mut crash.raft_folder_before.clone(), crash.seed, |change, survives| {
-        let text = match change {
-            UnsyncedChange::Sector { name, sector, .. } => format!("sector {sector} of {name}"),
-            UnsyncedChange::Length { name } => format!("the new length of {name}"),
-            UnsyncedChange::Name { name } => format!("the file name {name}"),
-        };
+        let text = describe_change(change);
         if survives { kept.push(text) } else { lost.push(text) }
     });
 
     let lost_text = list_changes(&lost);
     let kept_text = list_changes(&kept);
     format!("of the changes that were not synced, the disk lost {lost_text}; it kept {kept_text}")
+}
+
+pub(super) fn describe_change(change: UnsyncedChange<'_>) -> String {
+    match change {
+        UnsyncedChange::Sector { name, sector, .. } => format!("sector {sector} of {name}"),
+        UnsyncedChange::Length { name } => format!("the new length of {name}"),
+        UnsyncedChange::Name { name } => format!("the file name {name}"),
+    }
 }
 
 fn list_changes(changes: &[String]) -> String {

@@ -71,7 +71,7 @@ impl World {
     }
 
     /// Destroys the disks of all nodes but one, and recovers the cluster from the remaining disk.
-    fn destroy_disks_and_recover(
+    pub(crate) fn destroy_disks_and_recover(
         &mut self,
         preferred_survivor: HostIndex,
         seed: u64,

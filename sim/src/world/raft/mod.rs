@@ -10,6 +10,7 @@
 //! - `bootstrap` and `bootstrap_node` start a cluster, and `operator` changes its membership.
 //! - `inject` and `lost_majority` inject the faults that concern only Raft.
 //! - `checks`, `expiry` and `stability` check invariants during a run, and `heal` at its end.
+//! - `scripted_storage` runs the calls of a storage script instead of a node.
 //! - `trace_events` and `situations` record events for the trace and the coverage report.
 
 mod bootstrap;
@@ -26,6 +27,7 @@ mod lost_majority;
 mod member;
 mod operator;
 mod outputs;
+mod scripted_storage;
 mod situations;
 mod stability;
 mod start;
@@ -45,6 +47,7 @@ pub(super) use events::{RaftEvent, RaftProcessEvent};
 #[cfg(madsim)]
 pub(crate) use heal::status_text;
 pub(super) use member::RaftMember;
+pub(super) use scripted_storage::{CallFault, ScriptedStorage, StorageCall, StorageEvent};
 
 use super::{ClientAction, Context, Host, START_INTERVAL_US, WALL_START_MS, Workload, World};
 use crate::choices::{Choices, Subject};

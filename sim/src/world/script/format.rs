@@ -1,18 +1,25 @@
 //! Parses scripts. The parent module describes their format.
 
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use plimsoll::entry::Ttl;
 use plimsoll::raft::{Member, MemberChange};
 
+use super::requests::{self, Operation};
+use super::{parse_number, storage};
 use crate::names::{NODES_MAX, NodeName, parse_node};
 use crate::world::host::raft_id;
+use crate::world::raft::StorageEvent;
 
 /// Kinds of messages between members, as `Body::kind` returns them.
 const MESSAGE_KINDS: &str = "append, append-response, pre-vote, pre-vote-response, vote, \
     vote-response, heartbeat, heartbeat-response, read-index, read-index-response, timeout-now, \
     transfer-leader, forward, forward-change, decline, snapshot, chunk, chunk-received, not-member";
-const EXPECTED_SIZES: &str = "a script starts with a line such as \"nodes 4 voters 3\"";
+const EXPECTED_SIZES: &str = "a script starts with a line such as \"nodes 4 voters 3\", or \
+    \"storage with segments of 4096 bytes\"";
+/// Sizes of segments that a storage script may choose, in bytes.
+const SEGMENT_BYTES: RangeInclusive<u64> = 1_536..=1 << 20;
 
 /// List of all events of a run. Parse it from text, and pass it to
 /// [`run_script`](crate::runner::run_script).
@@ -20,11 +27,13 @@ const EXPECTED_SIZES: &str = "a script starts with a line such as \"nodes 4 vote
 pub struct Script {
     pub(super) nodes: u8,
     pub(super) voters: u8,
+    /// Size of a log segment in a storage script, or None in a script for Raft nodes.
+    pub(super) segment_bytes: Option<u64>,
     /// Events with their line numbers.
     pub(super) lines: Vec<(u32, Line)>,
 }
 
-/// Event of a script. The first field of a variant is the node, except in `TimePasses`.
+/// Event of a script. The first field of a variant is the node, except in the last two.
 #[derive(Clone, Debug)]
 pub(super) enum Line {
     TimesOut(u8),
@@ -34,8 +43,10 @@ pub(super) enum Line {
     Syncs(u8),
     SavesSnapshot(u8),
     Crashes(u8),
+    Recovers(u8),
     Clock(u8, i32),
     TimePasses(u32),
+    Storage(StorageEvent),
 }
 
 /// Name of a message, such as `append 2 from n0`.
@@ -47,14 +58,6 @@ pub(super) struct MessageName {
     pub from: u8,
 }
 
-/// Request of a script's client.
-#[derive(Clone, Debug)]
-pub(crate) enum Operation {
-    Put(i64, Option<Ttl>),
-    Read,
-    Change(Vec<MemberChange>),
-}
-
 impl FromStr for Script {
     type Err = String;
 
@@ -62,7 +65,8 @@ impl FromStr for Script {
         let mut script: Option<Self> = None;
         for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
             let line = line.split_once('#').map_or(line, |(event, _comment)| event);
-            let words: Vec<_> = line.split([' ', '\t', ',']).filter(|w| !w.is_empty()).collect();
+            let words: Vec<_> =
+                line.split([' ', '\t', ',', ':']).filter(|w| !w.is_empty()).collect();
             if words.is_empty() {
                 continue;
             }
@@ -81,12 +85,20 @@ impl FromStr for Script {
 
 impl Script {
     fn parse_sizes(words: &[&str]) -> Result<Self, String> {
+        if let ["storage", "with", "segments", "of", bytes, "bytes"] = words {
+            let bytes = parse_number(bytes)?;
+            if !SEGMENT_BYTES.contains(&bytes) {
+                let (min, max) = SEGMENT_BYTES.into_inner();
+                return Err(format!("segments of {bytes} bytes; use {min} to {max}"));
+            }
+            return Ok(Self { nodes: 1, voters: 1, segment_bytes: Some(bytes), lines: Vec::new() });
+        }
         let ["nodes", nodes, "voters", voters] = words else { return Err(EXPECTED_SIZES.into()) };
         let (nodes, voters) = (parse_number(nodes)?, parse_number(voters)?);
         if nodes > NODES_MAX || !(1..=nodes).contains(&voters) {
             return Err(format!("use 1 to {NODES_MAX} nodes, of which at least one is a voter"));
         }
-        Ok(Self { nodes, voters, lines: Vec::new() })
+        Ok(Self { nodes, voters, segment_bytes: None, lines: Vec::new() })
     }
 
     fn parse_line(&self, words: &[&str]) -> Result<Line, String> {
@@ -94,6 +106,12 @@ impl Script {
             return Ok(Line::TimePasses(parse_number(ms)?));
         }
         let node = self.parse_node(words[0])?;
+        if self.segment_bytes.is_some() {
+            return storage::parse(&words[1..]).map(Line::Storage);
+        }
+        if let Some(operation) = requests::parse(&words[1..])? {
+            return Ok(Line::Requests(node, operation));
+        }
         Ok(match &words[1..] {
             ["times", "out"] => Line::TimesOut(node),
             ["ticks"] => Line::Ticks(node),
@@ -113,12 +131,15 @@ impl Script {
             ["syncs"] => Line::Syncs(node),
             ["saves", "a", "snapshot"] => Line::SavesSnapshot(node),
             ["crashes"] => Line::Crashes(node),
+            ["recovers"] if self.nodes == 1 => Line::Recovers(node),
             ["clock", error_ms] => Line::Clock(node, parse_number(error_ms)?),
             unknown => {
                 return Err(format!(
                     "unknown event {:?}; use times out, ticks, receives KIND NUMBER from NODE, \
                      puts VALUE [ttl MS], reads, changes VERB NODE, syncs, saves a snapshot, \
-                     crashes or clock MS",
+                     crashes, recovers (with one node), clock MS, gets KEY, lists KEYSPACE limit \
+                     NUMBER [after KEY], watches KEYSPACE, opens a session for CLIENT, opens \
+                     NUMBER sessions or receives write NUMBER of CLIENT, oldest NUMBER: STEPS",
                     unknown.join(" ")
                 ));
             }
@@ -162,8 +183,4 @@ impl Script {
         }
         Ok(node)
     }
-}
-
-fn parse_number<T: FromStr<Err = std::num::ParseIntError>>(word: &str) -> Result<T, String> {
-    word.parse().map_err(|error| format!("invalid number {word:?}: {error}"))
 }

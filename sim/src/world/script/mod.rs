@@ -11,12 +11,24 @@
 //! | `n1 receives append 2 from n0` | the second different `append` that n0 has sent to n1 arrives, perhaps again |
 //! | `n0 puts 7`, `n0 puts 7 ttl 500` | a client writes the only key, without a session or a deadline |
 //! | `n0 reads` | a client reads that key |
+//! | `n0 gets main/a` | a client reads any key |
+//! | `n0 lists main limit 1 after a` | a client reads a page of a keyspace; `after a` is optional |
+//! | `n0 watches main` | a client watches a keyspace until n0 stops |
+//! | `n0 opens a session for c1` | c1 asks for a session; the store rejects its writes until it has one |
+//! | `n0 opens 9998 sessions` | other clients open sessions, and n0 syncs after each |
+//! | `n0 receives write 2 of c1, oldest 1: STEPS` | the write with sequence number 2 arrives, perhaps again or late; c1 no longer retries writes before 1 |
 //! | `n0 changes promote n3, remove n2` | a client changes the membership; also `add` and `demote` |
 //! | `n0 syncs` | the disk of n0 completes all writes, also those that n0 requests meanwhile |
 //! | `n0 saves a snapshot` | n0 saves the snapshot that it has taken, and compacts its log |
 //! | `n0 crashes` | n0 loses power and all unsynced writes, and restarts |
+//! | `n0 recovers` | the only node starts a new cluster from its disk, with a new epoch |
 //! | `n0 clock -5000` | the wall clock of n0 is 5000 ms behind the true time from now on |
 //! | `time passes 300` | all clocks advance by 300 ms, without ticks |
+//!
+//! `STEPS` is a step such as `put main/a 7 ttl 500 if absent`, `delete main/a if version 1-2` or
+//! `check main/b if absent`. Several steps joined by `and` are a transaction. `version 1-2` is
+//! revision 2 of the first epoch. The client takes the first response to a write, except for lines
+//! that end in `response lost`.
 //!
 //! Messages differ if their bodies differ. Of equal messages, the first one arrives, with the wall
 //! clock that its sender had then. The nodes have the default [`Options`], except for the
@@ -26,16 +38,44 @@
 //! Nothing happens by itself: there are no timers, random faults or healing. The world checks its
 //! invariants after each event, and the clients' history at the end. A script ends early at a
 //! message that was never sent. In traces and reports, the step of an event is its line number.
+//!
+//! # Storage scripts
+//! After the first line `storage with segments of 2560 bytes`, n0 has an empty disk and no Raft
+//! node. The script calls the storage itself, and the world checks the data of each start.
+//!
+//! | line | event |
+//! |---|---|
+//! | `n0 starts` | a new process opens the storage |
+//! | `n0 writes term 1 vote 0 commit 0` | n0 writes and syncs a batch |
+//! | `…, entries 1 to 2 with 400 times 7` | the batch also has entries of its term, each with 400 bytes of value 7 |
+//! | `…, reset` | the batch also resets the log to the snapshot at its commit index |
+//! | `n0 saves snapshot 3 of term 2` | n0 saves a snapshot; a reset must follow unless the log has this entry |
+//! | `n0 compacts up to 3`, `n0 makes a spare`, `n0 saves identity 1` | the other calls |
+//! | `…, killed before operation 2` | the process ends before the third disk operation of a start or call |
+//! | `…, error in operation 2` | that disk operation fails; the process ends if the call fails |
+//! | `n0 is killed` | the process ends, and unsynced changes stay in the page cache |
+//! | `n0 loses power and changes 0, 2` | the first and third unsynced change are lost; `n0 loses power` keeps all |
+//! | `n0 damages byte 544 of FILE` | the process ends, and the disk flips a bit |
+//!
+//! A storage script ends early at a call that a correct node could not make, such as a write that
+//! leaves a gap in the log.
 
 mod format;
+mod requests;
+mod storage;
+
+use std::num::ParseIntError;
+use std::str::FromStr;
 
 use plimsoll::raft::{Envelope, Options};
 
-pub(crate) use format::Operation;
 pub use format::Script;
+pub(crate) use requests::{Operation, SessionWrite};
 
-use super::raft::{RaftEvent, RaftPacket, RaftProcessEvent};
-use super::{Event, HostIndex, Packet, ProcessEvent, Summary, WHOLE_CLUSTER, World, host_of};
+use super::raft::{RaftEvent, RaftPacket, RaftProcessEvent, ScriptedStorage};
+use super::{
+    Event, HostIndex, Injection, Packet, ProcessEvent, Summary, WHOLE_CLUSTER, World, host_of,
+};
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::names::NodeName;
 use crate::promises::Violation;
@@ -51,7 +91,9 @@ impl Script {
     pub(crate) fn plan(&self) -> Plan {
         let scenario = Scenario::custom("script", "a script lists all events", Rates::none());
         let options = Options::default();
+        let plan = scenario.plan(0, Some(u64::from(self.voters)));
         Plan {
+            segment_bytes: self.segment_bytes.unwrap_or(plan.segment_bytes),
             spares: u64::from(self.nodes - self.voters),
             tick_ms: options.tick_ms,
             heartbeat_ticks: 1,
@@ -60,7 +102,7 @@ impl Script {
             snapshot_threshold: if self.saves_snapshots() { 1 } else { options.snapshot_threshold },
             chunk_bytes: options.chunk_bytes as u64,
             snapshot_kept_bytes: options.snapshot_kept_bytes,
-            ..scenario.plan(0, Some(u64::from(self.voters)))
+            ..plan
         }
     }
 
@@ -86,7 +128,8 @@ pub(crate) struct Player {
     disk_operations: Vec<(HostIndex, Event)>,
     /// True if `syncs` leaves the snapshots to the line `saves a snapshot`.
     has_snapshot_lines: bool,
-    /// Sentence about the unsent message at which the script has ended early, or None.
+    storage: ScriptedStorage,
+    /// Sentence about the impossible event at which the script has ended early, or None.
     pub early_end: Option<String>,
 }
 
@@ -94,8 +137,10 @@ impl Player {
     /// Runs a script in a new world, and checks the clients' history.
     pub fn play(&mut self, script: &Script, world: &mut World) -> Result<Summary, Violation> {
         self.has_snapshot_lines = script.saves_snapshots();
-        for node in world.hosts.indexes() {
-            world.start_raft(node)?;
+        if script.segment_bytes.is_some() {
+            self.storage = ScriptedStorage::new(world);
+        } else {
+            world.hosts.indexes().try_for_each(|node| world.start_raft(node))?;
         }
         self.take_scheduled_events(world)?;
 
@@ -118,21 +163,30 @@ impl Player {
             Line::Ticks(node) => self.handle_at(node, RaftProcessEvent::Tick, world)?,
             Line::Receives(node, ref name) => self.deliver(number, node, name, world)?,
             // The workload knows the request of each line.
+            Line::Requests(node, Operation::OpenIdleSessions(count)) => {
+                for _ in 0..count {
+                    self.handle(RaftEvent::WorkloadTimer { token: number }.into(), world)?;
+                    self.sync(node, world)?;
+                }
+            }
             Line::Requests(..) => {
                 self.handle(RaftEvent::WorkloadTimer { token: number }.into(), world)?;
             }
-            Line::Syncs(node) => {
-                while let Some(next) = self.disk_operations.iter().position(|(at, _)| *at == node) {
-                    let (_, operation) = self.disk_operations.remove(next);
-                    self.handle(operation, world)?;
-                }
-            }
+            Line::Syncs(node) => self.sync(node, world)?,
             Line::SavesSnapshot(node) => {
                 self.handle_at(node, RaftProcessEvent::SaveSnapshot, world)?
             }
             Line::Crashes(node) => {
                 world.run.coverage.count_fault(FaultKind::Crash);
                 world.stop_node(node)?;
+                world.start_raft(node)?;
+                self.take_scheduled_events(world)?;
+            }
+            Line::Recovers(node) => {
+                world.run.record_unhashed_text(node, "starts a new cluster from its disk");
+                if world.destroy_disks_and_recover(node, number.into())? == Injection::Skipped {
+                    self.end_early(number, "the node has not committed and synced its log");
+                }
                 world.start_raft(node)?;
                 self.take_scheduled_events(world)?;
             }
@@ -148,6 +202,22 @@ impl Player {
                 world.run.now_us += u64::from(ms) * 1_000;
                 world.run.record(WHOLE_CLUSTER, EventKind::Word("time passes"));
             }
+            Line::Storage(ref event) if self.storage.is_possible(event, world) => {
+                self.storage.play(event, world)?;
+            }
+            Line::Storage(_) => self.end_early(number, "n0 cannot make this call now"),
+        }
+        Ok(())
+    }
+
+    fn end_early(&mut self, line_number: u32, reason: &str) {
+        self.early_end = Some(format!("The script ends at line {line_number}, because {reason}."));
+    }
+
+    fn sync(&mut self, node: HostIndex, world: &mut World) -> Result<(), Violation> {
+        while let Some(next) = self.disk_operations.iter().position(|(at, _)| *at == node) {
+            let (_, operation) = self.disk_operations.remove(next);
+            self.handle(operation, world)?;
         }
         Ok(())
     }
@@ -185,10 +255,7 @@ impl Player {
         }
         let Some(&envelope) = different.get(number - 1) else {
             let (from, to) = (NodeName(from), NodeName(to));
-            self.early_end = Some(format!(
-                "The script ends at line {line_number}, because {from} has not sent {kind} \
-                 {number} to {to}."
-            ));
+            self.end_early(line_number, &format!("{from} has not sent {kind} {number} to {to}"));
             return Ok(());
         };
         let packet = Packet::Raft(RaftPacket::Member(Box::new(envelope.clone())));
@@ -227,4 +294,8 @@ impl Player {
         }
         Ok(())
     }
+}
+
+fn parse_number<T: FromStr<Err = ParseIntError>>(word: &str) -> Result<T, String> {
+    word.parse().map_err(|error| format!("invalid number {word:?}: {error}"))
 }

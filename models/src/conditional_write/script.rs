@@ -1,0 +1,135 @@
+//! Writes a counterexample as a script, which `cargo sim --replay` runs on a cluster with one voter.
+//!
+//! The script ends with requests that reveal a wrong state. The simulator recovers a cluster only
+//! from its newest state, so the script omits the writes that a restore discards.
+
+use plimsoll::entry::Condition;
+use plimsoll::limits::CLIENT_SESSIONS_MAX;
+
+use super::events::Event;
+use super::invariants::{self, REVISIONS, SESSIONS, SNAPSHOTS};
+use super::state::State;
+use super::words;
+use super::write::{KEYS, Step, StepKind};
+
+const ELECTION: &str = "n0 times out\nn0 syncs\n";
+
+/// Returns why the simulator cannot replay a counterexample, or None if it can.
+pub fn obstacle(last: &State, events: &[Event], violated: &str) -> Option<&'static str> {
+    if events.contains(&Event::Rewind) {
+        Some("a Raft leader never lets its timestamps go back")
+    } else if last.calls.iter().any(|call| call.write.makes_room) {
+        Some("a Raft store never makes room for a write")
+    } else if violated == SNAPSHOTS && last.budget.damage > 0 {
+        Some("the storage's checksum rejects a damaged snapshot before the state machine sees it")
+    } else if violated == SESSIONS && !events.contains(&Event::Restore) {
+        Some("the simulator does not check which session the store evicts")
+    } else {
+        None
+    }
+}
+
+/// Returns the script for `events`, which lead from each of `states` to the next.
+pub fn write(states: &[State], events: &[Event]) -> String {
+    let last = states.last().expect("a counterexample has a state");
+    let violates = |invariant| invariants::check(invariant, last).is_err();
+    let keyspace = &KEYS[0].0;
+    let mut script = format!("nodes 1 voters 1\n{ELECTION}");
+    if violates(REVISIONS) {
+        script += &format!("n0 watches {keyspace}\n");
+    }
+    script += &event_lines(states, events);
+
+    for (keyspace, key) in &KEYS[..last.budget.keys.into()] {
+        script += &format!("n0 gets {keyspace}/{key}\n");
+    }
+    script += &format!("n0 lists {keyspace} limit 1\n");
+    script += &format!("n0 lists {keyspace} limit 1 after {}\n", KEYS[0].1);
+    if violates(REVISIONS) {
+        script += "n0 puts 0 # The version of this put shows the revision.\nn0 syncs\n";
+    }
+    if violates(SNAPSHOTS) {
+        script += "n0 saves a snapshot # The first snapshot is older than the writes.\n";
+        script += "n0 saves a snapshot\nn0 syncs\nn0 crashes\n";
+    }
+    script
+}
+
+fn event_lines(states: &[State], events: &[Event]) -> String {
+    // The script has a new client for each session. `owners` has the client of each write.
+    let (mut current, mut owners) = (vec![0; states[0].clients.len()], Vec::new());
+    let mut session_count = 0;
+    let mut script = String::new();
+    for (position, event) in events.iter().enumerate() {
+        let (before, after) = (&states[position], &states[position + 1]);
+        let opens_session = match *event {
+            Event::Send { client, .. } => before.clients[client].0.needs_opening(),
+            _ => *event == Event::OpenOtherSession,
+        };
+        if opens_session {
+            // With evictions, the model's store has room for only one session per client.
+            if states[0].budget.evictions > 0 && session_count == current.len() {
+                script += &format!("n0 opens {} sessions\n", CLIENT_SESSIONS_MAX - session_count);
+            }
+            session_count += 1;
+            script += &format!("n0 opens a session for c{session_count}\nn0 syncs\n");
+        }
+
+        let (call, request) = match *event {
+            Event::Send { client, is_delayed, .. } => {
+                current[client] = if opens_session { session_count } else { current[client] };
+                owners.push(current[client]);
+                if is_delayed {
+                    continue;
+                }
+                (owners.len() - 1, 0)
+            }
+            Event::Deliver { call, request, .. } => (call, request),
+            _ => {
+                script += &other_lines(event);
+                continue;
+            }
+        };
+        if before.backup.is_some() && events[position..].contains(&Event::Restore) {
+            script += &format!("# The restore discards w{call}.\n");
+            continue;
+        }
+        let sent = &after.calls[call];
+        let receive = Event::Receive { call, delivery: sent.deliveries.len() - 1 };
+        let is_answered = matches!(event, Event::Send { .. }) || events.contains(&receive);
+        let stamp = sent.requests[request].stamp();
+        script += &format!(
+            "n0 receives write {} of c{}, oldest {}: {}{}\nn0 syncs\n",
+            stamp.seq,
+            owners[call],
+            stamp.low,
+            words::list(sent.write.steps.iter().map(|step| step_words(step, call))),
+            if is_answered { "" } else { ", response lost" }
+        );
+    }
+    script
+}
+
+fn other_lines(event: &Event) -> String {
+    match event {
+        Event::Tick => "time passes 1\n".to_owned(),
+        Event::RemoveExpired => "n0 ticks\nn0 syncs\n".to_owned(),
+        Event::Restore => format!("n0 recovers\n{ELECTION}"),
+        _ => String::new(),
+    }
+}
+
+fn step_words(step: &Step, value: usize) -> String {
+    let (keyspace, key) = &KEYS[step.key];
+    let action = match step.kind {
+        StepKind::Put => format!("put {keyspace}/{key} {value}"),
+        StepKind::Lease => format!("put {keyspace}/{key} {value} ttl 1"),
+        StepKind::Delete => format!("delete {keyspace}/{key}"),
+        StepKind::Check => format!("check {keyspace}/{key}"),
+    };
+    match step.condition {
+        Condition::None => action,
+        Condition::Absent => format!("{action} if absent"),
+        Condition::Version(version) => format!("{action} if {}", words::version(version)),
+    }
+}

@@ -1,0 +1,216 @@
+//! Runs the events of a storage script on the Raft folder of a host. No Raft node runs.
+
+use plimsoll::storage::{Batch, MemDisk, SnapshotMeta, Storage, StorageError, StoredEntry};
+
+use super::crash::{describe_change, last_index_left_intact_by};
+use crate::promises::{Violation, check_entries_were_written, disk_does_not_open, start_violation};
+use crate::trace::EventKind;
+use crate::world::{HostIndex, World, disk_after_failed_open};
+
+const HOST: HostIndex = 0;
+
+#[derive(Clone, Debug)]
+pub(crate) enum StorageEvent {
+    Start(Option<CallFault>),
+    Call(StorageCall, Option<CallFault>),
+    Kill,
+    /// The disk loses the unsynced changes with these numbers, from 0.
+    PowerLoss(Vec<u32>),
+    /// The disk changes a byte, given by its file and its offset.
+    Damage(String, usize),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum StorageCall {
+    Write(Batch),
+    SaveSnapshot(SnapshotMeta),
+    Compact(u64),
+    MakeSpare,
+    SaveIdentity(u8),
+}
+
+/// Fault at one disk operation of a call. The call's first operation has the number 0.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum CallFault {
+    KillBefore(u32),
+    ErrorIn(u32),
+}
+
+/// Record of a storage script's earlier events.
+#[derive(Default)]
+pub(crate) struct ScriptedStorage {
+    /// Entries of all batches, also of interrupted ones.
+    written: Vec<StoredEntry>,
+    /// Index and term of a snapshot that replaces the log. The next call must reset the log to it.
+    pending_reset: Option<(u64, u64)>,
+    /// One line for each lost or damaged part of the disk, for failure reports.
+    losses: Vec<String>,
+}
+
+impl ScriptedStorage {
+    /// Gives the host an empty disk.
+    pub fn new(world: &mut World) -> Self {
+        world.hosts[HOST].erase_raft_folder();
+        Self::default()
+    }
+
+    /// Returns false if a correct node could not make this call in its current state.
+    pub fn is_possible(&self, event: &StorageEvent, world: &World) -> bool {
+        let member = &world.hosts[HOST].raft;
+        let durable = &member.durable;
+        match event {
+            StorageEvent::Kill | StorageEvent::PowerLoss(_) | StorageEvent::Damage(..) => true,
+            StorageEvent::Start(_) => !member.disk.iter().any(MemDisk::has_folder_sync_failed),
+            StorageEvent::Call(..) if member.storage.is_none() => false,
+            StorageEvent::Call(StorageCall::Write(batch), _) => {
+                let writable = durable.snapshot_index + 1..=durable.last_index + 1;
+                batch.reset == self.pending_reset
+                    && batch.hard_state.is_none_or(|new| new.term >= durable.term)
+                    && batch.entries.first().is_none_or(|first| writable.contains(&first.index))
+            }
+            StorageEvent::Call(..) if self.pending_reset.is_some() => false,
+            StorageEvent::Call(StorageCall::SaveSnapshot(meta), _) => {
+                meta.index > durable.snapshot_index
+            }
+            StorageEvent::Call(StorageCall::Compact(index), _) => *index <= durable.snapshot_index,
+            StorageEvent::Call(..) => true,
+        }
+    }
+
+    pub fn play(&mut self, event: &StorageEvent, world: &mut World) -> Result<(), Violation> {
+        let step = world.run.steps;
+        match event {
+            StorageEvent::Start(fault) => {
+                let result = self.start(*fault, world);
+                result.map_err(|violation| violation.with_details(&self.losses.join("\n")))?;
+            }
+            StorageEvent::Call(call, fault) => self.call(call, *fault, world)?,
+            StorageEvent::Kill => _ = stop(world, "is killed"),
+            StorageEvent::PowerLoss(lost) => {
+                let mut numbers = 0..;
+                stop(world, "loses power").crash(|change| {
+                    let is_lost = numbers.next().is_some_and(|number| lost.contains(&number));
+                    let text = format!("in step {step}, the disk lost {}", describe_change(change));
+                    self.losses.extend(is_lost.then_some(text));
+                    !is_lost
+                });
+            }
+            StorageEvent::Damage(file, offset) => {
+                if stop(world, "fault: the disk damages a byte").corrupt_byte(file, *offset, 1) {
+                    world.hosts[HOST].raft.damage.has_corrupt_data = true;
+                    self.losses.push(format!("in step {step}, the disk damaged {file}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn start(&mut self, fault: Option<CallFault>, world: &mut World) -> Result<(), Violation> {
+        world.trace_remark(HOST, "opens its storage");
+        self.pending_reset = None;
+        let options = world.run.plan.storage_options();
+        let host = &mut world.hosts[HOST];
+        let disk = host.raft.close_storage();
+        arm(disk, fault);
+        match (Storage::open(disk.clone(), options), fault) {
+            (Ok((storage, recovered)), None | Some(CallFault::ErrorIn(_))) => {
+                (host.raft.disk, host.raft.storage) = (None, Some(storage));
+                host.check_and_record_recovered_state(&recovered)?;
+                check_entries_were_written(HOST, &recovered.entries, &self.written)?;
+            }
+            (_, Some(fault)) => {
+                *disk = disk_after_failed_open(std::mem::take(disk), options);
+                stop(world, fault.effect());
+            }
+            (Err(StorageError::Damaged(_)), None) if host.raft.damage.has_corrupt_data => {
+                world.trace_refused_damaged_disk(HOST);
+            }
+            (Err(error), None) => return Err(disk_does_not_open(HOST, &error)),
+        }
+        Ok(())
+    }
+
+    fn call(
+        &mut self,
+        call: &StorageCall,
+        fault: Option<CallFault>,
+        world: &mut World,
+    ) -> Result<(), Violation> {
+        let member = &mut world.hosts[HOST].raft;
+        let storage = member.storage.as_mut().expect("only a running process calls its storage");
+        arm(storage.disk_mut(), fault);
+
+        // `synced` is the state after a successful call. An interrupted one may cut the log.
+        let mut synced = member.durable.clone();
+        let mut last_intact_index = None;
+        let (event, result) = match *call {
+            StorageCall::Write(ref batch) => {
+                self.written.extend_from_slice(&batch.entries);
+                self.pending_reset = None;
+                last_intact_index = last_index_left_intact_by(batch);
+                synced.record_batch(batch);
+                let event = EventKind::disk_write(world.run.steps, synced.last_index);
+                (event, storage.write(batch).and_then(|()| storage.sync()))
+            }
+            StorageCall::SaveSnapshot(meta @ SnapshotMeta { index, term }) => {
+                if index > synced.last_index || synced.term_at(index) != Some(term) {
+                    self.pending_reset = Some((index, term));
+                    last_intact_index = Some(index);
+                    synced = synced.without_entries_after(last_intact_index);
+                }
+                synced.record_snapshot(meta);
+                (EventKind::Word("saves a snapshot"), storage.save_snapshot(meta, b"state"))
+            }
+            StorageCall::Compact(index) => {
+                (EventKind::Word("compacts its log"), storage.compact(index))
+            }
+            StorageCall::MakeSpare => {
+                (EventKind::Word("makes a spare segment"), storage.make_spare())
+            }
+            StorageCall::SaveIdentity(byte) => {
+                (EventKind::Word("saves its identity"), storage.save_identity(&[byte]))
+            }
+        };
+        world.run.record_and_hash(Some(HOST), event, synced.last_index);
+        match (result, fault) {
+            (Ok(()), None) => member.durable = synced,
+            (Ok(()), Some(CallFault::ErrorIn(_))) => {
+                member.durable = synced;
+                world.trace_remark(HOST, "fault: a disk operation fails, but the call succeeds");
+            }
+            (_, Some(fault)) => {
+                member.durable = member.durable.without_entries_after(last_intact_index);
+                stop(world, fault.effect());
+            }
+            (Err(error), None) => {
+                return Err(start_violation(&format!("a call without a fault fails: {error}")));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl CallFault {
+    const fn effect(self) -> &'static str {
+        match self {
+            Self::KillBefore(_) => "is killed before the call returns",
+            Self::ErrorIn(_) => "stops, because a disk operation fails",
+        }
+    }
+}
+
+fn arm(disk: &mut MemDisk, fault: Option<CallFault>) {
+    disk.end_faults();
+    let first = disk.operations();
+    match fault {
+        Some(CallFault::KillBefore(number)) => disk.stop_after(first + u64::from(number)),
+        Some(CallFault::ErrorIn(number)) => disk.fail_operation(first + u64::from(number)),
+        None => {}
+    }
+}
+
+/// Ends the process if it runs, records `event` in the trace, and returns the disk.
+fn stop<'a>(world: &'a mut World, event: &'static str) -> &'a mut MemDisk {
+    world.trace_remark(HOST, event);
+    world.hosts[HOST].raft.close_storage()
+}
