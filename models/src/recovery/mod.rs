@@ -20,11 +20,11 @@
 //! # Properties
 //! Data counts as acknowledged once a call has saved it, or a start has returned it.
 //!
-//! | invariant | every start | the search must reach a start that |
+//! | invariant | every start | the search must reach |
 //! |---|---|---|
-//! | `opens` | succeeds, or reports real damage | completes an interrupted repair |
-//! | `durable` | returns all acknowledged data | drops an interrupted call, and keeps earlier entries |
-//! | `genuine` | adds at most the whole interrupted call | returns an interrupted call |
+//! | `opens` | succeeds, or reports real damage | a crash during the repair of a torn batch |
+//! | `durable` | returns all acknowledged data | a start that drops an interrupted call, and keeps earlier entries |
+//! | `genuine` | adds at most the whole interrupted call | a start that returns an interrupted call |
 //!
 //! Many deliberate bugs violate several invariants. A search with a bug therefore checks only the
 //! invariant that the bug's test names.

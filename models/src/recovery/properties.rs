@@ -4,6 +4,7 @@ use plimsoll::storage::Disk as _;
 use stateright::Property;
 
 use super::RecoveryModel;
+use super::bounds::Bounds;
 use super::state::{State, Verdict};
 use crate::group::Invariant;
 
@@ -23,6 +24,9 @@ pub const INVARIANTS: &[Invariant] = &[
     },
 ];
 
+const FIRST_SEGMENT: &str = "log-0000000000000001";
+const SECOND_SEGMENT: &str = "log-0000000000000002";
+
 type Condition = fn(&RecoveryModel, &State) -> bool;
 
 pub fn properties(model: &RecoveryModel) -> Vec<Property<RecoveryModel>> {
@@ -33,13 +37,11 @@ pub fn properties(model: &RecoveryModel) -> Vec<Property<RecoveryModel>> {
     ];
 
     // The first field is true if the bounds ask for the situation.
-    let bounds = &model.bounds;
+    let Bounds { crashes, errors, snapshots, spares, damages, .. } = model.bounds;
     let situations: [(_, _, Condition); _] = [
-        (
-            bounds.crashes + bounds.errors > 1,
-            "a start completes an interrupted repair",
-            |_, state| has_started(state) && has_file(state, "cutting.new"),
-        ),
+        (crashes + errors > 1, "the node stops during a repair", |_, state| {
+            has_stopped_with(state, "cutting.new")
+        }),
         (true, "a start drops an interrupted call, and keeps earlier entries", |_, state| {
             state.verdict == Some(Verdict::DroppedInterruptedCall)
                 && !state.acknowledged.entries.is_empty()
@@ -47,18 +49,12 @@ pub fn properties(model: &RecoveryModel) -> Vec<Property<RecoveryModel>> {
         (true, "a start returns an interrupted call", |_, state| {
             state.verdict == Some(Verdict::KeptInterruptedCall)
         }),
-        (true, "a start finds a second segment", |_, state| {
-            has_started(state) && has_file(state, "log-0000000000000002")
+        (true, "the log has a second segment", |_, state| has_stopped_with(state, SECOND_SEGMENT)),
+        (snapshots > 0, "compaction removes a segment", |_, state| {
+            has_stopped_with(state, SECOND_SEGMENT) && !has_stopped_with(state, FIRST_SEGMENT)
         }),
-        (bounds.snapshots > 0, "a start finds a compacted log", |_, state| {
-            has_started(state)
-                && state.acknowledged.snapshot.is_some()
-                && !has_file(state, "log-0000000000000001")
-        }),
-        (bounds.spares > 0, "a start finds a spare segment", |_, state| {
-            has_started(state) && has_file(state, "spare.new")
-        }),
-        (bounds.damages > 0, "a start reports damage", |_, state| {
+        (spares > 0, "a spare segment exists", |_, state| has_stopped_with(state, "spare.new")),
+        (damages > 0, "a start reports damage", |_, state| {
             state.verdict == Some(Verdict::ReportedDamage)
         }),
     ];
@@ -76,11 +72,8 @@ fn avoids(model: &RecoveryModel, state: &State, verdict: Verdict) -> bool {
     model.run_mode.hide_later_violations(state.verdict != Some(verdict))
 }
 
-fn has_started(state: &State) -> bool {
-    state.verdict.is_some_and(|verdict| verdict != Verdict::ReportedDamage)
-}
-
-/// Returns true if the last start has found this file.
-fn has_file(state: &State, name: &str) -> bool {
-    state.disk.names().is_ok_and(|names| names.iter().any(|found| found == name))
+/// Returns true if the node is stopped, and its next start finds this file.
+fn has_stopped_with(state: &State, file: &str) -> bool {
+    state.is_stopped()
+        && state.disk.names().is_ok_and(|names| names.iter().any(|name| name == file))
 }

@@ -75,13 +75,17 @@ impl State {
         }
     }
 
+    pub(super) const fn is_stopped(&self) -> bool {
+        self.steps.is_empty()
+    }
+
     pub(super) fn add_possible_events(&self, events: &mut Vec<Event>) {
         use Verdict::{Invented, Lost, Rejected, ReportedDamage};
         let remaining = &self.remaining;
         if matches!(self.verdict, Some(ReportedDamage | Rejected | Lost | Invented)) {
             return;
         }
-        if self.steps.is_empty() {
+        if self.is_stopped() {
             self.add_events_of_stopped_node(events);
         } else if remaining.crashes + remaining.errors > 0 {
             let calls = match self.snapshot_to_install() {
@@ -148,6 +152,7 @@ impl State {
                 next.stop(disk);
             }
         }
+        next.drop_unusable_limits();
         let has_effect = next.digest != self.digest
             || next.acknowledged != self.acknowledged
             || next.verdict.is_some();
@@ -167,8 +172,9 @@ impl State {
             (Ok((mut storage, recovered)), None | Some(Fault::ErrorIn(_))) => {
                 if step.call == Call::Open {
                     self.verdict = Some(self.judge(&recovered));
-                    self.acknowledged = Arc::new(recovered);
-                    self.interrupted = None;
+                    if let Some(data) = self.interrupted.take().filter(|data| **data == recovered) {
+                        self.acknowledged = data;
+                    }
                 } else {
                     self.acknowledged = Arc::new(step.call.apply(&self.acknowledged));
                 }
@@ -190,6 +196,16 @@ impl State {
                 }
                 self.stop(disk);
             }
+        }
+    }
+
+    /// Sets limits to 0 that no later event can use, so that states do not differ only in them.
+    fn drop_unusable_limits(&mut self) {
+        let Bounds { crashes, errors, power_losses, damages, sectors, .. } = self.remaining;
+        if crashes + errors == 0 {
+            let (power_losses, damages) =
+                if self.is_stopped() { (power_losses, damages) } else { (0, 0) };
+            self.remaining = Bounds { power_losses, damages, sectors, ..Bounds::NONE };
         }
     }
 
