@@ -72,6 +72,42 @@ fn script_ends_at_a_message_that_was_never_sent() {
 }
 
 #[test]
+fn repeated_write_of_a_session_is_one_operation() {
+    let summary = pass(&read("late-retry")).result.unwrap();
+    assert_eq!((summary.operations, summary.definite), (4, 4));
+}
+
+#[test]
+fn recovery_ends_sessions_and_begins_the_second_epoch() {
+    let summary = pass(&read("old-epoch")).result.unwrap();
+    assert_eq!((summary.operations, summary.definite), (4, 3));
+}
+
+#[test]
+fn correct_storage_repairs_torn_batches_and_refuses_damage() {
+    pass(&read("failed-repair"));
+    let (code, trace) = replay("tests/scripts/damaged-batch.script", &["--trace"]);
+    assert_eq!(code, 0, "{trace}");
+    assert!(trace.contains("refuses to start, because its disk is damaged"), "{trace}");
+}
+
+#[test]
+fn storage_script_ends_at_an_impossible_call() {
+    for calls in [
+        "n0 is killed\nn0 makes a spare",
+        "n0 makes a spare\nn0 compacts up to 1",
+        "n0 makes a spare\nn0 writes term 1 vote 0 commit 0, entries 2 to 2 with 1 times 1",
+        "n0 writes term 2 vote 0 commit 0\nn0 writes term 1 vote 0 commit 0",
+        "n0 saves snapshot 1 of term 1\nn0 writes term 1 vote 0 commit 1",
+    ] {
+        let text = format!("storage with segments of 4096 bytes\nn0 starts\n{calls}");
+        let (report, early_end) = run_script(&text.parse().unwrap(), &RunOptions::default());
+        assert!(report.result.is_ok(), "{calls}: {:?}", report.result);
+        assert!(early_end.unwrap().starts_with("The script ends at line 4,"), "{calls}");
+    }
+}
+
+#[test]
 fn byte_order_mark_and_crlf_do_not_change_the_run() {
     let text = read("deposed-leader");
     let from_windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
@@ -87,6 +123,12 @@ fn invalid_line_is_rejected_with_its_number() {
         ("n0 changes promote n1, evict n2", "unknown change \"evict n2\""),
         ("n0 receives apend 1 from n1", "unknown kind of message \"apend\""),
         ("n0 receives append 0 from n1", "messages count from 1"),
+        ("n0 recovers", "recovers (with one node)"),
+        ("n0 gets a", "invalid key \"a\""),
+        ("n0 opens a session for n1", "invalid client \"n1\""),
+        ("n0 receives write 0 of c1, oldest 0:", "unknown step \"\""),
+        ("n0 receives write 0 of c1, oldest 0: delete x/a if absent", "unknown step"),
+        ("n0 receives write 0 of c1, oldest 0: delete x/a and delete y/a", "several keyspaces"),
         ("time passes -1", "invalid number \"-1\""),
     ] {
         let error = format!("nodes 3 voters 3\n\n{line} # comment").parse::<Script>().unwrap_err();
@@ -94,6 +136,9 @@ fn invalid_line_is_rejected_with_its_number() {
     }
     for start in ["", "n0 ticks", "nodes 9 voters 3", "nodes 3 voters 4", "nodes 3 voters 0"] {
         assert!(start.parse::<Script>().is_err(), "{start}");
+    }
+    for rest in ["9 bytes", "4096 bytes\nn0 ticks", "4096 bytes\nn1 starts"] {
+        assert!(format!("storage with segments of {rest}").parse::<Script>().is_err(), "{rest}");
     }
 
     let file = format!("{}/invalid.script", env!("CARGO_TARGET_TMPDIR"));
@@ -109,6 +154,10 @@ fn script_fails_with_its_mutant_and_prints_the_usual_report() {
         ("unsynced-vote", "vote sent before it is durable", "durable before sent"),
         ("deposed-leader", "read at an old commit index", "linearizable"),
         ("lagging-follower", "read without ReadIndex", "linearizable"),
+        ("late-retry", "late retry is applied again", "linearizable"),
+        ("old-epoch", "condition compares revisions only", "linearizable"),
+        ("damaged-batch", "damaged batch is dropped as incomplete", "nothing forgotten"),
+        ("failed-repair", "interrupted removal of a batch is not repeated", "nothing invented"),
     ] {
         let file = format!("tests/scripts/{name}.script");
         let (code, text) = replay(&file, &["--mutant", mutant]);

@@ -153,7 +153,10 @@ impl ModelGroup for ConditionalWriteModel {
     }
 
     fn script(&self, states: &[State]) -> Option<String> {
-        Some(script::write(states, &self.events_between(states)))
+        let (events, last) = (self.events_between(states), states.last()?);
+        let mut checked = self.properties().into_iter().map(|property| property.name);
+        let violated = checked.find(|name| invariants::check(name, last).is_err())?;
+        Some(script::write(states, &events, violated))
     }
 
     fn replay_obstacle(&self, states: &[State], violated: &str) -> Option<&'static str> {

@@ -1,13 +1,13 @@
 //! Writes a counterexample as a script, which `cargo sim --replay` runs on a cluster with one voter.
 //!
-//! The script ends with requests that reveal a wrong state. The simulator recovers a cluster only
-//! from its newest state, so the script omits the writes that a restore discards.
+//! The script adds the requests that reveal a wrong state to a client. The simulator recovers a
+//! cluster only from its newest state, so the script omits the writes that a restore discards.
 
 use plimsoll::entry::Condition;
 use plimsoll::limits::CLIENT_SESSIONS_MAX;
 
 use super::events::Event;
-use super::invariants::{self, REVISIONS, SESSIONS, SNAPSHOTS};
+use super::invariants::{LINEARIZABLE, REVISIONS, SESSIONS, SNAPSHOTS, UNIQUE_VERSIONS};
 use super::state::State;
 use super::words;
 use super::write::{KEYS, Step, StepKind};
@@ -30,32 +30,29 @@ pub fn obstacle(last: &State, events: &[Event], violated: &str) -> Option<&'stat
 }
 
 /// Returns the script for `events`, which lead from each of `states` to the next.
-pub fn write(states: &[State], events: &[Event]) -> String {
-    let last = states.last().expect("a counterexample has a state");
-    let violates = |invariant| invariants::check(invariant, last).is_err();
+pub fn write(states: &[State], events: &[Event], violated: &str) -> String {
     let keyspace = &KEYS[0].0;
     let mut script = format!("nodes 1 voters 1\n{ELECTION}");
-    if violates(REVISIONS) {
+    if violated == REVISIONS {
         script += &format!("n0 watches {keyspace}\n");
     }
-    script += &event_lines(states, events);
+    let keys = KEYS[..states[0].budget.keys.into()].iter();
+    let gets: String = keys.map(|(keyspace, key)| format!("n0 gets {keyspace}/{key}\n")).collect();
+    script += &event_lines(states, events, if violated == UNIQUE_VERSIONS { &gets } else { "" });
 
-    for (keyspace, key) in &KEYS[..last.budget.keys.into()] {
-        script += &format!("n0 gets {keyspace}/{key}\n");
+    let list = format!("n0 lists {keyspace} limit 1");
+    match violated {
+        LINEARIZABLE => script + &format!("{gets}{list}\n{list} after {}\n", KEYS[0].1),
+        REVISIONS => script + "n0 puts 0 # The version of this put shows the revision.\nn0 syncs\n",
+        SNAPSHOTS => {
+            script += "n0 saves a snapshot # The first snapshot is older than the writes.\n";
+            script + "n0 saves a snapshot\nn0 syncs\nn0 crashes\n"
+        }
+        _ => script,
     }
-    script += &format!("n0 lists {keyspace} limit 1\n");
-    script += &format!("n0 lists {keyspace} limit 1 after {}\n", KEYS[0].1);
-    if violates(REVISIONS) {
-        script += "n0 puts 0 # The version of this put shows the revision.\nn0 syncs\n";
-    }
-    if violates(SNAPSHOTS) {
-        script += "n0 saves a snapshot # The first snapshot is older than the writes.\n";
-        script += "n0 saves a snapshot\nn0 syncs\nn0 crashes\n";
-    }
-    script
 }
 
-fn event_lines(states: &[State], events: &[Event]) -> String {
+fn event_lines(states: &[State], events: &[Event], after_each_write: &str) -> String {
     // The script has a new client for each session. `owners` has the client of each write.
     let (mut current, mut owners) = (vec![0; states[0].clients.len()], Vec::new());
     let mut session_count = 0;
@@ -99,7 +96,7 @@ fn event_lines(states: &[State], events: &[Event]) -> String {
         let is_answered = matches!(event, Event::Send { .. }) || events.contains(&receive);
         let stamp = sent.requests[request].stamp();
         script += &format!(
-            "n0 receives write {} of c{}, oldest {}: {}{}\nn0 syncs\n",
+            "n0 receives write {} of c{}, oldest {}: {}{}\nn0 syncs\n{after_each_write}",
             stamp.seq,
             owners[call],
             stamp.low,

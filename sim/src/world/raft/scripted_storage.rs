@@ -78,7 +78,7 @@ impl ScriptedStorage {
     }
 
     pub fn play(&mut self, event: &StorageEvent, world: &mut World) -> Result<(), Violation> {
-        let step = world.run.steps;
+        let line = world.run.steps;
         match event {
             StorageEvent::Start(fault) => {
                 let result = self.start(*fault, world);
@@ -90,7 +90,7 @@ impl ScriptedStorage {
                 let mut numbers = 0..;
                 stop(world, "loses power").crash(|change| {
                     let is_lost = numbers.next().is_some_and(|number| lost.contains(&number));
-                    let text = format!("in step {step}, the disk lost {}", describe_change(change));
+                    let text = format!("in line {line}, the disk lost {}", describe_change(change));
                     self.losses.extend(is_lost.then_some(text));
                     !is_lost
                 });
@@ -98,7 +98,7 @@ impl ScriptedStorage {
             StorageEvent::Damage(file, offset) => {
                 if stop(world, "fault: the disk damages a byte").corrupt_byte(file, *offset, 1) {
                     world.hosts[HOST].raft.damage.has_corrupt_data = true;
-                    self.losses.push(format!("in step {step}, the disk damaged {file}"));
+                    self.losses.push(format!("in line {line}, the disk damaged {file}"));
                 }
             }
         }
