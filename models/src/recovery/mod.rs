@@ -20,11 +20,11 @@
 //! # Properties
 //! Data counts as acknowledged once a call has saved it, or a start has returned it.
 //!
-//! | invariant | every start | the search must reach a start that |
+//! | invariant | every start | the search must reach |
 //! |---|---|---|
-//! | `opens` | succeeds, or reports real damage | completes an interrupted repair |
-//! | `durable` | returns all acknowledged data | drops an interrupted call, and keeps earlier entries |
-//! | `genuine` | adds at most the whole interrupted call | returns an interrupted call |
+//! | `opens` | succeeds, or reports real damage | a crash during the repair of a torn batch |
+//! | `durable` | returns all acknowledged data | a start that drops an interrupted call, and keeps earlier entries |
+//! | `genuine` | adds at most the whole interrupted call | a start that returns an interrupted call |
 //!
 //! Many deliberate bugs violate several invariants. A search with a bug therefore checks only the
 //! invariant that the bug's test names.
@@ -47,6 +47,7 @@ mod calls;
 mod catalogue;
 mod process;
 mod properties;
+mod script;
 mod state;
 mod trace;
 
@@ -111,5 +112,14 @@ impl ModelGroup for RecoveryModel {
 
     fn describe(&self, states: &[State], violated: &str) -> Vec<String> {
         trace::describe_counterexample(self, states, violated)
+    }
+
+    fn script(&self, states: &[State]) -> Option<String> {
+        Some(script::write(self, states))
+    }
+
+    fn replay_obstacle(&self, states: &[State], _violated: &str) -> Option<&'static str> {
+        EngineBug::activate(self.bug);
+        script::obstacle(self, states)
     }
 }
