@@ -63,7 +63,7 @@ pub enum Action {
 
     /// The node changes its commit index.
     Commit { index: u64 },
-    /// The node applies an entry. `changes` is None unless the entry is a membership change.
+    /// The node applies an entry. Only a membership change has `changes`.
     Apply { entry: EntryId, changes: Option<Vec<Change>> },
     /// The node replaces its state machine with a restored snapshot.
     Install { index: u64 },
