@@ -26,7 +26,7 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
         name: "raft-election",
         about: "two candidates compete for the first terms, and a node crashes",
         standard: SearchScope { bounds: TWO_CANDIDATES, unique_states: 533_698 },
-        deep: SearchScope { bounds: Bounds { timeouts: 3, ..Bounds::NO_EVENTS }, unique_states: 0 },
+        deep: SearchScope { bounds: Bounds { timeouts: 3, ..Bounds::NO_EVENTS }, unique_states: 954_493 },
     },
     NamedModel {
         name: "raft-network",
@@ -43,7 +43,7 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
     NamedModel {
         name: "raft-forward",
         about: "a follower forwards a put, and a node crashes",
-        standard: SearchScope { bounds: Bounds { puts: 1, ..FORWARDING }, unique_states: 0 },
+        standard: SearchScope { bounds: Bounds { puts: 1, ..FORWARDING }, unique_states: 12_631 },
         deep: SearchScope {
             bounds: Bounds { puts: 1, timeouts: 1, ..FORWARDING },
             unique_states: 0,
@@ -71,7 +71,7 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
         name: "raft-clock",
         about: "one wall clock is an hour ahead",
         standard: SearchScope { bounds: WRONG_CLOCK, unique_states: 171_659 },
-        deep: SearchScope { bounds: Bounds { crashes: 1, ..WRONG_CLOCK }, unique_states: 0 },
+        deep: SearchScope { bounds: Bounds { crashes: 1, ..WRONG_CLOCK }, unique_states: 1_474_238 },
     },
 ];
 
