@@ -12,9 +12,9 @@ use support::{assert_bounds_are_rejected, assert_mutant_list_is_consistent, boun
 #[test]
 fn storage_keeps_its_guarantees_under_each_kind_of_fault() {
     for (limits, expected_states) in [
-        ("batches=2,crashes=2,power_losses=1", 0),
-        ("batches=2,snapshots=1,errors=1,sectors=2", 0),
-        ("batches=2,spares=1,crashes=1,power_losses=1,damages=1", 0),
+        ("batches=2,crashes=2,power_losses=1", 870),
+        ("batches=2,snapshots=1,errors=1,sectors=2", 2_348),
+        ("batches=2,spares=1,crashes=1,power_losses=1,damages=1", 5_526),
     ] {
         let result = check_model::<RecoveryModel>(None, bounds(limits));
         assert_eq!(result.violation, None, "{limits}");

@@ -26,26 +26,26 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
     NamedModel {
         name: RECOVERY,
         about: "a node writes its log and snapshots; it crashes, and the power fails",
-        standard: scope(Bounds { snapshots: 2, ..TWO_CRASHES }, 0),
-        deep: scope(Bounds { batches: 3, snapshots: 2, ..TWO_CRASHES }, 0),
+        standard: scope(Bounds { snapshots: 2, ..TWO_CRASHES }, 151_149),
+        deep: scope(Bounds { batches: 3, snapshots: 2, ..TWO_CRASHES }, 2_200_510),
     },
     NamedModel {
         name: ERRORS,
         about: "the same; a disk operation fails",
-        standard: scope(FAILED_REPAIR, 0),
-        deep: scope(THREE_CRASHES, 0),
+        standard: scope(FAILED_REPAIR, 42_585),
+        deep: scope(THREE_CRASHES, 105_635),
     },
     NamedModel {
         name: FILES,
         about: "the same; the node also saves its identity and a spare segment",
-        standard: scope(Bounds { crashes: 0, errors: 1, ..WITH_FILES }, 0),
-        deep: scope(Bounds { errors: 1, ..WITH_FILES }, 0),
+        standard: scope(Bounds { crashes: 0, errors: 1, ..WITH_FILES }, 23_737),
+        deep: scope(Bounds { errors: 1, ..WITH_FILES }, 309_999),
     },
     NamedModel {
         name: DAMAGE,
         about: "the same; the disk damages a byte",
-        standard: scope(Bounds { snapshots: 1, ..WITH_DAMAGE }, 0),
-        deep: scope(Bounds { batches: 3, snapshots: 1, ..WITH_DAMAGE }, 0),
+        standard: scope(Bounds { snapshots: 1, ..WITH_DAMAGE }, 61_521),
+        deep: scope(Bounds { batches: 3, snapshots: 1, ..WITH_DAMAGE }, 845_015),
     },
 ];
 
