@@ -46,7 +46,7 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
         standard: SearchScope { bounds: Bounds { puts: 1, ..FORWARDING }, unique_states: 12_631 },
         deep: SearchScope {
             bounds: Bounds { puts: 1, timeouts: 1, ..FORWARDING },
-            unique_states: 0,
+            unique_states: 381_817,
         },
     },
     NamedModel {
