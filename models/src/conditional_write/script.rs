@@ -7,7 +7,9 @@ use plimsoll::entry::Condition;
 use plimsoll::limits::CLIENT_SESSIONS_MAX;
 
 use super::events::Event;
-use super::invariants::{LINEARIZABLE, REVISIONS, SESSIONS, SNAPSHOTS, UNIQUE_VERSIONS};
+use super::invariants::{
+    APPLIED_ONCE, LINEARIZABLE, REVISIONS, SESSIONS, SNAPSHOTS, UNIQUE_VERSIONS,
+};
 use super::state::State;
 use super::words;
 use super::write::{KEYS, Step, StepKind};
@@ -44,6 +46,7 @@ pub fn write(states: &[State], events: &[Event], violated: &str) -> String {
     match violated {
         LINEARIZABLE => script + &format!("{gets}{list}\n{list} after {}\n", KEYS[0].1),
         REVISIONS => script + "n0 puts 0 # The version of this put shows the revision.\nn0 syncs\n",
+        APPLIED_ONCE => script + "n0 reads # The history check needs at least one response.\n",
         SNAPSHOTS => {
             script += "n0 saves a snapshot # The first snapshot is older than the writes.\n";
             script + "n0 saves a snapshot\nn0 syncs\nn0 crashes\n"
