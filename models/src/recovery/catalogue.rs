@@ -70,7 +70,7 @@ pub const MUTANTS: &[MutantTest<EngineBug, Bounds>] = &[
         GENUINE,
         ERRORS,
         THREE_CRASHES,
-        0,
+        10,
     ),
 ];
 
