@@ -71,7 +71,10 @@ const MODELS: &[NamedModel<Bounds>] = &[
             bounds: Bounds { crashes: 1, ..REPLACEMENT },
             unique_states: 689_878,
         },
-        deep: SearchScope { bounds: Bounds { timeouts: 2, ..REPLACEMENT }, unique_states: 0 },
+        deep: SearchScope {
+            bounds: Bounds { timeouts: 2, ..REPLACEMENT },
+            unique_states: 11_283_553,
+        },
     },
     NamedModel {
         name: "membership-removal",
@@ -94,7 +97,7 @@ const MODELS: &[NamedModel<Bounds>] = &[
         },
         deep: SearchScope {
             bounds: Bounds { puts: 1, timeouts: 0, ..RESTART_FROM_SNAPSHOT },
-            unique_states: 0,
+            unique_states: 6_011_606,
         },
     },
 ];

@@ -26,7 +26,10 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
         name: "raft-election",
         about: "two candidates compete for the first terms, and a node crashes",
         standard: SearchScope { bounds: TWO_CANDIDATES, unique_states: 533_698 },
-        deep: SearchScope { bounds: Bounds { timeouts: 3, ..Bounds::NO_EVENTS }, unique_states: 954_493 },
+        deep: SearchScope {
+            bounds: Bounds { timeouts: 3, ..Bounds::NO_EVENTS },
+            unique_states: 954_493,
+        },
     },
     NamedModel {
         name: "raft-network",
@@ -71,7 +74,10 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
         name: "raft-clock",
         about: "one wall clock is an hour ahead",
         standard: SearchScope { bounds: WRONG_CLOCK, unique_states: 171_659 },
-        deep: SearchScope { bounds: Bounds { crashes: 1, ..WRONG_CLOCK }, unique_states: 1_474_238 },
+        deep: SearchScope {
+            bounds: Bounds { crashes: 1, ..WRONG_CLOCK },
+            unique_states: 1_474_238,
+        },
     },
 ];
 

@@ -75,7 +75,10 @@ const MODELS: &[NamedModel<Bounds>] = &[
         name: "read_index-restart",
         about: "two reads follow each other; with --deep, a node also crashes",
         standard: SearchScope { bounds: Bounds { reads: 2, ..ONE_READ }, unique_states: 57_285 },
-        deep: SearchScope { bounds: Bounds { reads: 2, crashes: 1, ..ONE_READ }, unique_states: 519_724 },
+        deep: SearchScope {
+            bounds: Bounds { reads: 2, crashes: 1, ..ONE_READ },
+            unique_states: 519_724,
+        },
     },
 ];
 
