@@ -5,8 +5,19 @@
 
 use std::cell::Cell;
 
+/// Environment variable that names a bug for all threads that do not call [`set`].
+pub const VARIABLE: &str = "PLIMSOLL_MUTANT";
+
+#[derive(Clone, Copy)]
+enum Selection {
+    NoBug,
+    Bug(&'static str),
+    /// The thread has neither called [`set`] nor read [`VARIABLE`] yet.
+    Undecided,
+}
+
 thread_local! {
-    static ACTIVE: Cell<Option<&'static str>> = const { Cell::new(None) };
+    static SELECTION: Cell<Selection> = const { Cell::new(Selection::Undecided) };
 }
 
 /// Activates a bug on this thread, or none.
@@ -15,11 +26,24 @@ thread_local! {
 /// Panics if there is no bug with this name.
 pub fn set(name: Option<&str>) {
     let find = |name| LISTS.iter().copied().flatten().copied().find(|known| *known == name);
-    ACTIVE.set(name.map(|name| find(name).unwrap_or_else(|| panic!("no deliberate bug {name:?}"))));
+    let bug = name.map(|name| find(name).unwrap_or_else(|| panic!("no deliberate bug {name:?}")));
+    SELECTION.set(bug.map_or(Selection::NoBug, Selection::Bug));
 }
 
 /// Returns true if the bug is active on this thread.
 #[must_use]
 pub fn is_active(name: &str) -> bool {
-    ACTIVE.get() == Some(name)
+    match SELECTION.get() {
+        Selection::NoBug => false,
+        Selection::Bug(active) => active == name,
+        Selection::Undecided => set_from_environment().is_some_and(|active| active == name),
+    }
+}
+
+/// Activates the bug that [`VARIABLE`] names, or none. Returns its name.
+#[cold]
+fn set_from_environment() -> Option<String> {
+    let name = std::env::var(VARIABLE).ok().filter(|name| !name.is_empty());
+    set(name.as_deref());
+    name
 }

@@ -123,6 +123,9 @@ cfg_if::cfg_if! {
 pub use config::Config;
 #[cfg(feature = "store")]
 pub use engine::Plimsoll;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub use fuzz::check_fuzzer_input;
 pub use old_names::modules::*;
 
 /// The Rust examples of the page run as documentation tests.

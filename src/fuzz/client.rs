@@ -137,11 +137,11 @@ impl RequestBuilder {
         }
     }
 
-    /// Returns the request for a step. Returns None for a wait, and for a step that needs a version
-    /// or an earlier write which the client does not have.
+    /// Returns the request for a step. Returns None for a step that only changes the time, and for
+    /// one that needs a version or an earlier write which the client does not have.
     pub fn request_for(&mut self, step: &Step) -> Option<Request> {
         let write = match step {
-            Step::Wait | Step::WaitHalf => return None,
+            Step::Wait | Step::WaitHalf | Step::ClockBack => return None,
             Step::Get(key) => return Some(Request::Get(full_key(&self.key_prefix, *key))),
             Step::List { limit, after } => return Some(self.list_request(*limit, *after)),
             Step::Write(write) => match self.operation_for(*write)? {

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::check::history::{Observation, Request, ReturnValue};
-use crate::entry::{Condition, Entry, Key, Page, Version};
+use crate::entry::{Condition, Entry, Key, Operation, OperationResult, Page, PutOptions, Version};
 use crate::error::{Error, ErrorKind, Result};
 use crate::value::Value;
 
@@ -26,8 +26,11 @@ pub trait Driver: Send + Sync {
 
     async fn connect(&self) -> Result<Box<dyn Connection>>;
 
-    /// Advances the store's clock. Called only if [`Expiry::has_simulated_clock`] is true.
+    /// Advances the store's clock, if [`Expiry::has_simulated_clock`] is true.
     fn advance_clock(&self, _milliseconds: u64) {}
+
+    /// Sets a simulated clock back by one TTL, until the next [`Driver::advance_clock`].
+    async fn set_clock_back(&self) {}
 
     /// Removes what the driver has created in the store, such as a table.
     async fn close(&self) -> Result<()> {
@@ -143,6 +146,31 @@ pub async fn within<T>(time: Duration, answer: impl Future<Output = Result<T>>) 
 /// Converts the error of a library or of the system, after which a write may have taken effect.
 pub fn unavailable(error: impl std::fmt::Display) -> Error {
     Error::unavailable(error.to_string())
+}
+
+/// Returns the operations of a write: one for a put or a delete. A read has none.
+pub fn operations_of(request: &Request) -> Vec<Operation> {
+    match request {
+        Request::Put(put) => {
+            let options = PutOptions { ttl: put.ttl, condition: put.condition };
+            let value = put.value.as_ref().clone();
+            vec![Operation::Put { key: put.key.clone(), value, options }]
+        }
+        Request::Delete(delete) => {
+            vec![Operation::Delete { key: delete.key.clone(), if_version: delete.if_version }]
+        }
+        Request::Transact(operations) => operations.to_vec(),
+        Request::Get(_) | Request::Entry(_) | Request::Has(_) | Request::List(_) => Vec::new(),
+    }
+}
+
+/// Returns the answer to a write, given a result for each of [`operations_of`].
+pub fn write_answer(request: &Request, results: Vec<OperationResult>) -> ReturnValue {
+    match (request, &results[..]) {
+        (Request::Put(_), [OperationResult::Put(entry)]) => entry_answer(entry.clone()),
+        (Request::Delete(_), [OperationResult::Deleted(existed)]) => ReturnValue::Present(*existed),
+        _ => ReturnValue::transacted(results),
+    }
 }
 
 /// Returns the answer of a store that rejects a request because a condition does not hold.

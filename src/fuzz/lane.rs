@@ -49,6 +49,8 @@ impl Lane {
         let prefix = format!("{}{}/", self.key_prefix, self.program_count);
         let keys: Vec<_> = program.written_keys().map(|key| full_key(&prefix, key)).collect();
         let unknown_before = self.unknown_outcomes();
+        // The previous program may have left a simulated clock behind.
+        self.driver.advance_clock(0);
 
         let verdict = match &program.clients[..] {
             [steps] if !has_faults => {

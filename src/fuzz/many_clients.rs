@@ -104,6 +104,7 @@ impl Recorder {
             match step {
                 Step::Wait => let_pass(&*driver, ttl_ms).await,
                 Step::WaitHalf => let_pass(&*driver, ttl_ms / 2).await,
+                Step::ClockBack => driver.set_clock_back().await,
                 // A store in this process may never block, so give the other clients a turn.
                 _ => tokio::task::yield_now().await,
             }

@@ -15,6 +15,7 @@ mod driver;
 pub mod drivers;
 pub mod faults;
 mod generate;
+mod guided;
 mod lane;
 mod many_clients;
 mod one_client;
@@ -27,6 +28,7 @@ mod shrink;
 mod tests;
 
 pub use driver::{CONNECT_TIMEOUT, Driver, wait_until_available};
+pub use guided::check_fuzzer_input;
 pub use program::Program;
 pub use results::{Failure, Totals};
 pub use run::{Mode, Options, Run};

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::client::{Client, RequestBuilder, is_answered, revealed_versions};
-use super::driver::{Driver, Expiry, entry_answer};
+use super::driver::{Driver, Expiry, entry_answer, operations_of};
 use super::program::Step;
 use super::results::Verdict;
 use crate::check::history::{CallResult, Request, ReturnValue};
@@ -104,6 +104,7 @@ impl<'a> ProgramClock<'a> {
         match step {
             Step::Wait => self.let_pass(self.expiry.ttl_ms).await,
             Step::WaitHalf => self.let_pass(self.expiry.ttl_ms / 2).await,
+            Step::ClockBack => self.driver.set_clock_back().await,
             _ => {}
         }
         while let Some(end_ms) = self.end_of_expiry_period_since(self.now_ms()) {
@@ -144,16 +145,11 @@ impl<'a> ProgramClock<'a> {
 }
 
 fn ttls_ms(request: &Request) -> Vec<u64> {
-    let ttl_of = |operation: &Operation| match operation {
-        Operation::Put { options, .. } => options.ttl,
+    let ttl_ms = |operation| match operation {
+        Operation::Put { options, .. } => options.ttl.map(|ttl| ttl.as_ms()),
         Operation::Delete { .. } | Operation::Check { .. } => None,
     };
-    let ttls: Vec<_> = match request {
-        Request::Put(put) => put.ttl.into_iter().collect(),
-        Request::Transact(operations) => operations.iter().filter_map(ttl_of).collect(),
-        _ => Vec::new(),
-    };
-    ttls.into_iter().map(|ttl| ttl.as_ms()).collect()
+    operations_of(request).into_iter().filter_map(ttl_ms).collect()
 }
 
 /// The specification, and the correspondence between its versions and those of the store.

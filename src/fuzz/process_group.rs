@@ -2,6 +2,7 @@
 //!
 //! A signal for the group also reaches the children of the shell, and Ctrl-C reaches none of them.
 
+use std::fs;
 use std::process::Command;
 
 #[derive(Clone, Copy)]
@@ -42,4 +43,27 @@ pub fn signal_group(shell_id: u32, signal: Signal) -> bool {
 #[cfg(not(unix))]
 pub fn signal_group(_shell_id: u32, _signal: Signal) -> bool {
     false
+}
+
+/// Stops the group of a process, and the groups that its descendants have created. Returns their ids.
+///
+/// For example, each backend of PostgreSQL has a group of its own.
+pub fn stop_all_groups(process_id: u32) -> Vec<u32> {
+    // Stop the parent first, so that it starts no further child.
+    let leads_a_group = signal_group(process_id, Signal::Stop);
+    let own_group = leads_a_group.then_some(process_id);
+    own_group
+        .into_iter()
+        .chain(children(process_id).into_iter().flat_map(stop_all_groups))
+        .collect()
+}
+
+/// Returns the ids of the children of a process. Only Linux lists them.
+fn children(process_id: u32) -> Vec<u32> {
+    let mut ids = Vec::new();
+    for thread in fs::read_dir(format!("/proc/{process_id}/task")).into_iter().flatten().flatten() {
+        let list = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+        ids.extend(list.split_whitespace().filter_map(|id| id.parse::<u32>().ok()));
+    }
+    ids
 }

@@ -34,6 +34,9 @@ pub enum Step {
     Wait,
     /// Lets half of that time pass.
     WaitHalf,
+    /// Sets the store's clock back until the next wait, as if a leader with a slow clock took over.
+    /// No answer may change, because the time of a store never goes back.
+    ClockBack,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,6 +122,7 @@ impl Step {
             Self::Transact(_) => store.transactions,
             Self::List { .. } => store.listing,
             Self::Wait | Self::WaitHalf => store.expiry.is_some(),
+            Self::ClockBack => store.expiry.is_some_and(|expiry| expiry.has_simulated_clock),
         };
         has_operation && self.writes().iter().all(|write| write.is_supported_by(store))
     }
@@ -168,6 +172,7 @@ impl fmt::Display for Step {
             Self::Retry => f.write_str("retry"),
             Self::Wait => f.write_str("wait"),
             Self::WaitHalf => f.write_str("wait half"),
+            Self::ClockBack => f.write_str("clock back"),
         }
     }
 }
@@ -221,6 +226,7 @@ fn parse_step(text: &str) -> Option<Step> {
         ["retry"] => Step::Retry,
         ["wait"] => Step::Wait,
         ["wait", "half"] => Step::WaitHalf,
+        ["clock", "back"] => Step::ClockBack,
         ["transact", ..] => Step::Transact(parse_transaction(text.strip_prefix("transact")?)?),
         _ => Step::Write(parse_write(text).filter(|write| write.action != Action::Check)?),
     })

@@ -22,6 +22,8 @@ use crate::error::{Error, Result};
 
 /// Only every fourth lane uses TTLs, because its programs spend most of their time waiting.
 const LANES_PER_LANE_WITH_TTL: usize = 4;
+/// Time to search for a simpler program under faults. A short program has little to gain.
+const SHRINK_TIME_PER_STEP: Duration = Duration::from_millis(700);
 
 /// Number of clients in the programs of a phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -119,8 +121,8 @@ impl Run {
             }
         }
         if let Some(found) = failure {
-            let shrunk = shrink(&mut lanes[0], found, &self.is_interrupted).await;
-            failure = Some(self.shrink_with_faults(shrunk, &mut lanes, faults).await);
+            let shrunk = self.shrink_with_faults(found, &mut lanes, faults).await;
+            failure = Some(shrink(&mut lanes[0], shrunk, &self.is_interrupted).await);
         }
         self.totals.elapsed_us.store(started.elapsed().as_micros() as u64, Ordering::Relaxed);
 
@@ -133,15 +135,17 @@ impl Run {
         Ok(failure)
     }
 
-    /// Shrinks a program that fails only if a fault hits it. All lanes try simpler variants at once.
+    /// Shrinks a program that has failed under faults. All lanes try simpler variants at once.
     async fn shrink_with_faults(
         self: &Arc<Self>,
         mut failure: Failure,
         lanes: &mut Vec<Lane>,
         faults: &mut Injector,
     ) -> Failure {
-        let end = Instant::now() + SHRINK_TIME;
+        let deadline = Instant::now() + SHRINK_TIME;
         while failure.had_faults && !is_minimal(&failure.program) {
+            let patience = SHRINK_TIME_PER_STEP * (failure.program.step_count() as u32 + 1);
+            let end = deadline.min(Instant::now() + patience);
             let program_to_shrink = Some(failure.program.clone());
             let phase = Phase { mode: Mode::Many, has_faults: true, end, program_to_shrink };
             let Ok(Some(simpler)) = self.run_phase(&phase, lanes, faults).await else { break };

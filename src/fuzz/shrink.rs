@@ -20,6 +20,10 @@ pub async fn shrink(lane: &mut Lane, mut failure: Failure, is_interrupted: &Atom
     let deadline = Instant::now() + SHRINK_TIME;
     let has_time = || Instant::now() < deadline && !is_interrupted.load(Ordering::Relaxed);
     let mut candidates = simpler_programs(&failure.program);
+    if failure.had_faults {
+        // The same program without faults is simpler too.
+        candidates.push(failure.program.clone());
+    }
     while let Some(candidate) = candidates.pop() {
         let attempts = if candidate.has_one_client() { 1 } else { CONCURRENT_ATTEMPTS };
         for _ in (0..attempts).take_while(|_| has_time()) {
@@ -81,7 +85,7 @@ fn simpler_steps(step: &Step) -> Vec<Step> {
         Step::Write(write) => simpler_writes(*write).map(Step::Write).collect(),
         Step::Transact(writes) => simpler_transactions(writes),
         Step::WaitHalf => vec![Step::Wait],
-        Step::Get(_) | Step::List { .. } | Step::Retry | Step::Wait => Vec::new(),
+        Step::Get(_) | Step::List { .. } | Step::Retry | Step::Wait | Step::ClockBack => Vec::new(),
     }
 }
 

@@ -34,29 +34,10 @@ fn correct_store_passes_in_both_modes() {
 
 #[cfg(deliberate_bugs)]
 #[test]
-fn every_mutant_of_conditional_writes_is_caught() {
-    const BUGS: [&str; 8] = [
-        "absent condition sees an expired entry",
-        "condition compares revisions only",
-        "delete finds an expired entry",
-        "expired rows count towards the page limit",
-        "expiry index keeps the old deadline",
-        "failed transaction keeps earlier writes",
-        "overwriting keeps the old deadline",
-        "page starts at the cursor",
-    ];
-    let failure_with = |bug, mode| {
-        crate::mutant::set(Some(bug));
-        let (_, failure) = fuzz_memory_store(mode, Duration::from_secs(10));
-        crate::mutant::set(None);
-        failure.unwrap_or_else(|| panic!("not caught: {bug}"))
-    };
-    for bug in BUGS {
-        let Failure { program, sentence, .. } = failure_with(bug, Mode::One);
-        println!("{bug}: {program}: {sentence}");
-        assert!(program.step_count() <= 6, "{bug}: {program}");
-    }
-    failure_with("failed transaction keeps earlier writes", Mode::Many);
+fn concurrent_clients_reveal_a_transaction_that_is_not_atomic() {
+    crate::mutant::set(Some("failed transaction keeps earlier writes"));
+    let (_, failure) = fuzz_memory_store(Mode::Many, Duration::from_secs(60));
+    assert!(failure.unwrap().sentence.contains("not linearizable"));
 }
 
 #[test]

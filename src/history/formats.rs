@@ -30,7 +30,7 @@ pub fn read(reader: impl BufRead) -> Result<Recording> {
     let is_plimsoll = first.contains("\"plimsoll_history\"")
         || (first.contains("\"keyspace\"") && !first.contains("\"process\""));
     let syntax = match start[..] {
-        [] => None,
+        [] => return Err(line_error(1, "the history is empty")),
         ['{', '"', ..] if is_plimsoll => None,
         ['{', '"', ..] => Some(Syntax::JsonLines),
         ['[', '{', '"'] => {

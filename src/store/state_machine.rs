@@ -149,12 +149,32 @@ pub(super) async fn list_on_blocking_thread<T: Send + 'static>(
 /// Converts a rejection by the state machine to an error that names the affected key.
 pub(super) fn rejection_error(rejection: &Rejection, action: &Action) -> Error {
     // In a transaction, `index` counts the writes from 1. Other actions have only one write.
-    let position = rejection.index.map_or(0, |index| index - 1);
-    let qualified_key = action.writes()[position].key();
-    rejection.to_error(qualified_key.key())
+    let position = rejection.index.unwrap_or(1).checked_sub(1);
+    match position.and_then(|position| action.writes().get(position)) {
+        Some(write) => rejection.to_error(write.key().key()),
+        None => unexpected_reply(&CommandResult::Refused(*rejection)),
+    }
 }
 
 /// Returns the error for a reply that does not fit the command. It indicates a bug.
 pub(super) fn unexpected_reply(reply: &CommandResult) -> Error {
     Error::internal(format!("the state machine returned {reply:?} for another kind of command"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::ErrorKind;
+    use crate::kv::RejectionReason;
+
+    #[test]
+    fn rejection_of_a_write_that_the_command_lacks_is_an_internal_error() {
+        let delete = Operation::Delete { key: Key::new("a").unwrap(), if_version: None };
+        let action = to_transaction(&Keyspace::new("test").unwrap(), &[delete]).unwrap();
+        let kinds = [0, 1, 2].map(|index| {
+            let rejection = Rejection { reason: RejectionReason::Absent, index: Some(index) };
+            rejection_error(&rejection, &action).kind()
+        });
+        assert_eq!(kinds, [ErrorKind::Internal, ErrorKind::NotFound, ErrorKind::Internal]);
+    }
 }

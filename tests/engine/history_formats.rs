@@ -75,6 +75,14 @@ fn all_formats_give_the_same_verdicts() {
 }
 
 #[test]
+fn carriage_return_alone_hides_no_event() {
+    let events = in_turn(&["write 1", "read 2"]);
+    for text in [log(&events), format!("; A comment\n{}", edn(&events))] {
+        assert!(!is_linearizable(&text.replace('\n', "\r")), "{text}");
+    }
+}
+
+#[test]
 fn failed_cas_is_a_failed_comparison_only_in_a_text_log() {
     let events = in_turn(&["write 1"]) + "; 0 invoke cas [1 2]; 0 fail cas [1 2]";
     assert!(is_linearizable(&edn(&events)));
@@ -114,6 +122,7 @@ fn invalid_event_is_rejected_with_its_line() {
         ("{:process 0".into(), "the input ends before }"),
         ("{:error \"text\n\n".into(), "a string has no closing quote"),
         ("]".into(), "unexpected ]"),
+        (r#"{"process": 0}"#.into(), "this is JSON, not EDN; write one object per line"),
         ("[".repeat(100_000), "values are nested more than 64 deep"),
         ("#tag ".repeat(100_000), "values are nested more than 64 deep"),
     ] {

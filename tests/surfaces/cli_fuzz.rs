@@ -11,8 +11,13 @@ use tempfile::{TempDir, tempdir};
 use crate::support::address::free_address;
 use crate::support::postgres;
 
+#[cfg(deliberate_bugs)]
+mod mutants;
+
 const PLIMSOLL: &str = env!("CARGO_BIN_EXE_plimsoll");
 const PYTHON_DRIVER: &str = include_str!("../../examples/fuzz_driver.py");
+const ALL_OPERATIONS: [&str; 7] =
+    ["get", "put", "delete", "conditions", "ttl", "transactions", "list"];
 
 fn plimsoll(folder: &TempDir, arguments: &[&str]) -> Output {
     Command::new(PLIMSOLL).args(arguments).current_dir(folder).output().unwrap()
@@ -53,6 +58,35 @@ fn redis(settings: &str) -> (String, String) {
     (format!("redis://{address}"), command)
 }
 
+/// Creates a cluster in the folder `c`. Returns the arguments that start and fuzz it.
+fn new_cluster(folder: &TempDir, node_count: usize) -> Vec<String> {
+    let created = plimsoll(folder, &["init", "c", "--nodes", &node_count.to_string()]);
+    assert!(created.status.success(), "{created:?}");
+    let config_path = |node| folder.path().join(format!("c/n{}/plimsoll.yaml", node + 1));
+    let mut configs: Vec<_> =
+        (0..node_count).map(|node| fs::read_to_string(config_path(node)).unwrap()).collect();
+
+    let mut arguments = ["deployments", "--secret-file", "c/secret"].map(String::from).to_vec();
+    for node in 0..node_count {
+        // Each node has ports for nodes, clients and HTTP. Other tests may use the default ones.
+        let addresses = [free_address(), free_address(), free_address()];
+        for (default_port, address) in (7946 + 10 * node..).zip(&addresses) {
+            let (_, port) = address.rsplit_once(':').unwrap();
+            for config in &mut configs {
+                *config = config
+                    .replace(&format!(":{default_port}"), &format!(":{port}"))
+                    .replace(&format!(" {default_port}"), &format!(" {port}"));
+            }
+        }
+        let start = format!("'{PLIMSOLL}' node --config c/n{}/plimsoll.yaml", node + 1);
+        arguments.extend([format!("--cluster={}", addresses[1]), format!("--start={start}")]);
+    }
+    for (node, config) in configs.iter().enumerate() {
+        fs::write(config_path(node), config).unwrap();
+    }
+    arguments
+}
+
 fn count_rows(file: &Path, table: &str) -> i64 {
     let database = rusqlite::Connection::open(file).unwrap();
     database.query_row(&format!("SELECT count(*) FROM {table}"), [], |row| row.get(0)).unwrap()
@@ -62,8 +96,7 @@ fn count_rows(file: &Path, table: &str) -> i64 {
 fn every_kind_of_store_passes_and_keeps_only_its_own_keys() {
     let folder = tempdir().unwrap();
     let report = fuzz(&folder, &["app:cache", "--for", "600ms"], 0);
-    let all = ["get", "put", "delete", "conditions", "ttl", "transactions", "list"];
-    assert_eq!(report["operations"], serde_json::json!(all));
+    assert_eq!(report["operations"], serde_json::json!(ALL_OPERATIONS));
     assert!(report["programs_per_second"].is_u64(), "{report}");
 
     for store in ["app:records", "app:deployments", "app:sessions"] {
@@ -71,6 +104,61 @@ fn every_kind_of_store_passes_and_keeps_only_its_own_keys() {
         fuzz(&folder, &[store, "--for", "600ms"], 0);
         let listed = String::from_utf8(plimsoll(&folder, &["list", store]).stdout).unwrap();
         assert!(listed.contains("mine") && !listed.contains("fuzz-"), "{store}: {listed}");
+    }
+}
+
+#[test]
+fn three_raft_nodes_pass_with_all_faults() {
+    let folder = tempdir().unwrap();
+    let cluster = new_cluster(&folder, 3);
+    let mut arguments: Vec<_> = cluster.iter().map(String::as_str).collect();
+    arguments.extend(["--mode", "many", "--for", "4s"]);
+    assert_ne!(fuzz(&folder, &arguments, 0)["faults"], 0);
+}
+
+#[test]
+fn sql_store_on_postgres_passes_and_its_rows_are_removed() {
+    let Some(server) = postgres::shared() else { return };
+    let (role, folder) = (server.new_role(), tempdir().unwrap());
+    let (port, database, password) = (server.port(), postgres::DATABASE, postgres::PASSWORD);
+    let config = format!(
+        r#"version: "1.0"
+namespace: app
+entries:
+  - {{ name: db, kind: db.sql.postgres, host: 127.0.0.1, port: {port}, database: {database},
+      username: {role}, password: {password} }}
+  - {{ name: rows, kind: store.sql, database: "app:db", table_name: kv, create_table: true }}
+"#
+    );
+    fs::write(folder.path().join("app.yaml"), config).unwrap();
+    fuzz(&folder, &["app:rows", "--config", "app.yaml", "--for", "1s"], 0);
+    let live_rows = "SELECT count(*)::text FROM kv WHERE expires_at IS NULL";
+    assert_eq!(server.value(&role, live_rows).as_deref(), Some("0"));
+}
+
+#[test]
+fn driver_with_all_operations_passes_and_each_of_its_mistakes_is_found() {
+    if !is_installed("python3") {
+        return;
+    }
+    let folder = tempdir().unwrap();
+    let correct = include_str!("cli_fuzz/all_operations.py");
+    let target = "exec:python3 driver.py test.db";
+    fs::write(folder.path().join("driver.py"), correct).unwrap();
+    let report = fuzz(&folder, &[target, "--for", "1s"], 0);
+    assert_eq!(report["operations"], serde_json::json!(ALL_OPERATIONS));
+
+    for (program, right, wrong) in [
+        ("put-ttl a; wait; get a", "deadline <= ?", "0 AND ?"),
+        ("put a; list 1 after a", "key > :after", "key >= :after"),
+        ("put b; transact put a, check b if-absent", "not all(", "not any("),
+    ] {
+        for (driver, exit_code, time) in
+            [(correct, 0, "200ms"), (&correct.replace(right, wrong), 1, "60s")]
+        {
+            fs::write(folder.path().join("driver.py"), driver).unwrap();
+            fuzz(&folder, &[target, "--program", program, "--for", time], exit_code);
+        }
     }
 }
 
@@ -135,9 +223,32 @@ fn redis_passes_if_it_syncs_every_write() {
     }
     let (url, start) = redis("--appendonly yes --appendfsync always");
     let arguments = [&url, "--start", &start, "--for", "2s", "--faults"];
-    let report = fuzz(&tempdir().unwrap(), &[&arguments[..], &["drop-answer"]].concat(), 0);
+    let report =
+        fuzz(&tempdir().unwrap(), &[&arguments[..], &["drop-answer,late-request"]].concat(), 0);
     assert_ne!(report["unknown_outcomes"], 0);
     fuzz(&tempdir().unwrap(), &[&arguments[..], &["kill"]].concat(), 0);
+}
+
+#[test]
+fn redis_login_needs_the_right_password_and_selects_the_database() {
+    if !is_installed("redis-server") {
+        return;
+    }
+    let folder = tempdir().unwrap();
+    let (url, start) = redis("--databases 2 --requirepass secret --user ann on '>p@ss' '~*' +@all");
+    let url_with = |login: &str, path: &str| url.replace("//", &format!("//{login}")) + path;
+    let options = ["--start", &start, "--faults", "none", "--program", "put a", "--for", "100ms"];
+    for url in [url_with(":secret@", ""), url_with("ann:p%40ss@", "/1")] {
+        fuzz(&folder, &[&[&*url], &options[..]].concat(), 0);
+    }
+    for (url, cause) in [
+        (url_with("", ""), "NOAUTH"),
+        (url_with("ann:secret@", ""), "WRONGPASS"),
+        (url_with(":secret@", "/2"), "out of range"),
+    ] {
+        let error = fuzz_error(&folder, &[&[&*url], &options[..]].concat());
+        assert!(error.contains(cause) && !error.contains("secret"), "{error}");
+    }
 }
 
 #[test]
@@ -184,6 +295,7 @@ fn run_that_cannot_test_the_store_is_refused_with_the_cause() {
         (&["app:missing"], "its stores: app:cache"),
         (&["app:sessions", "--mode", "many"], "eventually consistent"),
         (&["sqlite:test.db", "--program", "wait"], "does not support `wait`"),
+        (&["app:records", "--program", "clock back"], "does not support `clock back`"),
         (&["app:cache", "--program", "put z"], "is not a step"),
         (&["app:cache", "--for", "0s"], "above zero"),
         (&["exec:true"], "the driver ended"),

@@ -88,7 +88,7 @@ fn undecidable_history_exits_with_two() {
     for (argument, stdin, problem) in [
         ("history_without_any_results.jsonl", "", "nothing to check"),
         ("-", "{\"plimsoll_history\":1}\n", "nothing to check"),
-        ("-", "", "-: line 1: the first line must be {\"plimsoll_history\":1}"),
+        ("-", "", "-: line 1: the history is empty"),
         ("-", "{\"plimsoll_history\":1}\n{\"id\":1}\n", "-: line 2: the line needs the field from"),
         ("absent.jsonl", "", "absent.jsonl: No such file"),
         (".", "", ".: cannot read line 1"),

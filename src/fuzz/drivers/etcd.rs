@@ -14,11 +14,12 @@ use serde_json::{Value as Json, json};
 
 use super::connect_tcp;
 use crate::check::history::{Request, ReturnValue};
-use crate::entry::{Condition, Entry, Key, ListQuery, Operation, OperationResult, PutOptions};
+use crate::entry::{Condition, Entry, Key, ListQuery, Operation, OperationResult};
 use crate::error::{Error, Result};
 use crate::fuzz::driver::{
     Capabilities, Connection, Driver, Expiry, condition_failed, entry_answer, new_entry,
-    page_answer, unavailable, unsupported, value_number, version_number,
+    operations_of, page_answer, unavailable, unsupported, value_number, version_number,
+    write_answer,
 };
 
 /// Leases last at least two seconds, and etcd looks for expired ones only twice a second.
@@ -57,28 +58,15 @@ struct EtcdConnection {
 #[async_trait]
 impl Connection for EtcdConnection {
     async fn execute(&mut self, request: &Request) -> Result<ReturnValue> {
-        let operations = match request {
-            Request::Get(key) => return self.get(key).await,
-            Request::List(query) => return self.list(query).await,
-            Request::Entry(_) | Request::Has(_) => return Err(unsupported(request)),
-            Request::Transact(operations) => operations.to_vec(),
-            Request::Put(put) => {
-                let options = PutOptions { ttl: put.ttl, condition: put.condition };
-                let value = put.value.as_ref().clone();
-                vec![Operation::Put { key: put.key.clone(), value, options }]
+        match request {
+            Request::Get(key) => self.get(key).await,
+            Request::List(query) => self.list(query).await,
+            Request::Entry(_) | Request::Has(_) => Err(unsupported(request)),
+            Request::Put(_) | Request::Delete(_) | Request::Transact(_) => {
+                let results = self.transact(&operations_of(request)).await?;
+                Ok(write_answer(request, results.ok_or_else(|| condition_failed(request))?))
             }
-            Request::Delete(delete) => {
-                vec![Operation::Delete { key: delete.key.clone(), if_version: delete.if_version }]
-            }
-        };
-        let results = self.transact(&operations).await?.ok_or_else(|| condition_failed(request))?;
-        Ok(match (request, &results[..]) {
-            (Request::Put(_), [OperationResult::Put(entry)]) => entry_answer(entry.clone()),
-            (Request::Delete(_), [OperationResult::Deleted(existed)]) => {
-                ReturnValue::Present(*existed)
-            }
-            _ => ReturnValue::transacted(results),
-        })
+        }
     }
 }
 

@@ -15,7 +15,8 @@ use crate::entry::{Condition, Entry, Key, Operation, OperationResult, PutOptions
 use crate::error::{Error, Result};
 use crate::fuzz::driver::{
     Capabilities, Connection, Driver, Expiry, START_TIMEOUT, condition_failed, entry_answer,
-    new_entry, page_answer, unavailable, unsupported, value_number, version_number,
+    new_entry, operations_of, page_answer, unavailable, unsupported, value_number, version_number,
+    write_answer,
 };
 use crate::fuzz::process_group::{Signal, shell_command, signal_group};
 use crate::limits::TTL_MS_MAX;
@@ -132,15 +133,7 @@ impl Process {
 fn request_json(request: &Request) -> Result<Json> {
     Ok(match request {
         Request::Get(key) => json!({ "op": "get", "key": key.as_str() }),
-        Request::Put(put) => {
-            let options = PutOptions { ttl: put.ttl, condition: put.condition };
-            let value = put.value.as_ref().clone();
-            operation_json(&Operation::Put { key: put.key.clone(), value, options })
-        }
-        Request::Delete(delete) => operation_json(&Operation::Delete {
-            key: delete.key.clone(),
-            if_version: delete.if_version,
-        }),
+        Request::Put(_) | Request::Delete(_) => operation_json(&operations_of(request)[0]),
         Request::List(query) => json!({
             "op": "list",
             "prefix": String::from_utf8_lossy(&query.prefix),
@@ -191,25 +184,20 @@ fn parse_answer(request: &Request, answer: &Json) -> Option<Result<ReturnValue>>
         return Some(Ok(page_answer(items.collect::<Option<_>>()?, answer["more"] == true)));
     }
 
-    let is_done = answer["ok"].as_bool()?;
-    Some(Ok(match request {
-        Request::Delete(delete) if is_done || delete.if_version.is_none() => {
-            ReturnValue::Present(is_done)
-        }
-        _ if !is_done => return Some(Err(condition_failed(request))),
-        Request::Put(put) => {
-            entry_answer(parse_entry(put.key.clone(), value_number(&put.value), answer)?)
-        }
-        Request::Transact(operations) => {
-            let answers =
-                operations.iter().zip(0..).map(|(it, index)| (it, &answer["results"][index]));
-            ReturnValue::transacted(answers.map(parse_operation_result).collect::<Option<_>>()?)
-        }
-        _ => return None,
-    }))
+    // An unconditional delete is not `ok` if the key was absent, but it has not failed.
+    let cannot_fail = matches!(request, Request::Delete(delete) if delete.if_version.is_none());
+    if !answer["ok"].as_bool()? && !cannot_fail {
+        return Some(Err(condition_failed(request)));
+    }
+    let parse_result = |(index, operation): (usize, &Operation)| match request {
+        Request::Transact(_) => parse_operation_result(operation, &answer["results"][index]),
+        _ => parse_operation_result(operation, answer),
+    };
+    let results: Option<_> = operations_of(request).iter().enumerate().map(parse_result).collect();
+    Some(Ok(write_answer(request, results?)))
 }
 
-fn parse_operation_result((operation, answer): (&Operation, &Json)) -> Option<OperationResult> {
+fn parse_operation_result(operation: &Operation, answer: &Json) -> Option<OperationResult> {
     Some(match operation {
         Operation::Put { key, value, .. } => {
             OperationResult::Put(parse_entry(key.clone(), value_number(value), answer)?)

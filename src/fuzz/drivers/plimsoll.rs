@@ -1,11 +1,12 @@
 //! Driver for every kind of Plimsoll store. It uses the operations that the store's `info` lists.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 
 use crate::check::history::{Request, ReturnValue};
-use crate::clock::{ManualClock, UnixMillis};
+use crate::clock::{Clock, UnixMillis};
 use crate::entry::{Entry, OperationResult, PutOptions};
 use crate::error::{Error, Result};
 use crate::fuzz::driver::{
@@ -19,13 +20,16 @@ const SQL_EXPIRY: Expiry = Expiry::in_real_time(200, 0);
 const REPLICATED_EXPIRY: Expiry = Expiry::in_real_time(500, 2_000);
 const SIMULATED_EXPIRY: Expiry = Expiry { ttl_ms: 100, late_ms: 0, has_simulated_clock: true };
 const PARALLEL_PROGRAMS: usize = 32;
+/// Id of the memory store. It is fixed, so that a run can be repeated exactly.
+const MEMORY_EPOCH: u64 = 7;
+const NEVER: u64 = u64::MAX;
 
 #[derive(Clone)]
 pub struct PlimsollDriver {
     store: StoreHandle,
     info: Arc<Info>,
     /// The store and its clock, if it is a memory store of this driver.
-    memory: Option<(Arc<MemoryStore>, ManualClock)>,
+    memory: Option<(Arc<MemoryStore>, Arc<SimulatedClock>)>,
 }
 
 impl PlimsollDriver {
@@ -39,9 +43,9 @@ impl PlimsollDriver {
     }
 
     pub fn in_memory() -> Result<Self> {
-        let clock = ManualClock::new(UnixMillis(0));
+        let clock = Arc::new(SimulatedClock { elapsed_ms: 0.into(), behind_at_ms: NEVER.into() });
         let options = MemoryOptions { cleanup_interval: None, ..MemoryOptions::default() };
-        let memory = MemoryStore::with_clock(options, fastrand::u64(..), Arc::new(clock.clone()));
+        let memory = MemoryStore::with_clock(options, MEMORY_EPOCH, clock.clone());
         let store = StoreHandle::new("fuzz", memory.clone());
         Ok(Self { info: Arc::new(store.info()?), store, memory: Some((memory, clock)) })
     }
@@ -83,7 +87,16 @@ impl Driver for PlimsollDriver {
         // Remove expired entries first, so that programs also meet some that are not removed yet.
         // If the store is broken, the next request reports it.
         let _ = store.remove_expired_batch();
-        clock.advance_ms(milliseconds);
+        clock.elapsed_ms.fetch_add(milliseconds, Ordering::SeqCst);
+        clock.behind_at_ms.store(NEVER, Ordering::SeqCst);
+    }
+
+    async fn set_clock_back(&self) {
+        let Some((_, clock)) = &self.memory else { return };
+        let elapsed_ms = clock.elapsed_ms.load(Ordering::SeqCst);
+        // A store learns the time from its writes. This one changes no entry.
+        let _ = self.store.delete("clock", None).await;
+        clock.behind_at_ms.store(elapsed_ms, Ordering::SeqCst);
     }
 }
 
@@ -119,5 +132,20 @@ impl Connection for PlimsollDriver {
             Request::Entry(_) | Request::Has(_) => return Err(unsupported(request)),
         };
         Ok(entry_answer(Self::with_numbered_version(entry)))
+    }
+}
+
+struct SimulatedClock {
+    elapsed_ms: AtomicU64,
+    /// The clock is one TTL behind while `elapsed_ms` has this value. A flag would not do, because
+    /// one client may advance the clock while another one sets it back.
+    behind_at_ms: AtomicU64,
+}
+
+impl Clock for SimulatedClock {
+    fn now(&self) -> UnixMillis {
+        let elapsed_ms = self.elapsed_ms.load(Ordering::SeqCst);
+        let is_behind = self.behind_at_ms.load(Ordering::SeqCst) == elapsed_ms;
+        UnixMillis(if is_behind { elapsed_ms } else { elapsed_ms + SIMULATED_EXPIRY.ttl_ms })
     }
 }

@@ -31,6 +31,8 @@ pub enum Fault {
     Cut,
     /// The server executes a request, and its answer is lost
     DropAnswer,
+    /// A connection breaks, and its last requests arrive after the client has connected again
+    LateRequest,
     /// SIGKILL, and a restart on the same data; needs --start
     Kill,
     /// SIGSTOP for about a second; needs --start
@@ -75,9 +77,9 @@ impl Injector {
         let fault = *rng.choice(&self.kinds).expect("faults are enabled");
         if fault.needs_proxy() {
             let proxy = rng.choice(&self.proxies).expect("a network fault has a proxy");
-            proxy.set_fault(Some(fault));
+            proxy.start_fault(fault);
             sleep(Duration::from_millis(rng.u64(NETWORK_FAULT_MS))).await;
-            proxy.set_fault(None);
+            proxy.end_fault().await;
             return Ok(());
         }
 

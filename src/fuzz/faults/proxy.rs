@@ -1,6 +1,7 @@
 //! A TCP proxy on the loopback interface, which disturbs the traffic to one server on request.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -8,7 +9,7 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::Fault;
 
@@ -16,15 +17,23 @@ const DELAY_MS_MAX: u64 = 50;
 /// A fault breaks one of this many messages, so that clients can still connect meanwhile.
 const MESSAGES_PER_LOSS: u8 = 4;
 const CHUNK_BYTES: usize = 16 << 10;
-
-type CurrentFault = watch::Receiver<Option<Fault>>;
+/// Maximum time for which late requests wait for a new connection.
+const RECONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Forwards connections to a server, until it is dropped.
 pub struct Proxy {
     /// Address to which clients connect instead of the server's.
     pub address: String,
-    fault: watch::Sender<Option<Fault>>,
+    shared: Arc<Shared>,
     _listener_task: JoinSet<()>,
+}
+
+/// State that all connections of a proxy share.
+struct Shared {
+    server_address: String,
+    fault: watch::Sender<Option<Fault>>,
+    /// Announces each new connection. Late requests subscribe until they are delivered.
+    new_connections: watch::Sender<()>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,31 +42,44 @@ enum Direction {
     Answers,
 }
 
+/// Requests that the proxy has held back, to deliver them after it has broken their connection.
+struct LateRequests {
+    chunks: Vec<Vec<u8>>,
+    new_connections: watch::Receiver<()>,
+}
+
 impl Proxy {
     pub async fn start(server_address: &str) -> io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?.to_string();
-        let (fault, current_fault) = watch::channel(None);
+        let shared = Arc::new(Shared {
+            server_address: server_address.to_owned(),
+            fault: watch::Sender::new(None),
+            new_connections: watch::Sender::new(()),
+        });
         let mut task = JoinSet::new();
-        task.spawn(accept_connections(listener, server_address.to_owned(), current_fault));
-        Ok(Self { address, fault, _listener_task: task })
+        task.spawn(accept_connections(listener, Arc::clone(&shared)));
+        Ok(Self { address, shared, _listener_task: task })
     }
 
-    pub fn set_fault(&self, fault: Option<Fault>) {
-        self.fault.send_replace(fault);
+    pub fn start_fault(&self, fault: Fault) {
+        self.shared.fault.send_replace(Some(fault));
+    }
+
+    /// Ends the fault, and waits for all late requests, which could otherwise restore removed keys.
+    pub async fn end_fault(&self) {
+        self.shared.fault.send_replace(None);
+        self.shared.new_connections.closed().await;
     }
 }
 
-async fn accept_connections(listener: TcpListener, server_address: String, fault: CurrentFault) {
+async fn accept_connections(listener: TcpListener, shared: Arc<Shared>) {
     let mut connections = JoinSet::new();
     loop {
         match listener.accept().await {
             Ok((client, _)) => {
-                connections.spawn(forward_connection(
-                    client,
-                    server_address.clone(),
-                    fault.clone(),
-                ));
+                shared.new_connections.send_replace(());
+                connections.spawn(forward_connection(client, Arc::clone(&shared)));
             }
             // The process may be out of file descriptors until some connections end.
             Err(_) => sleep(Duration::from_millis(DELAY_MS_MAX)).await,
@@ -67,42 +89,86 @@ async fn accept_connections(listener: TcpListener, server_address: String, fault
 }
 
 /// Forwards both directions of a connection, and closes both when one of them ends.
-async fn forward_connection(
-    mut client: TcpStream,
-    server_address: String,
-    fault: CurrentFault,
-) -> io::Result<()> {
-    let mut server = TcpStream::connect(server_address).await?;
+async fn forward_connection(mut client: TcpStream, shared: Arc<Shared>) -> io::Result<()> {
+    let mut server = TcpStream::connect(&shared.server_address).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     let (from_client, to_client) = client.split();
     let (from_server, to_server) = server.split();
-    tokio::select! {
-        result = forward(from_client, to_server, Direction::Requests, &fault) => result,
-        result = forward(from_server, to_client, Direction::Answers, &fault) => result,
+    let late_requests = tokio::select! {
+        end = forward(from_client, to_server, Direction::Requests, &shared) => end?,
+        end = forward(from_server, to_client, Direction::Answers, &shared) => end?,
+    };
+    drop(client);
+    match late_requests {
+        Some(requests) => requests.deliver(server).await,
+        None => Ok(()),
     }
 }
 
+/// Forwards one direction until the connection ends or must break. Returns the requests held back.
 async fn forward(
     mut reader: ReadHalf<'_>,
     mut writer: WriteHalf<'_>,
     direction: Direction,
-    current_fault: &CurrentFault,
-) -> io::Result<()> {
+    shared: &Shared,
+) -> io::Result<Option<LateRequests>> {
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         let length = reader.read(&mut buffer).await?;
         if length == 0 {
-            return Ok(());
+            return Ok(None);
         }
-        let fault = *current_fault.borrow();
+        let fault = *shared.fault.borrow();
         let is_hit = fastrand::u8(..MESSAGES_PER_LOSS) == 0;
-        match fault {
-            Some(Fault::Delay) => sleep(Duration::from_millis(fastrand::u64(..DELAY_MS_MAX))).await,
-            Some(Fault::Cut) if is_hit => return Ok(()),
-            Some(Fault::DropAnswer) if is_hit && direction == Direction::Answers => return Ok(()),
+        match (fault, direction) {
+            (Some(Fault::Delay), _) => {
+                sleep(Duration::from_millis(fastrand::u64(..DELAY_MS_MAX))).await;
+            }
+            (Some(Fault::Cut), _) | (Some(Fault::DropAnswer), Direction::Answers) if is_hit => {
+                return Ok(None);
+            }
+            (Some(Fault::LateRequest), Direction::Requests) if is_hit => {
+                let new_connections = shared.new_connections.subscribe();
+                let mut chunks = vec![buffer[..length].to_vec()];
+                chunks.extend(read_for_a_moment(&mut reader).await);
+                return Ok(Some(LateRequests { chunks, new_connections }));
+            }
             _ => {}
         }
         writer.write_all(&buffer[..length]).await?;
     }
+}
+
+impl LateRequests {
+    /// Waits until a client has connected again, and then sends the requests one by one.
+    async fn deliver(mut self, mut server: TcpStream) -> io::Result<()> {
+        self.new_connections.mark_unchanged();
+        let _ = timeout(RECONNECT_TIME_MAX, self.new_connections.changed()).await;
+
+        // A late request does harm between the client's retry and the end of its program. That
+        // period depends on the speed of the store, so the delays vary from 1 to 256 ms.
+        let connected_at = Instant::now();
+        let random_delay = |_| Duration::from_millis(1).mul_f64((8.0 * fastrand::f64()).exp2());
+        let mut delays: Vec<_> = self.chunks.iter().map(random_delay).collect();
+        delays.sort();
+        for (chunk, delay) in self.chunks.iter().zip(delays) {
+            sleep_until(connected_at + delay).await;
+            server.write_all(chunk).await?;
+        }
+
+        // A server may abandon the requests of a closed connection.
+        read_for_a_moment(&mut server.split().0).await;
+        Ok(())
+    }
+}
+
+/// Returns the chunks that arrive within [`DELAY_MS_MAX`].
+async fn read_for_a_moment(reader: &mut ReadHalf<'_>) -> Vec<Vec<u8>> {
+    let end = Instant::now() + Duration::from_millis(DELAY_MS_MAX);
+    let (mut buffer, mut chunks) = (vec![0; CHUNK_BYTES], Vec::new());
+    while let Ok(Ok(length @ 1..)) = timeout_at(end, reader.read(&mut buffer)).await {
+        chunks.push(buffer[..length].to_vec());
+    }
+    chunks
 }

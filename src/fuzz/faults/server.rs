@@ -8,7 +8,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use crate::error::{Error, Result};
-use crate::fuzz::process_group::{Signal, shell_command, signal_group};
+use crate::fuzz::process_group::{Signal, shell_command, signal_group, stop_all_groups};
 use crate::quote::{shell_path, visible};
 
 /// Number of lines of a server's output that an error shows.
@@ -49,9 +49,11 @@ impl Server {
     }
 
     pub(super) async fn pause_for(&self, duration: Duration) {
-        signal_group(self.process.id(), Signal::Stop);
+        let groups = stop_all_groups(self.process.id());
         tokio::time::sleep(duration).await;
-        signal_group(self.process.id(), Signal::Continue);
+        for group in groups {
+            signal_group(group, Signal::Continue);
+        }
     }
 
     /// Fails with the end of the server's output if the server has ended by itself.
@@ -67,12 +69,17 @@ impl Server {
     }
 
     fn kill(&mut self) {
-        signal_group(self.process.id(), Signal::Kill);
+        // The id of a shell that has ended may belong to another process, with other children.
+        let is_running = matches!(self.process.try_wait(), Ok(None));
+        let id = self.process.id();
+        let mut groups = if is_running { stop_all_groups(id) } else { vec![id] };
+        groups.retain(|group| signal_group(*group, Signal::Kill));
         let _ = self.process.wait();
 
         // The shell may end before its children, which still hold the server's port and files.
         for _ in 0..500 {
-            if !signal_group(self.process.id(), Signal::Kill) {
+            groups.retain(|group| signal_group(*group, Signal::Kill));
+            if groups.is_empty() {
                 break;
             }
             std::thread::sleep(Duration::from_millis(2));
@@ -89,4 +96,40 @@ impl Drop for Server {
 fn spawn(command: &str, folder: &TempDir) -> io::Result<Child> {
     let log = File::create(folder.path().join(LOG_FILE))?;
     shell_command(command).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    /// Returns the state letter of a process: `T` if it is stopped, and `Z` if it has ended.
+    fn state(process_id: &str) -> char {
+        let stat = fs::read_to_string(format!("/proc/{process_id}/stat")).unwrap_or_default();
+        stat.rsplit_once(") ").and_then(|(_, fields)| fields.chars().next()).unwrap_or('Z')
+    }
+
+    async fn wait_until(condition: impl Fn() -> bool) {
+        let deadline = std::time::Instant::now() + Duration::from_secs(30);
+        while !condition() {
+            assert!(std::time::Instant::now() < deadline, "the condition does not come true");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn signals_reach_a_child_with_a_process_group_of_its_own() {
+        let server = Server::start("setsid sh -c 'echo $$; exec sleep 100' & wait").unwrap();
+        let log = || fs::read_to_string(server.folder.path().join(LOG_FILE)).unwrap();
+        wait_until(|| log().ends_with('\n')).await;
+        let child = log().trim().to_owned();
+
+        tokio::select! {
+            () = server.pause_for(Duration::from_secs(100)) => unreachable!("the wait is shorter"),
+            () = wait_until(|| state(&child) == 'T') => {}
+        }
+        server.pause_for(Duration::ZERO).await;
+        wait_until(|| state(&child) == 'S').await;
+        drop(server);
+        wait_until(|| state(&child) == 'Z').await;
+    }
 }

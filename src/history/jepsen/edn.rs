@@ -31,7 +31,10 @@ impl<'a, R: BufRead> Parser<'a, R> {
     pub fn peek_token(&mut self) -> Result<Option<u8>> {
         loop {
             match self.peek()? {
-                Some(b';') => self.position = self.line.len(),
+                Some(b';') => {
+                    let rest = self.line[self.position..].iter();
+                    self.position += rest.take_while(|byte| !b"\r\n".contains(byte)).count();
+                }
                 Some(byte) if byte == b',' || byte.is_ascii_whitespace() => self.position += 1,
                 next => return Ok(next),
             }
@@ -150,6 +153,9 @@ impl<'a, R: BufRead> Parser<'a, R> {
             let byte = self.peek()?;
             self.position += 1;
             match byte.ok_or_else(|| line_error(first_line, "a string has no closing quote"))? {
+                b'"' if self.line.get(self.position) == Some(&b':') => {
+                    return Err(self.error("this is JSON, not EDN; write one object per line"));
+                }
                 b'"' => return self.text(bytes),
                 b'\\' => bytes.extend(self.escape()?.to_string().bytes()),
                 byte => bytes.push(byte),

@@ -43,10 +43,12 @@ pub(super) fn read_json_lines(
 pub(super) fn read_text_log(lines: &mut Lines<impl BufRead>, pairing: &mut Pairing) -> Result<()> {
     while let Some(line) = lines.next()? {
         let line = String::from_utf8_lossy(line).into_owned();
-        let Some((_, message)) = line.split_once(LOGGER) else { continue };
-        let message = message.trim_start_matches([' ', '\t', '-', ':']);
-        if message.split_whitespace().next().is_some_and(|word| word.parse::<u64>().is_ok()) {
-            add_log_message(message, lines.number, pairing)?;
+        // A carriage return alone ends a message too.
+        for (_, message) in line.split('\r').filter_map(|part| part.split_once(LOGGER)) {
+            let message = message.trim_start_matches([' ', '\t', '-', ':']);
+            if message.split_whitespace().next().is_some_and(|word| word.parse::<u64>().is_ok()) {
+                add_log_message(message, lines.number, pairing)?;
+            }
         }
     }
     if pairing.operations.is_empty() {

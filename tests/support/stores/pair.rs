@@ -39,23 +39,13 @@ pub struct Pair {
 impl Pair {
     /// Opens a new store. Its size limit is small, so that it is sometimes full.
     pub async fn open(kind: Kind) -> Self {
-        Self::on(Fixture::open(kind, SIZE_MAX).await).await
-    }
-
-    /// Uses an open store, which must be empty.
-    pub async fn on(fixture: Fixture) -> Self {
+        let fixture = Fixture::open(kind, SIZE_MAX).await;
         let handle = fixture.acquire();
         let spec = new_spec(&fixture);
         let (versions, stamps) = (Versions::default(), RefCell::default());
         let mut pair = Self { fixture, handle, spec, versions, stamps, watch: None };
         pair.watch_from_now().await;
         pair
-    }
-
-    /// Returns the store, so that it can be used again.
-    #[allow(dead_code, reason = "only the fuzz target reuses a store")]
-    pub fn into_fixture(self) -> Fixture {
-        self.fixture
     }
 
     /// Executes a step with both and compares the results.
