@@ -121,8 +121,9 @@ impl Run {
             }
         }
         if let Some(found) = failure {
+            let deadline = Instant::now() + SHRINK_TIME;
             let shrunk = self.shrink_with_faults(found, &mut lanes, faults).await;
-            failure = Some(shrink(&mut lanes[0], shrunk, &self.is_interrupted).await);
+            failure = Some(shrink(&mut lanes[0], shrunk, deadline, &self.is_interrupted).await);
         }
         self.totals.elapsed_us.store(started.elapsed().as_micros() as u64, Ordering::Relaxed);
 
@@ -142,7 +143,8 @@ impl Run {
         lanes: &mut Vec<Lane>,
         faults: &mut Injector,
     ) -> Failure {
-        let deadline = Instant::now() + SHRINK_TIME;
+        // Leave some time for the attempts without faults.
+        let deadline = Instant::now() + SHRINK_TIME * 5 / 6;
         while failure.had_faults && !is_minimal(&failure.program) {
             let patience = SHRINK_TIME_PER_STEP * (failure.program.step_count() as u32 + 1);
             let end = deadline.min(Instant::now() + patience);

@@ -10,14 +10,18 @@ use super::lane::Lane;
 use super::program::{Action, Program, Step, Write};
 use super::results::{Failure, Verdict};
 
-/// Time for shrinking without faults. Shrinking with faults may take as long again.
-pub const SHRINK_TIME: Duration = Duration::from_secs(15);
+/// Total time for shrinking a failure.
+pub const SHRINK_TIME: Duration = Duration::from_secs(30);
 /// Number of runs after which a concurrent program counts as correct. A race may need luck.
 const CONCURRENT_ATTEMPTS: usize = 40;
 
-/// Returns the shortest failure that it finds in [`SHRINK_TIME`], without faults.
-pub async fn shrink(lane: &mut Lane, mut failure: Failure, is_interrupted: &AtomicBool) -> Failure {
-    let deadline = Instant::now() + SHRINK_TIME;
+/// Returns the shortest failure that it finds until the deadline, without faults.
+pub async fn shrink(
+    lane: &mut Lane,
+    mut failure: Failure,
+    deadline: Instant,
+    is_interrupted: &AtomicBool,
+) -> Failure {
     let has_time = || Instant::now() < deadline && !is_interrupted.load(Ordering::Relaxed);
     let mut candidates = simpler_programs(&failure.program);
     if failure.had_faults {

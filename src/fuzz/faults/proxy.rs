@@ -9,7 +9,7 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Fault;
 
@@ -17,8 +17,10 @@ const DELAY_MS_MAX: u64 = 50;
 /// A fault breaks one of this many messages, so that clients can still connect meanwhile.
 const MESSAGES_PER_LOSS: u8 = 4;
 const CHUNK_BYTES: usize = 16 << 10;
-/// Maximum time for which late requests wait for a new connection.
-const RECONNECT_TIME_MAX: Duration = Duration::from_secs(1);
+/// Time for which the proxy collects requests before it breaks their connection.
+const HOLD_TIME: Duration = Duration::from_millis(100);
+/// Maximum time from the break of a connection until its late requests arrive.
+const LATENESS_MAX: Duration = Duration::from_millis(1_500);
 
 /// Forwards connections to a server, until it is dropped.
 pub struct Proxy {
@@ -32,8 +34,15 @@ pub struct Proxy {
 struct Shared {
     server_address: String,
     fault: watch::Sender<Option<Fault>>,
-    /// Announces each new connection. Late requests subscribe until they are delivered.
-    new_connections: watch::Sender<()>,
+    /// Late requests subscribe to the traffic until they are delivered.
+    traffic: watch::Sender<Traffic>,
+}
+
+/// Counts since the start of a proxy.
+#[derive(Clone, Copy, Default)]
+struct Traffic {
+    connections: u64,
+    request_chunks: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,7 +54,7 @@ enum Direction {
 /// Requests that the proxy has held back, to deliver them after it has broken their connection.
 struct LateRequests {
     chunks: Vec<Vec<u8>>,
-    new_connections: watch::Receiver<()>,
+    traffic: watch::Receiver<Traffic>,
 }
 
 impl Proxy {
@@ -55,7 +64,7 @@ impl Proxy {
         let shared = Arc::new(Shared {
             server_address: server_address.to_owned(),
             fault: watch::Sender::new(None),
-            new_connections: watch::Sender::new(()),
+            traffic: watch::Sender::default(),
         });
         let mut task = JoinSet::new();
         task.spawn(accept_connections(listener, Arc::clone(&shared)));
@@ -69,7 +78,7 @@ impl Proxy {
     /// Ends the fault, and waits for all late requests, which could otherwise restore removed keys.
     pub async fn end_fault(&self) {
         self.shared.fault.send_replace(None);
-        self.shared.new_connections.closed().await;
+        self.shared.traffic.closed().await;
     }
 }
 
@@ -78,7 +87,7 @@ async fn accept_connections(listener: TcpListener, shared: Arc<Shared>) {
     loop {
         match listener.accept().await {
             Ok((client, _)) => {
-                shared.new_connections.send_replace(());
+                shared.traffic.send_modify(|traffic| traffic.connections += 1);
                 connections.spawn(forward_connection(client, Arc::clone(&shared)));
             }
             // The process may be out of file descriptors until some connections end.
@@ -129,31 +138,36 @@ async fn forward(
                 return Ok(None);
             }
             (Some(Fault::LateRequest), Direction::Requests) if is_hit => {
-                let new_connections = shared.new_connections.subscribe();
+                let traffic = shared.traffic.subscribe();
                 let mut chunks = vec![buffer[..length].to_vec()];
                 chunks.extend(read_for_a_moment(&mut reader).await);
-                return Ok(Some(LateRequests { chunks, new_connections }));
+                return Ok(Some(LateRequests { chunks, traffic }));
             }
             _ => {}
         }
         writer.write_all(&buffer[..length]).await?;
+        if direction == Direction::Requests {
+            shared.traffic.send_modify(|traffic| traffic.request_chunks += 1);
+        }
     }
 }
 
 impl LateRequests {
     /// Waits until a client has connected again, and then sends the requests one by one.
     async fn deliver(mut self, mut server: TcpStream) -> io::Result<()> {
-        self.new_connections.mark_unchanged();
-        let _ = timeout(RECONNECT_TIME_MAX, self.new_connections.changed()).await;
+        let deadline = Instant::now() + LATENESS_MAX;
+        let at_break = *self.traffic.borrow();
+        self.wait_until(deadline, |now| now.connections > at_break.connections).await;
 
-        // A late request does harm between the client's retry and the end of its program. That
-        // period depends on the speed of the store, so the delays vary from 1 to 256 ms.
-        let connected_at = Instant::now();
-        let random_delay = |_| Duration::from_millis(1).mul_f64((8.0 * fastrand::f64()).exp2());
-        let mut delays: Vec<_> = self.chunks.iter().map(random_delay).collect();
-        delays.sort();
-        for (chunk, delay) in self.chunks.iter().zip(delays) {
-            sleep_until(connected_at + delay).await;
+        // A late request does harm between the client's retry and the end of its program. To hit
+        // that period at any speed of the store, 2 to 128 newer chunks overtake each late one.
+        let at_reconnect = *self.traffic.borrow();
+        let random_count = |_| (1.0 + 6.0 * fastrand::f64()).exp2() as u64;
+        let mut counts: Vec<_> = self.chunks.iter().map(random_count).collect();
+        counts.sort_unstable();
+        for (chunk, count) in std::mem::take(&mut self.chunks).iter().zip(counts) {
+            let position = at_reconnect.request_chunks + count;
+            self.wait_until(deadline, |now| now.request_chunks >= position).await;
             server.write_all(chunk).await?;
         }
 
@@ -161,11 +175,15 @@ impl LateRequests {
         read_for_a_moment(&mut server.split().0).await;
         Ok(())
     }
+
+    async fn wait_until(&mut self, deadline: Instant, condition: impl Fn(&Traffic) -> bool) {
+        let _ = timeout_at(deadline, self.traffic.wait_for(condition)).await;
+    }
 }
 
-/// Returns the chunks that arrive within [`DELAY_MS_MAX`].
+/// Returns the chunks that arrive within [`HOLD_TIME`].
 async fn read_for_a_moment(reader: &mut ReadHalf<'_>) -> Vec<Vec<u8>> {
-    let end = Instant::now() + Duration::from_millis(DELAY_MS_MAX);
+    let end = Instant::now() + HOLD_TIME;
     let (mut buffer, mut chunks) = (vec![0; CHUNK_BYTES], Vec::new());
     while let Ok(Ok(length @ 1..)) = timeout_at(end, reader.read(&mut buffer)).await {
         chunks.push(buffer[..length].to_vec());
