@@ -14,7 +14,7 @@ if [ $# -eq 0 ]; then
 fi
 
 # No sanitizer: the only unsafe code is the C of Lua and SQLite, which it would not instrument.
-fuzz() { cargo +nightly fuzz "$1" --sanitizer none "${@:2}"; }
+fuzz() { cargo fuzz "$1" --sanitizer none "${@:2}"; }
 
 fuzz build
 log=$(mktemp)
@@ -28,7 +28,7 @@ for target in "$@"; do
     mkdir -p "found/$target" "artifacts/$target"
     options=(-max_total_time="$seconds" -timeout=40 -rss_limit_mb=2048 -print_final_stats=1)
     # Allow long inputs from the start, since short scripts do little, but no longer than a target reads.
-    case $target in conditional_write | lua_*) options+=(-len_control=0 -max_len=384) ;; esac
+    case $target in lua_*) options+=(-len_control=0 -max_len=384) ;; esac
     [ ! -f "dictionaries/$target.dict" ] || options+=(-dict="dictionaries/$target.dict")
     before=$(count "artifacts/$target")
     fuzz run "$target" "found/$target" "corpus/$target" -- "${options[@]}" >"$log" 2>&1 || status=1

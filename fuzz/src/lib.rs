@@ -1,7 +1,7 @@
 //! Library of the fuzz targets. Their bodies are in [`targets`] and use the helpers of the tests.
 //!
 //! `tests/stores/fuzz_corpus.rs` in the main package includes the same bodies, so every `cargo
-//! test` runs the corpora on a stable toolchain.
+//! test` runs the corpora without cargo-fuzz.
 #![allow(clippy::unwrap_used)]
 
 pub mod snapshots;

@@ -1,5 +1,5 @@
 //! Runs the fuzz targets on their saved inputs, so that everything that fuzzing has found is also
-//! tested with a stable toolchain. `fuzz/README.md` explains how to add inputs.
+//! tested without cargo-fuzz. `fuzz/README.md` explains how to add inputs.
 
 #[allow(dead_code, reason = "the tests run the bodies; the mutator knows more of them")]
 #[path = "../../fuzz/src/targets/mod.rs"]
@@ -21,6 +21,19 @@ fn codec() {
 #[test]
 fn conditional_write() {
     run("conditional_write", targets::conditional_write::run);
+}
+
+/// Fails if a change of the generator has turned the saved inputs into other programs.
+#[cfg(deliberate_bugs)]
+#[test]
+fn conditional_write_input_finds_the_mutant_in_its_name() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    for file in corpus("conditional_write") {
+        let bug = file.file_name().unwrap().to_str().unwrap().replace('_', " ");
+        let input = fs::read(&file).unwrap();
+        let check = || runtime.block_on(plimsoll::check_fuzzer_input(&input));
+        assert!(crate::support::mutants::with(Some(&bug), check).is_err(), "{bug}");
+    }
 }
 
 #[test]
@@ -66,7 +79,7 @@ fn run(target: &str, body: fn(&[u8])) {
             catch_unwind(|| body(&data)).is_err()
         })
         .collect();
-    assert!(failed.is_empty(), "cargo +nightly fuzz run {target} {failed:?}");
+    assert!(failed.is_empty(), "cargo fuzz run -s none {target} {failed:?}");
 }
 
 fn corpus(target: &str) -> Vec<PathBuf> {

@@ -323,7 +323,7 @@ fn store_that_answers_no_write_is_undecided() {
 
 #[test]
 fn failure_is_reported_although_the_driver_ends_afterwards() {
-    // The driver finds a value that nobody wrote, and then exits.
+    // The driver returns a value that no client wrote, and then exits.
     let driver = r#"exec:while read -r line; do case $line in
         *hello*) echo {};; *probe*) echo '{"value":null}';; *) echo '{"value":7}'; exit;; esac; done"#;
     let report = fuzz(&tempdir().unwrap(), &[driver, "--program", "get a; put a; put b"], 1);
