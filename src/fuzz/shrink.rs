@@ -10,16 +10,24 @@ use super::lane::Lane;
 use super::program::{Action, Program, Step, Write};
 use super::results::{Failure, Verdict};
 
-/// Time for shrinking without faults. Shrinking with faults may take as long again.
-pub const SHRINK_TIME: Duration = Duration::from_secs(15);
+/// Total time for shrinking a failure.
+pub const SHRINK_TIME: Duration = Duration::from_secs(30);
 /// Number of runs after which a concurrent program counts as correct. A race may need luck.
 const CONCURRENT_ATTEMPTS: usize = 40;
 
-/// Returns the shortest failure that it finds in [`SHRINK_TIME`], without faults.
-pub async fn shrink(lane: &mut Lane, mut failure: Failure, is_interrupted: &AtomicBool) -> Failure {
-    let deadline = Instant::now() + SHRINK_TIME;
+/// Returns the shortest failure that it finds until the deadline, without faults.
+pub async fn shrink(
+    lane: &mut Lane,
+    mut failure: Failure,
+    deadline: Instant,
+    is_interrupted: &AtomicBool,
+) -> Failure {
     let has_time = || Instant::now() < deadline && !is_interrupted.load(Ordering::Relaxed);
     let mut candidates = simpler_programs(&failure.program);
+    if failure.had_faults {
+        // The same program without faults is simpler too.
+        candidates.push(failure.program.clone());
+    }
     while let Some(candidate) = candidates.pop() {
         let attempts = if candidate.has_one_client() { 1 } else { CONCURRENT_ATTEMPTS };
         for _ in (0..attempts).take_while(|_| has_time()) {
@@ -81,7 +89,7 @@ fn simpler_steps(step: &Step) -> Vec<Step> {
         Step::Write(write) => simpler_writes(*write).map(Step::Write).collect(),
         Step::Transact(writes) => simpler_transactions(writes),
         Step::WaitHalf => vec![Step::Wait],
-        Step::Get(_) | Step::List { .. } | Step::Retry | Step::Wait => Vec::new(),
+        Step::Get(_) | Step::List { .. } | Step::Retry | Step::Wait | Step::ClockBack => Vec::new(),
     }
 }
 
