@@ -35,7 +35,7 @@ impl EngineBug {
         panic!("the engine contains no bugs; build it with PLIMSOLL_BUGS=all");
     }
 
-    /// Returns the bug of a test, or None if the bug is in a model.
+    /// Returns the engine's bug that a test activates, or None if the mutant changes a model's own code.
     pub fn of<M, B>(test: &MutantTest<M, B>) -> Option<Self> {
         (test.weakens == ENGINE).then_some(Self(test.name))
     }

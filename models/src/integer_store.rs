@@ -29,7 +29,7 @@ impl IntegerStore {
         Some((record.value.decode().as_integer().expect("the value is an integer"), record.version))
     }
 
-    /// Writes a key if the condition holds. Returns true if it does.
+    /// Writes a key if the condition holds. Returns true if the key was written.
     ///
     /// # Panics
     /// Panics if the key is invalid.
@@ -40,7 +40,7 @@ impl IntegerStore {
         let write = Write::Put { key, value, ttl: None, condition };
         let command = Command::new(Action::Write { write, make_room: false });
 
-        // Only sessions use the log index, and log time never goes back.
+        // Zeros suffice: only sessions use the log index, and an old timestamp leaves log time unchanged.
         let (log_index, timestamp) = (0, UnixMillis(0));
         self.machine.apply(log_index, timestamp, &command).change.is_some()
     }

@@ -52,6 +52,7 @@ pub fn run_in_parallel(
     });
 }
 
+/// Takes the next unstarted job and runs it, until no job is left.
 fn work(jobs: &[Job], next_to_start: &AtomicUsize, sender: Sender<(usize, Update)>) {
     loop {
         let position = next_to_start.fetch_add(1, Ordering::Relaxed);

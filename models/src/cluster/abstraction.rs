@@ -1,4 +1,4 @@
-//! Follows a cluster in the abstract model of Raft, `plimsoll::raft::steps`.
+//! Checks the steps of all nodes against the abstract model of Raft, `plimsoll::raft::steps`.
 //!
 //! The simulator checks each of its runs against the same abstract model.
 
@@ -11,7 +11,7 @@ use plimsoll::raft::steps::{RaftSpec, Step};
 use super::entry::node_index;
 use super::input::hash_of;
 
-/// The abstract state of a cluster, or the first step that the abstract model has forbidden.
+/// The abstract state of a cluster, or a description of the first rule that a node has broken.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Abstraction {
     state: Result<RaftSpec, String>,
@@ -25,7 +25,7 @@ pub struct AbstractSteps {
     fingerprint: u64,
 }
 
-/// The results of all abstract steps that a search has met.
+/// The abstract states and transitions that a search has computed so far.
 #[derive(Debug, Default)]
 pub struct AbstractionCache(Mutex<Tables>);
 

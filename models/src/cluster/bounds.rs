@@ -18,11 +18,11 @@ pub struct Bounds {
     pub leader: u8,
     /// Number of election timeouts.
     pub timeouts: u8,
-    /// Number of writes of clients.
+    /// Number of puts that clients send.
     pub puts: u8,
     /// If 1, clients also send their writes to followers, which forward them.
     pub forwards: u8,
-    /// Number of reads of clients. Only the model `read_index` checks their results.
+    /// Number of reads that clients send. Only the model `read_index` checks their results.
     pub reads: u8,
     /// Number of crashes. A node restarts at once, with the durable part of its disk.
     pub crashes: u8,

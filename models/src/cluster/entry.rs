@@ -1,4 +1,4 @@
-//! Log entries as the invariants see them, and the voters that the entries prescribe.
+//! Log entries as the invariants see them, and the voters that result from the entries.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -31,14 +31,16 @@ pub struct Entry {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Content {
-    /// The first entry of a leader.
+    /// The empty entry with which a leader begins its term.
     Empty,
     Put {
         value: u8,
         timestamp: UnixMillis,
         encoded: Bytes,
     },
-    /// Whether each of the listed nodes votes from now on. Several nodes start a joint phase.
+    /// A membership change: each affected node, and whether it votes from now on.
+    ///
+    /// A change of several nodes starts a joint phase, which needs majorities of the old and the new voters.
     Change(Vec<(NodeIndex, bool)>),
     EndOfJointPhase,
 }
@@ -91,7 +93,7 @@ impl fmt::Display for Entry {
     }
 }
 
-/// The nodes whose majority decides. This type shares no code with the engine.
+/// The voters of the cluster. The model computes quorums itself, so that it can find bugs in the engine's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Voters {
     pub current: BTreeSet<NodeIndex>,

@@ -1,8 +1,10 @@
 //! The events that can happen in a state.
 //!
-//! An event is one input of one node, together with the fate of the node's disk write and of the
-//! messages. The network holds a limited number of messages, and delivers each of them at any time
-//! and any number of times. If there are too many, it loses some, and the search tries every choice.
+//! An event is one input of one node, and two choices: whether the resulting disk write is synced,
+//! lost in a crash or left unsynced, and which messages the network keeps.
+//!
+//! The network holds a limited number of messages, and delivers each of them at any time and any
+//! number of times. If there are too many, it loses some, and the search tries every choice.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -91,9 +93,10 @@ pub fn add_possible_events(
     }
 }
 
-/// Limits the length of a log, because the network can repeat a forwarded put forever.
+/// Returns true if a member's log, including its compacted part, has more puts than the bounds allow.
 ///
-/// If clients write at followers, one put may be in the log twice.
+/// The network can repeat a forwarded put forever, and the leader appends it each time. To keep the
+/// search finite, `forwards=1` allows only one such repetition.
 fn has_too_many_puts(bounds: &Bounds, cluster: &Cluster, member: &Member) -> bool {
     let committed = cluster.history.committed.iter().map(|commit| &commit.entry);
     let compacted = committed.take_while(|entry| entry.index < member.status.first_index);

@@ -20,7 +20,7 @@ const FIRST_INDEX: u64 = 1;
 pub struct History {
     /// The term and the winner of each election.
     pub leaders: BTreeSet<(u64, NodeIndex)>,
-    /// The entries after the first snapshot, as the first node that committed them had them.
+    /// The committed entries after the first snapshot. Each comes from the first node that committed its index.
     pub committed: Vec<Commit>,
     /// The first election or commit that lacked a quorum, or None.
     pub decision_without_quorum: Option<Decision>,
@@ -32,16 +32,18 @@ pub struct History {
     pub waiting_reads: BTreeMap<u8, u64>,
     /// The reads that have returned.
     pub reads: BTreeSet<FinishedRead>,
+    /// The voters in the first snapshot.
     first_voters: Voters,
     /// A state machine that has applied `committed`, and nothing else.
     machine: StateMachine,
+    /// Hash of the state machine in the first snapshot.
     first_digest: Digest,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Commit {
     pub entry: Entry,
-    /// Term of the node that committed the entry. The entry may be of an earlier term.
+    /// Term of the first node that committed the entry. The entry may be of an earlier term.
     pub term: u64,
     /// The voters after this entry.
     pub voters: Voters,
@@ -87,7 +89,7 @@ impl History {
 
     /// Records a step. `members` are all members after the step.
     ///
-    /// Most steps add nothing to the history, which then stays shared.
+    /// Most steps add nothing, so the history is copied only if it changes.
     pub fn record(self: &mut Arc<Self>, step: &Step, members: &[Arc<Member>]) {
         let Step { before, after, .. } = step;
         if after.is_leader() && !self.leaders.contains(&(after.status.term, after.index)) {
@@ -134,8 +136,8 @@ impl History {
     }
 
     fn record_commit(&mut self, step: &Step, entry: &Entry, members: &[Arc<Member>]) {
-        // One step can apply a membership change and then commit more entries. So accept a quorum of
-        // any voters since the last entry that the node had applied.
+        // One step can apply a membership change and then commit more entries. So accept a quorum
+        // of any configuration between the node's applied index before the step and this entry.
         let supporters = nodes_where(members, |member| member.durable.has(entry));
         let mut applied_indexes = step.before.status.applied..entry.index;
         let voters = self.voters_at(entry.index - 1).clone();

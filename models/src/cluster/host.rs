@@ -33,7 +33,7 @@ pub const WRONG_CLOCK_AHEAD_MS: u64 = 3_600_000;
 /// The node that can be a learner.
 pub const LEARNER: NodeIndex = VOTERS;
 
-/// Whether a node was notified of its removal since its last start.
+/// Whether a node has received an up-to-date `NotMember` message since its last start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RemovalNotice {
     None,
@@ -46,6 +46,7 @@ pub struct Host {
     pub node: Node,
     pub durable: Recovered,
     pub unsynced: Vec<DiskWrite>,
+    /// Snapshot that the node has taken, and that waits for [`Input::SaveSnapshot`].
     pub snapshot_job: Option<SnapshotJob>,
     pub removal_notice: RemovalNotice,
     /// The requests since the last start. The position of a request is its id.
@@ -115,6 +116,7 @@ impl Host {
         output
     }
 
+    /// Ticks until the node sends pre-votes or changes its role or term, for at most two election timeouts.
     fn tick_until_timeout(&mut self, output: &mut Output) {
         let role_and_term = (self.node.role(), self.node.term());
         for _ in 0..2 * Options::default().election_ticks {
@@ -131,7 +133,8 @@ impl Host {
     }
 
     fn receive(&mut self, envelope: Envelope) {
-        // Ignore a sender that has applied fewer entries than this node: its members are outdated.
+        // A removal notice does not count if its sender has applied fewer entries than this node,
+        // because the sender's member list may be outdated.
         if matches!(envelope.body, Body::NotMember { index } if index >= self.node.applied()) {
             self.removal_notice = self.removal_notice.max(RemovalNotice::Received);
         }

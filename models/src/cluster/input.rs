@@ -30,15 +30,16 @@ pub enum ClientRequest {
     Put(u8),
     /// A read with the given number.
     Read(u8),
-    /// Turns the last voter into a learner, before the search starts.
+    /// Turns n3 into a learner before the search starts, because a new cluster has only voters.
     Demote,
-    /// The membership change that the bounds describe.
+    /// The membership change that the bounds `promotions` and `removals` describe.
     Change,
 }
 
 #[derive(Debug)]
 pub struct Message {
     pub envelope: Envelope,
+    /// Hash of the encoded envelope. Messages with the same fingerprint count as equal.
     pub fingerprint: u64,
 }
 
@@ -49,6 +50,7 @@ pub struct Output {
     pub sent: Vec<Arc<Message>>,
     /// The successful requests, each with the log index that its response names.
     pub responses: Vec<(ClientRequest, u64)>,
+    /// The node's reaction as steps of `plimsoll::raft::steps`.
     pub abstract_steps: Vec<Step>,
 }
 

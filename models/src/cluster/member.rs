@@ -60,7 +60,7 @@ pub struct Step {
     pub after: Arc<Member>,
 }
 
-/// All states and steps of members that a search has met.
+/// The member states and steps that a search has computed so far.
 #[derive(Debug)]
 pub struct StepCache {
     bounds: Bounds,
@@ -85,6 +85,7 @@ impl StepCache {
         (self.member_for(&host, Vec::new()), AbstractSteps::new(output.abstract_steps))
     }
 
+    /// Advances the abstract state of the cluster. Does nothing unless the search checks "allowed steps".
     pub fn take_abstract_steps(&self, abstraction: &mut Arc<Abstraction>, steps: &AbstractSteps) {
         if let Some(cache) = &self.abstractions {
             *abstraction = cache.after(abstraction, steps);
@@ -108,7 +109,7 @@ impl StepCache {
         let (mut output, after) = match catch_panic(|| host.handle(&input)) {
             Ok(output) => (output, self.member_for(&host, inputs)),
             Err(message) => {
-                // The panic may have left the node in any state, so describe the one before.
+                // The panic may have left the node in any state, so record the state before the input.
                 let unchanged = Member::new(&self.rebuild(before.index, &before.inputs), inputs);
                 let (fingerprint, failure) = (hash_of(&(before, &message)), Some(message));
                 (Output::default(), Arc::new(Member { fingerprint, failure, ..unchanged }))
@@ -125,7 +126,9 @@ impl StepCache {
         host
     }
 
-    /// Returns the member for the state of a host. A known state keeps the inputs that it has.
+    /// Returns the member for the state of a host.
+    ///
+    /// If the cache knows the state, it drops `inputs` and keeps those that reached the state first.
     fn member_for(&self, host: &Host, inputs: Vec<Input>) -> Arc<Member> {
         let fingerprint = host.fingerprint();
         let mut members = self.members.lock().expect("no thread panics with the lock");
@@ -135,7 +138,7 @@ impl StepCache {
 }
 
 impl Member {
-    /// Describes a host. The caller sets the fingerprint.
+    /// Copies the facts that the invariants need from a host. The caller sets the fingerprint.
     fn new(host: &Host, inputs: Vec<Input>) -> Self {
         let Host { node, durable, .. } = host;
         let status = node.status();

@@ -3,13 +3,13 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `host`, `input` | one `plimsoll::raft::Node` with a disk, and its inputs |
-//! | `entry` | log entries, and the voters that they prescribe |
-//! | `member` | the states of one host, and the steps between them |
+//! | `host`, `input` | a *host*, which is one running `plimsoll::raft::Node` with a disk, and its inputs |
+//! | `entry` | log entries, and the voters that result from them |
+//! | `member` | a *member*, which records one state of a host, and the steps between such states |
 //! | `state` | the members and the network |
 //! | `events` | the events that can happen in a state |
 //! | `history` | the elections, commits and responses so far |
-//! | `abstraction` | the same cluster in the abstract model that the simulator also uses |
+//! | `abstraction` | checks each step against the rules of Raft in `plimsoll::raft::steps` |
 //! | `bounds` | limits for the number of events |
 //! | `trace`, `script` | a counterexample for a reader, and for `cargo sim --replay` |
 //!
@@ -60,7 +60,7 @@ pub trait Subject: Clone + Send + Sync + 'static {
     /// Returns the check of each invariant.
     fn checks() -> Vec<Check>;
 
-    /// Returns the situations that the cluster must reach within the bounds.
+    /// Returns the hard cases, such as a second leader, that the search must reach within the bounds.
     fn situations(bounds: &Bounds) -> Vec<Property<ClusterModel<Self>>>;
 }
 
@@ -105,14 +105,15 @@ pub struct ClusterModel<S> {
     subject: PhantomData<S>,
 }
 
-/// Name of the invariant that needs the abstract model.
+/// Name of the invariant that checks each step against `plimsoll::raft::steps`.
 pub(crate) const ALLOWED_STEPS: &str = "allowed steps";
 
 /// Largest number of invariants of a subject.
 const CHECKS_MAX: usize = 12;
 
 impl<S: Subject> ClusterModel<S> {
-    /// One function for each position in `checks`, because stateright accepts no closures.
+    /// One function for each position in `checks`, because a stateright property is a function
+    /// pointer, which cannot capture the position.
     const CONDITIONS: [fn(&Self, &State) -> bool; CHECKS_MAX] = [
         Self::holds::<0>,
         Self::holds::<1>,

@@ -59,7 +59,7 @@ impl Cluster {
         }
     }
 
-    /// Lets one member take a step.
+    /// Applies the step of one member, counts its input, and records it in the history.
     pub(super) fn take(&mut self, cache: &StepCache, step: &Step) {
         cache.take_abstract_steps(&mut self.abstraction, &step.abstract_steps);
         self.members[usize::from(step.after.index)] = Arc::clone(&step.after);

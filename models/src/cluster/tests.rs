@@ -15,7 +15,8 @@ use super::member::{Step, StepCache};
 
 const WALKS: u64 = 150;
 const EVENTS_PER_WALK: usize = 60;
-/// After an election timeout of ticks, a leader checks its quorum. The model leaves that out.
+/// Limit that keeps single ticks from adding up to an election timeout. The fingerprint omits the
+/// timers, so the running node could otherwise time out before the rebuilt one.
 const TICKS_PER_WALK: usize = 8;
 
 #[test]

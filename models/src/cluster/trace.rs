@@ -1,6 +1,6 @@
 //! Describes a counterexample in the words of Raft, one line for each event.
 //!
-//! An event gets no line if it only prepares the next one, as a pre-vote or a heartbeat does.
+//! Routine events get no line, such as a tick or a heartbeat that changes no role, vote, log or commit index.
 
 use plimsoll::raft::{Body, Role};
 
@@ -82,7 +82,7 @@ fn describe_input(bounds: &Bounds, step: &Step) -> Option<String> {
     })
 }
 
-/// Describes the arrival of a message, unless its effects say enough.
+/// Describes the arrival of a message. Returns None if the trace shows only the message's effects.
 fn describe_message(message: &Message) -> Option<String> {
     let sender = message.sender();
     match (&message.envelope.body, message.kind()) {

@@ -36,9 +36,9 @@ pub struct Bounds {
     pub ticks: u8,
     /// Steps of the leader's clock, back by 1 ms.
     pub rewinds: u8,
-    /// Commands that remove expired entries.
+    /// Commands that remove expired entries, including writes that do so to make room.
     pub removals: u8,
-    /// Restores from the backup, which is taken once.
+    /// Restores of the store. A run takes at most one backup, and each restore returns to it.
     pub restores: u8,
     /// Sessions that other clients open. Unless this is 0, the store has room for only one session
     /// per client of the model.

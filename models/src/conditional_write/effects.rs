@@ -111,7 +111,7 @@ impl State {
         Some(())
     }
 
-    /// Returns None if the backup does not load, which the invariant `snapshots` reports.
+    /// Restores the backup in a new epoch. Returns None if it does not load, which the invariant `snapshots` reports.
     fn restore(&mut self) -> Option<()> {
         let (store, oracle) = self.backup.as_ref()?;
         let epoch = self.oracle.spec.epoch() + 1;

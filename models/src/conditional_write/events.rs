@@ -6,7 +6,7 @@ use super::bounds::Bounds;
 use super::state::{State, Status};
 use super::write::{Step, StepKind, Write};
 
-/// One step of the model. `call`, `request` and `delivery` are positions in the state's lists.
+/// One step of the model. `call` indexes `State::calls`; `request` and `delivery` index that call's lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A client sends a write. Unless it is delayed, the response arrives in the same event.
@@ -15,11 +15,13 @@ pub enum Event {
         write: Write,
         is_delayed: bool,
     },
+    /// A request reaches the store.
     Deliver {
         call: usize,
         request: usize,
         is_duplicate: bool,
     },
+    /// A response reaches its client.
     Receive {
         call: usize,
         delivery: usize,
@@ -30,9 +32,12 @@ pub enum Event {
     Abandon {
         call: usize,
     },
+    /// The leader's clock advances by 1 ms.
     Tick,
+    /// The leader's clock goes back by 1 ms.
     Rewind,
     RemoveExpired,
+    /// A client outside the model opens a session, which can evict another session.
     OpenOtherSession,
     BackUp,
     Restore,

@@ -57,7 +57,7 @@ fn check_responses(state: &State) -> Check {
     Ok(())
 }
 
-/// Gets each key, and lists one entry from the start and after the first key.
+/// Compares a get of each key, and two pages of one entry: from the start, and after the first key.
 fn check_reads(state: &State) -> Check {
     let (store, spec) = (&state.store, &state.oracle.spec);
     let show = |entries: &[Entry]| words::list(entries.iter().map(words::entry));
@@ -118,7 +118,7 @@ fn check_sessions(state: &State) -> Check {
     Ok(())
 }
 
-/// Compares the newest revision only, because earlier states have compared the older ones.
+/// Compares the newest revision only, because the checks of earlier states cover the older ones.
 fn check_newest_revision(state: &State) -> Check {
     let (machine, spec) = (&state.store.machine, &state.oracle.spec);
     let (revision, expected) = (machine.revision(), spec.revision());

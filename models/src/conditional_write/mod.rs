@@ -12,7 +12,8 @@
 //!
 //! # What is left out
 //! - Raft: one state machine applies the requests in the order of their arrival. A read sees the newest
-//!   state, at log time. Opening a session is a single step that always succeeds.
+//!   state, and entries expire by *log time*, the highest timestamp of any command so far.
+//!   Opening a session is a single step that always succeeds.
 //! - The retry loop of `cluster::ClusterSession`, which does IO. The model's clients take its place.
 //! - Size limits, except the number of sessions. `models/README.md` lists the deliberate bugs that exceed them.
 //!
@@ -22,13 +23,13 @@
 //! starts from [`Bounds::BASE`] and tries other combinations.
 //!
 //! # Properties
-//! An *oracle* runs beside the store: `check::spec`, which shares no code with `kv`. It executes each write
-//! once, when the first valid request arrives. That moment lies between the call and its response. The
-//! clients' history is therefore linearizable if all responses and reads equal those of the oracle.
+//! An *oracle* computes the expected results with `check::spec`, which shares no code with `kv`. It executes
+//! each write once, when the first valid request arrives. That moment lies between the call and its
+//! response. The clients' history is therefore linearizable if all responses and reads equal those of the oracle.
 //!
 //! | invariant | holds in every state |
 //! |---|---|
-//! | `linearizable` | each received response, a get of each key and each page of a listing match the oracle |
+//! | `linearizable` | each received response, a get of each key and two pages of a listing match the oracle |
 //! | `unique-versions` | readers never see one version from two writes, even across a restore |
 //! | `applied-once` | at most one request of a write changes the store |
 //! | `sessions` | a client loses its session exactly if it is the least recently used one of a full store, or in a restore |

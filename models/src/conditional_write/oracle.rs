@@ -83,7 +83,7 @@ impl Hash for Oracle {
         (spec.epoch(), spec.revision(), spec.time(), spec.deadlines()).hash(hasher);
         (sessions, responses).hash(hasher);
         for key in KEYS.iter() {
-            // The responses map each version to its value and deadline.
+            // The version suffices, because `responses` determines its value and deadline.
             spec.entry(spec.time(), key).map(|entry| entry.version).hash(hasher);
         }
     }

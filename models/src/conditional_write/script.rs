@@ -56,7 +56,8 @@ pub fn write(states: &[State], events: &[Event], violated: &str) -> String {
 }
 
 fn event_lines(states: &[State], events: &[Event], after_each_write: &str) -> String {
-    // The script has a new client for each session. `owners` has the client of each write.
+    // The script uses a new client number for each session. `current` has the newest number of each
+    // client of the model, and `owners` has the number under which each write was sent.
     let (mut current, mut owners) = (vec![0; states[0].clients.len()], Vec::new());
     let mut session_count = 0;
     let mut script = String::new();
@@ -67,7 +68,8 @@ fn event_lines(states: &[State], events: &[Event], after_each_write: &str) -> St
             _ => *event == Event::OpenOtherSession,
         };
         if opens_session {
-            // With evictions, the model's store has room for only one session per client.
+            // With evictions, the model's store has room for only one session per client. Fill
+            // the simulator's store with idle sessions, so that its next session evicts one too.
             if states[0].budget.evictions > 0 && session_count == current.len() {
                 script += &format!("n0 opens {} sessions\n", CLIENT_SESSIONS_MAX - session_count);
             }

@@ -9,13 +9,13 @@ use super::invariants::responses;
 use super::state::{Call, State, Status};
 use super::write::Response;
 
-/// Returns the situations that `bounds` call for.
+/// Returns the situations that a search must reach. Each is required if its bound is above 0.
 pub fn situations<M: Model<State = State>>(bounds: Bounds) -> Vec<Property<M>> {
     let mut all = Vec::new();
     let mut require = |bound: u8, name, condition: fn(&M, &State) -> bool| {
         all.extend((bound > 0).then(|| Property::sometimes(name, condition)));
     };
-    // Counterparts of `linearizable`.
+    // Hard cases for `linearizable`.
     require(bounds.conditions, "a compare-and-set loses against another write", |_, state| {
         has_response(state, |it| {
             matches!(it, Response::ConditionFailed { kind: ErrorKind::Conflict, .. })
@@ -27,13 +27,13 @@ pub fn situations<M: Model<State = State>>(bounds: Bounds) -> Vec<Property<M>> {
     require(bounds.rewinds, "the clock is behind log time", |_, state| {
         state.clock < state.store.machine.log_time()
     });
-    // Counterparts of `unique-versions`.
+    // Hard cases for `unique-versions`.
     require(bounds.writes, "readers see two versions", |_, state| state.seen.len() > 1);
     require(bounds.restores, "a restore takes back a revision", |_, state| {
         state.calls.iter().any(|call| call.applied_count() > 0)
             && state.store.machine.revision() == 0
     });
-    // Counterparts of `applied-once`.
+    // Hard cases for `applied-once`.
     require(bounds.retries, "a write and its retry both arrive", |_, state| {
         has_applied_call(state, |it| it.requests.iter().filter(|it| it.is_delivered).count() > 1)
     });
@@ -45,7 +45,7 @@ pub fn situations<M: Model<State = State>>(bounds: Bounds) -> Vec<Property<M>> {
     require(bounds.abandons, "a write with an unknown outcome takes effect", |_, state| {
         has_applied_call(state, |call| call.status == Status::Abandoned)
     });
-    // Counterparts of `sessions`, `revisions` and `snapshots`.
+    // Hard cases for `sessions`, `revisions` and `snapshots`.
     require(bounds.restores + bounds.evictions, "a client loses its session", |_, state| {
         has_response(state, |response| *response == Response::SessionExpired)
     });

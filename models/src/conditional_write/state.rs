@@ -20,7 +20,7 @@ const FIRST_EPOCH: u64 = 1;
 /// One state of the model. States share their unchanged parts.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
-    /// Events that may still happen.
+    /// The bounds, minus the events that have happened so far.
     pub(super) budget: Bounds,
     /// Clock of the leader, which stamps the commands.
     pub(super) clock: UnixMillis,
@@ -30,7 +30,7 @@ pub struct State {
     pub(super) clients: Vec<Client>,
     /// All writes, in the order in which they began. A put stores its position as its value.
     pub(super) calls: Vec<Arc<Call>>,
-    /// Every entry that a get could have returned so far: its key, version and value.
+    /// Every entry that a get could have returned so far: its index into `KEYS`, version and value.
     pub(super) seen: Vec<(usize, Version, Encoded)>,
 }
 
@@ -49,6 +49,7 @@ pub struct Call {
     pub status: Status,
 }
 
+/// One transmission of a write: the fields of its `SessionStamp`, and whether it has reached the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Request {
     session: SessionId,
@@ -90,7 +91,7 @@ impl State {
     }
 }
 
-// The calls determine the sequence numbers of a session, so its id suffices to compare it.
+// The calls determine the sequence numbers of a session, so comparing the session ids suffices.
 impl PartialEq for Client {
     fn eq(&self, other: &Self) -> bool {
         self.0.id() == other.0.id()

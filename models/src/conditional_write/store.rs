@@ -26,7 +26,8 @@ pub struct Store {
 impl Store {
     /// Creates a store with `busy_sessions` sessions of clients outside the model.
     ///
-    /// Their log indexes are above all others, so the store evicts the model's sessions first.
+    /// The session limit is a constant, so these sessions use up the room that the model must not have.
+    /// Their high log indexes make them the most recently used, so the store evicts the model's sessions first.
     pub fn new(epoch: u64, busy_sessions: usize) -> Self {
         let mut machine = StateMachine::new(epoch);
         for log_index in (1 << 32..).take(busy_sessions) {

@@ -1,4 +1,4 @@
-//! Writes, responses and entries in the words of a counterexample.
+//! Formats writes, responses and entries for a counterexample.
 
 use std::fmt::{self, Display, Formatter};
 

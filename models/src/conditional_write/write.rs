@@ -38,6 +38,7 @@ pub enum StepKind {
     /// A put that expires after one millisecond.
     Lease,
     Delete,
+    /// A step of a transaction that only tests its condition.
     Check,
 }
 

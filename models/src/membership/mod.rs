@@ -6,8 +6,8 @@
 //! cases, a majority of the old voters need not overlap with a majority of the new ones.
 //!
 //! Such a change takes two log entries. The first starts the *joint phase*, in which every decision
-//! needs both majorities, and the second ends it. A node follows each entry from the moment at which
-//! it applies it. In between, nodes crash or elect a new leader, depending on the variant.
+//! needs both majorities, and the second ends it. Each entry takes effect on a node when the node
+//! applies it, not when it appends it. Meanwhile, nodes crash or elect a new leader, depending on the variant.
 //!
 //! # What is left out
 //! Everything that [`crate::raft`] leaves out, the removal of the leader, new nodes, and the rules by
@@ -19,7 +19,8 @@
 //!
 //! # Properties
 //! All invariants of [`crate::raft`], and two more. The model derives the voters from the committed
-//! entries, and the supporters of an election or commit from the disks. It does not ask the nodes.
+//! entries, and it counts the votes and the copies of an entry on the nodes' disks. It does not rely
+//! on the nodes' own counts.
 //!
 //! | invariant | situation that must occur |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! The invariants of Raft, and the situations without which they would prove little.
+//! The invariants of Raft, and the situations (hard cases) that a search must reach to test them.
 
 use stateright::Property;
 
@@ -108,8 +108,8 @@ fn stopped_node(cluster: &Cluster) -> Option<String> {
 
 /// Returns the situations that the bounds allow.
 pub fn situations<S: Subject>(bounds: &Bounds) -> Vec<Property<ClusterModel<S>>> {
-    // A follower votes only after its own timeout or restart, so a second election needs two
-    // such events, of which one is a timeout.
+    // A follower of a leader votes only after its own timeout or restart. A second election therefore
+    // needs a timeout of the candidate, and a timeout or crash of another voter.
     let elections = bounds.timeouts + bounds.leader;
     let has_two_elections = elections >= 2 && elections + bounds.crashes >= 3;
     let has_puts = bounds.puts > 0;
@@ -181,7 +181,8 @@ fn has_acknowledged_put<M>(_: &M, state: &State) -> bool {
     !state.cluster.history.acknowledged_puts.is_empty()
 }
 
-/// Returns true if a put has the last timestamp in the log, because no majority of clocks agreed.
+/// Returns true if a put has an old timestamp. A leader reuses the log's last timestamp while no
+/// majority of the clocks agrees.
 fn has_fallback_timestamp<M>(_: &M, state: &State) -> bool {
     state.cluster.members.iter().flat_map(|member| &member.log).any(
         |entry| matches!(entry.content, Content::Put { timestamp, .. } if timestamp < CORRECT_TIME),

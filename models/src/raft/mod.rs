@@ -17,12 +17,15 @@
 //! - Liveness: the model shows that a leader can be elected, not that it must be.
 //!
 //! # Bounds
-//! The network holds only a few messages at once. With one, it can carry out a chain of requests and
-//! responses. Each further message can be one that arrives arbitrarily late.
+//! The network holds only a few messages at once. One message suffices for a chain of requests and
+//! responses. Each further one lets another message arrive arbitrarily late.
 //! [`Bounds`] also limits the timeouts, puts and crashes. The number of states grows quickly with
-//! each bound, so each variant of the model raises other ones.
+//! each bound, so each variant of the model raises different bounds.
 //!
 //! # Properties
+//! An invariant proves little if its hard case, or *situation*, never occurs. The search must
+//! therefore also reach each situation that its bounds allow.
+//!
 //! | invariant | situation that must occur |
 //! |---|---|
 //! | one leader per term | a second leader is elected |

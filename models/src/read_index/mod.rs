@@ -2,8 +2,8 @@
 //!
 //! # What is modelled
 //! The cluster of the model [`crate::raft`], whose clients also read, at any node. A leader asks a
-//! majority to confirm that it still leads (ReadIndex). A follower forwards this question to its
-//! leader, and answers when it has applied the log up to the leader's commit index.
+//! majority to confirm that it still leads (ReadIndex). A follower requests the read index
+//! from its leader, and answers the read when it has applied the log up to that index.
 //!
 //! The dangerous case is a paused leader. It needs no event of its own: the search also tries the
 //! orders in which a node takes no step for a long time. Meanwhile the others elect a new leader and
@@ -19,7 +19,7 @@
 //!
 //! # Properties
 //! All invariants of [`crate::raft`], and *fresh reads*: a read sees every put that a client had seen
-//! before the read began, be it in the response to the put or in another read. These situations must
+//! before the read began, either in the response to the put or in another read. These situations must
 //! occur:
 //! - A follower answers a read after a put was acknowledged.
 //! - A deposed leader receives a read after its successor has acknowledged a put.

@@ -1,6 +1,6 @@
 //! The calls that a node makes to its storage, and the data that the storage must have after each.
 //!
-//! The expected data is a plain `Recovered`, and its rules share no code with the storage.
+//! The expected data is a plain `Recovered`, which this module updates without any code of the storage.
 
 use bytes::Bytes;
 use plimsoll::storage::{Batch, HardState, Recovered, SnapshotMeta, StoredEntry};
@@ -55,7 +55,7 @@ impl Call {
         data
     }
 
-    /// Subtracts this call from the remaining calls.
+    /// Subtracts this call from the remaining bounds. Starts, log resets and compactions have no bound.
     pub const fn count(&self, remaining: &mut Bounds) {
         match self {
             Self::Write(Batch { reset: None, .. }) => remaining.batches -= 1,

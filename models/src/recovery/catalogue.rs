@@ -18,7 +18,9 @@ const WITH_ERROR: Bounds = Bounds { errors: 1, ..ONE_CRASH };
 const WITH_DAMAGE: Bounds = Bounds { damages: 1, ..ONE_CRASH };
 const WITH_FILES: Bounds = Bounds { spares: 1, identities: 1, sectors: 2, ..WITH_SNAPSHOT };
 
-/// Bounds for an error during a repair. Without an identity, a start replaces an empty log.
+/// Bounds for a disk error while a start repairs a torn batch.
+///
+/// They include an identity, because without one a start replaces an empty log instead of repairing it.
 const FAILED_REPAIR: Bounds = Bounds { errors: 1, identities: 1, sectors: 2, ..TWO_CRASHES };
 const THREE_CRASHES: Bounds = Bounds { crashes: 3, ..FAILED_REPAIR };
 

@@ -1,4 +1,4 @@
-//! The models `recovery`: the engine's storage under crashes, power losses and disk errors.
+//! The model `recovery`: the engine's storage under crashes, power losses and disk errors.
 //!
 //! One node runs the engine's `Storage` on the engine's `MemDisk`. The model compares the result of
 //! each start with a plain copy of the data that the storage has acknowledged.
@@ -6,11 +6,11 @@
 //! # Events
 //! A running node makes any call that Raft allows. It appends entries, overwrites uncommitted
 //! ones, votes, commits, saves its identity or a snapshot, installs a snapshot from the leader,
-//! compacts the log, or creates a spare segment. Segments are so small that the log soon needs a
-//! new one. These faults can happen:
+//! compacts the log, or preallocates a *spare* segment. A segment is one file of the log. Segments
+//! are so small here that the log soon needs a new one. These faults can happen:
 //!
 //! - The process *crashes* before any disk operation, also during a start. Unsynced data stays in
-//!   the page cache, so the next process reads it, and a later power loss can still take it away.
+//!   the page cache, so the next process reads it, but a later power loss can still lose it.
 //! - Any disk operation *fails*, and the node stops. A failed write changes half of its sectors.
 //!   Later syncs skip the data of a failed sync, as on Linux.
 //! - The *power fails* after the node has stopped. Any subset of the unsynced sectors, file lengths
@@ -18,7 +18,8 @@
 //! - The disk *damages* one byte of any sector while the node is stopped.
 //!
 //! # Properties
-//! Data counts as acknowledged once a call has saved it, or a start has returned it.
+//! Data counts as acknowledged once a call has saved it, or a start has returned it. A batch is
+//! *torn* if only some of its sectors have reached the disk.
 //!
 //! | invariant | every start | the search must reach |
 //! |---|---|---|
@@ -30,8 +31,8 @@
 //! invariant that the bug's test names.
 //!
 //! # Bounds
-//! [`Bounds`] limits the calls and the faults of each kind. The node makes calls only while it can
-//! still stop, because only a later start can check their result.
+//! [`Bounds`] limits the calls and the faults of each kind. The node makes calls only while the
+//! bounds allow another crash or error, because only the start after it checks their result.
 //!
 //! # Left out
 //! - Snapshots and spare segments that another thread writes during a call.

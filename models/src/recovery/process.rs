@@ -80,8 +80,8 @@ pub fn digest(mut storage: OpenStorage<'_>) -> u128 {
 
 /// Simulates a power loss, and calls `on_loss` with each unsynced change that it loses.
 ///
-/// Bit `n` of `lost` decides about the `n`th change that the disk asks for. Returns the number of
-/// these changes.
+/// `MemDisk::crash` passes each unsynced change to a callback. If bit `n` of `lost` is set, the `n`th
+/// change is lost. Returns the number of changes that the callback has received.
 pub fn lose_power(
     disk: &mut MemDisk,
     lost: u64,
@@ -101,8 +101,8 @@ pub fn lose_power(
 
 /// Returns a value of `lost` for each different disk that a power loss can leave.
 pub fn possible_losses(disk: &MemDisk) -> Vec<u64> {
-    // A loss changes the later questions: the disk does not ask about the sectors of a lost file.
-    // So extend each choice only by later changes. This visits the smallest choices first.
+    // Losing a change renumbers the later ones, because the disk skips the sectors of a lost file.
+    // So extend each choice only by changes after its last loss. Choices with fewer losses come first.
     let mut choices = VecDeque::from([0_u64]);
     let mut digests = BTreeSet::new();
     let mut losses = Vec::new();

@@ -40,6 +40,7 @@ pub fn properties(model: &RecoveryModel) -> Vec<Property<RecoveryModel>> {
     let Bounds { crashes, errors, snapshots, spares, damages, .. } = model.bounds;
     let situations: [(_, _, Condition); _] = [
         (crashes + errors > 1, "the node stops during a repair", |_, state| {
+            // This marker file exists while a start overwrites a torn batch with zeros.
             has_stopped_with(state, "cutting.new")
         }),
         (true, "a start drops an interrupted call, and keeps earlier entries", |_, state| {

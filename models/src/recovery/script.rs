@@ -36,7 +36,7 @@ pub fn write(model: &RecoveryModel, states: &[State]) -> String {
     script
 }
 
-/// Returns why the simulator would accept the last start, or None if it would not.
+/// Returns why the simulator would miss the violation in the last start, or None if it would find it.
 pub fn obstacle(model: &RecoveryModel, states: &[State]) -> Option<&'static str> {
     let [.., before, last] = states else { return None };
     let mut disk = MemDisk::clone(&before.disk);

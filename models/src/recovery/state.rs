@@ -23,11 +23,13 @@ pub struct State {
     digest: u128,
     /// Value of the current disk's operation counter.
     operations: u64,
+    /// Data that the next start must return.
     pub(super) acknowledged: Arc<Recovered>,
-    /// Data after the interrupted call, if any. The next start may return it instead.
+    /// Data that an interrupted call would have saved. The next start may return it in place of `acknowledged`.
     interrupted: Option<Arc<Recovered>>,
     /// Result of the last event, if that was a start without a fault.
     pub(super) verdict: Option<Verdict>,
+    /// The bounds, minus the calls and faults that have happened so far.
     pub(super) remaining: Bounds,
     is_damaged: bool,
 }
@@ -39,7 +41,7 @@ pub enum Verdict {
     KeptInterruptedCall,
     DroppedInterruptedCall,
     ReportedDamage,
-    /// The storage rejects a folder without damage.
+    /// The start fails, and the error is not a report of real damage.
     Rejected,
     /// The storage returns only a part of the acknowledged data.
     Lost,
@@ -54,7 +56,7 @@ pub enum Event {
     Step(Step),
     /// The process crashes between two calls.
     Crash,
-    /// The power fails. Each bit that is set stands for one lost change.
+    /// The power fails. If bit `n` is set, the disk loses its `n`th unsynced change.
     PowerLoss(u64),
     /// The disk damages a sector, given by its file and its index.
     Damage(String, usize),
@@ -188,7 +190,7 @@ impl State {
                 self.verdict =
                     Some(if is_right { Verdict::ReportedDamage } else { Verdict::Rejected });
             }
-            // A crashed process acknowledges nothing, even if the storage ignores the stopped disk.
+            // A crashed process acknowledges nothing, even if the storage ignores the disk's errors and returns Ok.
             (_, Some(_)) => {
                 let data = step.call.apply(&self.acknowledged);
                 if data != *self.acknowledged {
@@ -199,7 +201,7 @@ impl State {
         }
     }
 
-    /// Sets limits to 0 that no later event can use, so that states do not differ only in them.
+    /// Sets each remaining limit to 0 if no later event can use it. This merges equivalent states.
     fn drop_unusable_limits(&mut self) {
         let Bounds { crashes, errors, power_losses, damages, sectors, .. } = self.remaining;
         if crashes + errors == 0 {
@@ -237,7 +239,7 @@ impl State {
 
     fn disk_after(&self, next: Option<&Step>) -> MemDisk {
         let mut disk = MemDisk::clone(&self.disk);
-        // The event itself checks the result.
+        // Only the disk matters here. `take_step` checks the result of each step.
         let _ = self.replay(&mut disk, next);
         disk
     }

@@ -41,14 +41,14 @@ pub(crate) struct ScriptedClient {
     opening_sessions: BTreeMap<RequestId, u8>,
     /// Newest session of each client.
     sessions: BTreeMap<u8, SessionId>,
-    /// Index in the history and action of each write, by its session and sequence number.
+    /// For each session and sequence number: the write's index in the history, and its action.
     writes: BTreeMap<(SessionId, u64), (u32, Action)>,
     watches: Vec<Watch>,
     /// Epochs of the cluster, oldest first.
     epochs: Vec<u64>,
     /// Number of crashes of each node.
     crash_counts: BTreeMap<u8, u64>,
-    /// Requests in the order of sending, by the node and the start of the node that received them.
+    /// Requests in the order of sending, by the receiving node and the number of its start, from 1.
     sent: BTreeMap<(u8, u64), Vec<RequestId>>,
     success_count: u64,
 }
@@ -233,7 +233,8 @@ impl Workload for ScriptedClient {
             return;
         }
 
-        // The origin of a put numbers the requests that a node has received since its start.
+        // Find the call of a put without a session. A node numbers its requests from 1 after each
+        // start, and the origin has that number.
         let Some(origin) = applied.origin else { return };
         let receiver = host_of(origin.node);
         let id = self.sent[&(receiver, origin.start)][origin.request.0 as usize - 1];
@@ -301,7 +302,9 @@ fn to_action_and_request(
     (single_write_action(to_write(&steps[0])), request)
 }
 
-/// Replaces the number of an epoch in a step's condition by that epoch, if it has begun.
+/// Replaces epoch `n` in a step's condition with the cluster's `n`th epoch, if that epoch has begun.
+///
+/// The simulator chooses the epochs, so a script can name them only by their position.
 fn set_real_epoch(step: &mut entry::Operation, epochs: &[u64]) {
     use entry::Operation::{Check, Delete, Put};
     if let Put { options: PutOptions { condition: Condition::Version(version), .. }, .. }

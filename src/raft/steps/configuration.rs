@@ -11,7 +11,7 @@ pub struct Configuration {
     pub voters: BTreeSet<RaftId>,
     /// Old voters of a joint configuration; otherwise empty.
     pub outgoing: BTreeSet<RaftId>,
-    /// Members that are not among `voters`, except outgoing voters that leave the cluster.
+    /// Learners, including outgoing voters that become learners when the joint configuration ends.
     pub learners: BTreeSet<RaftId>,
 }
 

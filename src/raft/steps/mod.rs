@@ -2,7 +2,7 @@
 //!
 //! An [`Observer`] watches one node from outside, and translates each input and its outputs into
 //! [`Step`]s. [`RaftSpec`] holds the abstract state of the whole cluster. It takes a step only if
-//! the rules of Raft allow it, and shares no decision with the node or with raft-rs.
+//! the rules of Raft allow it, and implements these rules independently of the node and of raft-rs.
 //!
 //! The model has no network. It checks each message when a node sends it, and assumes that a node
 //! receives only messages that were sent. It leaves out pre-votes, timers, log time and the

@@ -1,7 +1,7 @@
 //! Derives abstract steps from the inputs, the outputs and the visible state of one node.
 //!
-//! The observer judges nothing. It translates a wrong change into a step as well, so that the
-//! specification can reject it.
+//! The observer checks no rules. It also translates a forbidden change into a step, so that
+//! `RaftSpec` can reject it.
 
 use std::mem::take;
 
@@ -35,6 +35,7 @@ pub struct Observer {
     messages_and_responses: Vec<Action>,
 }
 
+/// The part of a node's state that the observer compares before and after an input.
 #[derive(Clone, Copy, Debug, Default)]
 struct View {
     term: u64,
@@ -69,7 +70,7 @@ impl View {
 }
 
 impl Observer {
-    /// Observes a running node whose earlier steps have been taken.
+    /// Observes a running node. The specification must already have taken the node's earlier steps.
     #[must_use]
     pub fn new(node: &Node) -> Self {
         let configuration = Some(node.log().configuration().clone());
@@ -246,7 +247,7 @@ impl Observer {
     }
 
     fn derive_log_change(&mut self, node: &Node, after: View) {
-        // A change that keeps the last entry shows in the node's next disk write.
+        // Compare only the last entry. Any other change of the log shows in the node's next disk write.
         let last = after.last;
         if last == self.before.last {
             return;
@@ -324,6 +325,7 @@ fn entries_of(message: &Message) -> Vec<EntryId> {
     message.entries.iter().map(|entry| EntryId { index: entry.index, term: entry.term }).collect()
 }
 
+/// Returns the action that applies a membership change or an empty entry, or None for a command.
 fn apply_unless_command(entry: &Entry) -> Option<Action> {
     if entry.entry_type == EntryType::EntryNormal && !entry.data.is_empty() {
         return None;

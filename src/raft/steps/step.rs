@@ -46,7 +46,7 @@ pub enum Action {
     /// The candidate or leader becomes a follower in the same term.
     StepDown,
 
-    /// The node adds entries of its own after `previous`, up to `last`.
+    /// The node creates the entries after `previous`, up to `last`. Only a leader may do so.
     Append { previous: EntryId, last: EntryId },
     /// The leader sends the entries after `previous`, and its commit index.
     SendEntries { to: RaftId, term: u64, previous: EntryId, entries: Vec<EntryId>, commit: u64 },
@@ -67,7 +67,7 @@ pub enum Action {
     Apply { entry: EntryId, changes: Option<Vec<Change>> },
     /// The node replaces its state machine with a restored snapshot.
     Install { index: u64 },
-    /// The node uses a configuration from now on.
+    /// The node switches to this configuration, which must follow from its applied entries or snapshot.
     Configure(Configuration),
 
     /// The node receives a read.

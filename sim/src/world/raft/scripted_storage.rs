@@ -140,7 +140,8 @@ impl ScriptedStorage {
         let storage = member.storage.as_mut().expect("only a running process calls its storage");
         arm(storage.disk_mut(), fault);
 
-        // `synced` is the state after a successful call. An interrupted one may cut the log.
+        // `synced` is the durable state if the call succeeds. If a fault interrupts the call, only the
+        // entries up to `last_intact_index` must survive.
         let mut synced = member.durable.clone();
         let mut last_intact_index = None;
         let (event, result) = match *call {
@@ -199,6 +200,7 @@ impl CallFault {
     }
 }
 
+/// Schedules the fault of the next call, and cancels any earlier fault.
 fn arm(disk: &mut MemDisk, fault: Option<CallFault>) {
     disk.end_faults();
     let first = disk.operations();

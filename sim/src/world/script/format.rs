@@ -33,7 +33,7 @@ pub struct Script {
     pub(super) lines: Vec<(u32, Line)>,
 }
 
-/// Event of a script. The first field of a variant is the node, except in the last two.
+/// Event of a script. The first field is the node, except in `TimePasses` and `Storage`.
 #[derive(Clone, Debug)]
 pub(super) enum Line {
     TimesOut(u8),
@@ -53,7 +53,7 @@ pub(super) enum Line {
 #[derive(Clone, Debug)]
 pub(super) struct MessageName {
     pub kind: String,
-    /// Position among the different messages of this kind, sender and receiver, from 1.
+    /// Position among the distinct messages of this kind, sender and receiver, from 1.
     pub number: usize,
     pub from: u8,
 }

@@ -8,8 +8,8 @@
 //! |---|---|
 //! | `n0 times out` | n0 ticks until it campaigns or steps down, for three election timeouts at most |
 //! | `n0 ticks` | n0 ticks once; a leader sends heartbeats at each tick |
-//! | `n1 receives append 2 from n0` | the second different `append` that n0 has sent to n1 arrives, perhaps again |
-//! | `n0 puts 7`, `n0 puts 7 ttl 500` | a client writes the only key, without a session or a deadline |
+//! | `n1 receives append 2 from n0` | n1 receives the second distinct `append` that n0 has sent to it; the line can repeat |
+//! | `n0 puts 7`, `n0 puts 7 ttl 500` | a client writes one fixed key, without a session or a deadline |
 //! | `n0 reads` | a client reads that key |
 //! | `n0 gets main/a` | a client reads any key |
 //! | `n0 lists main limit 1 after a` | a client reads a page of a keyspace; `after a` is optional |
@@ -30,10 +30,10 @@
 //! revision 2 of the first epoch. The client takes the first response to a write, except for lines
 //! that end in `response lost`.
 //!
-//! Messages differ if their bodies differ. Of equal messages, the first one arrives, with the wall
-//! clock that its sender had then. The nodes have the default [`Options`], except for the
-//! heartbeats. If a script contains `saves a snapshot`, the nodes take a snapshot after each entry,
-//! and only that line saves it.
+//! Messages are distinct if their bodies differ. If a node has sent the same body twice, the first copy
+//! arrives, with the sender's wall clock of that moment. The nodes have the default [`Options`], except
+//! that a leader sends heartbeats at each tick. If a script contains `saves a snapshot`, the nodes take
+//! a snapshot after each entry, and only that line saves it.
 //!
 //! Nothing happens by itself: there are no timers, random faults or healing. The world checks its
 //! invariants after each event, and the clients' history at the end. A script ends early at a
@@ -119,17 +119,17 @@ impl Script {
     }
 }
 
-/// Replaces the event loop of a world: it passes on only the events that a script names.
+/// Runs a script in place of the simulator's event loop, so that only the script's events happen.
 #[derive(Default)]
 pub(crate) struct Player {
     /// All messages that the nodes have sent, in the order of sending on each link.
     sent: Vec<Envelope>,
     /// Disk operations that wait for the line `syncs`, each with its node.
     disk_operations: Vec<(HostIndex, Event)>,
-    /// True if `syncs` leaves the snapshots to the line `saves a snapshot`.
+    /// True if the script contains `saves a snapshot`. The line `syncs` then saves no snapshots.
     has_snapshot_lines: bool,
     storage: ScriptedStorage,
-    /// Sentence about the impossible event at which the script has ended early, or None.
+    /// Message that explains why the script has ended early, or None.
     pub early_end: Option<String>,
 }
 
@@ -145,7 +145,8 @@ impl Player {
         self.take_scheduled_events(world)?;
 
         for (number, line) in &script.lines {
-            // Each line takes a microsecond, unless the nodes' clocks would show the difference.
+            // Each line takes a microsecond, but never starts a new millisecond, so that the nodes'
+            // clocks stand still.
             world.run.now_us += u64::from(world.run.now_us % 1_000 < 999);
             world.run.steps = u64::from(*number);
             self.play_line(*number, line, world)?;
@@ -162,7 +163,7 @@ impl Player {
             Line::TimesOut(node) => self.tick_until_timeout(node, world)?,
             Line::Ticks(node) => self.handle_at(node, RaftProcessEvent::Tick, world)?,
             Line::Receives(node, ref name) => self.deliver(number, node, name, world)?,
-            // The workload knows the request of each line.
+            // The timer wakes `ScriptedClient`, which looks the request up by its line number.
             Line::Requests(node, Operation::OpenIdleSessions(count)) => {
                 for _ in 0..count {
                     self.handle(RaftEvent::WorkloadTimer { token: number }.into(), world)?;

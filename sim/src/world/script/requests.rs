@@ -1,4 +1,4 @@
-//! Parses the lines in which a client sends a request for any key.
+//! Parses the lines for gets, listings, watches, sessions and the writes of a session.
 
 use plimsoll::check::history;
 use plimsoll::entry::{self, Condition, Key, ListQuery, PutOptions, Ttl, Version};
@@ -31,12 +31,12 @@ pub(crate) struct SessionWrite {
     /// Lowest sequence number that the client may still retry.
     pub low: u64,
     pub keyspace: Keyspace,
-    /// Steps of the write. Their conditions number the epochs from 1.
+    /// Steps of the write. In their conditions, epoch 1 stands for the cluster's first epoch, 2 for the next, and so on.
     pub steps: Vec<entry::Operation>,
     pub is_response_lost: bool,
 }
 
-/// Parses the words after the node. Returns None if they are no such request.
+/// Parses the words after the node. Returns None if they describe another kind of line.
 pub(super) fn parse(words: &[&str]) -> Result<Option<Operation>, String> {
     Ok(Some(match words {
         ["gets", key] => {

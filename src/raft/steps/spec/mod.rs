@@ -1,7 +1,8 @@
 //! Abstract state of a cluster, and the rules that concern several nodes: majorities, commits and
 //! configurations.
 //!
-//! The state is part of every state of a model, so it keeps no history that a rule does not need.
+//! The model checker stores a `RaftSpec` in each of its states. Extra history would multiply these
+//! states, so `RaftSpec` keeps only the facts that a rule needs.
 
 mod node;
 
@@ -130,8 +131,8 @@ impl RaftSpec {
 
     /// Records how far a leader may commit. Does nothing on other nodes.
     ///
-    /// The permission outlasts a change of the configuration: a leader can commit under the old
-    /// and the new configuration in one input, and an observer sees only the final commit index.
+    /// The recorded index stays valid after a change of the configuration. A leader can commit under
+    /// the old and the new configuration in one input, and an observer sees only the final commit index.
     fn update_replicated(&mut self, id: RaftId) {
         let AbstractNode { role, memory, disk, .. } = &self.nodes[&id];
         let Role::Leader { acknowledged, replicated } = role else { return };

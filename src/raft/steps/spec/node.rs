@@ -6,7 +6,7 @@ use crate::raft::steps::log::{AbstractLog, EntryId};
 use crate::raft::steps::step::Saved;
 use crate::raft::{RaftId, RequestId};
 
-/// Result of a guard. The error is the rule that forbids the step.
+/// Result of checking a step. The error is the rule that forbids the step.
 pub(super) type Verdict<T = ()> = Result<T, &'static str>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -34,7 +34,7 @@ pub(super) enum Role {
     Leader {
         /// Highest index that each follower has acknowledged in this term.
         acknowledged: BTreeMap<RaftId, u64>,
-        /// Last entry of this term that a majority has had on disk, or 0.
+        /// Index of the last entry of this term that a majority has had on disk, or 0. The leader may commit up to it.
         replicated: u64,
     },
 }
@@ -57,7 +57,7 @@ pub(super) struct Write {
 }
 
 impl State {
-    /// Returns this state with `saved` written over it. A snapshot stands for a part of `committed`.
+    /// Returns this state with `saved` written over it. A snapshot becomes the prefix of `committed` that it covers.
     fn after(&self, saved: &Saved, committed: &AbstractLog) -> Verdict<Self> {
         let mut log = match saved.snapshot {
             Some(snapshot) => log_of_snapshot(snapshot, committed)?,
@@ -67,7 +67,7 @@ impl State {
         Ok(Self { term: saved.term, vote: saved.vote, commit: saved.commit, log })
     }
 
-    /// Returns true if this state rules out any other vote in `term`.
+    /// Returns true if this state has a later term, or has `term` and the vote for `candidate`, if one is given.
     fn keeps_vote(&self, term: u64, candidate: Option<RaftId>) -> bool {
         self.term > term || self.term == term && (candidate.is_none() || self.vote == candidate)
     }
@@ -132,9 +132,10 @@ impl AbstractNode {
     }
 
     pub fn request_vote(&self, own_id: RaftId, term: u64, last: EntryId) -> Verdict {
+        // The candidate's vote for itself must be durable, like any other vote.
         self.grant_vote(own_id, term)?;
 
-        // The request has waited for the disk, so the campaign may be over.
+        // The node sends the request only after a sync, so the campaign may have ended meanwhile.
         let is_campaigning =
             term == self.memory.term && matches!(self.role, Role::Candidate { .. });
         require(
