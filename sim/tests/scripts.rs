@@ -140,6 +140,16 @@ fn invalid_line_is_rejected_with_its_number() {
     for rest in ["9 bytes", "4096 bytes\nn0 ticks", "4096 bytes\nn1 starts"] {
         assert!(format!("storage with segments of {rest}").parse::<Script>().is_err(), "{rest}");
     }
+    for (line, problem) in [
+        ("saves snapshot 18446744073709551615 of term 1", "use 0 to 255"),
+        ("writes term 1 vote 0 commit 0, entries 5 to 2 with 1 times 1", "the lower index first"),
+    ] {
+        let script = format!("storage with segments of 4096 bytes\nn0 {line}");
+        assert!(script.parse::<Script>().unwrap_err().contains(problem), "{line}");
+    }
+    let write = "n0 receives write 0 of c1, oldest 0: delete";
+    let script = format!("nodes 1 voters 1\n{write} x/a\n{write} x/b");
+    assert!(script.parse::<Script>().unwrap_err().contains("write 0 differs from line 2"));
 
     let file = format!("{}/invalid.script", env!("CARGO_TARGET_TMPDIR"));
     fs::write(&file, "nodes 1 voters 1\nn1 ticks").unwrap();

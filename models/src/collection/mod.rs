@@ -26,7 +26,8 @@
 //! | [`mutants`] | deliberate bugs, for which the checker must find a violation |
 //! | [`trace`] | printing of counterexamples |
 //!
-//! `docs/models.md` lists what the model does not cover.
+//! The model leaves out several keys, exchanges of many messages (see [`crate::exchange`]), the way in
+//! which members agree on their list, and clocks that differ by more than their bound.
 
 pub mod bounds;
 pub mod effects;

@@ -75,6 +75,7 @@ impl FromStr for Script {
                 None => script = Some(Self::parse_sizes(&words).map_err(in_line)?),
                 Some(script) => {
                     let line = script.parse_line(&words).map_err(in_line)?;
+                    script.check_repetition(&line).map_err(in_line)?;
                     script.lines.push((number, line));
                 }
             }
@@ -99,6 +100,30 @@ impl Script {
             return Err(format!("use 1 to {NODES_MAX} nodes, of which at least one is a voter"));
         }
         Ok(Self { nodes, voters, segment_bytes: None, lines: Vec::new() })
+    }
+
+    /// Fails if a line has the number of an earlier write in the same session, but other steps.
+    fn check_repetition(&self, line: &Line) -> Result<(), String> {
+        let Line::Requests(_, Operation::Write(write)) = line else { return Ok(()) };
+        for (number, earlier) in self.lines.iter().rev() {
+            match earlier {
+                Line::Requests(_, Operation::OpenSession(client)) if *client == write.client => {
+                    break;
+                }
+                Line::Requests(_, Operation::Write(first))
+                    if (first.client, first.seq) == (write.client, write.seq) =>
+                {
+                    let is_equal =
+                        (&first.keyspace, &first.steps) == (&write.keyspace, &write.steps);
+                    let error = || {
+                        format!("write {} differs from line {number}; use a new number", write.seq)
+                    };
+                    return is_equal.then_some(()).ok_or_else(error);
+                }
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     fn parse_line(&self, words: &[&str]) -> Result<Line, String> {

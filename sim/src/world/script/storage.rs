@@ -28,14 +28,14 @@ pub(super) fn parse(words: &[&str]) -> Result<StorageEvent, String> {
         ["starts"] => return Ok(StorageEvent::Start(fault)),
         ["writes", "term", term, "vote", vote, "commit", commit, log @ ..] => {
             let (term, vote) = (parse_number(term)?, parse_number(vote)?);
-            let hard_state = HardState { term, vote, commit: parse_number(commit)? };
+            let hard_state = HardState { term, vote, commit: parse_index(commit)? };
             StorageCall::Write(parse_batch(hard_state, log)?)
         }
         ["saves", "snapshot", index, "of", "term", term] => {
-            let (index, term) = (parse_number(index)?, parse_number(term)?);
+            let (index, term) = (parse_index(index)?, parse_number(term)?);
             StorageCall::SaveSnapshot(SnapshotMeta { index, term })
         }
-        ["compacts", "up", "to", index] => StorageCall::Compact(parse_number(index)?),
+        ["compacts", "up", "to", index] => StorageCall::Compact(parse_index(index)?),
         ["makes", "a", "spare"] => StorageCall::MakeSpare,
         ["saves", "identity", byte] => StorageCall::SaveIdentity(parse_number(byte)?),
         unknown => {
@@ -58,9 +58,11 @@ fn parse_batch(hard_state: HardState, log: &[&str]) -> Result<Batch, String> {
         ["entries", first, "to", last, "with", size, "times", byte] => {
             let data = vec![parse_number(byte)?; parse_number::<u16>(size)?.into()].into();
             let entry = StoredEntry { term, data, ..StoredEntry::default() };
-            let indexes = parse_number::<u8>(first)?..=parse_number(last)?;
-            let entries = indexes.map(|index| StoredEntry { index: index.into(), ..entry.clone() });
-            batch.entries = entries.collect();
+            let indexes = parse_index(first)?..=parse_index(last)?;
+            if indexes.is_empty() {
+                return Err(format!("entries {first} to {last}: write the lower index first"));
+            }
+            batch.entries = indexes.map(|index| StoredEntry { index, ..entry.clone() }).collect();
         }
         _ => {
             let forms = "reset, or entries FIRST to LAST with SIZE times BYTE";
@@ -68,4 +70,9 @@ fn parse_batch(hard_state: HardState, log: &[&str]) -> Result<Batch, String> {
         }
     }
     Ok(batch)
+}
+
+fn parse_index(word: &str) -> Result<u64, String> {
+    let invalid = |_| format!("invalid log index {word:?}; use 0 to {}", u8::MAX);
+    word.parse::<u8>().map(u64::from).map_err(invalid)
 }
