@@ -29,6 +29,7 @@ for target in "$@"; do
     options=(-max_total_time="$seconds" -timeout=40 -rss_limit_mb=2048 -print_final_stats=1)
     # Allow long inputs from the start, since short scripts do little, but no longer than a target reads.
     case $target in lua_*) options+=(-len_control=0 -max_len=384) ;; esac
+    [ "$target" != conditional_write ] || options+=(-len_control=0 -max_len=64)
     [ ! -f "dictionaries/$target.dict" ] || options+=(-dict="dictionaries/$target.dict")
     before=$(count "artifacts/$target")
     fuzz run "$target" "found/$target" "corpus/$target" -- "${options[@]}" >"$log" 2>&1 || status=1
