@@ -18,7 +18,7 @@ use crate::entry::{
 };
 use crate::error::{ErrorKind, Outcome, Result};
 
-/// Time after which a client gives up a call.
+/// Time after which a client normally gives up a call.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const LONG_TTL_MS: u64 = 600_000;
 /// Distance between the first values of two clients. A client writes fewer values in one program.
@@ -31,11 +31,12 @@ pub struct Client {
     connection: Option<Box<dyn Connection>>,
     /// Number of writes of this client that may still take effect.
     pub unknown_outcomes: u64,
+    pub call_timeout: Duration,
 }
 
 impl Client {
     pub fn new(driver: Arc<dyn Driver>, totals: Arc<Totals>) -> Self {
-        Self { driver, totals, connection: None, unknown_outcomes: 0 }
+        Self { driver, totals, connection: None, unknown_outcomes: 0, call_timeout: CALL_TIMEOUT }
     }
 
     /// Sends a request, and returns its result.
@@ -74,7 +75,7 @@ impl Client {
                     .insert(connected.map_err(|error| error.with_outcome(Outcome::None))?)
             }
         };
-        within(CALL_TIMEOUT, connection.execute(request)).await
+        within(self.call_timeout, connection.execute(request)).await
     }
 }
 

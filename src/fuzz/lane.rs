@@ -4,6 +4,9 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
 
 use super::client::{Client, full_key, is_answered};
 use super::driver::Driver;
@@ -24,18 +27,30 @@ pub struct Lane {
     program_count: u64,
     /// Keys to delete later, oldest first. A write without an answer may still create them.
     leftover_keys: VecDeque<Key>,
+    /// If set, the final reads of a program wait until this value is true: until no fault is active.
+    pub is_calm: Option<watch::Receiver<bool>>,
 }
 
 impl Lane {
     /// Creates a lane. `key_prefix` must differ from that of all other lanes.
-    pub fn new(driver: &Arc<dyn Driver>, totals: &Arc<Totals>, key_prefix: String) -> Self {
-        let new_client = |_| Client::new(Arc::clone(driver), Arc::clone(totals));
+    pub fn new(
+        driver: &Arc<dyn Driver>,
+        totals: &Arc<Totals>,
+        key_prefix: String,
+        call_timeout: Duration,
+    ) -> Self {
+        let new_client = |_| {
+            let mut client = Client::new(Arc::clone(driver), Arc::clone(totals));
+            client.call_timeout = call_timeout;
+            client
+        };
         Self {
             driver: Arc::clone(driver),
             clients: (0..CLIENTS_MAX).map(new_client).collect(),
             key_prefix,
             program_count: 0,
             leftover_keys: VecDeque::new(),
+            is_calm: None,
         }
     }
 
@@ -56,7 +71,11 @@ impl Lane {
             [steps] if !has_faults => {
                 one_client::run(&*self.driver, &mut self.clients[0], steps, &prefix).await?
             }
-            _ => many_clients::run(&self.driver, &mut self.clients, program, &prefix).await?,
+            _ => {
+                let is_calm = self.is_calm.clone();
+                many_clients::run(&self.driver, &mut self.clients, program, &prefix, is_calm)
+                    .await?
+            }
         };
 
         let had_unknown_outcome = self.unknown_outcomes() > unknown_before;

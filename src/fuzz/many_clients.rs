@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -22,11 +23,15 @@ use crate::keyspace::Keyspace;
 const SEARCH_LIMITS: Limits = Limits { states_max: 500_000, steps_max: 10_000_000 };
 
 /// Runs a program. `clients` must be at least as many as the program has.
+///
+/// With `is_calm`, the final reads wait for the end of the current fault. They then also see a write
+/// that the fault has delivered late, or has destroyed.
 pub async fn run(
     driver: &Arc<dyn Driver>,
     clients: &mut Vec<Client>,
     program: &Program,
     key_prefix: &str,
+    is_calm: Option<watch::Receiver<bool>>,
 ) -> Result<Verdict> {
     let started = Instant::now();
     let mut tasks = JoinSet::new();
@@ -37,6 +42,10 @@ pub async fn run(
     }
     let mut recorders: Vec<_> = tasks.join_all().await.into_iter().collect::<Result<_>>()?;
 
+    if let Some(mut is_calm) = is_calm {
+        // An error means that the run has ended, and with it all faults.
+        _ = is_calm.wait_for(|is_calm| *is_calm).await;
+    }
     let mut are_keys_readable = true;
     for key in program.written_keys() {
         let read = Request::Get(full_key(key_prefix, key));

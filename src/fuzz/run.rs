@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use fastrand::Rng;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -53,6 +54,8 @@ pub struct Run {
     options: Options,
     is_interrupted: AtomicBool,
     has_lane_stopped: AtomicBool,
+    /// False while a fault is active.
+    is_calm: watch::Sender<bool>,
 }
 
 #[derive(Clone)]
@@ -89,6 +92,7 @@ impl Run {
             options,
             is_interrupted: AtomicBool::new(false),
             has_lane_stopped: AtomicBool::new(false),
+            is_calm: watch::Sender::new(true),
         }))
     }
 
@@ -103,8 +107,13 @@ impl Run {
 
     /// Runs programs, and returns the first failure after shrinking it. Removes the keys of the run.
     pub async fn execute(self: &Arc<Self>, faults: &mut Injector) -> Result<Option<Failure>> {
-        let new_lane =
-            |index| Lane::new(&self.driver, &self.totals, format!("{}{index}-", self.key_prefix));
+        let new_lane = |index: usize| {
+            let key_prefix = format!("{}{index}-", self.key_prefix);
+            let mut lane = Lane::new(&self.driver, &self.totals, key_prefix, faults.call_timeout());
+            // Half of the lanes sit out each fault. The others keep the store busy during it.
+            lane.is_calm = (index % 2 == 1).then(|| self.is_calm.subscribe());
+            lane
+        };
         let mut lanes: Vec<_> =
             (0..self.driver.capabilities().parallel_programs).map(new_lane).collect();
 
@@ -186,7 +195,10 @@ impl Run {
         while phase.has_faults && self.may_continue(phase) {
             Injector::wait_between_faults().await;
             if self.may_continue(phase) {
-                faults.inject_one(&*self.driver).await?;
+                self.is_calm.send_replace(false);
+                let injected = faults.inject_one(&*self.driver).await;
+                self.is_calm.send_replace(true);
+                injected?;
                 self.totals.faults.fetch_add(1, Ordering::Relaxed);
             }
         }

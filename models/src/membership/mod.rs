@@ -20,7 +20,8 @@
 //! # Properties
 //! All invariants of [`crate::raft`], and two more. The model derives the voters from the committed
 //! entries, and it counts the votes and the copies of an entry on the nodes' disks. It does not rely
-//! on the nodes' own counts.
+//! on the nodes' own counts. A disk shows only the latest vote, so a node in a later term counts as a
+//! supporter. The invariant "allowed steps" closes this gap: it counts the votes that a candidate receives.
 //!
 //! | invariant | situation that must occur |
 //! |---|---|

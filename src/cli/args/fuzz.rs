@@ -30,8 +30,8 @@ pub struct FuzzArgs {
     /// killed and paused. May be given several times
     #[arg(long = "start", value_name = "COMMAND")]
     pub start_commands: Vec<String>,
-    /// Faults, separated by commas: delay, cut, drop-answer, late-request, kill, pause; or none. By
-    /// default, all that are possible
+    /// Faults, separated by commas: delay, cut, drop-answer, late-request, outage, kill, pause; or
+    /// none. By default, all that are possible except outage
     #[arg(long, value_name = "LIST", value_parser = parse_faults)]
     pub faults: Option<FaultList>,
     /// Run only this program, again and again, such as 'put a if-absent; get a | delete a'
@@ -59,8 +59,9 @@ fn parse_faults(text: &str) -> Result<FaultList, String> {
         return Ok(FaultList(Vec::new()));
     }
     let faults = text.split(',').map(|name| Fault::from_str(name.trim(), true));
-    let hint =
-        |_| "write none, or some of delay,cut,drop-answer,late-request,kill,pause".to_owned();
+    let hint = |_| {
+        "write none, or some of delay,cut,drop-answer,late-request,outage,kill,pause".to_owned()
+    };
     faults.collect::<Result<_, _>>().map(FaultList).map_err(hint)
 }
 

@@ -110,7 +110,9 @@ fn choose_faults(args: &FuzzArgs, addresses: &[String]) -> Result<Vec<Fault>> {
     };
     let Some(FaultList(requested)) = &args.faults else {
         let all_faults = Fault::value_variants().iter().copied();
-        return Ok(all_faults.filter(|fault| obstacle(fault).is_none()).collect());
+        // An outage would take most of the time of a short run.
+        let short_faults = all_faults.filter(|fault| *fault != Fault::Outage);
+        return Ok(short_faults.filter(|fault| obstacle(fault).is_none()).collect());
     };
     for fault in requested {
         if let Some(obstacle) = obstacle(fault) {

@@ -13,7 +13,9 @@ use crate::fuzz::driver::{
     Capabilities, Connection, Driver, Expiry, entry_answer, page_answer, unsupported, value_number,
     version_from_number,
 };
-use crate::store::{Backend, Consistency, Info, MemoryOptions, MemoryStore, StoreHandle};
+use crate::store::{
+    Backend, Consistency, Info, MemoryOptions, MemoryStore, ResolvedWrite, StoreHandle,
+};
 
 const SQL_EXPIRY: Expiry = Expiry::in_real_time(200, 0);
 /// Replicated stores judge expiry by timestamps that may lag behind the clock or run ahead of it.
@@ -103,35 +105,50 @@ impl Driver for PlimsollDriver {
 #[async_trait]
 impl Connection for PlimsollDriver {
     async fn execute(&mut self, request: &Request) -> Result<ReturnValue> {
-        let entry = match request {
+        let written = match request {
             Request::Get(key) => {
-                self.store.entry(key.as_str()).await?.ok_or_else(|| Error::absent(key.as_str()))?
-            }
-            Request::Put(put) => {
-                let options = PutOptions { ttl: put.ttl, condition: put.condition };
-                self.store.put(put.key.as_str(), put.value.as_ref().clone(), options).await?
-            }
-            Request::Delete(delete) => {
-                let existed = self.store.delete(delete.key.as_str(), delete.if_version).await?;
-                return Ok(ReturnValue::Present(existed));
+                let entry = self.store.entry(key.as_str()).await?;
+                let entry = entry.ok_or_else(|| Error::absent(key.as_str()))?;
+                return Ok(entry_answer(Self::with_numbered_version(entry)));
             }
             Request::List(query) => {
                 let page = self.store.list(query).await?;
                 let items = page.items.into_iter().map(Self::with_numbered_version).collect();
                 return Ok(page_answer(items, page.has_more));
             }
+            Request::Entry(_) | Request::Has(_) => return Err(unsupported(request)),
+            Request::Put(put) => {
+                let options = PutOptions { ttl: put.ttl, condition: put.condition };
+                let value = put.value.as_ref().clone();
+                self.store.put(put.key.as_str(), value, options).await.map(ResolvedWrite::Put)
+            }
+            Request::Delete(delete) => {
+                let existed = self.store.delete(delete.key.as_str(), delete.if_version).await;
+                existed.map(ResolvedWrite::Deleted)
+            }
             Request::Transact(operations) => {
-                let mut results = self.store.transact(operations).await?;
+                self.store.transact(operations).await.map(ResolvedWrite::Transacted)
+            }
+        };
+
+        // A Raft store names a write of unknown outcome, and promises that its retry is safe.
+        let written = match written {
+            Err(error) if error.detail("operation").is_some() => self.store.resolve(&error).await,
+            written => written,
+        };
+        Ok(match written? {
+            ResolvedWrite::Put(entry) => entry_answer(Self::with_numbered_version(entry)),
+            ResolvedWrite::Deleted(existed) => ReturnValue::Present(existed),
+            ResolvedWrite::Transacted(mut results) => {
                 for result in &mut results {
                     if let OperationResult::Put(entry) = result {
                         entry.expires_at = None;
                     }
                 }
-                return Ok(ReturnValue::transacted(results));
+                ReturnValue::transacted(results)
             }
-            Request::Entry(_) | Request::Has(_) => return Err(unsupported(request)),
-        };
-        Ok(entry_answer(Self::with_numbered_version(entry)))
+            ResolvedWrite::Set => unreachable!("the driver never calls set"),
+        })
     }
 }
 

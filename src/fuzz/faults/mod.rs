@@ -22,6 +22,8 @@ pub use server::Server;
 /// Time without a fault before each fault, in milliseconds.
 const CALM_MS: std::ops::Range<u64> = 100..400;
 const NETWORK_FAULT_MS: std::ops::Range<u64> = 100..300;
+/// Length of an outage. Plimsoll's client gives up a write after five seconds.
+const OUTAGE_TIME: Duration = Duration::from_secs(6);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Fault {
@@ -33,6 +35,8 @@ pub enum Fault {
     DropAnswer,
     /// A connection breaks, and its last requests arrive after the client has connected again
     LateRequest,
+    /// Answers are lost, and then no server is reachable for six seconds; only on request
+    Outage,
     /// SIGKILL, and a restart on the same data; needs --start
     Kill,
     /// SIGSTOP for about a second; needs --start
@@ -65,6 +69,13 @@ impl Injector {
         !self.kinds.is_empty()
     }
 
+    /// Returns the time after which a client gives up a call.
+    ///
+    /// Clients sit out an outage, to see how the store's own client handles it.
+    pub(super) fn call_timeout(&self) -> Duration {
+        if self.kinds.contains(&Fault::Outage) { 2 * OUTAGE_TIME } else { CALL_TIMEOUT }
+    }
+
     pub(super) async fn wait_between_faults() {
         sleep(Duration::from_millis(fastrand::u64(CALM_MS))).await;
     }
@@ -75,6 +86,14 @@ impl Injector {
         let mut rng = Rng::new();
         self.check_servers_run()?;
         let fault = *rng.choice(&self.kinds).expect("faults are enabled");
+        if fault == Fault::Outage {
+            self.proxies.iter().for_each(|proxy| proxy.start_fault(fault));
+            sleep(OUTAGE_TIME).await;
+            for proxy in &self.proxies {
+                proxy.end_fault().await;
+            }
+            return Ok(());
+        }
         if fault.needs_proxy() {
             let proxy = rng.choice(&self.proxies).expect("a network fault has a proxy");
             proxy.start_fault(fault);

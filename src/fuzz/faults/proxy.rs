@@ -86,6 +86,7 @@ async fn accept_connections(listener: TcpListener, shared: Arc<Shared>) {
     let mut connections = JoinSet::new();
     loop {
         match listener.accept().await {
+            Ok(_) if *shared.fault.borrow() == Some(Fault::Outage) => {}
             Ok((client, _)) => {
                 shared.traffic.send_modify(|traffic| traffic.connections += 1);
                 connections.spawn(forward_connection(client, Arc::clone(&shared)));
@@ -137,6 +138,7 @@ async fn forward(
             (Some(Fault::Cut), _) | (Some(Fault::DropAnswer), Direction::Answers) if is_hit => {
                 return Ok(None);
             }
+            (Some(Fault::Outage), Direction::Answers) => return Ok(None),
             (Some(Fault::LateRequest), Direction::Requests) if is_hit => {
                 let traffic = shared.traffic.subscribe();
                 let mut chunks = vec![buffer[..length].to_vec()];

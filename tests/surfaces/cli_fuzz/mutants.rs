@@ -13,10 +13,11 @@ use super::{PLIMSOLL, new_cluster};
 const STEPS_MAX: u64 = 6;
 
 /// Bugs that need a Raft node, each with the fault that makes its client send a write again.
-const BUGS_OF_RETRIES: [(&str, &str); 4] = [
+const BUGS_OF_RETRIES: [(&str, &str); 5] = [
     ("repeated command is applied again", "drop-answer"),
     ("only the last reply is kept", "drop-answer"),
     ("late retry is applied again", "late-request"),
+    ("resolve uses a new sequence number", "outage"),
     ("response is matched to the wrong request", "delay"),
 ];
 
