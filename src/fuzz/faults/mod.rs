@@ -92,7 +92,7 @@ impl Injector {
             for proxy in &self.proxies {
                 proxy.end_fault().await;
             }
-            return Ok(());
+            return self.while_servers_run(wait_until_available(driver)).await;
         }
         if fault.needs_proxy() {
             let proxy = rng.choice(&self.proxies).expect("a network fault has a proxy");

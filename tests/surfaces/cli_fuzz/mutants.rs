@@ -13,11 +13,10 @@ use super::{PLIMSOLL, new_cluster};
 const STEPS_MAX: u64 = 6;
 
 /// Bugs that need a Raft node, each with the fault that makes its client send a write again.
-const BUGS_OF_RETRIES: [(&str, &str); 5] = [
+const BUGS_OF_RETRIES: [(&str, &str); 4] = [
     ("repeated command is applied again", "drop-answer"),
     ("only the last reply is kept", "drop-answer"),
     ("late retry is applied again", "late-request"),
-    ("resolve uses a new sequence number", "outage"),
     ("response is matched to the wrong request", "delay"),
 ];
 
@@ -98,4 +97,13 @@ fn every_mutant_of_retries_is_caught() {
             });
         }
     });
+}
+
+#[test]
+fn outage_reveals_a_resolved_write_that_executes_twice() {
+    // Each round of shrinking would take a whole outage, so start with a short program.
+    let folder = tempdir().unwrap();
+    let mut arguments = new_cluster(&folder, 1);
+    arguments.extend(["--faults=outage", "--program=put a if-absent"].map(String::from));
+    assert_eq!(steps_to_show("resolve uses a new sequence number", &folder, &arguments), 1);
 }
