@@ -136,6 +136,11 @@ impl Subject for Membership {
         [Raft::checks(), CHECKS.to_vec()].concat()
     }
 
+    fn replay_obstacle(cluster: &Cluster, _: &Bounds, violated: &str) -> Option<&'static str> {
+        (violated == NO_VOTE && cluster.history.decision_without_quorum.is_none())
+            .then_some("it checks removed nodes only after healing, and a script has no healing")
+    }
+
     fn situations(bounds: &Bounds) -> Vec<Property<MembershipModel>> {
         let is_joint = bounds.promotions + bounds.removals >= 2;
         let all = [
