@@ -182,7 +182,7 @@ impl History {
         FIRST_INDEX + self.committed.len() as u64
     }
 
-    /// Returns the committed entry at an index, or None if there is none.
+    /// Returns the committed entry at an index, or None if the index is not committed or is in the first snapshot.
     pub fn commit_at(&self, index: u64) -> Option<&Commit> {
         self.committed.get(index.checked_sub(FIRST_INDEX + 1)? as usize)
     }
