@@ -13,8 +13,9 @@
 //! null. The empty table becomes `{}`. The members of an object are in the order of their names.
 //!
 //! Some values have no JSON form and cause an error: NaN, infinities, strings and names that are not UTF-8, and tables
-//! with other or mixed keys. `store.sql` encodes such values with escapes; this module has none.
+//! with other or mixed keys. [`payload`] encodes such values with escapes.
 
+pub mod payload;
 mod text;
 
 #[cfg(feature = "lua")]

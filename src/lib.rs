@@ -35,6 +35,7 @@
 //! | `fs` | storage on files |
 //! | `raft`, `crdt`, `gossip` | the protocols, without IO |
 //! | `node`, `http` | the networked node; its metrics and health checks |
+//! | `grpc` | a server for other languages: gRPC, and JSON over HTTP |
 //! | `cli` | the program `plimsoll` |
 //!
 //! The default features are `cli`, `serde` and `blocking`, which together include all others.
@@ -112,6 +113,8 @@ cfg_if::cfg_if! {
         pub mod http;
         #[cfg(feature = "lua")]
         pub mod lua;
+        #[cfg(feature = "grpc")]
+        pub mod server;
         #[cfg(feature = "store")]
         pub mod store;
 

@@ -358,6 +358,26 @@ pub const HTTP_CONNECTION_MS_MAX: u64 = 5_000;
 /// usual timeout of one second for probes.
 pub const HTTP_PROBE_MS_MAX: u64 = 900;
 
+/// Maximum size of the body of a gRPC or JSON request, in bytes.
+pub const SERVER_REQUEST_BYTES_MAX: usize = 8 << 20;
+
+/// Maximum time in which a client sends the body of a gRPC or JSON request, in milliseconds.
+pub const SERVER_REQUEST_MS_MAX: u64 = 20_000;
+
+/// Time after which the server closes a connection whose client neither sends requests nor reads
+/// responses, in milliseconds.
+pub const SERVER_IDLE_MS_MAX: u64 = 30_000;
+
+/// Maximum size of all requests and unsent responses of a server, in bytes. One connection may use
+/// a quarter of it.
+pub const SERVER_BUFFER_BYTES_MAX: usize = 256 << 20;
+
+/// Maximum number of open watches of a server.
+pub const SERVER_WATCHES_MAX: usize = 4_096;
+
+/// Number of request ids that a session of a server remembers, counted down from the highest.
+pub const SERVER_REQUEST_IDS_MAX: u64 = 128;
+
 /// Size of a segment of the write-ahead log, in bytes. A larger batch has a segment of its own.
 pub const SEGMENT_BYTES: usize = 16 << 20;
 

@@ -14,6 +14,7 @@ use crate::config::RaftOptions;
 use crate::error::{Error, Result};
 use crate::private_files::{file_options, folder_builder};
 use crate::quote::shell_path;
+use crate::server::proto;
 use crate::transport::Secret;
 
 /// Runs `plimsoll init`.
@@ -22,6 +23,7 @@ pub fn init(args: &InitArgs) -> Result<Exit> {
     let nodes = nodes(args)?;
     make_folder(folder)?;
     write_secret(&folder.join("secret"))?;
+    write(&folder.join("store.proto"), proto::SOURCE)?;
     for node in &nodes {
         let own = folder.join(node.name());
         folder_builder().create(&own).map_err(|error| unwritable(&own, &error))?;
@@ -36,7 +38,7 @@ pub fn init(args: &InitArgs) -> Result<Exit> {
     Ok(Exit::Done)
 }
 
-/// Node of the new cluster, with its number (from 1) and the first of its three ports.
+/// Node of the new cluster, with its number (from 1) and the first of its ports.
 struct Node {
     number: u16,
     port: u16,
@@ -53,6 +55,11 @@ impl Node {
 
     const fn http_port(&self) -> u16 {
         self.port + 2
+    }
+
+    /// Returns the fourth port, or the port before the first one if no higher port exists.
+    fn grpc_port(&self) -> u16 {
+        self.port.checked_add(3).unwrap_or_else(|| self.port - 1)
     }
 }
 
@@ -124,6 +131,7 @@ fn configuration(node: &Node, nodes: &[Node]) -> String {
         .replace("{membership}", &node.port.to_string())
         .replace("{client}", &node.client_port().to_string())
         .replace("{http}", &node.http_port().to_string())
+        .replace("{grpc}", &node.grpc_port().to_string())
         .replace("{joins}", &joins.join(", "));
     let default_max_voters = RaftOptions::new("").max_voters;
     if count > default_max_voters {
@@ -145,9 +153,10 @@ fn print_next_steps(folder: &Path, nodes: &[Node]) {
     for node in nodes {
         let (name, port) = (node.name(), node.port);
         say!(
-            "  {name}  {HOST}, ports {port} (nodes), {} (clients), {} (http)",
+            "  {name}  {HOST}, ports {port} (nodes), {} (clients), {} (http), {} (grpc)",
             node.client_port(),
-            node.http_port()
+            node.http_port(),
+            node.grpc_port()
         );
     }
     let clients: Vec<_> =
@@ -163,12 +172,13 @@ fn print_next_steps(folder: &Path, nodes: &[Node]) {
     say!("  export PLIMSOLL_SECRET_FILE={secret}");
     say!("  plimsoll status");
     say!("  plimsoll set deployments greeting hello");
+    say!("  curl {HOST}:{}/v1/stores/app:deployments/entries/greeting", nodes[0].grpc_port());
 }
 
 /// Address of every node. All nodes run on this machine, and other machines need not reach them.
 const HOST: &str = "127.0.0.1";
 
-/// Number of ports of each node. The ports are consecutive.
+/// Number of consecutive ports that each node needs.
 const PORTS_PER_NODE: u16 = 3;
 
 /// Difference between the first ports of two consecutive nodes.
@@ -210,6 +220,10 @@ cluster:
   http:
     bind_addr: {host}
     bind_port: {http}
+  # The stores over gRPC and as JSON. Without tokens, every user of this computer can access them.
+  grpc:
+    bind_addr: {host}
+    bind_port: {grpc}
   raft:
     data_dir: data
     # Number of nodes that must find each other before they create the cluster.

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
+use tracing_subscriber::filter::{FilterExt as _, filter_fn};
 use tracing_subscriber::fmt;
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::registry;
@@ -36,9 +37,11 @@ impl Log {
             LogFormat::Text => layer.boxed(),
             LogFormat::Json => layer.json().flatten_event(true).boxed(),
         };
+        // The events of libraries are left out: those of HTTP/2 contain tokens and keys.
+        let is_own = filter_fn(|metadata| metadata.target().starts_with("plimsoll"));
         // This fails only if the process has already started a log, in which case the first one remains
         // active.
-        let _ = registry().with(layer.with_filter(args.log.clone())).try_init();
+        let _ = registry().with(layer.with_filter(args.log.clone().and(is_own))).try_init();
         Ok(Self(lines))
     }
 

@@ -11,6 +11,7 @@ use crate::config::{ClusterOptions, Config, LoadOptions};
 use crate::engine::Plimsoll;
 use crate::error::Error;
 use crate::quote::visible;
+use crate::server::Server;
 
 /// Runs `plimsoll node`: starts the configured node and its auto-start stores, and waits until the
 /// node stops.
@@ -27,6 +28,8 @@ pub async fn node(args: NodeArgs) -> Result<Exit, Error> {
 
 async fn run(args: NodeArgs) -> Result<Exit, Error> {
     let config = Config::load(&args.config, LoadOptions::default())?;
+    #[cfg(unix)]
+    allow_more_open_files();
     let engine = Plimsoll::open(config).await?;
     // A client has access to a cluster, but no node of its own.
     let cluster_access = engine.node().await?;
@@ -37,7 +40,14 @@ async fn run(args: NodeArgs) -> Result<Exit, Error> {
     };
     let node = node.handle().clone();
     let options = engine.config().cluster().expect("its node was opened");
-    let escaped_line = visible(startup_line(options).as_bytes());
+    let server = match start_server(&engine).await {
+        Ok(server) => server,
+        Err(error) => {
+            engine.close().await;
+            return Err(error);
+        }
+    };
+    let escaped_line = visible(startup_line(options, server.as_ref()).as_bytes());
     // The node runs even if standard output is closed or its disk is full.
     let _ = stdout::try_write(escaped_line.as_bytes());
     let ended = tokio::select! {
@@ -49,6 +59,9 @@ async fn run(args: NodeArgs) -> Result<Exit, Error> {
             None
         }
     };
+    if let Some(server) = server {
+        server.close().await;
+    }
     engine.close().await;
     match ended {
         None => Ok(Exit::Done),
@@ -56,14 +69,36 @@ async fn run(args: NodeArgs) -> Result<Exit, Error> {
     }
 }
 
+/// Starts the server for gRPC and JSON, if the configuration has one.
+async fn start_server(engine: &Plimsoll) -> Result<Option<Server>, Error> {
+    let Some(options) = engine.config().grpc() else { return Ok(None) };
+    Server::start(engine, options).await.map(Some)
+}
+
+/// Raises the soft limit on open files, which is often only 1,024, towards the hard limit.
+#[cfg(unix)]
+fn allow_more_open_files() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+    // This is enough for the connections of all listeners.
+    let wanted = 4 * crate::limits::CONNECTIONS_MAX as u64;
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    if current.is_some_and(|current| current < wanted) {
+        let current = Some(maximum.unwrap_or(wanted).min(wanted));
+        // After a failure, the listeners accept fewer connections.
+        _ = setrlimit(Resource::Nofile, Rlimit { current, maximum });
+    }
+}
+
 /// Returns one line with the name, the addresses and the data directory of the node.
-fn startup_line(options: &ClusterOptions) -> String {
+fn startup_line(options: &ClusterOptions, server: Option<&Server>) -> String {
     let name = &options.name;
     let members = options.membership.socket_addr().map(|address| format!("members at {address}"));
     let clients = options.client.socket_addr().map(|address| format!("clients at {address}"));
     let http = options.http.socket_addr().map(|address| format!("http at {address}"));
+    let grpc = server.map(|server| format!("grpc at {}", server.address()));
     let is_alone = members.is_none() && clients.is_none();
     let alone = is_alone.then(|| "alone".to_owned());
-    let places: Vec<_> = [alone, members, clients, http].into_iter().flatten().collect();
+    let places: Vec<_> = [alone, members, clients, http, grpc].into_iter().flatten().collect();
     format!("node {name}, {}, in {}\n", places.join(", "), options.raft.data_dir.display())
 }

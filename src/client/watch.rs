@@ -80,6 +80,12 @@ impl ClientWatch {
         })
     }
 
+    /// Returns the version up to which the watch has returned all changes.
+    #[must_use]
+    pub const fn position(&self) -> Version {
+        Version::Numbered { epoch: self.epoch, revision: self.revision }
+    }
+
     /// Waits for the next change, even while no node is reachable.
     ///
     /// Also returns the cluster's epoch, a number that changes when a backup is restored. If the

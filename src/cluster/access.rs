@@ -22,7 +22,7 @@ impl ClusterAccess {
     ///
     /// The cluster may receive several copies. All have the same number in a client session, so the
     /// cluster executes only one.
-    pub(super) async fn write(&self, command: Command, timeout: Duration) -> WriteResponse {
+    pub(crate) async fn write(&self, command: Command, timeout: Duration) -> WriteResponse {
         match self {
             Self::Node(node) => {
                 let (answer, was_repeated) = node.write(command, timeout).await;

@@ -229,6 +229,15 @@ impl<'a> Fields<'a> {
         self.parse_list(name, node, parse)
     }
 
+    /// Reads all fields, whatever their names, as strings, numbers or booleans.
+    pub(super) fn scalars(&self) -> Vec<(&'a str, Value)> {
+        let read = |member: &'a Member| {
+            let path = self.origin.path.field(&member.name);
+            Some((member.name.as_str(), self.parse(&member.value, path, |value| value.scalar())?))
+        };
+        self.members.iter().filter_map(read).collect()
+    }
+
     /// Reports all fields that the reader does not know.
     pub(super) fn report_unknown_fields(&self) {
         for member in self.members {

@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::cluster::{self, ClusterOptions};
+use super::cluster::{self, ClusterOptions, GrpcOptions};
 use super::crdt_store::CrdtStoreOptions;
 use super::entry::{self, EntryKind, Parsed, RegistryEntry, SkippedEntry};
 use super::entry_id::{self, EntryId};
@@ -38,6 +38,7 @@ pub struct Config {
     positions: BTreeMap<EntryId, usize>,
     skipped: Vec<SkippedEntry>,
     cluster: Option<ClusterOptions>,
+    grpc: Option<GrpcOptions>,
     /// File and line of the `cluster` section, even if the cluster is disabled.
     cluster_origin: Option<Origin>,
 }
@@ -109,6 +110,12 @@ impl Config {
     #[must_use]
     pub fn cluster(&self) -> Option<&ClusterOptions> {
         self.cluster.as_ref()
+    }
+
+    /// Returns the section `cluster.grpc`, or None if it has no address or no cluster is enabled.
+    #[must_use]
+    pub fn grpc(&self) -> Option<&GrpcOptions> {
+        self.grpc.as_ref()
     }
 
     /// Returns the entries with an unknown `kind` that [`LoadOptions::skip_foreign_kinds`] has left out.
@@ -204,7 +211,8 @@ impl Config {
             }
             None => self.cluster_origin = Some(fields.origin.clone()),
         }
-        self.cluster = cluster::read(fields);
+        let (cluster, grpc) = cluster::read(fields).unzip();
+        (self.cluster, self.grpc) = (cluster, grpc.flatten());
     }
 
     /// Returns a problem for each entry with the id of an earlier entry.

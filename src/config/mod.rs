@@ -51,8 +51,8 @@ pub use builder::ConfigBuilder;
 #[cfg(feature = "node")]
 pub(crate) use cluster::default_folder;
 pub use cluster::{
-    ClusterOptions, CrdtOptions, HostAddress, ListenOptions, MembershipOptions, RaftOptions,
-    RaftRole,
+    ClusterOptions, CrdtOptions, GrpcOptions, HostAddress, ListenOptions, MembershipOptions,
+    RaftOptions, RaftRole, TlsFiles, TokenFile,
 };
 pub use crdt_store::CrdtStoreOptions;
 pub use duration::parse_duration;

@@ -18,6 +18,7 @@ use crate::config::{CrdtStoreOptions, RaftStoreOptions};
 use crate::entry::{Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Version};
 use crate::error::Result;
 use crate::keyspace::Keyspace;
+use crate::kv::{SessionId, SessionStamp};
 use crate::node::SavedMachine;
 use crate::policy::Rights;
 use crate::store::{
@@ -224,6 +225,18 @@ impl Store for LazyStore {
 
     async fn resolve(&self, operation: &str, rights: &Rights) -> Result<ResolvedWrite> {
         self.open_live_store().await?.resolve(operation, rights).await
+    }
+
+    async fn open_session(&self) -> Result<SessionId> {
+        self.open_live_store().await?.open_session().await
+    }
+
+    async fn transact_once(
+        &self,
+        stamp: SessionStamp,
+        operations: &[Operation],
+    ) -> Result<Vec<OperationResult>> {
+        self.open_live_store().await?.transact_once(stamp, operations).await
     }
 
     async fn close(&self) {

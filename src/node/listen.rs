@@ -209,6 +209,13 @@ fn max_connections(max_open_files: Option<usize>) -> usize {
     files_per_listener.clamp(1, CONNECTIONS_MAX)
 }
 
+/// Returns the number of files that this process can open besides those that a node may need.
+#[cfg(feature = "grpc")]
+pub(crate) fn spare_files() -> usize {
+    let needed = RESERVED_FILES + LISTENERS * CONNECTIONS_MAX;
+    max_open_files().map_or(usize::MAX, |files| files.saturating_sub(needed))
+}
+
 /// Returns the maximum number of files that this process may open, or None if the system has no
 /// `/proc`.
 fn max_open_files() -> Option<usize> {

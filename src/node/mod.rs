@@ -76,6 +76,8 @@ use events::NODE;
 pub use handle::{NodeHandle, PublishedState};
 use links::Links;
 use listen::Acceptor;
+#[cfg(feature = "grpc")]
+pub(crate) use listen::spare_files;
 use metadata::PublishedMetadata;
 pub use metrics::{
     ConnectionKind, ConnectionRejection, Counter, Gauge, GaugeGuard, Histogram, HistogramSnapshot,

@@ -32,7 +32,6 @@
 //! other programs would bypass them.
 
 pub mod identifier;
-pub mod payload;
 #[cfg(feature = "postgres")]
 pub mod postgres;
 pub mod range;
@@ -47,6 +46,7 @@ use std::time::Duration;
 use crate::clock::{Clock, UnixMillis};
 use crate::entry::{Entry, Key, ListQuery, Page, Ttl};
 use crate::error::Result;
+pub use crate::json::payload;
 use crate::policy::Rights;
 use crate::value::Value;
 

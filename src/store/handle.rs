@@ -15,6 +15,7 @@ use crate::entry::{
     Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Ttl, Version,
 };
 use crate::error::{Error, Outcome, Result};
+use crate::kv::SessionStamp;
 use crate::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::policy::{Permission, Rights, Subject};
 use crate::value::{Encoded, Value};
@@ -279,6 +280,17 @@ impl StoreHandle {
     /// - `INVALID` if the store has no transactions, a key occurs twice, or the transaction is too
     ///   large.
     pub async fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
+        self.transact_in_session(None, operations).await
+    }
+
+    /// Executes a transaction like [`transact`](Self::transact), and at most once for each `stamp`.
+    ///
+    /// The caller must make sure that the session of the stamp belongs to the actor.
+    pub(crate) async fn transact_in_session(
+        &self,
+        stamp: Option<SessionStamp>,
+        operations: &[Operation],
+    ) -> Result<Vec<OperationResult>> {
         let attempt = async {
             let store = self.store()?;
             // Check permissions first: later errors could reveal something about the store.
@@ -290,11 +302,24 @@ impl StoreHandle {
             check_each(operations, |operation| {
                 self.check_condition_supported(operation.condition())
             })?;
-            store.transact(operations).await
+            match stamp {
+                Some(stamp) => store.transact_once(stamp, operations).await,
+                None => store.transact(operations).await,
+            }
         };
 
         // A failed write had no effect, unless the store is in doubt, as after a timeout.
         attempt.await.map_err(mark_not_written_unless_in_doubt)
+    }
+
+    /// Opens a client session. That is a write, so the actor must be allowed to write some key.
+    #[cfg(feature = "grpc")]
+    pub(crate) async fn open_session(&self) -> Result<crate::kv::SessionId> {
+        let store = self.store()?;
+        if !self.shared.rights.allow(Permission::KeyDelete, Subject::SomeKey) {
+            self.shared.rights.check(Permission::KeySet, Subject::SomeKey)?;
+        }
+        store.open_session().await
     }
 
     /// Returns a stream of changes. Skips keys that the caller may not read.

@@ -7,6 +7,7 @@
 //! ([`MemoryOptions::cleanup_interval`]), by the next write of the same key, and by a write that
 //! finds the store full.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use std::time::Duration;
 
@@ -14,8 +15,9 @@ use async_trait::async_trait;
 use tokio::sync::watch;
 
 use super::state_machine::{
-    entry_from_put_reply, list_readable, record_to_entry, rejection_error, to_put_write,
-    to_transaction, transaction_results, unexpected_reply, was_deleted,
+    entry_from_put_reply, list_readable, opened_session, record_to_entry, rejection_error,
+    repeatable_transaction_results, to_put_write, to_transaction, transaction_results,
+    unexpected_reply, was_deleted,
 };
 use super::watch::{ChangeSource, NextChange};
 use super::watch_cursor::{WatchCursor, closed_error};
@@ -27,7 +29,8 @@ use crate::entry::{
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::kv::{
-    Action, Command, CommandResult, FreeSpace, KeyRef, QualifiedKey, StateMachine, Write,
+    Action, Command, CommandResult, FreeSpace, KeyRef, QualifiedKey, SessionId, SessionStamp,
+    StateMachine, Write,
 };
 use crate::limits::MEMORY_ENTRIES_DEFAULT;
 use crate::policy::Rights;
@@ -71,6 +74,8 @@ pub struct MemoryStore {
     entries_max: usize,
     clock: Arc<dyn Clock>,
     machine: RwLock<StateMachine>,
+    /// Number of the next command. It names client sessions, and orders them for eviction.
+    next_log_index: AtomicU64,
     /// Channel that wakes the store's watches when an entry changes or the store closes.
     notifications: watch::Sender<Notification>,
 }
@@ -129,6 +134,7 @@ impl MemoryStore {
             // The epoch identifies this store. It is part of every entry's version, so that
             // versions from different stores never match.
             machine: RwLock::new(StateMachine::new(epoch)),
+            next_log_index: AtomicU64::new(1),
             notifications: watch::Sender::new(Notification::default()),
         });
 
@@ -179,29 +185,30 @@ impl MemoryStore {
 
     /// Executes a write or a transaction. Fails if a precondition does not hold, or if the store is
     /// full.
-    fn execute(&self, mut action: Action) -> Result<CommandResult> {
+    fn execute(&self, action: Action) -> Result<CommandResult> {
+        match self.apply_unless_full(Command::new(action))? {
+            (action, CommandResult::Refused(rejection)) => {
+                Err(rejection_error(&rejection, &action))
+            }
+            (_, reply) => Ok(reply),
+        }
+    }
+
+    /// Applies a command and returns its action and reply. Fails if its entries do not fit.
+    fn apply_unless_full(&self, mut command: Command) -> Result<(Action, CommandResult)> {
         let mut machine = self.write_lock()?;
         let now = self.clock.now();
 
-        match machine.free_space_for(action.writes(), self.entries_max, now) {
+        match machine.free_space_for(command.action.writes(), self.entries_max, now) {
             FreeSpace::Enough => {}
             // Tell the action to make room by removing expired entries first.
-            FreeSpace::AfterRemovals => action = action.making_room(),
-            FreeSpace::None => {
-                // The store is full. But if a precondition fails too, report that instead.
-                let failed_precondition = machine.rejection(&action, now);
-                return Err(match failed_precondition {
-                    Some(rejection) => rejection_error(&rejection, &action),
-                    None => self.full_error(),
-                });
-            }
+            FreeSpace::AfterRemovals => command.action = command.action.making_room(),
+            // A failed precondition or a repeated request needs no room, so try on a cheap copy.
+            FreeSpace::None if machine.clone().apply(0, now, &command).change.is_none() => {}
+            FreeSpace::None => return Err(self.full_error()),
         }
-
-        let command = Command::new(action);
-        match self.apply(&mut machine, now, &command) {
-            CommandResult::Refused(rejection) => Err(rejection_error(&rejection, &command.action)),
-            reply => Ok(reply),
-        }
+        let reply = self.apply(&mut machine, now, &command);
+        Ok((command.action, reply))
     }
 
     fn full_error(&self) -> Error {
@@ -218,8 +225,7 @@ impl MemoryStore {
         now: UnixMillis,
         command: &Command,
     ) -> CommandResult {
-        // The log index matters only to client sessions, which this store does not have.
-        let log_index = 0;
+        let log_index = self.next_log_index.fetch_add(1, Ordering::Relaxed);
         let applied = machine.apply(log_index, now, command);
         if let Some(change) = applied.change {
             self.notifications.send_modify(|latest| latest.revision = change.revision);
@@ -302,6 +308,20 @@ impl Store for MemoryStore {
         Ok(Watch::new(MemoryChangeSource { store: self.weak_self.clone(), notifications, cursor }))
     }
 
+    async fn open_session(&self) -> Result<SessionId> {
+        opened_session(self.execute(Action::OpenSession)?)
+    }
+
+    async fn transact_once(
+        &self,
+        stamp: SessionStamp,
+        operations: &[Operation],
+    ) -> Result<Vec<OperationResult>> {
+        let action = to_transaction(&self.keyspace, operations)?;
+        let (action, reply) = self.apply_unless_full(Command { session: Some(stamp), action })?;
+        repeatable_transaction_results(&action, reply)
+    }
+
     async fn close(&self) {
         self.notifications.send_modify(|latest| latest.is_closed = true);
     }
@@ -343,6 +363,10 @@ impl ChangeSource for MemoryChangeSource {
                 self.notifications.changed().await.map_err(|_store_dropped| closed_error())?;
             }
         })
+    }
+
+    fn position(&self) -> Option<Version> {
+        Some(self.cursor.last_scanned_version())
     }
 }
 

@@ -48,6 +48,7 @@ use async_trait::async_trait;
 
 use crate::entry::{Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Version};
 use crate::error::{Error, Result};
+use crate::kv::{SessionId, SessionStamp};
 use crate::policy::Rights;
 use crate::value::Value;
 
@@ -64,9 +65,7 @@ pub use raft::RaftStore;
 pub(crate) use saved::SavedStore;
 #[cfg(feature = "sql")]
 pub use sql::{SqlOptions, SqlStore};
-#[cfg(feature = "node")]
-pub(crate) use watch::{ChangeSource, NextChange};
-pub use watch::{Watch, WatchQuery};
+pub use watch::{ChangeSource, NextChange, Watch, WatchQuery};
 #[cfg(feature = "node")]
 pub(crate) use watch_cursor::WatchCursor;
 
@@ -150,6 +149,29 @@ pub trait Store: Send + Sync {
     async fn resolve(&self, write_id: &str, rights: &Rights) -> Result<ResolvedWrite> {
         let _ = (write_id, rights);
         Err(Error::invalid("this kind of store cannot resolve writes; read the key instead"))
+    }
+
+    /// Opens a client session for [`Store::transact_once`].
+    ///
+    /// # Errors
+    /// `INVALID` if the store has no sessions.
+    async fn open_session(&self) -> Result<SessionId> {
+        Err(unsupported(self.info().backend, "sessions"))
+    }
+
+    /// Executes a transaction, unless the store has executed one with this stamp. In that case,
+    /// returns the earlier result.
+    ///
+    /// # Errors
+    /// Those of [`Store::transact`] and [`Store::open_session`]. `UNAVAILABLE` with
+    /// `details.reason = "forgotten"` if the store no longer knows whether it has seen the stamp.
+    async fn transact_once(
+        &self,
+        stamp: SessionStamp,
+        operations: &[Operation],
+    ) -> Result<Vec<OperationResult>> {
+        let _ = (stamp, operations);
+        Err(unsupported(self.info().backend, "sessions"))
     }
 
     /// Stops the store's background tasks. The engine calls this once, when it shuts down.

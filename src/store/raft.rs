@@ -15,8 +15,9 @@ use tokio::sync::watch;
 
 use super::paging::list_remotely;
 use super::state_machine::{
-    entry_from_put_reply, list_readable, record_to_entry, rejection_error, to_operation_result,
-    to_page, to_put_write, to_transaction, transaction_results, unexpected_reply, was_deleted,
+    entry_from_put_reply, list_readable, opened_session, record_to_entry, rejection_error,
+    repeatable_transaction_results, to_operation_result, to_page, to_put_write, to_transaction,
+    transaction_results, unexpected_reply, was_deleted,
 };
 use super::watch::{ChangeSource, NextChange};
 use super::watch_cursor::{WatchCursor, WatchFilter, closed_error};
@@ -26,11 +27,15 @@ use crate::cluster::{ClusterAccess, ClusterSession};
 use crate::entry::{
     Change, Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Version,
 };
-use crate::error::{Error, Result};
+use crate::error::{Error, Outcome, Result};
 use crate::keyspace::Keyspace;
-use crate::kv::{Action, CommandResult, QualifiedKey, StateMachine, Write, WriteResult};
+use crate::kv::{
+    Action, Command, CommandResult, QualifiedKey, SessionId, SessionStamp, StateMachine, Write,
+    WriteResult,
+};
 use crate::node::{GaugeGuard, NodeHandle, PublishedState};
 use crate::policy::{Permission, Rights, Subject};
+use crate::raft::Failure;
 use crate::value::Value;
 
 /// Time limit of each operation on the store, for example of a read or a write.
@@ -226,6 +231,27 @@ impl Store for RaftStore {
         let (action, reply) = self.session.resolve(write_id, TIMEOUT).await?;
         to_resolved_write(&action, reply)
     }
+
+    async fn open_session(&self) -> Result<SessionId> {
+        let response = self.session.access().write(Command::new(Action::OpenSession), TIMEOUT);
+        // A session that no client has learned of changes nothing, so a retry is always safe.
+        let to_error = |failure: Failure| failure.to_error().with_outcome(Outcome::None);
+        opened_session(response.await.answer.map_err(to_error)?.reply)
+    }
+
+    async fn transact_once(
+        &self,
+        stamp: SessionStamp,
+        operations: &[Operation],
+    ) -> Result<Vec<OperationResult>> {
+        let action = to_transaction(&self.keyspace, operations)?;
+        let command = Command { session: Some(stamp), action: action.clone() };
+        match self.session.access().write(command, TIMEOUT).await.answer {
+            Ok(applied) => repeatable_transaction_results(&action, applied.reply),
+            // Even if this copy was not sent, another node may have executed an earlier one.
+            Err(failure) => Err(Failure { outcome: Outcome::Unknown, ..failure }.to_error()),
+        }
+    }
 }
 
 /// Checks that the caller has the permissions that a write needs.
@@ -325,6 +351,10 @@ impl ChangeSource for LocalChangeSource {
             }
         })
     }
+
+    fn position(&self) -> Option<Version> {
+        Some(self.cursor.last_scanned_version())
+    }
 }
 
 /// Receives key changes from a remote node, on behalf of one watcher.
@@ -347,5 +377,9 @@ impl ChangeSource for RemoteChangeSource {
                 }
             }
         })
+    }
+
+    fn position(&self) -> Option<Version> {
+        Some(self.watch.position())
     }
 }

@@ -5,11 +5,11 @@
 use super::paging::page_from;
 use crate::clock::UnixMillis;
 use crate::entry::{Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions};
-use crate::error::{Error, Result};
+use crate::error::{Error, Outcome, Result};
 use crate::keyspace::Keyspace;
 use crate::kv::{
-    Action, CommandResult, MachinePage, QualifiedKey, Record, Rejection, StateMachine, Write,
-    WriteResult,
+    Action, CommandResult, MachinePage, QualifiedKey, Record, Rejection, SessionId, StateMachine,
+    Write, WriteResult,
 };
 use crate::policy::Rights;
 use crate::value::{Encoded, Value};
@@ -77,6 +77,48 @@ pub(super) fn transaction_results(
     };
     let pairs = writes.iter().zip(results);
     Ok(pairs.map(|(write, result)| to_operation_result(write, result)).collect())
+}
+
+/// Returns the results of a transaction that a client may have sent before with the same stamp.
+pub(super) fn repeatable_transaction_results(
+    action: &Action,
+    reply: CommandResult,
+) -> Result<Vec<OperationResult>> {
+    if reply.is_session_rejection() {
+        let message = "the store no longer knows whether it has executed this request id; read \
+                       the key, and open a new session";
+        let error = Error::unavailable(message).with_detail("reason", "forgotten");
+        return Err(error.with_retryable(false).with_outcome(Outcome::Unknown));
+    }
+    match reply {
+        CommandResult::Refused(rejection) => Err(rejection_error(&rejection, action)),
+        // The store keeps only the result of a stamp, so it notices only some kinds of misuse.
+        CommandResult::Transacted(results) if !results_fit(action.writes(), &results) => {
+            Err(Error::invalid("the request id belongs to another write; use a new number"))
+        }
+        reply => transaction_results(action.writes(), reply),
+    }
+}
+
+/// Returns true if each write has a result of its own kind.
+fn results_fit(writes: &[Write], results: &[WriteResult]) -> bool {
+    let fits = |pair| {
+        matches!(
+            pair,
+            (&Write::Put { .. }, &WriteResult::Put { .. })
+                | (&Write::Delete { .. }, &WriteResult::Deleted(_))
+                | (&Write::Check { .. }, &WriteResult::Checked)
+        )
+    };
+    writes.len() == results.len() && writes.iter().zip(results).all(fits)
+}
+
+/// Returns the id of the session from the reply to [`Action::OpenSession`].
+pub(super) fn opened_session(reply: CommandResult) -> Result<SessionId> {
+    match reply {
+        CommandResult::SessionOpened(id) => Ok(id),
+        reply => Err(unexpected_reply(&reply)),
+    }
 }
 
 /// Converts the state machine's [`WriteResult`] to the caller's [`OperationResult`].

@@ -27,6 +27,11 @@ pub trait ChangeSource: Send {
     /// `INVALID` with `details.reason = "compacted"` if the reader was so slow that the store no
     /// longer has the next change; `CANCELED` after the store has closed.
     fn next(&mut self) -> NextChange<'_>;
+
+    /// Returns the version up to which the source has returned all changes, if it knows one.
+    fn position(&self) -> Option<Version> {
+        None
+    }
 }
 
 /// Stream of the changes in a store, returned by
@@ -83,6 +88,12 @@ impl Watch {
             self.close();
         }
         result.map(Some)
+    }
+
+    /// Returns the version after which a new watch can continue this one, if the store knows it.
+    #[must_use]
+    pub fn position(&self) -> Option<Version> {
+        self.source.as_ref()?.position()
     }
 
     pub(crate) fn timeout_error(limit: Duration) -> Error {

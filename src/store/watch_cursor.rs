@@ -60,7 +60,7 @@ impl WatchCursor {
         WatchQuery { prefix: self.filter.prefix.clone(), after: Some(self.last_scanned_version()) }
     }
 
-    const fn last_scanned_version(&self) -> Version {
+    pub const fn last_scanned_version(&self) -> Version {
         Version::Numbered { epoch: self.epoch, revision: self.last_scanned_revision }
     }
 

@@ -94,7 +94,7 @@ impl Secret {
         self.0.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    pub(super) const fn as_bytes(&self) -> &[u8; SECRET_BYTES] {
+    pub(crate) const fn as_bytes(&self) -> &[u8; SECRET_BYTES] {
         &self.0
     }
 }

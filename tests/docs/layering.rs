@@ -43,6 +43,7 @@ const LAYERS: &[(&str, u32)] = &[
     ("blocking", 10),
     ("fuzz", 10),
     ("lua", 10),
+    ("server", 10),
     ("cli", 11),
 ];
 
@@ -51,8 +52,12 @@ const LAYERS: &[(&str, u32)] = &[
 const SIDEWAYS: &[u32] = &[0];
 
 /// Further uses in the same layer, as pairs of the user and the used module.
-const BESIDE: &[(&str, &str)] =
-    &[("gossip", "crdt"), ("sql", "private_files"), ("storage_fs", "private_files")];
+const BESIDE: &[(&str, &str)] = &[
+    ("gossip", "crdt"),
+    ("sql", "json"),
+    ("sql", "private_files"),
+    ("storage_fs", "private_files"),
+];
 
 /// Layers 0 to 2 are the core: no clock, no random number, no IO, no thread, no hash order.
 const CORE_LAYERS: std::ops::RangeInclusive<u32> = 0..=2;

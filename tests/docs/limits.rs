@@ -21,7 +21,19 @@ fn constants() -> BTreeMap<&'static str, u128> {
     let mut all = constants_of_stores();
     all.extend(constants_of_members_and_tools());
     all.extend(constants_of_histories());
+    all.extend(constants_of_the_server());
     all
+}
+
+fn constants_of_the_server() -> BTreeMap<&'static str, u128> {
+    constants![
+        SERVER_REQUEST_BYTES_MAX,
+        SERVER_REQUEST_MS_MAX,
+        SERVER_IDLE_MS_MAX,
+        SERVER_BUFFER_BYTES_MAX,
+        SERVER_WATCHES_MAX,
+        SERVER_REQUEST_IDS_MAX,
+    ]
 }
 
 fn constants_of_histories() -> BTreeMap<&'static str, u128> {

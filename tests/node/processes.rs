@@ -7,6 +7,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -208,6 +209,9 @@ fn logs_contain_no_secrets_keys_or_values() {
     let (is_done, text) =
         processes.cli(&["watch", "deployments", "--after", &version, "--count", "2"]);
     assert!(is_done && text.contains(KEY) && text.contains(VALUE), "{text}");
+    // The library for HTTP/2 would log the headers of this request.
+    let url = format!("{}/v1/stores/app:deployments/entries/{KEY}", processes.grpc_address(0));
+    _ = Command::new("curl").args(["--noproxy", "*", "--http2-prior-knowledge", &url]).output();
     let secret = fs::read_to_string(processes.secret_file()).unwrap();
     fs::write(processes.secret_file(), secret.trim().chars().rev().collect::<String>()).unwrap();
     assert!(!processes.cli(&["get", "deployments", KEY]).0);

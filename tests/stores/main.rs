@@ -20,4 +20,5 @@ mod opening;
 mod permissions;
 mod postgres;
 mod properties;
+mod server;
 mod sqlite;

@@ -7,11 +7,12 @@
 //! A section without `enabled: true` is checked field by field and then ignored, so that a cluster can be switched off
 //! without removing its section.
 //!
-//! TLS is not supported. The section `tls` is rejected with a message that recommends `secret_file`.
+//! Nodes do not use TLS between each other. The section `tls` is rejected with a message that recommends `secret_file`.
 
 mod address;
 pub(crate) mod default_folder;
 mod engines;
+mod grpc;
 mod network;
 mod options;
 
@@ -24,12 +25,13 @@ use network::Listener;
 use options::{CLIENT_PORT, HTTP_PORT};
 
 pub use address::HostAddress;
+pub use grpc::{GrpcOptions, TlsFiles, TokenFile};
 pub use options::{
     ClusterOptions, CrdtOptions, ListenOptions, MembershipOptions, RaftOptions, RaftRole,
 };
 
-/// Reads the `cluster` section. Returns None if the cluster is disabled or a field is invalid.
-pub(super) fn read(mut fields: Fields<'_>) -> Option<ClusterOptions> {
+/// Reads the `cluster` section, with `grpc` apart. Returns None if the cluster is disabled or a field is invalid.
+pub(super) fn read(mut fields: Fields<'_>) -> Option<(ClusterOptions, Option<GrpcOptions>)> {
     let context = fields.context;
     let environment = context.environment.unwrap_or(&Environment::Process);
     let problem_count_before = context.problems.borrow().len();
@@ -48,6 +50,7 @@ pub(super) fn read(mut fields: Fields<'_>) -> Option<ClusterOptions> {
         raft: fields.nested("raft", engines::read_raft),
         crdt: fields.nested("crdt", engines::read_crdt),
     };
+    let grpc = fields.nested("grpc", grpc::read);
     fields.report_unknown_fields();
 
     // If a field could not be read, checks that compare it with others would report false problems.
@@ -55,7 +58,7 @@ pub(super) fn read(mut fields: Fields<'_>) -> Option<ClusterOptions> {
     if !is_enabled || has_invalid_field {
         return None;
     }
-    check_combinations(&options, &fields);
+    check_combinations(&options, grpc.as_ref(), &fields);
     if options.raft.data_dir.as_os_str().is_empty() {
         match default_folder::data_dir(name.as_deref(), environment) {
             Some(folder) => options.raft.data_dir = folder,
@@ -66,7 +69,7 @@ pub(super) fn read(mut fields: Fields<'_>) -> Option<ClusterOptions> {
             }
         }
     }
-    Some(options)
+    Some((options, grpc))
 }
 
 /// Writes the `cluster` section, with `enabled: true`.
@@ -87,7 +90,7 @@ pub(super) fn write(options: &ClusterOptions, yaml: &mut YamlMapping) {
 }
 
 /// Reports combinations of fields with which the node could not work.
-fn check_combinations(options: &ClusterOptions, fields: &Fields<'_>) {
+fn check_combinations(options: &ClusterOptions, grpc: Option<&GrpcOptions>, fields: &Fields<'_>) {
     let listener =
         |section, address| Listener { section, fields: fields.section(section), address };
     let membership = listener("membership", options.membership.socket_addr());
@@ -101,6 +104,12 @@ fn check_combinations(options: &ClusterOptions, fields: &Fields<'_>) {
     client.check_port_differs_from(&[&membership]);
     http.check_port_has_address();
     http.check_port_differs_from(&[&membership, &client]);
+    let server = listener("grpc", grpc.map(|grpc| grpc.address));
+    server.check_port_has_address();
+    server.check_port_differs_from(&[&membership, &client, &http]);
+    if let Some(Err(error)) = grpc.map(GrpcOptions::check) {
+        server.fields.report("bind_addr", error);
+    }
 
     let raft = fields.section("raft");
     engines::check_members(&options.raft, &raft);

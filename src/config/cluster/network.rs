@@ -9,7 +9,7 @@ use crate::config::nodes::YamlMapping;
 use crate::error::{Error, Result};
 use crate::limits::RAFT_MEMBERS_MAX;
 
-/// Reads the section `client` or `http`.
+/// Reads the address in the section `client`, `http` or `grpc`.
 pub(super) fn read_listener(fields: &mut Fields<'_>, default_port: u16) -> ListenOptions {
     let mut options = ListenOptions::new(default_port);
     options.bind_addr = fields.optional("bind_addr", bind_addr);
@@ -60,7 +60,7 @@ pub(super) fn check_membership(options: &MembershipOptions, is_client: bool, fie
     }
 }
 
-/// Configuration section with an address to listen on: `membership`, `client` or `http`.
+/// Configuration section with an address to listen on: `membership`, `client`, `http` or `grpc`.
 pub(super) struct Listener<'a> {
     pub(super) section: &'static str,
     pub(super) fields: Fields<'a>,

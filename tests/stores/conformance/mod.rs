@@ -12,10 +12,16 @@ mod transactions;
 mod values;
 mod watching;
 
-use crate::support::kinds::{Fixture, Kind};
+use std::sync::Arc;
+
+use crate::server::grpc_client::{GrpcStore, connect};
+use crate::server::http_client::{Http, HttpStore};
+use crate::server::on_free_port;
+use crate::support::kinds::{Fixture, ID, Kind};
 use plimsoll::clock::{Clock as _, UnixMillis};
 use plimsoll::entry::{Condition, Entry, Key, Operation, PutOptions, Ttl, Version};
 use plimsoll::error::{Error, ErrorKind, Outcome, Result};
+use plimsoll::server::Server;
 use plimsoll::store::{Info, StoreHandle};
 use plimsoll::value::Value;
 
@@ -40,6 +46,15 @@ const KINDS: &[Kind] = &[
     Kind::DurableCrdtClient,
 ];
 
+/// Kinds that are also tested through both APIs of a server.
+const SERVED_KINDS: [Kind; 4] = [Kind::Memory, Kind::Sqlite, Kind::Raft, Kind::Crdt];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Api {
+    Grpc,
+    Http,
+}
+
 /// Every kind that can be had here.
 fn kinds() -> impl Iterator<Item = Kind> {
     KINDS.iter().copied().filter(|kind| kind.is_available())
@@ -50,6 +65,8 @@ struct Store {
     fixture: Fixture,
     handle: StoreHandle,
     info: Info,
+    /// Server through which `handle` reaches the store, if any.
+    server: Option<(Api, Server)>,
 }
 
 impl std::ops::Deref for Store {
@@ -65,7 +82,25 @@ impl Store {
         let fixture = Fixture::open(kind, max_size).await;
         let handle = fixture.acquire();
         let info = handle.info().unwrap();
-        Self { fixture, handle, info }
+        Self { fixture, handle, info, server: None }
+    }
+
+    /// Returns the same store with a handle that sends each call through a server.
+    async fn through(self, api: Api) -> Self {
+        let server = Server::start_with_store(self.handle, &on_free_port()).await.unwrap();
+        let remote: Arc<dyn plimsoll::store::Store> = match api {
+            Api::Grpc => Arc::new(
+                GrpcStore::open(connect(server.address()).await.unwrap(), ID).await.unwrap(),
+            ),
+            Api::Http => Arc::new(HttpStore::open(Http::new(server.address()), ID).await),
+        };
+        assert_eq!(remote.info(), Info { synchronous: None, ..self.info.clone() });
+        Self { handle: StoreHandle::new(ID, remote), server: Some((api, server)), ..self }
+    }
+
+    /// Returns false for a prefix or cursor that gRPC cannot send, because it is not UTF-8.
+    fn accepts(&self, bytes: &[u8]) -> bool {
+        !matches!(self.server, Some((Api::Grpc, _))) || str::from_utf8(bytes).is_ok()
     }
 
     /// Writes a key without ado.
@@ -100,11 +135,17 @@ impl Store {
     }
 }
 
-/// Runs a case on a new store of every kind.
+/// Runs a case on a new store of every kind, directly and through a server.
 async fn for_every_kind(case: impl AsyncFn(&Store)) {
     for kind in kinds() {
         println!("{kind:?}");
         case(&Store::open(kind, 0).await).await;
+    }
+    for kind in SERVED_KINDS {
+        for api in [Api::Grpc, Api::Http] {
+            println!("{kind:?} through {api:?}");
+            case(&Store::open(kind, 0).await.through(api).await).await;
+        }
     }
 }
 

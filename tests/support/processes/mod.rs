@@ -293,6 +293,10 @@ impl Processes {
         format!("127.0.0.1:{}", self.member_port(node) + 1)
     }
 
+    pub fn grpc_address(&self, node: usize) -> SocketAddr {
+        SocketAddr::from(([127, 0, 0, 1], self.member_port(node) + 3))
+    }
+
     /// Returns options for a client that tries the node `first` first. It uses the relays if there
     /// are any.
     pub fn client_options(&self, first: usize) -> ClientOptions {

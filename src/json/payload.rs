@@ -1,7 +1,7 @@
-//! Conversion of values to JSON payloads and back.
+//! Conversion of values to JSON payloads and back, without loss.
 //!
-//! Stores keep values as JSON so that other programs can read and write the table. Values that JSON
-//! can represent exactly become plain JSON:
+//! SQL stores and the HTTP API use this form, so that other programs can read and write values.
+//! Values that JSON can represent exactly become plain JSON:
 //!
 //! | value | JSON |
 //! |---|---|

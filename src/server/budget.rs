@@ -1,0 +1,108 @@
+//! Bounds the memory for requests and responses, however slowly the clients read.
+//!
+//! Each call, each request body and each part of a response holds a [`Reservation`] for as long as
+//! it is in memory. If a reservation does not fit, the call fails with `RATE_LIMITED`.
+
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use crate::error::{Error, ErrorKind, Result};
+use crate::limits::SERVER_BUFFER_BYTES_MAX;
+
+/// Share of one connection, so that one stalled client does not block the others.
+const CONNECTION_BYTES_MAX: usize = SERVER_BUFFER_BYTES_MAX / 4;
+
+/// Size up to which a response is always sent. This covers the response to any write, which must
+/// not fail after the write has happened.
+const SMALL_RESPONSE_BYTES: usize = 32 << 10;
+
+/// Memory that one connection has reserved, and the time of its last activity.
+pub(super) struct Budget {
+    /// Reserved bytes of all connections of the server.
+    server_bytes: Arc<AtomicUsize>,
+    connection_bytes: AtomicUsize,
+    last_activity: Mutex<Instant>,
+}
+
+/// Bytes that count against a budget until this value is dropped.
+pub(super) struct Reservation {
+    budget: Arc<Budget>,
+    bytes: usize,
+}
+
+/// Part of a response, which hyper drops after it has written the part to the socket.
+struct ReservedBytes {
+    data: Bytes,
+    _reservation: Reservation,
+}
+
+impl Budget {
+    pub fn new(server_bytes: Arc<AtomicUsize>) -> Arc<Self> {
+        let last_activity = Mutex::new(Instant::now());
+        Arc::new(Self { server_bytes, connection_bytes: AtomicUsize::new(0), last_activity })
+    }
+
+    pub fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Reservation> {
+        self.record_activity();
+        let mut reservation = Reservation { budget: Arc::clone(self), bytes: 0 };
+        reservation.grow(bytes)?;
+        Ok(reservation)
+    }
+
+    /// Returns the same data, which now counts against the budget until it is sent.
+    pub fn hold(self: &Arc<Self>, data: Bytes) -> Result<Bytes> {
+        let mut reservation = Reservation { budget: Arc::clone(self), bytes: 0 };
+        match reservation.grow(data.len()) {
+            Err(error) if data.len() > SMALL_RESPONSE_BYTES => Err(error),
+            _ => Ok(Bytes::from_owner(ReservedBytes { data, _reservation: reservation })),
+        }
+    }
+
+    /// Returns when the client has last started a call, or received a part of a response.
+    pub fn last_activity(&self) -> Instant {
+        *self.last_activity.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn record_activity(&self) {
+        *self.last_activity.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+    }
+}
+
+impl Reservation {
+    /// Reserves more bytes. They count even if that fails, until the reservation is dropped.
+    pub fn grow(&mut self, bytes: usize) -> Result<()> {
+        self.bytes += bytes;
+        let connection_bytes = self.budget.connection_bytes.fetch_add(bytes, Relaxed) + bytes;
+        let server_bytes = self.budget.server_bytes.fetch_add(bytes, Relaxed) + bytes;
+        if connection_bytes > CONNECTION_BYTES_MAX {
+            return Err(exhausted("this connection", CONNECTION_BYTES_MAX));
+        }
+        if server_bytes > SERVER_BUFFER_BYTES_MAX {
+            return Err(exhausted("the server", SERVER_BUFFER_BYTES_MAX));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.budget.connection_bytes.fetch_sub(self.bytes, Relaxed);
+        self.budget.server_bytes.fetch_sub(self.bytes, Relaxed);
+        self.budget.record_activity();
+    }
+}
+
+impl AsRef<[u8]> for ReservedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
+fn exhausted(holder: &str, limit: usize) -> Error {
+    let message =
+        format!("{holder} holds {limit} bytes of requests and unread responses; retry later");
+    Error::new(ErrorKind::RateLimited, message).with_detail("limit", limit)
+}

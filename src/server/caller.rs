@@ -1,0 +1,251 @@
+//! The calls of one actor, as far as gRPC and JSON share them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{self, BoxStream, StreamExt as _};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+
+use super::request_ids::{SessionOwner, SessionSigner};
+use super::stores::Stores;
+use crate::entry::{Change, Condition, Key, Operation, OperationResult, PutOptions, Ttl, Version};
+use crate::error::{Error, ErrorKind, Outcome, Result};
+use crate::limits::{SERVER_IDLE_MS_MAX, SERVER_WATCHES_MAX};
+use crate::policy::Actor;
+use crate::store::{Watch, WatchQuery};
+use crate::transport::Secret;
+use crate::value::Value;
+
+/// Time after which a quiet watch reports its position. This keeps its connection open.
+const PROGRESS_PERIOD: Duration = Duration::from_millis(SERVER_IDLE_MS_MAX / 3);
+
+/// State that all callers of a server share.
+pub(super) struct Shared {
+    signer: SessionSigner,
+    watch_permits: Arc<Semaphore>,
+    /// Channel that closes when the server stops.
+    stopped: watch::Receiver<()>,
+}
+
+/// An actor with its access to the stores.
+pub(super) struct Caller {
+    pub stores: Stores,
+    actor_id: String,
+    shared: Arc<Shared>,
+}
+
+/// Error of a call, as the client receives it.
+pub(super) struct CallError {
+    pub error: Error,
+    /// True if a retry can succeed. With a request id, that includes a write of unknown outcome.
+    pub is_retryable: bool,
+}
+
+/// Fields of a put, delete or check, as the client has sent them.
+#[derive(Default)]
+pub(super) struct WriteFields<'a> {
+    pub key: &'a str,
+    pub value: Option<Value>,
+    pub ttl_seconds: f64,
+    pub only_if_absent: bool,
+    pub if_version: Option<&'a str>,
+}
+
+/// State of a watch between two of its changes.
+struct OpenWatch {
+    watch: Watch,
+    stopped: watch::Receiver<()>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Shared {
+    pub fn new(cluster_secret: Option<&Secret>, stopped: watch::Receiver<()>) -> Result<Self> {
+        let watch_permits = Arc::new(Semaphore::new(SERVER_WATCHES_MAX));
+        Ok(Self { signer: SessionSigner::new(cluster_secret)?, watch_permits, stopped })
+    }
+}
+
+impl Caller {
+    pub fn new(stores: &Stores, actor: Actor, shared: Arc<Shared>) -> Self {
+        Self { actor_id: actor.id().to_owned(), stores: stores.as_actor(actor), shared }
+    }
+
+    /// Opens a session in a store, and returns the text with which its request ids start.
+    pub async fn open_session(&self, store: &str) -> Result<String> {
+        let session = self.stores.open(store).await?.open_session().await?;
+        Ok(self.shared.signer.sign(session, SessionOwner { actor: &self.actor_id, store }))
+    }
+
+    /// Executes a put or a delete.
+    pub async fn write(
+        &self,
+        store: &str,
+        operation: Operation,
+        request_id: Option<&str>,
+    ) -> Result<OperationResult, CallError> {
+        Ok(match (operation, request_id) {
+            (Operation::Put { key, value, options }, None) => {
+                let store = self.stores.open(store).await?;
+                OperationResult::Put(store.put(key.as_str(), value, options).await?)
+            }
+            (Operation::Delete { key, if_version }, None) => {
+                let store = self.stores.open(store).await?;
+                OperationResult::Deleted(store.delete(key.as_str(), if_version).await?)
+            }
+            (operation, _) => self.transact(store, &[operation], request_id).await?.remove(0),
+        })
+    }
+
+    /// Executes a transaction, at most once for each request id.
+    pub async fn transact(
+        &self,
+        store: &str,
+        operations: &[Operation],
+        request_id: Option<&str>,
+    ) -> Result<Vec<OperationResult>, CallError> {
+        let handle = self.stores.open(store).await?;
+        let owner = SessionOwner { actor: &self.actor_id, store };
+        let stamp = request_id.map(|id| self.shared.signer.stamp(id, owner)).transpose()?;
+        handle.transact_in_session(stamp, operations).await.map_err(|error| match stamp {
+            // A retry cannot apply this write twice, so its outcome does not matter.
+            Some(_) => {
+                let is_retryable = error.clone().with_outcome(Outcome::None).retryable();
+                CallError { error, is_retryable }
+            }
+            None => error.into(),
+        })
+    }
+
+    /// Starts a watch. A change without events reports the position of the watch.
+    ///
+    /// The stream starts with such a change, and ends with an error. It reads from the store only
+    /// when it is polled, so a slow client makes the server buffer nothing.
+    pub async fn watch(
+        &self,
+        store: &str,
+        prefix: Vec<u8>,
+        after: Option<&str>,
+    ) -> Result<BoxStream<'static, Result<Change>>> {
+        let query = WatchQuery { prefix, after: after.map(Version::parse).transpose()? };
+        let permit = Arc::clone(&self.shared.watch_permits).try_acquire_owned().map_err(|_| {
+            let message = format!("the server has {SERVER_WATCHES_MAX} open watches; close some");
+            Error::new(ErrorKind::RateLimited, message).with_detail("limit", SERVER_WATCHES_MAX)
+        })?;
+        let watch = self.stores.open(store).await?.watch(&query).await?;
+        let open = OpenWatch { watch, stopped: self.shared.stopped.clone(), _permit: permit };
+
+        let start = stream::iter([Ok(open.progress())]);
+        let changes = stream::try_unfold(open, |mut open| async {
+            Ok(open.next().await?.map(|change| (change, open)))
+        });
+        Ok(start.chain(changes).boxed())
+    }
+}
+
+impl OpenWatch {
+    async fn next(&mut self) -> Result<Option<Change>> {
+        let next = tokio::select! {
+            next = self.watch.next(Some(PROGRESS_PERIOD)) => next,
+            _ = self.stopped.changed() => {
+                Err(Error::unavailable("the server is stopping; resume the watch on another node"))
+            }
+        };
+        match next {
+            Err(error) if error.kind() == ErrorKind::Timeout => Ok(Some(self.progress())),
+            next => next,
+        }
+    }
+
+    fn progress(&self) -> Change {
+        let revision = self.watch.position().unwrap_or(Version::Unversioned);
+        Change { revision, events: Vec::new() }
+    }
+}
+
+impl WriteFields<'_> {
+    pub fn into_put(self) -> Result<Operation> {
+        let condition = self.condition()?;
+        let options = PutOptions { ttl: Ttl::from_seconds(self.ttl_seconds)?, condition };
+        let value = self.value.ok_or_else(|| Error::invalid("a put needs a value"))?;
+        Ok(Operation::Put { key: Key::new(self.key)?, value, options })
+    }
+
+    pub fn into_delete(self) -> Result<Operation> {
+        if self.has_fields_of_put() || self.only_if_absent {
+            return Err(Error::invalid("a delete takes only a key and a version"));
+        }
+        let if_version = self.if_version.map(Version::parse).transpose()?;
+        Ok(Operation::Delete { key: Key::new(self.key)?, if_version })
+    }
+
+    pub fn into_check(self) -> Result<Operation> {
+        let condition = self.condition()?;
+        if self.has_fields_of_put() {
+            return Err(Error::invalid("a check takes only a key and a condition"));
+        }
+        Ok(Operation::Check { key: Key::new(self.key)?, condition })
+    }
+
+    fn has_fields_of_put(&self) -> bool {
+        self.value.is_some() || self.ttl_seconds != 0.0
+    }
+
+    fn condition(&self) -> Result<Condition> {
+        match (self.only_if_absent, self.if_version) {
+            (false, None) => Ok(Condition::None),
+            (true, None) => Ok(Condition::Absent),
+            (false, Some(version)) => Version::parse(version).map(Condition::Version),
+            (true, Some(_)) => {
+                Err(Error::invalid("a key can't be absent and have a version; use one condition"))
+            }
+        }
+    }
+}
+
+impl CallError {
+    /// Returns the detail `reason`, which distinguishes errors of the same kind.
+    pub fn reason(&self) -> Option<&str> {
+        self.error.detail("reason").and_then(Value::as_str)
+    }
+
+    /// Returns the message, shortened because it can quote the request.
+    pub fn message(&self) -> String {
+        shorten(self.error.message())
+    }
+
+    /// Returns the details, with long strings shortened.
+    pub fn details(&self) -> impl Iterator<Item = (&str, Value)> {
+        // The outcome has a field of its own, and only `StoreHandle::resolve` needs `operation`.
+        let details = self.error.details().iter();
+        let details = details.filter(|(name, _)| *name != "outcome" && *name != "operation");
+        details.map(|(name, value)| {
+            let text = value.as_bytes().map(|bytes| shorten(&String::from_utf8_lossy(bytes)));
+            (name.as_str(), text.map_or_else(|| value.clone(), Value::from))
+        })
+    }
+}
+
+impl From<Error> for CallError {
+    fn from(error: Error) -> Self {
+        Self { is_retryable: error.retryable(), error }
+    }
+}
+
+/// Returns the number in a version that can serve as a fencing token, or 0 if it has none.
+pub(super) const fn revision_of(version: Version) -> u64 {
+    match version {
+        Version::Numbered { revision, .. } => revision,
+        Version::Unversioned | Version::Stamped(_) => 0,
+    }
+}
+
+/// Cuts out the middle of a long text. An error must fit into the 8 KiB of gRPC's trailers.
+fn shorten(text: &str) -> String {
+    const END_BYTES: usize = 300;
+    if text.len() <= 2 * END_BYTES {
+        return text.to_owned();
+    }
+    let start = &text[..text.floor_char_boundary(END_BYTES)];
+    let end = &text[text.ceil_char_boundary(text.len() - END_BYTES)..];
+    format!("{start}…{end}")
+}

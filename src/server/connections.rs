@@ -1,0 +1,149 @@
+//! Accepts connections, and closes them when they are idle or the server stops.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
+
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, sleep_until, timeout};
+use tokio_rustls::TlsAcceptor;
+
+use super::budget::Budget;
+use super::router::{self, Router};
+use crate::error::{Error, ErrorKind};
+use crate::limits::{
+    CLIENT_REQUESTS_MAX, CONNECTIONS_MAX, HANDSHAKE_MS_MAX, HTTP_HEAD_BYTES_MAX, SERVER_IDLE_MS_MAX,
+};
+use crate::node::spare_files;
+
+/// Number of connections that the server accepts even if the process may open only few files.
+const CONNECTIONS_MIN: usize = 64;
+/// Number of connections over the limit that receive an error. Further ones are closed at once.
+const REJECTIONS_MAX: usize = 16;
+/// Time for which a connection over the limit stays open.
+const REJECTION_TIME: Duration = Duration::from_millis(500);
+/// Time in which the running calls of a closing connection may finish.
+const GRACE_TIME: Duration = Duration::from_secs(2);
+/// Pause after the operating system could not accept a connection.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Size of the unsent data of an HTTP/2 stream at which hyper stops polling the response.
+const SEND_BUFFER_BYTES: usize = 64 << 10;
+
+/// Accepted connection.
+struct Connection {
+    router: Arc<Router>,
+    budget: Arc<Budget>,
+    /// Error for all requests, if the server had too many connections when this one arrived.
+    rejection: Option<Error>,
+    stopped: watch::Receiver<()>,
+}
+
+/// Serves connections until the channel `stopped` closes, and then waits until they have ended.
+pub(super) async fn serve(
+    listener: TcpListener,
+    tls: Option<TlsAcceptor>,
+    router: Router,
+    mut stopped: watch::Receiver<()>,
+) {
+    let limit = spare_files().clamp(CONNECTIONS_MIN, CONNECTIONS_MAX);
+    let (router, server_bytes) = (Arc::new(router), Arc::<AtomicUsize>::default());
+    let (mut served, mut rejected) = (JoinSet::new(), JoinSet::new());
+    loop {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            _ = stopped.changed() => break,
+        };
+        let Ok((stream, _)) = accepted else {
+            // For example, the process has too many open files.
+            sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        while served.try_join_next().is_some() || rejected.try_join_next().is_some() {}
+
+        let connection = Connection {
+            router: Arc::clone(&router),
+            budget: Budget::new(Arc::clone(&server_bytes)),
+            rejection: (served.len() >= limit).then(|| too_many_connections(limit)),
+            stopped: stopped.clone(),
+        };
+        if connection.rejection.is_none() {
+            served.spawn(connection.run(stream, tls.clone()));
+        } else if rejected.len() < REJECTIONS_MAX {
+            rejected.spawn(timeout(REJECTION_TIME, connection.run(stream, tls.clone())));
+        }
+    }
+    drop(listener);
+    _ = timeout(GRACE_TIME, async { while served.join_next().await.is_some() {} }).await;
+    served.shutdown().await;
+}
+
+impl Connection {
+    async fn run(self, stream: TcpStream, tls: Option<TlsAcceptor>) {
+        // Without this option, a response can wait for the acknowledgement of the previous one.
+        _ = stream.set_nodelay(true);
+        let Some(tls) = tls else { return self.serve_requests(stream).await };
+        match timeout(Duration::from_millis(HANDSHAKE_MS_MAX), tls.accept(stream)).await {
+            Ok(Ok(encrypted)) => self.serve_requests(encrypted).await,
+            Ok(Err(error)) => {
+                tracing::debug!(target: "plimsoll::net", %error, "TLS handshake failed");
+            }
+            Err(_timed_out) => {}
+        }
+    }
+
+    async fn serve_requests(self, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
+        let Self { router, budget, rejection, mut stopped } = self;
+        let service = service_fn(|request| {
+            let (router, budget) = (Arc::clone(&router), Arc::clone(&budget));
+            let rejection = rejection.clone();
+            async move {
+                Ok::<_, Infallible>(match rejection {
+                    Some(error) => router::reject(&request, error),
+                    None => router.respond(request, budget).await,
+                })
+            }
+        });
+
+        let mut builder = auto::Builder::new(TokioExecutor::new());
+        builder.http1().max_buf_size(HTTP_HEAD_BYTES_MAX);
+        builder
+            .http2()
+            .max_header_list_size(HTTP_HEAD_BYTES_MAX as u32)
+            .max_concurrent_streams(CLIENT_REQUESTS_MAX as u32)
+            .max_send_buf_size(SEND_BUFFER_BYTES);
+        let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+
+        // An error only means that the client has left, or does not speak HTTP.
+        tokio::select! {
+            _ = &mut connection => return,
+            _ = stopped.changed() => {}
+            () = wait_until_idle(&budget) => {}
+        }
+        connection.as_mut().graceful_shutdown();
+        _ = timeout(GRACE_TIME, connection).await;
+    }
+}
+
+/// Waits until the client has neither started a call nor read a response for some time.
+async fn wait_until_idle(budget: &Budget) {
+    loop {
+        let last_activity = budget.last_activity();
+        sleep_until(last_activity + Duration::from_millis(SERVER_IDLE_MS_MAX)).await;
+        if budget.last_activity() == last_activity {
+            return;
+        }
+    }
+}
+
+fn too_many_connections(limit: usize) -> Error {
+    let message = format!("the server has {limit} connections; close idle ones, or share one");
+    Error::new(ErrorKind::RateLimited, message).with_detail("limit", limit)
+}

@@ -1,0 +1,174 @@
+//! Conversions between the types of the engine and the messages of the service.
+
+use crate::entry::{Change, Entry, Event, EventKind, Operation, OperationResult};
+use crate::error::{Error, Result};
+use crate::server::caller::{WriteFields, revision_of};
+use crate::server::proto::{self, operation, operation_result, value::Scalar};
+use crate::store::Info;
+use crate::value::{Table, TableKey, Value};
+
+impl From<&Value> for proto::Value {
+    fn from(value: &Value) -> Self {
+        match value {
+            Value::Boolean(boolean) => Scalar::Boolean(*boolean).into(),
+            Value::Integer(integer) => Scalar::Integer(*integer).into(),
+            Value::Float(float) => Scalar::Float(*float).into(),
+            Value::String(bytes) => Scalar::Bytes(bytes.clone()).into(),
+            Value::Table(table) => Self {
+                scalar: None,
+                items: table.array().iter().map(Self::from).collect(),
+                keys: table.non_array_pairs().map(|(key, _)| encode_key(key).into()).collect(),
+                values: table.non_array_pairs().map(|(_, value)| value.into()).collect(),
+            },
+        }
+    }
+}
+
+impl From<Scalar> for proto::Value {
+    fn from(scalar: Scalar) -> Self {
+        Self { scalar: Some(scalar), ..Self::default() }
+    }
+}
+
+fn encode_key(key: &TableKey) -> Scalar {
+    match key {
+        TableKey::Boolean(boolean) => Scalar::Boolean(*boolean),
+        TableKey::Integer(integer) => Scalar::Integer(*integer),
+        TableKey::Float(float) => Scalar::Float(*float),
+        TableKey::String(bytes) => Scalar::Bytes(bytes.clone()),
+    }
+}
+
+impl TryFrom<proto::Value> for Value {
+    type Error = Error;
+
+    fn try_from(proto::Value { scalar, items, keys, values }: proto::Value) -> Result<Self> {
+        let Some(scalar) = scalar else {
+            return decode_table(items, keys, values).map(Self::Table);
+        };
+        if !(items.is_empty() && keys.is_empty() && values.is_empty()) {
+            return Err(Error::invalid("a value has a scalar and the fields of a table; use one"));
+        }
+        Ok(match scalar {
+            Scalar::Boolean(boolean) => Self::Boolean(boolean),
+            Scalar::Integer(integer) => Self::Integer(integer),
+            Scalar::Float(float) => Self::Float(float),
+            Scalar::Bytes(bytes) => Self::String(bytes),
+        })
+    }
+}
+
+fn decode_table(
+    items: Vec<proto::Value>,
+    keys: Vec<proto::Value>,
+    values: Vec<proto::Value>,
+) -> Result<Table> {
+    if keys.len() != values.len() {
+        let (keys, values) = (keys.len(), values.len());
+        return Err(Error::invalid(format!("a table has {keys} keys, but {values} values")));
+    }
+    let expected_len = items.len() + keys.len();
+    let mut table = Table::new();
+    for item in items {
+        table.push(Value::try_from(item)?);
+    }
+    for (key, value) in keys.into_iter().zip(values) {
+        let key = TableKey::from_value(key.try_into()?)
+            .ok_or_else(|| Error::invalid("a table or NaN can't be the key of a table"))?;
+        table.insert(key, Value::try_from(value)?);
+    }
+    if table.len() != expected_len {
+        return Err(Error::invalid("a table has the same key twice"));
+    }
+    Ok(table)
+}
+
+impl TryFrom<proto::Operation> for Operation {
+    type Error = Error;
+
+    fn try_from(operation: proto::Operation) -> Result<Self> {
+        let kind = operation.kind();
+        let fields = WriteFields {
+            key: &operation.key,
+            value: operation.value.map(Value::try_from).transpose()?,
+            ttl_seconds: operation.ttl_seconds,
+            only_if_absent: operation.only_if_absent,
+            if_version: operation.if_version.as_deref(),
+        };
+        match kind {
+            operation::Kind::Put => fields.into_put(),
+            operation::Kind::Delete => fields.into_delete(),
+            operation::Kind::Check => fields.into_check(),
+            operation::Kind::Unspecified => {
+                Err(Error::invalid("an operation needs the kind PUT, DELETE or CHECK"))
+            }
+        }
+    }
+}
+
+impl From<&Entry> for proto::Entry {
+    fn from(entry: &Entry) -> Self {
+        let proto::PutResponse { version, revision, expires_at_ms } = entry.into();
+        let value = Some((&entry.value).into());
+        Self { key: entry.key.to_string(), value, version, revision, expires_at_ms }
+    }
+}
+
+impl From<&Entry> for proto::PutResponse {
+    fn from(entry: &Entry) -> Self {
+        Self {
+            version: entry.version.to_string(),
+            revision: revision_of(entry.version),
+            expires_at_ms: entry.expires_at.map(|time| time.0),
+        }
+    }
+}
+
+impl From<&OperationResult> for proto::OperationResult {
+    fn from(result: &OperationResult) -> Self {
+        let result = match *result {
+            OperationResult::Put(ref entry) => Some(operation_result::Result::Put(entry.into())),
+            OperationResult::Deleted(deleted) => {
+                Some(operation_result::Result::Delete(proto::DeleteResponse { deleted }))
+            }
+            OperationResult::Checked => None,
+        };
+        Self { result }
+    }
+}
+
+impl From<&Change> for proto::Change {
+    fn from(change: &Change) -> Self {
+        let events = change.events.iter().map(Into::into).collect();
+        Self { version: change.revision.to_string(), events }
+    }
+}
+
+impl From<&Event> for proto::Event {
+    fn from(event: &Event) -> Self {
+        let kind = match event.kind {
+            EventKind::Put => proto::event::Kind::Put,
+            EventKind::Delete => proto::event::Kind::Delete,
+            EventKind::Expire => proto::event::Kind::Expire,
+        };
+        let entry = event.entry.as_ref().map(Into::into);
+        Self { kind: kind.into(), key: event.key.to_string(), entry }
+    }
+}
+
+impl From<Info> for proto::InfoResponse {
+    fn from(info: Info) -> Self {
+        Self {
+            id: info.id,
+            backend: info.backend.as_str().to_owned(),
+            consistency: info.consistency.as_str().to_owned(),
+            durable: info.durable,
+            list: info.list,
+            versioned: info.versioned,
+            conditional_put: info.conditional_put,
+            ttl: info.ttl,
+            transact: info.transact,
+            watch: info.watch,
+        }
+    }
+}

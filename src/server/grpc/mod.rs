@@ -1,0 +1,153 @@
+//! The gRPC services: `plimsoll.v1.Store`, and the standard ones for health and reflection.
+
+mod convert;
+mod schema;
+mod service;
+mod status;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt as _};
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::{Frame, Incoming};
+use hyper::{HeaderMap, Request, Response};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic_health::ServingStatus;
+use tonic_health::pb::health_server::HealthServer;
+use tonic_health::server::{HealthReporter, HealthService};
+
+use super::budget::Budget;
+use super::caller::Caller;
+use super::proto::DESCRIPTORS;
+use super::proto::store_server::{SERVICE_NAME, StoreServer};
+use super::stores::Stores;
+use crate::error::{Error, Result};
+use crate::limits::{HTTP_HEAD_BYTES_MAX, SERVER_REQUEST_BYTES_MAX};
+use schema::Schema;
+
+/// Time between two updates of the health status.
+const HEALTH_PERIOD: Duration = Duration::from_millis(500);
+
+/// Maximum size of a request to a standard service, which only contains a name.
+const STANDARD_REQUEST_BYTES_MAX: usize = HTTP_HEAD_BYTES_MAX;
+
+/// Service of tonic, with its type erased.
+type StandardService =
+    Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
+
+/// All gRPC services of a server.
+pub(super) struct Services {
+    schema: Schema,
+    /// The services for health and reflection, each with the start of its paths.
+    standard: [(&'static str, StandardService); 3],
+}
+
+impl Services {
+    /// Creates the services, and a future that keeps their health status current. It never ends.
+    pub async fn new(stores: Stores) -> (Self, impl Future<Output = ()>) {
+        let reporter = HealthReporter::new();
+        let mut reported = None;
+        report_health(&reporter, &stores, &mut reported).await;
+        let health = HealthServer::new(HealthService::from_health_reporter(reporter.clone()));
+
+        // Many tools still ask only for the older version of reflection.
+        let reflection = || {
+            tonic_reflection::server::Builder::configure()
+                .register_encoded_file_descriptor_set(DESCRIPTORS)
+                .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+        };
+        let v1 = reflection().build_v1().expect("the descriptors are valid");
+        let v1alpha = reflection().build_v1alpha().expect("the descriptors are valid");
+        let limit = STANDARD_REQUEST_BYTES_MAX;
+        let standard = [
+            ("/grpc.health.v1.", erase(health.max_decoding_message_size(limit))),
+            ("/grpc.reflection.v1.", erase(v1.max_decoding_message_size(limit))),
+            ("/grpc.reflection.v1alpha.", erase(v1alpha.max_decoding_message_size(limit))),
+        ];
+
+        let keep_reporting = async move {
+            loop {
+                tokio::time::sleep(HEALTH_PERIOD).await;
+                report_health(&reporter, &stores, &mut reported).await;
+            }
+        };
+        (Self { schema: Schema::new(), standard }, keep_reporting)
+    }
+
+    /// Responds to a call of the service `Store`.
+    pub async fn respond(
+        &self,
+        caller: Arc<Caller>,
+        request: Request<Bytes>,
+    ) -> Result<Response<Body>> {
+        self.schema.check_request(request.uri().path(), request.body())?;
+        let mut service =
+            StoreServer::from_arc(caller).max_decoding_message_size(SERVER_REQUEST_BYTES_MAX);
+        let Ok(response) = service.call(request.map(Full::new)).await;
+        Ok(response)
+    }
+
+    pub async fn respond_to_standard_service(&self, request: Request<Incoming>) -> Response<Body> {
+        let path = request.uri().path();
+        match self.standard.iter().find(|(prefix, _)| path.starts_with(prefix)) {
+            Some((_, service)) => service(request).await,
+            None => {
+                Status::unimplemented(format!("unknown service; use {SERVICE_NAME}")).into_http()
+            }
+        }
+    }
+}
+
+/// Returns true if a path names a method of the service `Store`.
+pub(super) fn is_for_stores(path: &str) -> bool {
+    path.split('/').nth(1) == Some(SERVICE_NAME)
+}
+
+pub(super) fn error_response(error: Error) -> Response<Body> {
+    status::encode(&error.into()).into_http()
+}
+
+/// Counts the messages of a response against the budget. A message that does not fit ends the call.
+pub(super) fn within_budget(response: Response<Body>, budget: Arc<Budget>) -> Response<Body> {
+    let hold = move |frame: Frame<Bytes>| match frame.into_data().map(|data| budget.hold(data)) {
+        Ok(Ok(data)) => Frame::data(data),
+        Ok(Err(error)) => {
+            let mut trailers = HeaderMap::new();
+            status::encode(&error.into()).add_header(&mut trailers).expect("it escapes its text");
+            Frame::trailers(trailers)
+        }
+        Err(trailers) => trailers,
+    };
+    response.map(|body| Body::new(body.map_frame(hold)))
+}
+
+/// Reports the health status, unless it equals the one that was `reported` last.
+async fn report_health(
+    reporter: &HealthReporter,
+    stores: &Stores,
+    reported: &mut Option<ServingStatus>,
+) {
+    let is_ready = stores.status().await.is_ok_and(|status| status.ready);
+    let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
+    if reported.replace(status) == Some(status) {
+        return;
+    }
+    // The empty name stands for the whole server.
+    for service in ["", SERVICE_NAME] {
+        reporter.set_service_status(service, status).await;
+    }
+}
+
+fn erase<S>(service: S) -> StandardService
+where
+    S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible>,
+    S: Clone + Send + Sync + 'static,
+    S::Future: Send,
+{
+    Box::new(move |request| service.clone().call(request).map(|Ok(response)| response).boxed())
+}

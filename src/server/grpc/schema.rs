@@ -1,0 +1,124 @@
+//! Checks an encoded request against `store.proto` before `prost` decodes it.
+//!
+//! `prost` skips unknown fields, so a condition of a newer client would be ignored. It also
+//! allocates over 100 bytes for a message of two bytes, so the number of messages needs a limit.
+
+use std::collections::HashMap;
+
+use prost::Message as _;
+use prost::encoding::{WireType, decode_key, decode_varint};
+use prost_types::field_descriptor_proto::Type;
+use prost_types::{DescriptorProto, FileDescriptorSet};
+
+use crate::error::{Error, Result};
+use crate::limits::{TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
+use crate::server::proto::DESCRIPTORS;
+
+/// Maximum nesting of messages: a transaction, its operation, the tables of a value, and a scalar.
+const DEPTH_MAX: usize = VALUE_DEPTH_MAX + 3;
+
+/// Maximum number of messages in a request. Each part of a value takes a byte or more in a store.
+const MESSAGES_MAX: usize = VALUE_BYTES_MAX + TRANSACTION_OPERATIONS_MAX;
+
+/// Messages and methods of the service.
+pub(super) struct Schema {
+    messages: Vec<DescriptorProto>,
+    /// Position of each message in `messages`, by its full name.
+    positions: HashMap<String, usize>,
+    /// Position of the request message of each method, by the method's path.
+    requests: HashMap<String, usize>,
+}
+
+impl Schema {
+    pub fn new() -> Self {
+        let file = FileDescriptorSet::decode(DESCRIPTORS).expect("it is valid").file.remove(0);
+        let (package, service) = (file.package(), &file.service[0]);
+        let names = file.message_type.iter().map(|it| format!(".{package}.{}", it.name()));
+        let positions: HashMap<_, _> = names.zip(0..).collect();
+        let requests = service.method.iter().map(|method| {
+            let path = format!("/{package}.{}/{}", service.name(), method.name());
+            (path, positions[method.input_type()])
+        });
+        Self { requests: requests.collect(), messages: file.message_type, positions }
+    }
+
+    /// Checks the body of a call. An unknown method passes, so that tonic rejects it.
+    pub fn check_request(&self, path: &str, body: &[u8]) -> Result<()> {
+        let Some(&request) = self.requests.get(path) else { return Ok(()) };
+        // The frame of a message is a flag for compression, and the length in four bytes.
+        match body.split_first_chunk::<5>() {
+            Some(([1, ..], _)) => Err(Error::invalid("the request is compressed; switch that off")),
+            Some((&[0, a, b, c, d], message))
+                if u32::from_be_bytes([a, b, c, d]) as usize == message.len() =>
+            {
+                self.check_message(&self.messages[request], message, 1, &mut 0)
+            }
+            _ => Err(Error::invalid("the request is not exactly one gRPC message")),
+        }
+    }
+
+    /// Checks a message at nesting level `depth`, and adds its nested messages to `count`.
+    fn check_message(
+        &self,
+        message: &DescriptorProto,
+        mut bytes: &[u8],
+        depth: usize,
+        count: &mut usize,
+    ) -> Result<()> {
+        check_limits(depth, *count)?;
+        let invalid = |problem: String| Error::invalid(format!("{}: {problem}", message.name()));
+        while !bytes.is_empty() {
+            let (number, wire_type, content) =
+                split_field(&mut bytes).ok_or_else(|| invalid("this is no protobuf".into()))?;
+            let Some(field) = message.field.iter().find(|it| it.number() as u32 == number) else {
+                return Err(invalid(format!("unknown field {number}; the node may be too old")));
+            };
+            if wire_type != wire_type_of(field.r#type()) {
+                return Err(invalid(format!("the field {} has a wrong type", field.name())));
+            }
+            if field.r#type() == Type::String && str::from_utf8(content).is_err() {
+                return Err(invalid(format!("the field {} is not UTF-8", field.name())));
+            }
+            if field.r#type() == Type::Message {
+                *count += 1;
+                let nested = &self.messages[self.positions[field.type_name()]];
+                self.check_message(nested, content, depth + 1, count)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn check_limits(depth: usize, count: usize) -> Result<()> {
+    if depth > DEPTH_MAX {
+        let message = format!("the value is too deep, the limit is {VALUE_DEPTH_MAX} levels");
+        return Err(Error::invalid(message).with_detail("limit", VALUE_DEPTH_MAX));
+    }
+    if count > MESSAGES_MAX {
+        let message = format!("the value is too large, the limit is {VALUE_BYTES_MAX} bytes");
+        return Err(Error::invalid(message).with_detail("limit", VALUE_BYTES_MAX));
+    }
+    Ok(())
+}
+
+/// Removes the first field from `bytes`. Returns its number, its wire type and its content.
+fn split_field<'a>(bytes: &mut &'a [u8]) -> Option<(u32, WireType, &'a [u8])> {
+    let (number, wire_type) = decode_key(bytes).ok()?;
+    let length = match wire_type {
+        WireType::Varint => decode_varint(bytes).map(|_| 0).ok()?,
+        WireType::LengthDelimited => decode_varint(bytes).ok()?.try_into().ok()?,
+        WireType::SixtyFourBit => 8,
+        WireType::ThirtyTwoBit => 4,
+        WireType::StartGroup | WireType::EndGroup => return None,
+    };
+    Some((number, wire_type, bytes.split_off(..length)?))
+}
+
+/// Returns the wire type for one of the field types in `store.proto`.
+const fn wire_type_of(field_type: Type) -> WireType {
+    match field_type {
+        Type::String | Type::Bytes | Type::Message => WireType::LengthDelimited,
+        Type::Double => WireType::SixtyFourBit,
+        _ => WireType::Varint,
+    }
+}

@@ -1,0 +1,147 @@
+//! The methods of the service `plimsoll.v1.Store`.
+
+use futures_util::stream::{BoxStream, StreamExt as _};
+use prost::Message as _;
+use tonic::{Request, Response, Status};
+
+use super::status;
+use crate::entry::{ListQuery, OperationResult, Page};
+use crate::error::{Error, Result};
+use crate::server::caller::{CallError, Caller, WriteFields};
+use crate::server::proto::{self, store_server::Store};
+
+/// Size at which a page ends. By default, gRPC clients reject a message of more than 4 MiB.
+const PAGE_BYTES_MAX: usize = (4 << 20) - (16 << 10);
+
+type Reply<T> = Result<Response<T>, Status>;
+
+#[async_trait::async_trait]
+impl Store for Caller {
+    async fn get(&self, request: Request<proto::GetRequest>) -> Reply<proto::Entry> {
+        let proto::GetRequest { store, key } = request.into_inner();
+        reply(async {
+            let entry = self.stores.open(&store).await?.entry(&key).await?;
+            Ok((&entry.ok_or_else(|| Error::absent(&key))?).into())
+        })
+        .await
+    }
+
+    async fn has(&self, request: Request<proto::HasRequest>) -> Reply<proto::HasResponse> {
+        let proto::HasRequest { store, key } = request.into_inner();
+        reply(async {
+            Ok(proto::HasResponse { present: self.stores.open(&store).await?.has(&key).await? })
+        })
+        .await
+    }
+
+    async fn put(&self, request: Request<proto::PutRequest>) -> Reply<proto::PutResponse> {
+        let request = request.into_inner();
+        reply(async {
+            let fields = WriteFields {
+                key: &request.key,
+                value: request.value.map(TryInto::try_into).transpose()?,
+                ttl_seconds: request.ttl_seconds,
+                only_if_absent: request.only_if_absent,
+                if_version: request.if_version.as_deref(),
+            };
+            let request_id = unless_empty(&request.request_id);
+            match self.write(&request.store, fields.into_put()?, request_id).await? {
+                OperationResult::Put(entry) => Ok((&entry).into()),
+                _ => Err(Error::internal("the store returned no entry for a put").into()),
+            }
+        })
+        .await
+    }
+
+    async fn delete(&self, request: Request<proto::DeleteRequest>) -> Reply<proto::DeleteResponse> {
+        let proto::DeleteRequest { store, key, if_version, request_id } = request.into_inner();
+        reply(async {
+            let if_version = if_version.as_deref();
+            let fields = WriteFields { key: &key, if_version, ..WriteFields::default() };
+            let result = self.write(&store, fields.into_delete()?, unless_empty(&request_id));
+            Ok(proto::DeleteResponse { deleted: result.await? == OperationResult::Deleted(true) })
+        })
+        .await
+    }
+
+    async fn list(&self, request: Request<proto::ListRequest>) -> Reply<proto::ListResponse> {
+        let proto::ListRequest { store, prefix, after, limit } = request.into_inner();
+        let query = ListQuery::new().prefix(prefix).after(after).limit(limit as usize);
+        reply(async { Ok(encode_page(&self.stores.open(&store).await?.list(&query).await?)) }).await
+    }
+
+    async fn transact(
+        &self,
+        request: Request<proto::TransactRequest>,
+    ) -> Reply<proto::TransactResponse> {
+        let proto::TransactRequest { store, operations, request_id } = request.into_inner();
+        reply(async {
+            let decode = |(index, operation): (usize, proto::Operation)| {
+                operation.try_into().map_err(|error: Error| error.with_detail("index", index))
+            };
+            let operations = (1..).zip(operations).map(decode).collect::<Result<Vec<_>>>()?;
+            let results = self.transact(&store, &operations, unless_empty(&request_id)).await?;
+            Ok(proto::TransactResponse { results: results.iter().map(Into::into).collect() })
+        })
+        .await
+    }
+
+    type WatchStream = BoxStream<'static, Result<proto::Change, Status>>;
+
+    async fn watch(&self, request: Request<proto::WatchRequest>) -> Reply<Self::WatchStream> {
+        let proto::WatchRequest { store, prefix, after } = request.into_inner();
+        reply(async {
+            let changes = self.watch(&store, prefix.into(), unless_empty(&after)).await?;
+            let encoded = changes.map(|change| match change {
+                Ok(change) => Ok((&change).into()),
+                Err(error) => Err(status::encode(&error.into())),
+            });
+            Ok(encoded.boxed())
+        })
+        .await
+    }
+
+    async fn open_session(
+        &self,
+        request: Request<proto::OpenSessionRequest>,
+    ) -> Reply<proto::OpenSessionResponse> {
+        let store = request.into_inner().store;
+        reply(async {
+            Ok(proto::OpenSessionResponse { session: self.open_session(&store).await? })
+        })
+        .await
+    }
+
+    async fn info(&self, request: Request<proto::InfoRequest>) -> Reply<proto::InfoResponse> {
+        let store = request.into_inner().store;
+        reply(async { Ok(self.stores.open(&store).await?.info()?.into()) }).await
+    }
+
+    async fn status(&self, _: Request<proto::StatusRequest>) -> Reply<proto::StatusResponse> {
+        reply(async { Ok(self.stores.status().await?) }).await
+    }
+}
+
+async fn reply<T>(call: impl Future<Output = Result<T, CallError>>) -> Reply<T> {
+    call.await.map(Response::new).map_err(|error| status::encode(&error))
+}
+
+/// Returns None for an empty string, which is how protobuf represents an absent one.
+fn unless_empty(text: &str) -> Option<&str> {
+    (!text.is_empty()).then_some(text)
+}
+
+/// Converts a page, and ends it early if its message would be too large.
+fn encode_page(page: &Page) -> proto::ListResponse {
+    let mut items = Vec::new();
+    let mut bytes = 0;
+    for entry in page.items.iter().map(proto::Entry::from) {
+        bytes += entry.encoded_len();
+        if bytes > PAGE_BYTES_MAX && !items.is_empty() {
+            let cursor = page.items[items.len() - 1].key.to_string();
+            return proto::ListResponse { items, cursor, has_more: true };
+        }
+        items.push(entry);
+    }
+    proto::ListResponse { items, cursor: page.cursor.clone(), has_more: page.has_more }
+}

@@ -1,0 +1,195 @@
+//! Reads the parameters, headers and body of a request. Anything unknown is an error, because a
+//! misspelled condition must not turn into an unconditional write.
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+
+use bytes::Bytes;
+use hyper::Request;
+use percent_encoding::percent_decode_str;
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+
+use crate::config::did_you_mean;
+use crate::entry::Operation;
+use crate::error::{Error, Result};
+use crate::json::{self, payload};
+use crate::limits::TRANSACTION_OPERATIONS_MAX;
+use crate::server::caller::WriteFields;
+use crate::value::Value;
+
+/// Request with its whole body.
+pub(super) struct Input<'a>(pub &'a Request<Bytes>);
+
+/// Parameter in the query of a URL. An absent one is empty.
+pub(super) struct Parameter {
+    name: &'static str,
+    pub bytes: Vec<u8>,
+}
+
+/// JSON object whose members are not parsed yet.
+struct Object<'a>(BTreeMap<String, &'a RawValue>);
+
+impl Input<'_> {
+    /// Returns the parameters with these names. Fails if the query has others.
+    pub fn parameters<const N: usize>(&self, names: [&'static str; N]) -> Result<[Parameter; N]> {
+        let mut parameters = names.map(|name| Parameter { name, bytes: Vec::new() });
+        for pair in self.0.uri().query().unwrap_or_default().split('&').filter(|it| !it.is_empty())
+        {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            let Some(parameter) = parameters.iter_mut().find(|it| it.name == name) else {
+                return Err(unknown("parameter", name, &names));
+            };
+            if !parameter.bytes.is_empty() {
+                return Err(Error::invalid(format!("the parameter {name} occurs twice")));
+            }
+            parameter.bytes = percent_decode_str(&value.replace('+', " ")).collect();
+        }
+        Ok(parameters)
+    }
+
+    /// Returns the value of a header that may occur once.
+    pub fn header(&self, name: &str) -> Result<Option<&str>> {
+        let mut values = self.0.headers().get_all(name).iter().map(|value| value.to_str());
+        match (values.next(), values.next()) {
+            (None, _) => Ok(None),
+            (Some(Ok(value)), None) => Ok(Some(value)),
+            _ => Err(Error::invalid(format!("the header {name} must occur once, in ASCII"))),
+        }
+    }
+
+    /// Returns whether the key must be absent, and which version it must have.
+    pub fn conditions(&self) -> Result<(bool, Option<&str>)> {
+        let only_if_absent = match self.header("if-none-match")? {
+            None => false,
+            Some("*") => true,
+            Some(_) => return Err(Error::invalid("a write accepts only If-None-Match: *")),
+        };
+        Ok((only_if_absent, self.header("if-match")?.map(|etag| etag.trim_matches('"'))))
+    }
+
+    pub fn request_id(&self) -> Result<Option<&str>> {
+        Ok(self.header("idempotency-key")?.map(|id| id.trim_matches('"')))
+    }
+
+    /// Returns the body as a value: a string if its type is `application/octet-stream`, else JSON.
+    pub fn value(&self) -> Result<Value> {
+        let content_type = self.header("content-type")?.unwrap_or_default();
+        let media_type = content_type.split(';').next().unwrap_or_default().trim();
+        if media_type.eq_ignore_ascii_case("application/octet-stream") {
+            return Ok(Value::String(self.body()?.clone()));
+        }
+        let hint = "the body must be JSON, or have Content-Type: application/octet-stream";
+        decode_value(self.json().map_err(|error| error.context(hint))?)
+    }
+
+    /// Returns the operations of a transaction. They have the same fields as in Lua.
+    pub fn operations(&self) -> Result<Vec<Operation>> {
+        let body = Object::parse(self.json()?)?;
+        body.check_names(&["operations"])?;
+        let list = body.0.get("operations").and_then(|list| serde_json::from_str(list.get()).ok());
+        let list: Vec<&RawValue> =
+            list.ok_or_else(|| Error::invalid("the body needs a list named operations"))?;
+
+        // One operation over the limit is enough for the store to reject the transaction.
+        let operations = (1_usize..).zip(list).take(TRANSACTION_OPERATIONS_MAX + 1);
+        let decode = |(index, json): (usize, &RawValue)| {
+            decode_operation(json.get()).map_err(|error| error.with_detail("index", index))
+        };
+        operations.map(decode).collect()
+    }
+
+    fn json(&self) -> Result<&str> {
+        let body = self.body()?;
+        json::check(body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body))
+    }
+
+    fn body(&self) -> Result<&Bytes> {
+        match self.header("content-encoding")? {
+            None | Some("identity") => Ok(self.0.body()),
+            Some(_) => Err(Error::invalid("the body is compressed; send no Content-Encoding")),
+        }
+    }
+}
+
+impl Parameter {
+    pub fn text(&self) -> Result<&str> {
+        str::from_utf8(&self.bytes)
+            .map_err(|_| Error::invalid(format!("the parameter {} is not UTF-8", self.name)))
+    }
+
+    /// Returns the parameter as a number, or 0 if it is absent.
+    pub fn number<T: FromStr + Default>(&self) -> Result<T> {
+        match self.text()? {
+            "" => Ok(T::default()),
+            text => text.parse().map_err(|_| {
+                Error::invalid(format!("{}: {text:?} is not a number such as 60", self.name))
+            }),
+        }
+    }
+}
+
+impl<'a> Object<'a> {
+    fn parse(json: &'a str) -> Result<Self> {
+        serde_json::from_str(json).map(Self).map_err(|_| Error::invalid("expected a JSON object"))
+    }
+
+    fn check_names(&self, known: &[&str]) -> Result<()> {
+        match self.0.keys().find(|name| !known.contains(&name.as_str())) {
+            Some(name) => Err(unknown("field", name, known)),
+            None => Ok(()),
+        }
+    }
+
+    fn get<T: DeserializeOwned>(&self, name: &str, expected: &str) -> Result<Option<T>> {
+        let parsed = self.0.get(name).map(|json| serde_json::from_str(json.get())).transpose();
+        parsed.map_err(|_| Error::invalid(format!("the field {name} must be {expected}")))
+    }
+}
+
+/// Decodes a segment of a path.
+pub(super) fn percent_decoded(segment: &str) -> Result<String> {
+    let decoded = percent_decode_str(segment).decode_utf8();
+    Ok(decoded.map_err(|_| Error::invalid("the path is not UTF-8"))?.into_owned())
+}
+
+fn decode_operation(json: &str) -> Result<Operation> {
+    let object = Object::parse(json)?;
+    let kind: Option<String> = object.get("op", "a string")?;
+    let absent = if kind.as_deref() == Some("check") { "absent" } else { "only_if_absent" };
+    object.check_names(&["op", "key", "value", "ttl", absent, "if_version"])?;
+
+    let key: String = object.get("key", "a string")?.unwrap_or_default();
+    let if_version: Option<String> = object.get("if_version", "a string")?;
+    let fields = WriteFields {
+        key: &key,
+        value: object.0.get("value").map(|json| decode_value(json.get())).transpose()?,
+        ttl_seconds: object.get("ttl", "a number of seconds")?.unwrap_or_default(),
+        only_if_absent: object.get(absent, "true or false")?.unwrap_or_default(),
+        if_version: if_version.as_deref(),
+    };
+    match kind.as_deref() {
+        Some("put") => fields.into_put(),
+        Some("delete") => fields.into_delete(),
+        Some("check") => fields.into_check(),
+        _ => Err(Error::invalid("the field op must be \"put\", \"delete\" or \"check\"")),
+    }
+}
+
+/// Converts valid JSON to a value. Fails rather than round a number.
+fn decode_value(json: &str) -> Result<Value> {
+    json::check_numbers(json)?;
+    // The errors of payloads are `INTERNAL`, because they normally come from a database.
+    payload::decode(json.as_bytes()).map_err(|error| {
+        let details = error.details().iter();
+        details.fold(Error::invalid(error.message()), |invalid, (name, value)| {
+            invalid.with_detail(name, value.clone())
+        })
+    })
+}
+
+fn unknown(what: &str, name: &str, known: &[&str]) -> Error {
+    let suggestion = did_you_mean(name, known.iter().copied());
+    let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+    Error::invalid(format!("the {what} {name:?} is unknown{suggestion} (known are {known})"))
+}

@@ -1,0 +1,75 @@
+//! Request ids, with which a client repeats a write safely.
+//!
+//! A request id is `SESSION/NUMBER`. It names a client session of the state machine and a sequence
+//! number in it, so the server itself remembers nothing, and any node can take the repetition.
+//!
+//! The id of a session is easy to guess. A client that used a foreign session could read its cached
+//! results, or make the store drop its writes. The server therefore signs each session for one
+//! actor and one store.
+
+use ring::hmac;
+
+use crate::error::{Error, Result};
+use crate::kv::{SessionId, SessionStamp};
+use crate::limits::SERVER_REQUEST_IDS_MAX;
+use crate::transport::Secret;
+
+/// Signs sessions, and checks request ids.
+pub(super) struct SessionSigner(hmac::Key);
+
+/// Actor and store for which a session is valid.
+#[derive(Clone, Copy)]
+pub(super) struct SessionOwner<'a> {
+    pub actor: &'a str,
+    pub store: &'a str,
+}
+
+impl SessionSigner {
+    /// Creates a signer. Without the secret of a cluster, its sessions end with the server.
+    pub fn new(cluster_secret: Option<&Secret>) -> Result<Self> {
+        let key = match cluster_secret {
+            Some(secret) => Ok(hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes())),
+            None => hmac::Key::generate(hmac::HMAC_SHA256, &ring::rand::SystemRandom::new()),
+        };
+        key.map(Self).map_err(|_| Error::unavailable("the system provides no random numbers"))
+    }
+
+    /// Returns the text of a session, as the client uses it in its request ids.
+    pub fn sign(&self, session: SessionId, owner: SessionOwner<'_>) -> String {
+        let signature = self.signature(session, owner);
+        format!("{:x}-{:x}-{signature:032x}", session.epoch, session.index)
+    }
+
+    /// Converts a request id to the stamp of its write.
+    pub fn stamp(&self, request_id: &str, owner: SessionOwner<'_>) -> Result<SessionStamp> {
+        let Some((session, signature, seq)) = parse(request_id) else {
+            return Err(Error::invalid(
+                "the request id is not SESSION/NUMBER; open a session, and number your writes",
+            ));
+        };
+        if signature != self.signature(session, owner) {
+            return Err(Error::invalid(
+                "the session of the request id is for another store, actor or server; open a new one",
+            ));
+        }
+        // Clients do not report which writes they have finished, so keep a fixed number of results.
+        Ok(SessionStamp { session, seq, low: seq.saturating_sub(SERVER_REQUEST_IDS_MAX - 1) })
+    }
+
+    fn signature(&self, session: SessionId, SessionOwner { actor, store }: SessionOwner) -> u128 {
+        let SessionId { epoch, index } = session;
+        let message = format!("plimsoll session {epoch} {index} {store:?} {actor:?}");
+        let tag = hmac::sign(&self.0, message.as_bytes());
+        u128::from_be_bytes(*tag.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+    }
+}
+
+/// Splits a request id into session, signature and sequence number.
+fn parse(request_id: &str) -> Option<(SessionId, u128, u64)> {
+    let (session, seq) = request_id.split_once('/')?;
+    let (epoch, rest) = session.split_once('-')?;
+    let (index, signature) = rest.split_once('-')?;
+    let hex = |digits| u64::from_str_radix(digits, 16).ok();
+    let session = SessionId { epoch: hex(epoch)?, index: hex(index)? };
+    Some((session, u128::from_str_radix(signature, 16).ok()?, seq.parse().ok()?))
+}

@@ -1,0 +1,209 @@
+//! Tests clients that send too much, read too slowly, or open too many connections.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use plimsoll::error::ErrorKind;
+use plimsoll::limits::*;
+use plimsoll::server::proto;
+use plimsoll::value::Value;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+use super::grpc_client::{connect, message, to_error};
+use super::{CACHE, Served};
+use crate::support::processes::{PATIENCE, Processes};
+
+/// Lets the timers of a server in this thread expire, without waiting for them.
+async fn skip_ms(milliseconds: u64) {
+    sleep(Duration::from_millis(100)).await;
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_millis(milliseconds)).await;
+    tokio::time::resume();
+    sleep(Duration::from_millis(100)).await;
+}
+
+async fn send_text(served: &Served, text: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(served.address()).await.unwrap();
+    stream.write_all(text.as_bytes()).await.unwrap();
+    stream
+}
+
+/// Reads until the server closes the connection.
+async fn read_to_end(mut stream: TcpStream) -> String {
+    let mut bytes = Vec::new();
+    _ = timeout(Duration::from_secs(10), stream.read_to_end(&mut bytes)).await.expect("closed");
+    String::from_utf8(bytes).unwrap()
+}
+
+fn put_head(length: usize) -> String {
+    format!(
+        "PUT {CACHE}/entries/k HTTP/1.1\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n"
+    )
+}
+
+/// Stores values that fill a page of `list`.
+async fn fill_page(served: &Served) {
+    for key in ["a", "b", "c", "d"] {
+        served.cache().await.set(key, "x".repeat(VALUE_BYTES_MAX - 4), None).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn oversized_request_is_rejected_before_its_body_arrives() {
+    let served = Served::memory().await;
+    let response =
+        read_to_end(send_text(&served, &put_head(SERVER_REQUEST_BYTES_MAX + 1)).await).await;
+    assert!(response.starts_with("HTTP/1.1 413") && response.contains("8388608"), "{response}");
+
+    let long_head = format!("GET /v1/status HTTP/1.1\r\nx: {}", "x".repeat(HTTP_HEAD_BYTES_MAX));
+    let mut stream = send_text(&served, &long_head[..HTTP_HEAD_BYTES_MAX]).await;
+    let mut start = [0; 12];
+    stream.read_exact(&mut start).await.unwrap();
+    assert_eq!(&start, b"HTTP/1.1 431");
+}
+
+#[tokio::test]
+async fn request_whose_body_stalls_times_out() {
+    let served = Served::memory().await;
+    let stream = send_text(&served, &(put_head(2) + "1")).await;
+    skip_ms(SERVER_REQUEST_MS_MAX).await;
+    let response = read_to_end(stream).await;
+    assert!(response.starts_with("HTTP/1.1 408") && response.contains("20000 ms"), "{response}");
+    assert!(!served.cache().await.has("k").await.unwrap());
+}
+
+#[tokio::test]
+async fn idle_connections_close_but_a_quiet_watch_reports_its_position() {
+    let served = Served::memory().await;
+    let mut idle = Vec::new();
+    for text in ["", "GET /v1/sta", "GET /v1/status HTTP/1.1\r\n\r\n"] {
+        idle.push(send_text(&served, text).await);
+    }
+    let mut events = served.http().watch(&format!("{CACHE}/changes?prefix=a")).await.unwrap();
+    events.next_text().await.unwrap();
+    for _ in 0..4 {
+        let other_key = served.cache().await.put("b", 1, Default::default()).await.unwrap();
+        skip_ms(SERVER_IDLE_MS_MAX / 3).await;
+        let progress = events.next_text().await.unwrap();
+        assert!(progress.starts_with(&format!("id: {}\n", other_key.version)), "{progress}");
+    }
+    join_all(idle.into_iter().map(read_to_end)).await;
+}
+
+#[tokio::test]
+async fn unread_responses_of_one_connection_are_limited_and_block_no_other() {
+    let served = Served::memory().await;
+    fill_page(&served).await;
+    let list = || proto::ListRequest { store: "app:cache".into(), ..Default::default() };
+
+    // The server answers all calls at once, much faster than one connection carries the pages.
+    let client = served.grpc().await;
+    let pages = join_all((0..60).map(async |_| message(client.clone().list(list()).await))).await;
+    let error = pages.into_iter().find_map(Result::err).expect("180 MiB exceed the limit");
+    assert_eq!((error.kind(), error.retryable()), (ErrorKind::RateLimited, true));
+    assert_eq!(error.detail("limit"), Some(&Value::from(SERVER_BUFFER_BYTES_MAX / 4)));
+    assert!(client.clone().list(list()).await.is_ok(), "the memory is free again");
+}
+
+#[tokio::test]
+async fn slow_readers_hold_limited_memory_for_a_limited_time() {
+    let served = Served::memory().await;
+    // JSON needs six bytes for each of these characters, so a page has 24 MiB.
+    for key in ["a", "b", "c", "d"] {
+        served.cache().await.set(key, "\u{1}".repeat(VALUE_BYTES_MAX - 4), None).await.unwrap();
+    }
+    let mut readers = Vec::new();
+    let mut status = *b"HTTP/1.1 200";
+    while &status == b"HTTP/1.1 200" {
+        assert!(readers.len() * (24 << 20) <= SERVER_BUFFER_BYTES_MAX);
+        let mut reader = send_text(&served, &format!("GET {CACHE}/entries HTTP/1.1\r\n\r\n")).await;
+        reader.read_exact(&mut status).await.unwrap();
+        readers.push(reader);
+    }
+    assert_eq!(&status, b"HTTP/1.1 429");
+
+    skip_ms(SERVER_IDLE_MS_MAX).await;
+    skip_ms(SERVER_IDLE_MS_MAX).await;
+    assert_eq!(served.http().get(&format!("{CACHE}/entries")).await.status, 200);
+}
+
+#[tokio::test]
+async fn watch_that_is_not_read_falls_behind_and_ends_with_an_error() {
+    let served = Served::memory().await;
+    let watch = proto::WatchRequest { store: "app:cache".into(), ..Default::default() };
+    let mut changes = served.grpc().await.watch(watch).await.unwrap().into_inner();
+    for _ in 0..10 {
+        fill_page(&served).await;
+        sleep(Duration::from_millis(20)).await;
+    }
+
+    let mut count = 0;
+    let status = loop {
+        match changes.message().await {
+            Ok(change) => count += change.unwrap().events.len(),
+            Err(status) => break status,
+        }
+    };
+    assert!(count < 10, "the server has buffered {count} changes");
+    assert_eq!(status.code(), tonic::Code::OutOfRange);
+    assert_eq!(to_error(&status).detail("reason"), Some(&"compacted".into()));
+}
+
+#[tokio::test]
+async fn watches_are_limited() {
+    let served = Served::memory().await;
+    let watch = || proto::WatchRequest { store: "app:cache".into(), ..Default::default() };
+    let mut watches = Vec::new();
+    while watches.len() < SERVER_WATCHES_MAX {
+        let client = served.grpc().await;
+        watches.extend(
+            join_all((0..512).map(async |_| client.clone().watch(watch()).await.unwrap())).await,
+        );
+    }
+    let reply = served.http().get(&format!("{CACHE}/changes")).await;
+    assert_eq!((reply.status, reply.headers["retry-after"].as_bytes()), (429, &b"1"[..]));
+
+    watches.pop();
+    while served.grpc().await.watch(watch()).await.is_err() {
+        sleep(Duration::from_millis(10)).await;
+    }
+}
+
+#[cfg(unix)]
+#[tokio::test]
+async fn thousands_of_idle_connections_cost_little_memory_and_stop_at_the_limit() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    let maximum = getrlimit(Resource::Nofile).maximum.map_or(16_384, |it| it.min(16_384));
+    if maximum < 16_384 {
+        return crate::support::processes::skipped("the hard limit on open files is too low");
+    }
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.current.max(Some(maximum)), ..limit })
+        .unwrap();
+
+    let mut processes = Processes::places(1, 1);
+    processes.run_all();
+    processes.serves();
+    let address = processes.grpc_address(0);
+    let mut early = connect(address).await.unwrap();
+    let before = processes.resident(0);
+
+    let mut idle = Vec::new();
+    for _ in 0..CONNECTIONS_MAX {
+        idle.push(TcpStream::connect(address).await.unwrap());
+    }
+    let status = || proto::StatusRequest {};
+    let error = message(connect(address).await.unwrap().status(status()).await).unwrap_err();
+    assert_eq!(error.detail("limit"), Some(&Value::from(CONNECTIONS_MAX)), "{error:?}");
+    assert!(early.status(status()).await.unwrap().into_inner().ready);
+    if let Some((before, after)) = before.zip(processes.resident(0)) {
+        assert!(after.saturating_sub(before) < CONNECTIONS_MAX * (16 << 10), "{before} to {after}");
+    }
+
+    drop(idle);
+    let is_accepted =
+        async { while connect(address).await.unwrap().status(status()).await.is_err() {} };
+    timeout(PATIENCE, is_accepted).await.unwrap();
+}

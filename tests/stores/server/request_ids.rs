@@ -1,0 +1,96 @@
+//! Tests that a write with a request id takes effect once.
+
+use std::sync::Arc;
+
+use plimsoll::entry::{Condition, PutOptions};
+use plimsoll::error::{ErrorKind, Outcome};
+use plimsoll::limits::{MEMORY_ENTRIES_DEFAULT, SERVER_REQUEST_IDS_MAX};
+use plimsoll::store::StoreHandle;
+
+use super::Served;
+use super::grpc_client::GrpcStore;
+
+const STORES_WITH_SESSIONS: [&str; 2] = ["app:cache", "app:deployments"];
+const CREATE: PutOptions = PutOptions { ttl: None, condition: Condition::Absent };
+
+/// Returns a handle whose writes have the request id `session/number`.
+fn numbered(store: &GrpcStore, session: &str, number: u64) -> StoreHandle {
+    StoreHandle::new("remote", Arc::new(store.with_request_id(format!("{session}/{number}"))))
+}
+
+#[tokio::test]
+async fn repeated_write_gets_the_first_result_and_changes_nothing() {
+    let served = Served::builtin().await;
+    for id in STORES_WITH_SESSIONS {
+        let (remote, local) = (served.grpc_store(id).await, served.engine.store(id).await.unwrap());
+        let session = remote.new_session().await.unwrap();
+        let write = |number| numbered(&remote, &session, number);
+
+        let created = write(1).put("k", 1, CREATE).await.unwrap();
+        let rejected = write(2).put("k", 2, CREATE).await.unwrap_err();
+        assert_eq!(rejected.kind(), ErrorKind::AlreadyExists);
+        assert!(write(3).delete("k", None).await.unwrap());
+
+        assert_eq!(write(1).put("k", 1, CREATE).await, Ok(created));
+        assert_eq!(write(2).put("k", 2, CREATE).await, Err(rejected));
+        assert!(!local.has("k").await.unwrap());
+        local.set("k", 4, None).await.unwrap();
+        assert!(write(3).delete("k", None).await.unwrap());
+        assert!(local.has("k").await.unwrap());
+
+        let misused = write(1).delete("k", None).await.unwrap_err();
+        assert!(misused.message().contains("belongs to another write"), "{misused}");
+    }
+}
+
+#[tokio::test]
+async fn forgotten_request_id_is_not_executed_and_has_an_unknown_outcome() {
+    let served = Served::builtin().await;
+    for id in STORES_WITH_SESSIONS {
+        let remote = served.grpc_store(id).await;
+        let session = remote.new_session().await.unwrap();
+        let write = |number| numbered(&remote, &session, number);
+
+        let first = write(1).put("k", 1, CREATE).await;
+        write(SERVER_REQUEST_IDS_MAX).delete("k", None).await.unwrap();
+        assert_eq!(write(1).put("k", 1, CREATE).await, first, "the oldest id that is kept");
+        write(SERVER_REQUEST_IDS_MAX + 1).delete("k", None).await.unwrap();
+
+        let key = format!("/v1/stores/{id}/entries/k");
+        let http = served.http().with("idempotency-key", &format!("{session}/1"));
+        let reply = http.send("PUT", &key, "1").await;
+        assert_eq!((reply.status, reply.error().outcome()), (410, Some(Outcome::Unknown)));
+        assert_eq!(reply.json()["error"]["retryable"], false);
+        assert_eq!(http.get(&key).await.status, 404);
+        write(u64::MAX).set("k", 1, None).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn repeated_write_gets_its_result_from_a_full_store() {
+    let served = Served::memory().await;
+    let (remote, cache) = (served.grpc_store("app:cache").await, served.cache().await);
+    let write = numbered(&remote, &remote.new_session().await.unwrap(), 1);
+    let created = write.put("k", 1, CREATE).await.unwrap();
+    cache.delete("k", None).await.unwrap();
+    for number in 0..MEMORY_ENTRIES_DEFAULT {
+        cache.set(&number.to_string(), 1, None).await.unwrap();
+    }
+    assert_eq!(write.put("k", 1, CREATE).await, Ok(created));
+}
+
+#[tokio::test]
+async fn session_is_valid_only_as_issued_and_for_its_store() {
+    let served = Served::builtin().await;
+    let cache = served.grpc_store("app:cache").await;
+    let foreign = served.grpc_store("app:deployments").await.new_session().await.unwrap();
+    let altered = cache.new_session().await.unwrap().replacen('-', "-1", 1);
+    for session in [foreign, altered] {
+        let error = numbered(&cache, &session, 1).set("k", 1, None).await.unwrap_err();
+        assert!(error.message().contains("is for another store, actor or server"), "{error}");
+    }
+    for id in ["app:records", "app:sessions"] {
+        let error = served.grpc_store(id).await.new_session().await.unwrap_err();
+        assert!(error.message().ends_with("has no sessions"), "{error}");
+    }
+}
