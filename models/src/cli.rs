@@ -4,7 +4,7 @@
 //! The progress goes to stderr.
 
 use std::io::{IsTerminal as _, Write as _, stdout};
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::num::NonZero;
 use std::process::ExitCode;
 use std::thread::available_parallelism;
@@ -24,9 +24,6 @@ use crate::membership::MembershipModel;
 use crate::raft::RaftModel;
 use crate::read_index::ReadIndexModel;
 use crate::recovery::RecoveryModel;
-
-/// Address of the web server for `--explore`. Only this machine can reach it.
-const EXPLORER_ADDRESS: &str = "127.0.0.1:3000";
 
 /// Largest number of checks that run at the same time. Each can need a few gigabytes with `--deep`.
 const PARALLEL_JOBS_MAX: usize = 4;
@@ -96,6 +93,9 @@ struct Args {
     /// Explore the states of the model in a web browser, instead of checking them.
     #[arg(long, requires = "name", conflicts_with = "deep")]
     explore: bool,
+    /// Port for --explore, on 127.0.0.1. With 0, the system chooses a free port.
+    #[arg(long, requires = "explore", default_value_t = 3000)]
+    port: u16,
     /// Number of threads of the model checker. With more than one, counterexamples can be longer than
     /// necessary. Ignored with --mutant.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
@@ -192,10 +192,12 @@ fn explore<G: ModelGroup>(args: &Args) -> Result<(), String> {
     let model = G::for_search(mutant_test.map(|test| test.mutant), bounds).for_browser();
 
     // The explorer would panic if its port is taken.
-    let cannot_listen = |error| format!("--explore: cannot listen on {EXPLORER_ADDRESS}: {error}");
-    drop(TcpListener::bind(EXPLORER_ADDRESS).map_err(cannot_listen)?);
-    println!("http://{EXPLORER_ADDRESS}");
-    let _ = model.checker().serve(EXPLORER_ADDRESS);
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, args.port));
+    let address = TcpListener::bind(address)
+        .and_then(|listener| listener.local_addr())
+        .map_err(|error| format!("--explore: cannot listen on {address}: {error}; set --port"))?;
+    println!("http://{address}");
+    let _ = model.checker().serve(address);
     Ok(())
 }
 

@@ -1,7 +1,10 @@
 //! Checks the output and the exit codes of `cargo models`.
 #![allow(clippy::unwrap_used)]
 
-use std::process::{Command, Output};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::process::{Child, Command, Output, Stdio};
+use std::time::Duration;
 
 fn run_cli(arguments: &str) -> Output {
     Command::new(env!("CARGO_BIN_EXE_plimsoll-models"))
@@ -95,6 +98,56 @@ fn valid_model_is_reported_in_the_last_line() {
     assert!(last.starts_with("collection unique=") && last.ends_with(" holds"), "{last}");
 }
 
+/// A running explorer, which ends with its test.
+struct Explorer(Child);
+
+impl Drop for Explorer {
+    fn drop(&mut self) {
+        let _ = (self.0.kill(), self.0.wait());
+    }
+}
+
+fn http_get(address: &str, path: &str) -> String {
+    // The explorer prints its address shortly before it listens.
+    let connect =
+        |_| TcpStream::connect(address).map_err(|_| std::thread::sleep(Duration::from_millis(20)));
+    let mut stream = (0..500).map(connect).find_map(Result::ok).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    write!(stream, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
+}
+
+#[test]
+fn explorer_serves_the_invariants_and_the_first_events() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_plimsoll-models"));
+    command.args(["conditional_write", "--explore", "--port", "0"]).stdout(Stdio::piped());
+    let mut explorer = Explorer(command.spawn().unwrap());
+    let url = BufReader::new(explorer.0.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+    assert!(url.starts_with("http://127.0.0.1:"), "{url}");
+    let address = url.trim_start_matches("http://");
+
+    for (path, expected) in [("/", "<html"), ("/.status", "applied-once"), ("/.states/0", "Send")] {
+        let response = http_get(address, path);
+        assert!(response.contains(expected), "{path}: {response}");
+    }
+}
+
+#[test]
+fn explorer_reports_a_taken_port() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let output = run_cli(&format!("raft --explore --port {}", address.port()));
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(2), "{error}");
+    assert!(
+        error.starts_with(&format!("error: --explore: cannot listen on {address}: ")),
+        "{error}"
+    );
+    assert!(output.stdout.is_empty());
+}
+
 #[test]
 fn unknown_arguments_are_rejected() {
     for arguments in [
@@ -105,6 +158,7 @@ fn unknown_arguments_are_rejected() {
         "exchange --bounds empty=1",
         "lww-map --mutant no-walk",
         "raft --bounds messages=0",
+        "raft --port 1",
         "membership --bounds promotions=1",
         "",
     ] {
