@@ -143,7 +143,8 @@ fn check_newest_revision(state: &State) -> Check {
 }
 
 fn check_snapshot(state: &State) -> Check {
-    if state.budget.snapshots == 0 {
+    // A restore skips a backup that does not load, so each possible backup needs this check too.
+    if state.budget.snapshots + state.budget.restores == 0 {
         return Ok(());
     }
     let snapshot = state.store.machine.snapshot();
