@@ -102,17 +102,14 @@ pub fn check_mutant<G: ModelGroup>(
     Report { lines, failed_arguments: is_unexpected.then_some(arguments) }
 }
 
-/// Saves a counterexample for the simulator, and returns the line that explains how to replay it,
-/// or why that is impossible. Returns None if the model has no scripts.
+/// Saves a counterexample for the simulator, and returns the line that explains how to replay it.
+/// Returns None if the model has no scripts.
 fn save_script<G: ModelGroup>(
     model: &G,
     violation: &Violation<G::State>,
     name: &str,
     bug: Option<EngineBug>,
 ) -> Option<String> {
-    if let Some(reason) = model.replay_obstacle(&violation.states, violation.invariant) {
-        return Some(format!("the simulator cannot repeat this: {reason}"));
-    }
     let script = model.script(&violation.states)?;
     let path = Path::new(SCRIPT_FOLDER).join(format!("{name}.script"));
     let saved = std::fs::create_dir_all(SCRIPT_FOLDER).and_then(|()| std::fs::write(&path, script));

@@ -49,12 +49,6 @@ where
         None
     }
 
-    /// Returns why this counterexample has no [script](Self::script), although others of the model
-    /// have one. Returns None if nothing prevents the replay.
-    fn replay_obstacle(&self, _states: &[Self::State], _violated: &str) -> Option<&'static str> {
-        None
-    }
-
     /// Returns the test for a deliberate bug.
     #[must_use]
     fn mutant_test(mutant: Self::Mutant) -> &'static MutantTest<Self::Mutant, Self::Bounds> {

@@ -84,6 +84,28 @@ fn recovery_ends_sessions_and_begins_the_second_epoch() {
 }
 
 #[test]
+fn correct_engine_withstands_wrong_clocks_removals_and_impossible_events() {
+    for (name, answered) in [("wrong-clock", 1), ("removed-node", 0), ("state-machine-defenses", 2)]
+    {
+        assert_eq!(pass(&read(name)).result.unwrap().definite, answered, "{name}");
+    }
+}
+
+#[test]
+fn timestamp_may_be_ahead_after_two_wrong_clocks_or_with_a_single_voter() {
+    // The clocks of n0 and n2 are never wrong at the same time, but n2 sees them agree.
+    let vote =
+        "n0 clock 3600000\nn0 syncs\nn0 clock 0\nn2 clock 3600000\nn2 receives vote-response";
+    let text = read("wrong-clock").replace("n2 clock 3600000\n", "");
+    let text = text.replace("n0 syncs\nn2 receives vote-response", vote);
+    let single_voter =
+        "nodes 1 voters 1\nn0 clock 3600000\nn0 times out\nn0 syncs\nn0 puts 1\nn0 syncs";
+    for text in [&text, single_voter] {
+        assert_eq!(pass(text).result.unwrap().definite, 1, "{text}");
+    }
+}
+
+#[test]
 fn correct_storage_repairs_torn_batches_and_refuses_damage() {
     pass(&read("failed-repair"));
     let (code, trace) = replay("tests/scripts/damaged-batch.script", &["--trace"]);
@@ -168,6 +190,14 @@ fn script_fails_with_its_mutant_and_prints_the_usual_report() {
         ("old-epoch", "condition compares revisions only", "linearizable"),
         ("damaged-batch", "damaged batch is dropped as incomplete", "nothing forgotten"),
         ("failed-repair", "interrupted removal of a batch is not repeated", "nothing invented"),
+        ("old-epoch", "unknown session is opened silently", "session lifetime"),
+        ("wrong-clock", "new leader trusts its own clock", "correct timestamps"),
+        ("wrong-clock", "expiry by the local clock", "log time grows"),
+        ("removed-node", "removed node votes", "elections have a cause"),
+        ("state-machine-defenses", "log time goes back", "log time grows"),
+        ("state-machine-defenses", "ttl starts at the command timestamp", "exact deadline"),
+        ("state-machine-defenses", "write and expiry get separate revisions", "revision grows"),
+        ("state-machine-defenses", "snapshot is not compared with its digest", "damage is refused"),
     ] {
         let file = format!("tests/scripts/{name}.script");
         let (code, text) = replay(&file, &["--mutant", mutant]);

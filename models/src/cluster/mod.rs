@@ -62,15 +62,6 @@ pub trait Subject: Clone + Send + Sync + 'static {
 
     /// Returns the hard cases, such as a second leader, that the search must reach within the bounds.
     fn situations(bounds: &Bounds) -> Vec<Property<ClusterModel<Self>>>;
-
-    /// Returns why the simulator would not notice a violation in this cluster, or None if it would.
-    fn replay_obstacle(
-        _cluster: &Cluster,
-        _bounds: &Bounds,
-        _violated: &str,
-    ) -> Option<&'static str> {
-        None
-    }
 }
 
 /// An invariant, and the function that checks it.
@@ -204,10 +195,6 @@ impl<S: Subject> ModelGroup for ClusterModel<S> {
         let mut lines = trace::numbered_lines(&self.bounds, &self.events_between(states));
         lines.push(format!("      violates {violated:?}: {}", details.unwrap_or_default()));
         lines
-    }
-
-    fn replay_obstacle(&self, states: &[State], violated: &str) -> Option<&'static str> {
-        S::replay_obstacle(&states.last()?.cluster, &self.bounds, violated)
     }
 
     fn script(&self, states: &[State]) -> Option<String> {

@@ -7,13 +7,17 @@ use plimsoll::raft::MemberChange;
 use super::bounds::Bounds;
 use super::entry::node_index;
 use super::events::Event;
-use super::host::{LEARNER, WRONG_CLOCK_AHEAD_MS, WRONG_CLOCK_NODE, membership_change};
+use super::host::{
+    CORRECT_TIME, LEARNER, START_TIME, WRONG_CLOCK_AHEAD_MS, WRONG_CLOCK_NODE, membership_change,
+};
 use super::input::{ClientRequest, Input, Message};
 
 /// Returns the script for all events since the creation of the cluster.
 pub fn write(bounds: &Bounds, events: &[Event]) -> String {
     let mut lines = vec![format!("nodes {0} voters {0}", bounds.node_count())];
     if bounds.wrong_clocks > 0 {
+        // A leader without the correct time uses that of the first snapshot, which must be older.
+        lines.push(format!("time passes {}", CORRECT_TIME.0 - START_TIME.0));
         lines.push(format!("n{WRONG_CLOCK_NODE} clock {WRONG_CLOCK_AHEAD_MS}"));
     }
 

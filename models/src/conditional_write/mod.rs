@@ -159,8 +159,4 @@ impl ModelGroup for ConditionalWriteModel {
         let violated = checked.find(|name| invariants::check(name, last).is_err())?;
         Some(script::write(states, &events, violated))
     }
-
-    fn replay_obstacle(&self, states: &[State], violated: &str) -> Option<&'static str> {
-        script::obstacle(states.last()?, &self.events_between(states), violated)
-    }
 }

@@ -7,29 +7,12 @@ use plimsoll::entry::Condition;
 use plimsoll::limits::CLIENT_SESSIONS_MAX;
 
 use super::events::Event;
-use super::invariants::{
-    APPLIED_ONCE, LINEARIZABLE, REVISIONS, SESSIONS, SNAPSHOTS, UNIQUE_VERSIONS,
-};
+use super::invariants::{APPLIED_ONCE, LINEARIZABLE, REVISIONS, SNAPSHOTS, UNIQUE_VERSIONS};
 use super::state::State;
 use super::words;
 use super::write::{KEYS, Step, StepKind};
 
 const ELECTION: &str = "n0 times out\nn0 syncs\n";
-
-/// Returns why the simulator cannot replay a counterexample, or None if it can.
-pub fn obstacle(last: &State, events: &[Event], violated: &str) -> Option<&'static str> {
-    if events.contains(&Event::Rewind) {
-        Some("a Raft leader never lets its timestamps go back")
-    } else if last.calls.iter().any(|call| call.write.makes_room) {
-        Some("a Raft store never makes room for a write")
-    } else if violated == SNAPSHOTS && last.budget.damage > 0 {
-        Some("the storage's checksum rejects a damaged snapshot before the state machine sees it")
-    } else if violated == SESSIONS && !events.contains(&Event::Restore) {
-        Some("the simulator does not check which session the store evicts")
-    } else {
-        None
-    }
-}
 
 /// Returns the script for `events`, which lead from each of `states` to the next.
 pub fn write(states: &[State], events: &[Event], violated: &str) -> String {
@@ -48,6 +31,9 @@ pub fn write(states: &[State], events: &[Event], violated: &str) -> String {
         REVISIONS => script + "n0 puts 0 # The version of this put shows the revision.\nn0 syncs\n",
         APPLIED_ONCE => script + "n0 reads # The history check needs at least one response.\n",
         SNAPSHOTS => {
+            if states[0].budget.damage > 0 {
+                script += "n0 loads damaged snapshots\n";
+            }
             script += "n0 saves a snapshot # The first snapshot is older than the writes.\n";
             script + "n0 saves a snapshot\nn0 syncs\nn0 crashes\n"
         }
@@ -88,7 +74,7 @@ fn event_lines(states: &[State], events: &[Event], after_each_write: &str) -> St
             }
             Event::Deliver { call, request, .. } => (call, request),
             _ => {
-                script += &other_lines(event);
+                script += &other_lines(event, states[0].budget.rewinds - after.budget.rewinds);
                 continue;
             }
         };
@@ -101,10 +87,11 @@ fn event_lines(states: &[State], events: &[Event], after_each_write: &str) -> St
         let is_answered = matches!(event, Event::Send { .. }) || events.contains(&receive);
         let stamp = sent.requests[request].stamp();
         script += &format!(
-            "n0 receives write {} of c{}, oldest {}: {}{}\nn0 syncs\n{after_each_write}",
+            "n0 receives write {} of c{}, oldest {}: {}{}{}\nn0 syncs\n{after_each_write}",
             stamp.seq,
             owners[call],
             stamp.low,
+            if sent.write.makes_room { "make room and " } else { "" },
             words::list(sent.write.steps.iter().map(|step| step_words(step, call))),
             if is_answered { "" } else { ", response lost" }
         );
@@ -112,10 +99,11 @@ fn event_lines(states: &[State], events: &[Event], after_each_write: &str) -> St
     script
 }
 
-fn other_lines(event: &Event) -> String {
+fn other_lines(event: &Event, rewind_count: u8) -> String {
     match event {
         Event::Tick => "time passes 1\n".to_owned(),
-        Event::RemoveExpired => "n0 ticks\nn0 syncs\n".to_owned(),
+        Event::Rewind => format!("n0 backdates requests by {rewind_count}\n"),
+        Event::RemoveExpired => "n0 advances log time\nn0 syncs\n".to_owned(),
         Event::Restore => format!("n0 recovers\n{ELECTION}"),
         _ => String::new(),
     }

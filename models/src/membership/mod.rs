@@ -110,22 +110,12 @@ const RESTART_FROM_SNAPSHOT: Bounds =
 
 #[rustfmt::skip]
 const MUTANTS: &[MutantTest<EngineBug, Bounds>] = &[
-    test("joint-phase-is-left-early", BOTH_MAJORITIES, Bounds { puts: 1, ..TWO_REMOVALS }, 4),
-    test("configuration-missing-in-the-snapshot", BOTH_MAJORITIES, RESTART_FROM_SNAPSHOT, 6),
-    test("removed-voter-keeps-its-vote", NO_VOTE, Bounds { puts: 1, ..REMOVAL }, 6),
-    test("removed-node-votes", NO_VOTE, Bounds { timeouts: 2, ..REMOVAL }, 7),
-    test("membership-change-sent-before-it-is-durable", ALLOWED_STEPS, REMOVAL, 3),
+    EngineBug("joint-phase-is-left-early").violates(BOTH_MAJORITIES, "membership", Bounds { puts: 1, ..TWO_REMOVALS }, 4),
+    EngineBug("configuration-missing-in-the-snapshot").violates(BOTH_MAJORITIES, "membership", RESTART_FROM_SNAPSHOT, 6),
+    EngineBug("removed-voter-keeps-its-vote").violates(NO_VOTE, "membership", Bounds { puts: 1, ..REMOVAL }, 6),
+    EngineBug("removed-node-votes").violates(NO_VOTE, "membership", Bounds { timeouts: 2, ..REMOVAL }, 7),
+    EngineBug("membership-change-sent-before-it-is-durable").violates(ALLOWED_STEPS, "membership", REMOVAL, 3),
 ];
-
-/// Expects a bug to violate an invariant after a number of events.
-const fn test(
-    bug: &'static str,
-    invariant: &'static str,
-    bounds: Bounds,
-    events: usize,
-) -> MutantTest<EngineBug, Bounds> {
-    EngineBug(bug).violates(invariant, "membership", bounds, events)
-}
 
 impl Subject for Membership {
     const MODELS: &'static [NamedModel<Bounds>] = MODELS;
@@ -134,11 +124,6 @@ impl Subject for Membership {
 
     fn checks() -> Vec<Check> {
         [Raft::checks(), CHECKS.to_vec()].concat()
-    }
-
-    fn replay_obstacle(cluster: &Cluster, _: &Bounds, violated: &str) -> Option<&'static str> {
-        (violated == NO_VOTE && cluster.history.decision_without_quorum.is_none())
-            .then_some("it checks removed nodes only after healing, and a script has no healing")
     }
 
     fn situations(bounds: &Bounds) -> Vec<Property<MembershipModel>> {

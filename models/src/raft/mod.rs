@@ -47,7 +47,7 @@ mod variants;
 use stateright::Property;
 
 use crate::catalogue::NamedModel;
-use crate::cluster::{Bounds, Check, Cluster, ClusterModel, Subject, invariants_of};
+use crate::cluster::{Bounds, Check, ClusterModel, Subject, invariants_of};
 use crate::engine_bug::EngineBug;
 use crate::group::{Invariant, MutantTest};
 
@@ -69,11 +69,5 @@ impl Subject for Raft {
 
     fn situations(bounds: &Bounds) -> Vec<Property<RaftModel>> {
         invariants::situations(bounds)
-    }
-
-    fn replay_obstacle(_: &Cluster, bounds: &Bounds, violated: &str) -> Option<&'static str> {
-        let concerns_time = [invariants::CORRECT_TIMESTAMPS, invariants::EQUAL_STATES];
-        (bounds.wrong_clocks > 0 && concerns_time.contains(&violated))
-            .then_some("it notices a wrong timestamp only later, for example when a key expires")
     }
 }

@@ -91,30 +91,20 @@ const FORWARDING: Bounds = Bounds { forwards: 1, ..RESTART };
 
 #[rustfmt::skip]
 pub const MUTANTS: &[MutantTest<EngineBug, Bounds>] = &[
-    test("vote-sent-before-it-is-durable", ONE_LEADER, TWO_CANDIDATES, 10),
-    test("restart-forgets-the-vote", ONE_LEADER, TWO_CANDIDATES, 10),
-    test("heartbeat-commits-unconfirmed-entries", EQUAL_LOGS, SECOND_LEADER, 11),
-    test("vote-ignores-the-log-of-the-candidate", EQUAL_LOGS, SECOND_LEADER, 11),
-    test("entries-are-not-written-to-disk", LEADER_COMPLETENESS, TWO_CANDIDATES, 13),
-    test("candidate-reports-the-new-term-as-that-of-its-log", LEADER_COMPLETENESS, SECOND_LEADER, 9),
-    test("expiry-by-the-local-clock", EQUAL_STATES, WRONG_CLOCK, 10),
-    test("restart-skips-committed-entries", EQUAL_STATES, RESTART, 5),
-    test("response-from-before-a-restart-is-accepted", ACKNOWLEDGED_IS_COMMITTED, FORWARDING, 7),
-    test("put-is-acknowledged-when-it-is-appended", ACKNOWLEDGED_IS_COMMITTED, RESTART, 1),
-    test("new-leader-trusts-its-own-clock", CORRECT_TIMESTAMPS, WRONG_CLOCK, 6),
-    test("leader-forgets-the-last-log-time", CORRECT_TIMESTAMPS, WRONG_CLOCK, 6),
-    test("stamps-follow-the-wall-clock", CORRECT_TIMESTAMPS, WRONG_CLOCK, 6),
-    test("restart-ignores-the-saved-entries", NO_NODE_STOPS, RESTART, 2),
-    test("restart-keeps-a-commit-index-before-the-snapshot", NO_NODE_STOPS, SNAPSHOTS, 1),
-    test("entries-are-acknowledged-before-they-are-durable", ALLOWED_STEPS, ELECTION, 6),
+    EngineBug("vote-sent-before-it-is-durable").violates(ONE_LEADER, "raft", TWO_CANDIDATES, 10),
+    EngineBug("restart-forgets-the-vote").violates(ONE_LEADER, "raft", TWO_CANDIDATES, 10),
+    EngineBug("heartbeat-commits-unconfirmed-entries").violates(EQUAL_LOGS, "raft", SECOND_LEADER, 11),
+    EngineBug("vote-ignores-the-log-of-the-candidate").violates(EQUAL_LOGS, "raft", SECOND_LEADER, 11),
+    EngineBug("entries-are-not-written-to-disk").violates(LEADER_COMPLETENESS, "raft", TWO_CANDIDATES, 13),
+    EngineBug("candidate-reports-the-new-term-as-that-of-its-log").violates(LEADER_COMPLETENESS, "raft", SECOND_LEADER, 9),
+    EngineBug("expiry-by-the-local-clock").violates(EQUAL_STATES, "raft", WRONG_CLOCK, 10),
+    EngineBug("restart-skips-committed-entries").violates(EQUAL_STATES, "raft", RESTART, 5),
+    EngineBug("response-from-before-a-restart-is-accepted").violates(ACKNOWLEDGED_IS_COMMITTED, "raft", FORWARDING, 7),
+    EngineBug("put-is-acknowledged-when-it-is-appended").violates(ACKNOWLEDGED_IS_COMMITTED, "raft", RESTART, 1),
+    EngineBug("new-leader-trusts-its-own-clock").violates(CORRECT_TIMESTAMPS, "raft", WRONG_CLOCK, 6),
+    EngineBug("leader-forgets-the-last-log-time").violates(CORRECT_TIMESTAMPS, "raft", WRONG_CLOCK, 6),
+    EngineBug("stamps-follow-the-wall-clock").violates(CORRECT_TIMESTAMPS, "raft", WRONG_CLOCK, 6),
+    EngineBug("restart-ignores-the-saved-entries").violates(NO_NODE_STOPS, "raft", RESTART, 2),
+    EngineBug("restart-keeps-a-commit-index-before-the-snapshot").violates(NO_NODE_STOPS, "raft", SNAPSHOTS, 1),
+    EngineBug("entries-are-acknowledged-before-they-are-durable").violates(ALLOWED_STEPS, "raft", ELECTION, 6),
 ];
-
-/// Expects a bug to violate an invariant after a number of events.
-const fn test(
-    bug: &'static str,
-    invariant: &'static str,
-    bounds: Bounds,
-    events: usize,
-) -> MutantTest<EngineBug, Bounds> {
-    EngineBug(bug).violates(invariant, "raft", bounds, events)
-}

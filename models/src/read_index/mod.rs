@@ -82,20 +82,13 @@ const MODELS: &[NamedModel<Bounds>] = &[
     },
 ];
 
+#[rustfmt::skip]
 const MUTANTS: &[MutantTest<EngineBug, Bounds>] = &[
-    stale_read_with("read-without-ReadIndex", ONE_READ, 4),
-    stale_read_with("read-is-answered-before-its-index-is-applied", ONE_READ, 8),
-    stale_read_with("read-at-an-old-commit-index", PAUSED_LEADER, 10),
-    stale_read_with("leader-trusts-its-lease", PAUSED_LEADER, 12),
+    EngineBug("read-without-ReadIndex").violates(FRESH_READS, "read_index", ONE_READ, 4),
+    EngineBug("read-is-answered-before-its-index-is-applied").violates(FRESH_READS, "read_index", ONE_READ, 8),
+    EngineBug("read-at-an-old-commit-index").violates(FRESH_READS, "read_index", PAUSED_LEADER, 10),
+    EngineBug("leader-trusts-its-lease").violates(FRESH_READS, "read_index", PAUSED_LEADER, 12),
 ];
-
-const fn stale_read_with(
-    bug: &'static str,
-    bounds: Bounds,
-    events: usize,
-) -> MutantTest<EngineBug, Bounds> {
-    EngineBug(bug).violates(FRESH_READS, "read_index", bounds, events)
-}
 
 impl Subject for ReadIndex {
     const MODELS: &'static [NamedModel<Bounds>] = MODELS;

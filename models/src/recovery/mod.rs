@@ -118,9 +118,4 @@ impl ModelGroup for RecoveryModel {
     fn script(&self, states: &[State]) -> Option<String> {
         Some(script::write(self, states))
     }
-
-    fn replay_obstacle(&self, states: &[State], _violated: &str) -> Option<&'static str> {
-        EngineBug::activate(self.bug);
-        script::obstacle(self, states)
-    }
 }

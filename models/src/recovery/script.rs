@@ -1,18 +1,18 @@
 //! Writes a counterexample as a storage script, which `cargo sim --replay` runs in the simulator.
 
-use plimsoll::storage::{Batch, HardState, MemDisk, Recovered, SECTOR_BYTES, StoredEntry};
+use plimsoll::storage::{Batch, HardState, SECTOR_BYTES, StoredEntry};
 
 use super::RecoveryModel;
 use super::calls::Call;
 use super::process::{Fault, SEGMENT_OVERHEAD_SECTORS, Step};
-use super::state::{DAMAGE_OFFSET, Event, State, Verdict};
+use super::state::{DAMAGE_OFFSET, Event, State};
 use crate::group::event_between;
 
 pub fn write(model: &RecoveryModel, states: &[State]) -> String {
     let sectors = usize::from(model.bounds.sectors) + SEGMENT_OVERHEAD_SECTORS;
     let mut script = format!("storage with segments of {} bytes\n", sectors * SECTOR_BYTES);
-    for event in events(model, states) {
-        let line = match event {
+    for [before, after] in states.array_windows() {
+        let line = match event_between(model, before, after) {
             Event::Step(Step { call, fault }) => match fault {
                 None => call_line(&call),
                 Some(Fault::CrashBefore(n)) => {
@@ -34,33 +34,6 @@ pub fn write(model: &RecoveryModel, states: &[State]) -> String {
         script += &format!("n0 {line}\n");
     }
     script
-}
-
-/// Returns why the simulator would miss the violation in the last start, or None if it would find it.
-pub fn obstacle(model: &RecoveryModel, states: &[State]) -> Option<&'static str> {
-    let [.., before, last] = states else { return None };
-    let mut disk = MemDisk::clone(&before.disk);
-    let (_, found) =
-        before.replay(&mut disk, Some(&Step { call: Call::Open, fault: None })).ok()?;
-    if last.verdict == Some(Verdict::Lost) {
-        let checked_part = |data: &Recovered| {
-            (data.hard_state.term, data.hard_state.vote, data.snapshot.clone(), data.entries.len())
-        };
-        let is_unnoticed = checked_part(&found) == checked_part(&before.acknowledged);
-        return is_unnoticed.then_some("the simulator does not check commit indexes or identities");
-    }
-    let is_written = |entry: &StoredEntry| {
-        events(model, states).any(|event| match event {
-            Event::Step(Step { call: Call::Write(batch), .. }) => batch.entries.contains(entry),
-            _ => false,
-        })
-    };
-    let is_unnoticed = found.entries.iter().all(is_written);
-    is_unnoticed.then_some("the simulator accepts each entry that the node has ever written")
-}
-
-fn events(model: &RecoveryModel, states: &[State]) -> impl Iterator<Item = Event> {
-    states.array_windows().map(|[before, after]| event_between(model, before, after))
 }
 
 fn call_line(call: &Call) -> String {

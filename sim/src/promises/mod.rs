@@ -47,12 +47,13 @@ use crate::world::World;
 
 pub(crate) use checker::Checker;
 pub(crate) use durability::DurableState;
-pub(crate) use durability::damage_is_refused::undetected_damage;
+pub(crate) use durability::damage_is_refused::{check_damaged_snapshots, undetected_damage};
 pub(crate) use durability::durable_before_sent::ReceivedEntries;
 pub(crate) use durability::nothing_forgotten::term_was_forgotten;
-pub(crate) use durability::nothing_invented::check_entries_were_written;
+pub(crate) use durability::nothing_invented::check_data_was_written;
 pub(crate) use durability::storage_opens::{disk_does_not_open, start_violation};
 pub(crate) use expiry::ExpiryConditions;
+pub(crate) use expiry::correct_timestamps::check_newest_timestamp;
 pub(crate) use expiry::exact_deadline::check_deadline;
 pub(crate) use healing::converged_after_healing::{CONVERGED_AFTER_HEALING, check_matches_leader};
 pub(crate) use healing::founded_after_healing::FOUNDED_AFTER_HEALING;
@@ -177,9 +178,10 @@ pub const PROMISES: &[Promise] = &[
     expiry::not_early::NOT_EARLY,
     expiry::not_late::NOT_LATE,
     expiry::exact_deadline::EXACT_DEADLINE,
+    expiry::correct_timestamps::CORRECT_TIMESTAMPS,
     membership::quorum_overlap::QUORUM_OVERLAP,
     membership::equal_configurations::EQUAL_CONFIGURATIONS,
-    machine::sessions_end_with_their_epoch::SESSION_OF_EPOCH,
+    machine::session_lifetime::SESSION_LIFETIME,
     bootstrap::pledge_is_durable_before_sent::PLEDGE_DURABLE_BEFORE_SENT,
     bootstrap::pledged_once::PLEDGE_NEVER_CHANGES,
     bootstrap::cluster_is_founded_once::CLUSTER_STARTS_AS_PLEDGED,

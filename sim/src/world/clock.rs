@@ -23,13 +23,21 @@ pub struct HostClock {
     drift_ppm: i64,
     /// Sum of all jumps of the wall clock, in milliseconds.
     offset_ms: i64,
+    /// Highest value that `offset_ms` has had.
+    highest_offset_ms: i64,
 }
 
 impl HostClock {
     /// Creates a `HostClock` that shows the correct time and does not drift.
     #[must_use]
     pub const fn accurate() -> Self {
-        Self { rate_changed_us: 0, monotonic_at_change_us: 0, drift_ppm: 0, offset_ms: 0 }
+        Self {
+            rate_changed_us: 0,
+            monotonic_at_change_us: 0,
+            drift_ppm: 0,
+            offset_ms: 0,
+            highest_offset_ms: 0,
+        }
     }
 
     /// Reads the host's monotonic clock and wall clock.
@@ -62,6 +70,14 @@ impl HostClock {
     /// Makes the wall clock jump by `by_ms` milliseconds, forwards or backwards.
     pub const fn step(&mut self, by_ms: i64) {
         self.offset_ms = self.offset_ms.saturating_add(by_ms);
+        if self.offset_ms > self.highest_offset_ms {
+            self.highest_offset_ms = self.offset_ms;
+        }
+    }
+
+    /// Returns the farthest that jumps have ever put the wall clock ahead, in milliseconds.
+    pub(crate) const fn highest_lead_ms(&self) -> u64 {
+        self.highest_offset_ms.unsigned_abs()
     }
 
     /// Makes both the monotonic clock and the wall clock run fast or slow from now on.

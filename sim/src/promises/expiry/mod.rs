@@ -10,6 +10,7 @@
 //! bound, the normal error of a right clock and a round trip. Two anchors affect an entry: that of
 //! the leader that wrote it, and that of the leader that expires it.
 
+pub(super) mod correct_timestamps;
 pub(super) mod exact_deadline;
 pub(super) mod expiry_order;
 pub(super) mod not_early;

@@ -6,7 +6,7 @@ pub(super) mod equal_digests;
 pub(super) mod log_time_grows;
 pub(super) mod recomputed_digests;
 pub(super) mod revision_grows;
-pub(super) mod sessions_end_with_their_epoch;
+pub(super) mod session_lifetime;
 pub(super) mod version_once;
 
 use plimsoll::clock::UnixMillis;
@@ -19,6 +19,7 @@ use super::{Promise, Violation};
 pub(crate) struct StateMachineChecker {
     digests: equal_digests::Digests,
     last_command: LastCommand,
+    sessions: session_lifetime::OpenSessions,
 }
 
 /// Command with the highest log index that any node has applied.
@@ -42,10 +43,15 @@ impl StateMachineChecker {
     }
 
     /// Checks the timestamp, revision, session and versions of a command when it is first applied.
-    pub fn check_applied(&mut self, applied: &AppliedCommand, epoch: u64) -> Result<(), Violation> {
-        log_time_grows::check(applied, self.last_command.log_time)?;
+    pub fn check_applied(
+        &mut self,
+        node: &Node,
+        applied: &AppliedCommand,
+    ) -> Result<(), Violation> {
+        let epoch = node.machine().epoch();
+        log_time_grows::check(node, applied, self.last_command.log_time)?;
         revision_grows::check(applied, self.last_revision_in(epoch))?;
-        sessions_end_with_their_epoch::check(applied, epoch)?;
+        self.sessions.check(applied)?;
         version_once::check(applied, epoch)?;
 
         self.record_last_command(applied, epoch);
@@ -72,6 +78,7 @@ impl StateMachineChecker {
     pub fn reset_after_recovery(&mut self, index: u64, log_time: UnixMillis) {
         self.last_command = LastCommand { index, log_time, ..LastCommand::default() };
         self.digests.clear();
+        self.sessions = session_lifetime::OpenSessions::default();
     }
 
     /// Returns the timestamp of the newest command that any node has applied.

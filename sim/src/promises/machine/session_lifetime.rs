@@ -1,26 +1,51 @@
-//! The state machine rejects commands of client sessions from another epoch.
+//! A client session lasts until it is the least recently used one of a full store, or until a
+//! disaster recovery.
 //!
-//! A disaster recovery begins a new epoch and may lose the record of a session's commands, so a
-//! retry could take effect twice. Checked when the first node applies a command.
+//! If a session ended earlier, its client could not retry a write. If it lasted longer, a retry could
+//! take effect twice, because a recovery may lose the record of the session's commands. Checked
+//! against `check::session` when the first node applies a command.
 
+use plimsoll::check::session::{Admission, SessionRejection, Sessions};
+use plimsoll::kv::{CommandResult, Rejection, RejectionReason, SessionStamp};
 use plimsoll::raft::AppliedCommand;
 
 use super::{Promise, Violation};
 
-pub(crate) const SESSION_OF_EPOCH: Promise = Promise {
-    name: "sessions end with their epoch",
-    sentence: "the state machine rejects all commands of client sessions that were opened in another \
-               epoch",
+pub(crate) const SESSION_LIFETIME: Promise = Promise {
+    name: "session lifetime",
+    sentence: "a client session lasts until it is the least recently used one of a full store, or \
+               until a disaster recovery",
 };
 
-pub(super) fn check(applied: &AppliedCommand, epoch: u64) -> Result<(), Violation> {
-    // Each disaster recovery begins a new epoch. Sessions of other epochs must be rejected.
-    let Some(session) = applied.command.session.map(|stamp| stamp.session) else { return Ok(()) };
-    if session.epoch == epoch || applied.outcome.reply.is_session_rejection() {
-        return Ok(());
+/// The sessions that the state machine must have.
+#[derive(Debug, Default)]
+pub(super) struct OpenSessions(Sessions<()>);
+
+impl OpenSessions {
+    pub fn check(&mut self, applied: &AppliedCommand) -> Result<(), Violation> {
+        let reply = &applied.outcome.reply;
+        if let CommandResult::SessionOpened(id) = reply {
+            self.0.open((id.epoch, id.index));
+        }
+
+        let Some(SessionStamp { session, seq, low }) = applied.command.session else {
+            return Ok(());
+        };
+        let admission = self.0.admit((session.epoch, session.index), seq, low);
+        let has_ended = admission == Admission::Refused(SessionRejection::UnknownSession);
+        let is_rejected = matches!(
+            reply,
+            CommandResult::Refused(Rejection { reason: RejectionReason::SessionExpired, .. })
+        );
+        let problem = match (has_ended, is_rejected) {
+            (true, false) => "has ended, but the state machine accepts it",
+            (false, true) => "must be open, but the state machine rejects it as expired",
+            _ => return Ok(()),
+        };
+        Err(SESSION_LIFETIME.broken(format!(
+            "the command at index {} uses the session from index {} of epoch {:x}; this session \
+             {problem}",
+            applied.index, session.index, session.epoch
+        )))
     }
-    Err(SESSION_OF_EPOCH.broken(format!(
-        "the command at index {} of session {session:?} was executed in epoch {epoch:x}",
-        applied.index
-    )))
 }

@@ -1,8 +1,8 @@
 //! A node campaigns only after an election timeout, after a leadership transfer, or as the only
-//! voter.
+//! voter. It stops campaigning when it is notified of its removal.
 //!
-//! A needless election deposes a working leader and delays requests. Checked once for each
-//! campaign, when it starts. `sim/src/production/run/small_faults.rs` checks the production node.
+//! A needless election deposes a working leader and delays requests. Checked when a campaign starts,
+//! and for each pre-vote. `sim/src/production/run/small_faults.rs` checks the production node.
 
 use plimsoll::raft::{Body, Envelope, Node, Role};
 
@@ -12,7 +12,7 @@ use crate::names::{MemberName, member_names};
 pub(crate) const ELECTIONS_HAVE_A_CAUSE: Promise = Promise {
     name: "elections have a cause",
     sentence: "a node starts an election only after an election timeout without a leader, after a \
-               leadership transfer, or as the only voter",
+               leadership transfer, or as the only voter, and never after a notice of its removal",
 };
 
 /// Monitors one node, to check that it starts an election only for a valid reason.
@@ -24,6 +24,8 @@ pub(crate) struct CampaignMonitor {
     has_received_timeout_now: bool,
     /// True if the node was a candidate or pre-candidate at the last check.
     is_campaigning: bool,
+    /// True if another member has notified the node of its removal.
+    has_removal_notice: bool,
 }
 
 impl CampaignMonitor {
@@ -42,6 +44,25 @@ impl CampaignMonitor {
             "timeout-now" => self.has_received_timeout_now = true,
             _ => {}
         }
+    }
+
+    /// Records a received message, if it is a valid notice that the node was removed.
+    pub fn record_removal_notice(&mut self, envelope: &Envelope, node: &Node) {
+        // A sender that has applied fewer entries than the node may have an outdated member list.
+        let is_notice =
+            matches!(envelope.body, Body::NotMember { index } if index >= node.applied());
+        let is_for_node = (envelope.cluster, envelope.to) == (node.cluster(), node.id());
+        self.has_removal_notice |= is_notice && is_for_node;
+    }
+
+    /// Checks that a node asks for no pre-votes after a notice of its removal.
+    pub fn check_sent(&self, envelope: &Envelope) -> Result<(), Violation> {
+        if !self.has_removal_notice || envelope.body.kind() != "pre-vote" {
+            return Ok(());
+        }
+        let name = MemberName(envelope.from.0);
+        let details = format!("{name} asks for pre-votes, although it was notified of its removal");
+        Err(ELECTIONS_HAVE_A_CAUSE.broken(details))
     }
 
     pub fn check_campaign_has_reason(

@@ -39,7 +39,7 @@ impl World {
         if is_new_leader {
             self.handle_new_leader(host_index);
         }
-        Ok(())
+        self.check_timestamps(host_index)
     }
 
     /// Adds each node's last command and its effect to a violation about differing state machines.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use plimsoll::raft::AppliedCommand;
 
 use crate::coverage::Situation;
-use crate::promises::{ExpiryConditions, Violation};
+use crate::promises::{ExpiryConditions, Violation, check_newest_timestamp};
 use crate::world::{Host, HostIndex, World};
 
 /// Upper limit for a round trip, including delayed messages, in milliseconds.
@@ -23,6 +23,8 @@ const UNLIMITED_LAG_US: u64 = u64::MAX / 4;
 pub(super) struct ClockErrors {
     /// True if half or more of the voters have ever had wrong clocks at the same time.
     had_too_many_wrong_clocks: bool,
+    /// True if the cluster has ever had a single voter, which must trust its own clock.
+    had_single_voter: bool,
     /// Number of elections in which no majority of the voters' clocks agreed on the time.
     elections_without_agreed_time: u64,
     /// For each Raft term, how far the leader's timestamps may lag behind the true time, in
@@ -120,6 +122,17 @@ impl World {
 
         self.raft.clock_errors.elections_without_agreed_time += 1;
         self.run.coverage.count_situation(Situation::ClockUnresolved);
+    }
+
+    /// Checks that no timestamp in a node's log comes from a single wrong clock.
+    pub(super) fn check_timestamps(&mut self, index: HostIndex) -> Result<(), Violation> {
+        let errors = &mut self.raft.clock_errors;
+        errors.had_single_voter |= self.raft.checker.membership.voters().count() == 1;
+        let Some(node) = self.hosts[index].node().filter(|_| !errors.had_single_voter) else {
+            return Ok(());
+        };
+        let leads_ms = self.hosts.iter().map(|host| host.clock.highest_lead_ms());
+        check_newest_timestamp(node, self.run.now_us, leads_ms)
     }
 
     /// Checks that a command expires keys neither too early nor too late.

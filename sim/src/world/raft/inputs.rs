@@ -129,6 +129,12 @@ impl World {
         host.raft.campaign_monitor.record_message(&envelope, node);
         host.raft.observer.record_received(node, &envelope);
 
+        // The pre-votes of an earlier campaign can wait for a sync, and leave after the notice.
+        let is_synced = host.raft.disk_queue.entries_to_check.is_empty();
+        if is_synced {
+            host.raft.campaign_monitor.record_removal_notice(&envelope, node);
+        }
+
         self.call_node(receiver, |node, now| node.handle_message(envelope, now))
     }
 
@@ -178,7 +184,12 @@ impl World {
         let local_id = RequestId(host.raft.last_local_request_id);
         host.raft.open_requests.insert(local_id, open_request);
         host.raft.observer.record_request(local_id, &sent.request);
+
+        // A leader counts its timestamps from its election, so no request can be older.
+        let since_election_ms = self.run.now_us / 1_000 - host.raft.leader_since_us / 1_000;
+        let backdating_ms = since_election_ms.min(host.raft.backdating_ms.into());
         self.call_node(index, |node, now| {
+            let now = Now { monotonic_ms: now.monotonic_ms - backdating_ms, ..now };
             node.handle_request(local_id, sent.request, deadline_ms, now);
         })
     }

@@ -48,6 +48,8 @@ pub(crate) struct RaftMember {
     pub(super) campaign_monitor: CampaignMonitor,
     /// Time at which the node last became the leader, in microseconds.
     pub(super) leader_since_us: u64,
+    /// Milliseconds by which a script sets the monotonic clock back while the node starts a request.
+    pub backdating_ms: u8,
 
     /// True if the simulated operator wants the node to be a member of the cluster.
     pub should_be_member: bool,

@@ -29,8 +29,10 @@ impl World {
         // A node must sync a vote or a log entry before it acknowledges it. We send the message
         // even if the check fails, so that the failure report shows the message.
         while let Some(envelope) = self.poll_node(index, Node::poll_transmit) {
-            self.hosts[index].raft.observer.record_sent(&envelope);
-            let check_result = self.hosts[index].check_synced_before_sending(&envelope);
+            let host = &mut self.hosts[index];
+            host.raft.observer.record_sent(&envelope);
+            let check_result = host.check_synced_before_sending(&envelope);
+            let check_result = check_result.and(host.raft.campaign_monitor.check_sent(&envelope));
             self.send(index, Packet::Raft(RaftPacket::Member(Box::new(envelope))));
             check_result?;
         }
@@ -103,11 +105,9 @@ impl World {
         host: HostIndex,
         applied: &AppliedCommand,
     ) -> Result<(), Violation> {
-        // Check the command's result, such as the versions of the keys that it wrote. Each version
-        // includes the cluster's epoch, a random number that changes when the cluster is restored.
+        // Check the command's result, such as the versions of the keys that it wrote.
         let node = self.hosts[host].node().expect("only a running node applies commands");
-        let cluster_epoch = node.machine().epoch();
-        self.raft.checker.machines.check_applied(applied, cluster_epoch)?;
+        self.raft.checker.machines.check_applied(node, applied)?;
 
         // Check that keys expire on time, and count a rare case for the coverage report.
         let has_expired_key_of_earlier_leader = self.check_key_expiry(applied)?;

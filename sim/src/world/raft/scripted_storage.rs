@@ -1,13 +1,15 @@
 //! Runs the events of a storage script on the Raft folder of a host. No Raft node runs.
 
-use plimsoll::storage::{Batch, MemDisk, SnapshotMeta, Storage, StorageError, StoredEntry};
+use bytes::Bytes;
+use plimsoll::storage::{Batch, MemDisk, Recovered, SnapshotMeta, Storage, StorageError};
 
 use super::crash::{describe_change, last_index_left_intact_by};
-use crate::promises::{Violation, check_entries_were_written, disk_does_not_open, start_violation};
+use crate::promises::{Violation, check_data_was_written, disk_does_not_open, start_violation};
 use crate::trace::EventKind;
 use crate::world::{HostIndex, World, disk_after_failed_open};
 
 const HOST: HostIndex = 0;
+const SNAPSHOT_DATA: &[u8] = b"state";
 
 #[derive(Clone, Debug)]
 pub(crate) enum StorageEvent {
@@ -39,8 +41,10 @@ pub(crate) enum CallFault {
 /// Record of a storage script's earlier events.
 #[derive(Default)]
 pub(crate) struct ScriptedStorage {
-    /// Entries of all batches, also of interrupted ones.
-    written: Vec<StoredEntry>,
+    /// Data that the next start must return.
+    acknowledged: Recovered,
+    /// Data that an interrupted call would have left. The next start may return it instead.
+    interrupted: Option<Recovered>,
     /// Index and term of a snapshot that replaces the log. The next call must reset the log to it.
     pending_reset: Option<(u64, u64)>,
     /// One line for each lost or damaged part of the disk, for failure reports.
@@ -116,7 +120,9 @@ impl ScriptedStorage {
             (Ok((storage, recovered)), None | Some(CallFault::ErrorIn(_))) => {
                 (host.raft.disk, host.raft.storage) = (None, Some(storage));
                 host.check_and_record_recovered_state(&recovered)?;
-                check_entries_were_written(HOST, &recovered.entries, &self.written)?;
+                let interrupted = self.interrupted.take();
+                check_data_was_written(HOST, &recovered, &self.acknowledged, interrupted.as_ref())?;
+                self.acknowledged = recovered;
             }
             (_, Some(fault)) => {
                 *disk = disk_after_failed_open(std::mem::take(disk), options);
@@ -146,7 +152,6 @@ impl ScriptedStorage {
         let mut last_intact_index = None;
         let (event, result) = match *call {
             StorageCall::Write(ref batch) => {
-                self.written.extend_from_slice(&batch.entries);
                 self.pending_reset = None;
                 last_intact_index = last_index_left_intact_by(batch);
                 synced.record_batch(batch);
@@ -160,7 +165,7 @@ impl ScriptedStorage {
                     synced = synced.without_entries_after(last_intact_index);
                 }
                 synced.record_snapshot(meta);
-                (EventKind::Word("saves a snapshot"), storage.save_snapshot(meta, b"state"))
+                (EventKind::Word("saves a snapshot"), storage.save_snapshot(meta, SNAPSHOT_DATA))
             }
             StorageCall::Compact(index) => {
                 (EventKind::Word("compacts its log"), storage.compact(index))
@@ -173,14 +178,16 @@ impl ScriptedStorage {
             }
         };
         world.run.record_and_hash(Some(HOST), event, synced.last_index);
+        let data = self.data_after(call);
         match (result, fault) {
-            (Ok(()), None) => member.durable = synced,
+            (Ok(()), None) => (member.durable, self.acknowledged) = (synced, data),
             (Ok(()), Some(CallFault::ErrorIn(_))) => {
-                member.durable = synced;
+                (member.durable, self.acknowledged) = (synced, data);
                 world.trace_remark(HOST, "fault: a disk operation fails, but the call succeeds");
             }
             (_, Some(fault)) => {
                 member.durable = member.durable.without_entries_after(last_intact_index);
+                self.interrupted = Some(data);
                 stop(world, fault.effect());
             }
             (Err(error), None) => {
@@ -188,6 +195,28 @@ impl ScriptedStorage {
             }
         }
         Ok(())
+    }
+
+    /// Returns the data that the storage must have after a call.
+    fn data_after(&self, call: &StorageCall) -> Recovered {
+        let mut data = self.acknowledged.clone();
+        match call {
+            StorageCall::Write(batch) => {
+                data.hard_state = batch.hard_state.unwrap_or(data.hard_state);
+                if let Some(first) = batch.entries.first() {
+                    data.entries.retain(|entry| entry.index < first.index);
+                    data.entries.extend_from_slice(&batch.entries);
+                }
+            }
+            StorageCall::SaveSnapshot(meta) => {
+                data.snapshot = Some((*meta, Bytes::from_static(SNAPSHOT_DATA)));
+                data.entries
+                    .retain(|entry| entry.index > meta.index && self.pending_reset.is_none());
+            }
+            StorageCall::SaveIdentity(byte) => data.identity = Some(vec![*byte].into()),
+            StorageCall::Compact(_) | StorageCall::MakeSpare => {}
+        }
+        data
     }
 }
 

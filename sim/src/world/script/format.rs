@@ -45,6 +45,8 @@ pub(super) enum Line {
     Crashes(u8),
     Recovers(u8),
     Clock(u8, i32),
+    Backdates(u8, u8),
+    LoadsDamagedSnapshots(u8),
     TimePasses(u32),
     Storage(StorageEvent),
 }
@@ -113,8 +115,8 @@ impl Script {
                 Line::Requests(_, Operation::Write(first))
                     if (first.client, first.seq) == (write.client, write.seq) =>
                 {
-                    let is_equal =
-                        (&first.keyspace, &first.steps) == (&write.keyspace, &write.steps);
+                    let is_equal = (&first.keyspace, &first.steps, first.makes_room)
+                        == (&write.keyspace, &write.steps, write.makes_room);
                     let error = || {
                         format!("write {} differs from line {number}; use a new number", write.seq)
                     };
@@ -158,13 +160,16 @@ impl Script {
             ["crashes"] => Line::Crashes(node),
             ["recovers"] if self.nodes == 1 => Line::Recovers(node),
             ["clock", error_ms] => Line::Clock(node, parse_number(error_ms)?),
+            ["backdates", "requests", "by", ms] => Line::Backdates(node, parse_number(ms)?),
+            ["loads", "damaged", "snapshots"] => Line::LoadsDamagedSnapshots(node),
             unknown => {
                 return Err(format!(
                     "unknown event {:?}; use times out, ticks, receives KIND NUMBER from NODE, \
                      puts VALUE [ttl MS], reads, changes VERB NODE, syncs, saves a snapshot, \
-                     crashes, recovers (with one node), clock MS, gets KEY, lists KEYSPACE limit \
-                     NUMBER [after KEY], watches KEYSPACE, opens a session for CLIENT, opens \
-                     NUMBER sessions or receives write NUMBER of CLIENT, oldest NUMBER: STEPS",
+                     crashes, recovers (with one node), clock MS, backdates requests by MS, loads \
+                     damaged snapshots, advances log time, gets KEY, lists KEYSPACE limit NUMBER \
+                     [after KEY], watches KEYSPACE, opens a session for CLIENT, opens NUMBER \
+                     sessions or receives write NUMBER of CLIENT, oldest NUMBER: STEPS",
                     unknown.join(" ")
                 ));
             }

@@ -14,6 +14,7 @@
 //! | `n0 gets main/a` | a client reads any key |
 //! | `n0 lists main limit 1 after a` | a client reads a page of a keyspace; `after a` is optional |
 //! | `n0 watches main` | a client watches a keyspace until n0 stops |
+//! | `n0 advances log time` | a client sends the command that removes expired entries, even if no entry has expired |
 //! | `n0 opens a session for c1` | c1 asks for a session; the store rejects its writes until it has one |
 //! | `n0 opens 9998 sessions` | other clients open sessions, and n0 syncs after each |
 //! | `n0 receives write 2 of c1, oldest 1: STEPS` | the write with sequence number 2 arrives, perhaps again or late; c1 no longer retries writes before 1 |
@@ -29,6 +30,14 @@
 //! `check main/b if absent`. Several steps joined by `and` are a transaction. `version 1-2` is
 //! revision 2 of the first epoch. The client takes the first response to a write, except for lines
 //! that end in `response lost`.
+//!
+//! A real cluster never produces the following events. They test the state machine's own defenses.
+//!
+//! | line | event |
+//! |---|---|
+//! | `n0 backdates requests by 1` | from now on, the leader n0 stamps its clients' commands 1 ms too early, but not before its election |
+//! | `n0 loads damaged snapshots` | n0 tries to load its state with one wrong byte, for each of the first 1,024 bytes |
+//! | `…: make room and STEPS` | the write first removes expired entries, as in a full memory store; a history cannot express this, so the run skips the check of the history |
 //!
 //! Messages are distinct if their bodies differ. If a node has sent the same body twice, the first copy
 //! arrives, with the sender's wall clock of that moment. The nodes have the default [`Options`], except
@@ -78,7 +87,7 @@ use super::{
 };
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::names::NodeName;
-use crate::promises::Violation;
+use crate::promises::{Violation, check_damaged_snapshots};
 use crate::scenario::{Plan, Scenario};
 use crate::trace::EventKind;
 use format::{Line, MessageName};
@@ -198,6 +207,15 @@ impl Player {
                 world.run.coverage.count_fault(fault.kind);
                 world.trace_injected_fault(fault);
                 world.jump_clock_without_limit(node, jump_ms);
+            }
+            Line::Backdates(node, ms) => {
+                world.run.record_unhashed_text(node, "fault: backdates its requests");
+                world.hosts[node].raft.backdating_ms = ms;
+            }
+            Line::LoadsDamagedSnapshots(node) => {
+                world.run.record_unhashed_text(node, "fault: loads damaged snapshots");
+                let running = world.hosts[node].node().expect("a script's nodes always run");
+                check_damaged_snapshots(node, running.machine())?;
             }
             Line::TimePasses(ms) => {
                 world.run.now_us += u64::from(ms) * 1_000;

@@ -16,6 +16,8 @@ pub(crate) enum Operation {
     /// A get or a listing.
     Query(Keyspace, history::Request),
     Watch(Keyspace),
+    /// The command that advances log time and removes expired entries.
+    Advance,
     /// Opens a session for the client with this number.
     OpenSession(u8),
     /// Opens this many sessions, which no client uses.
@@ -33,6 +35,8 @@ pub(crate) struct SessionWrite {
     pub keyspace: Keyspace,
     /// Steps of the write. In their conditions, epoch 1 stands for the cluster's first epoch, 2 for the next, and so on.
     pub steps: Vec<entry::Operation>,
+    /// True if the write first removes expired entries, as in a full store.
+    pub makes_room: bool,
     pub is_response_lost: bool,
 }
 
@@ -49,11 +53,15 @@ pub(super) fn parse(words: &[&str]) -> Result<Option<Operation>, String> {
             Operation::Query(parse_keyspace(keyspace)?, history::Request::list(query))
         }
         ["watches", keyspace] => Operation::Watch(parse_keyspace(keyspace)?),
+        ["advances", "log", "time"] => Operation::Advance,
         ["opens", "a", "session", "for", client] => Operation::OpenSession(parse_client(client)?),
         ["opens", count, "sessions"] => Operation::OpenIdleSessions(parse_number(count)?),
         ["receives", "write", seq, "of", client, "oldest", low, rest @ ..] => {
             let answered_steps = rest.strip_suffix(&["response", "lost"]);
-            let steps = answered_steps.unwrap_or(rest).split(|word| *word == "and").map(parse_step);
+            let rest = answered_steps.unwrap_or(rest);
+            let steps_after_room = rest.strip_prefix(&["make", "room", "and"]);
+            let steps =
+                steps_after_room.unwrap_or(rest).split(|word| *word == "and").map(parse_step);
             let (keyspaces, steps): (Vec<_>, _) = steps.collect::<Result<_, _>>()?;
             if keyspaces.iter().any(|keyspace| *keyspace != keyspaces[0]) {
                 return Err("a write has several keyspaces; use only one".to_owned());
@@ -64,6 +72,7 @@ pub(super) fn parse(words: &[&str]) -> Result<Option<Operation>, String> {
                 low: parse_number(low)?,
                 keyspace: keyspaces[0].clone(),
                 steps,
+                makes_room: steps_after_room.is_some(),
                 is_response_lost: answered_steps.is_some(),
             })
         }
