@@ -68,8 +68,12 @@ impl ScriptedStorage {
             StorageEvent::Call(..) if member.storage.is_none() => false,
             StorageEvent::Call(StorageCall::Write(batch), _) => {
                 let writable = durable.snapshot_index + 1..=durable.last_index + 1;
+                let keeps_vote = |vote| durable.vote == 0 || vote == durable.vote;
                 batch.reset == self.pending_reset
                     && batch.hard_state.is_none_or(|new| new.term >= durable.term)
+                    && batch
+                        .hard_state
+                        .is_none_or(|new| new.term > durable.term || keeps_vote(new.vote))
                     && batch.entries.first().is_none_or(|first| writable.contains(&first.index))
             }
             StorageEvent::Call(..) if self.pending_reset.is_some() => false,
