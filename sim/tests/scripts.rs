@@ -121,6 +121,7 @@ fn storage_script_ends_at_an_impossible_call() {
         "n0 makes a spare\nn0 writes term 1 vote 0 commit 0, entries 2 to 2 with 1 times 1",
         "n0 writes term 2 vote 0 commit 0\nn0 writes term 1 vote 0 commit 0",
         "n0 writes term 1 vote 1 commit 0\nn0 writes term 1 vote 0 commit 0",
+        "n0 writes term 1 vote 0 commit 1, entries 1 to 1 with 1 times 1\nn0 saves snapshot 1 of term 2",
         "n0 saves snapshot 1 of term 1\nn0 writes term 1 vote 0 commit 1",
     ] {
         let text = format!("storage with segments of 4096 bytes\nn0 starts\n{calls}");

@@ -78,7 +78,9 @@ impl ScriptedStorage {
             }
             StorageEvent::Call(..) if self.pending_reset.is_some() => false,
             StorageEvent::Call(StorageCall::SaveSnapshot(meta), _) => {
-                meta.index > durable.snapshot_index
+                let is_committed = meta.index <= self.acknowledged.hard_state.commit;
+                let is_in_log = durable.term_at(meta.index) == Some(meta.term);
+                meta.index > durable.snapshot_index && (is_in_log || !is_committed)
             }
             StorageEvent::Call(StorageCall::Compact(index), _) => *index <= durable.snapshot_index,
             StorageEvent::Call(..) => true,
