@@ -11,6 +11,7 @@ use tonic::{Code, Status, body::Body};
 
 use super::Served;
 use super::grpc_client::{Channel, details};
+use crate::support::processes::Draw;
 
 fn put(value: proto::Value) -> proto::PutRequest {
     let (store, key) = ("app:cache".into(), "k".into());
@@ -29,13 +30,15 @@ fn framed(message: &[u8]) -> Vec<u8> {
     [&[0], &(message.len() as u32).to_be_bytes()[..], message].concat()
 }
 
-/// Sends any bytes as the body of a call that must fail, and returns its status.
+/// Sends any bytes as the body of a call, and returns its status.
 async fn send_raw(served: &Served, method: &str, body: Vec<u8>) -> Status {
     let request = Request::post(format!("http://localhost/{method}"));
     let request = request.header("content-type", "application/grpc");
     let request = request.body(Body::new(Full::new(Bytes::from(body)))).unwrap();
     let mut channel = Channel::open(served.address()).await.unwrap();
-    Status::from_header_map(channel.0.send_request(request).await.unwrap().headers()).unwrap()
+    // A failed call has its status in the headers.
+    let response = channel.0.send_request(request).await.unwrap();
+    Status::from_header_map(response.headers()).unwrap_or_else(|| Status::ok(""))
 }
 
 #[tokio::test]
@@ -69,6 +72,23 @@ async fn malformed_message_names_its_problem_and_writes_nothing() {
         assert_eq!(send_raw(&served, method, framed(&valid)).await.code(), Code::Unimplemented);
     }
     assert!(!served.cache().await.has("k").await.unwrap());
+}
+
+#[tokio::test]
+async fn damaged_message_succeeds_or_gets_an_error_with_a_kind() {
+    let served = Served::memory().await;
+    let table = proto::Value { keys: vec![one()], values: vec![nested(3)], ..Default::default() };
+    let valid = proto::PutRequest { ttl_seconds: 1.0, ..put(table) }.encode_to_vec();
+    let mut draw = Draw::new(1);
+    for _ in 0..500 {
+        let mut bytes = valid.clone();
+        for _ in 0..=draw.below(3) {
+            bytes[draw.below(valid.len() as u64) as usize] ^= 1 << draw.below(8);
+        }
+        // A status without details comes from the decoder of tonic, which should see no such input.
+        let status = send_raw(&served, "plimsoll.v1.Store/Put", framed(&bytes)).await;
+        assert!(status.code() == Code::Ok || details(&status).is_some(), "{bytes:?}: {status:?}");
+    }
 }
 
 #[tokio::test]
