@@ -28,8 +28,8 @@
 //! 3. `flush` and `receive` have no time limit. You can drop their futures at any time and call
 //!    them again.
 //! 4. After an error, drop both halves of the connection.
-//! 5. The end of a connection does not show what the peer has received. Wait for a response
-//!    instead.
+//! 5. The end of a connection does not show what the peer has received, and an attacker can fake a
+//!    normal TCP close. Wait for a response instead.
 //! 6. Run [`accept`] in a separate task and limit the number of these tasks. An unknown peer can
 //!    keep it busy for [`HANDSHAKE_MS_MAX`](crate::limits::HANDSHAKE_MS_MAX).
 //!
