@@ -18,8 +18,10 @@
 pub mod payload;
 mod text;
 
+#[cfg(any(feature = "grpc", feature = "lua"))]
+pub(crate) use text::Tokens;
 #[cfg(feature = "lua")]
-pub(crate) use text::{Tokens, float_round_trips};
+pub(crate) use text::float_round_trips;
 pub use text::{check, check_numbers, compact, parses_losslessly};
 
 use serde_json::{Map, Number, Value as Json};

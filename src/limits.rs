@@ -364,8 +364,8 @@ pub const SERVER_REQUEST_BYTES_MAX: usize = 8 << 20;
 /// Maximum time in which a client sends the body of a gRPC or JSON request, in milliseconds.
 pub const SERVER_REQUEST_MS_MAX: u64 = 20_000;
 
-/// Time after which the server closes a connection whose client neither sends requests nor reads
-/// responses, in milliseconds.
+/// Time after which the server closes a connection on which no call to a store starts, and no
+/// message is read to its end, in milliseconds.
 pub const SERVER_IDLE_MS_MAX: u64 = 30_000;
 
 /// Maximum size of all requests and unsent responses of a server, in bytes. One connection may use

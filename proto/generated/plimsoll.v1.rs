@@ -42,7 +42,8 @@ pub struct Entry {
     #[prost(string, tag = "3")]
     pub version: ::prost::alloc::string::String,
     /// A number that grows with every write to the store, for use as a fencing token.
-    /// It is 0 in SQL stores and CRDT stores.
+    /// It is 0 in SQL stores and CRDT stores. A restart of a memory store, or the restore of an older
+    /// backup, sets it back.
     #[prost(uint64, tag = "4")]
     pub revision: u64,
     /// Expiry time in milliseconds since 1970. Absent if the entry never expires.
@@ -253,7 +254,7 @@ pub struct WatchRequest {
 /// The events of one write, transaction or expiry.
 ///
 /// A Change without events reports the position of the watch. One starts each stream, and one
-/// follows every 10 seconds without a change.
+/// follows every 10 seconds without a change. A node without a leader ends the stream instead.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Change {
     #[prost(string, tag = "1")]

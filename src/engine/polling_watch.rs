@@ -167,6 +167,13 @@ impl ChangeSource for PollingWatch {
     fn next(&mut self) -> NextChange<'_> {
         Box::pin(self.next_change())
     }
+
+    fn position(&self) -> Option<Version> {
+        match &self.live_watch {
+            Some(watch) => watch.position(),
+            None => self.cursor.as_ref().map(WatchCursor::last_scanned_version),
+        }
+    }
 }
 
 /// Sleeps until the next poll is due. Wakes early if the node starts or the engine closes.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::error::{Error, ErrorKind, Result};
-use crate::limits::SERVER_BUFFER_BYTES_MAX;
+use crate::limits::{SERVER_BUFFER_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX};
 
 /// Share of one connection, so that one stalled client does not block the others.
 const CONNECTION_BYTES_MAX: usize = SERVER_BUFFER_BYTES_MAX / 4;
@@ -18,6 +18,13 @@ const CONNECTION_BYTES_MAX: usize = SERVER_BUFFER_BYTES_MAX / 4;
 /// Size up to which a response is always sent. This covers the response to any write, which must
 /// not fail after the write has happened.
 const SMALL_RESPONSE_BYTES: usize = 32 << 10;
+
+/// Memory for one part of a decoded value. A table with one field has three parts, and takes 1 KiB.
+const PART_BYTES: usize = 350;
+
+/// Maximum number of parts in a request. Each part of a value takes a byte or more in a store, and
+/// each operation of a transaction has a few parts of its own.
+const PARTS_MAX: usize = VALUE_BYTES_MAX + 16 * TRANSACTION_OPERATIONS_MAX;
 
 /// Memory that one connection has reserved, and the time of its last activity.
 pub(super) struct Budget {
@@ -52,6 +59,18 @@ impl Budget {
         Ok(reservation)
     }
 
+    /// Reserves memory to decode a request with so many tables, keys and scalars.
+    ///
+    /// A decoded value can be a hundred times as large as its request. The reservation is capped so
+    /// that each valid value fits, which underestimates the largest ones about five times.
+    pub fn reserve_for_decoding(self: &Arc<Self>, parts: usize) -> Result<Reservation> {
+        if parts > PARTS_MAX {
+            let message = format!("the value is too large, the limit is {VALUE_BYTES_MAX} bytes");
+            return Err(Error::invalid(message).with_detail("limit", VALUE_BYTES_MAX));
+        }
+        self.reserve((parts * PART_BYTES).min(CONNECTION_BYTES_MAX / 2))
+    }
+
     /// Returns the same data, which now counts against the budget until it is sent.
     pub fn hold(self: &Arc<Self>, data: Bytes) -> Result<Bytes> {
         let mut reservation = Reservation { budget: Arc::clone(self), bytes: 0 };
@@ -61,7 +80,7 @@ impl Budget {
         }
     }
 
-    /// Returns when the client has last started a call, or received a part of a response.
+    /// Returns when the client has last started a call, or received a whole message.
     pub fn last_activity(&self) -> Instant {
         *self.last_activity.lock().unwrap_or_else(PoisonError::into_inner)
     }

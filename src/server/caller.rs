@@ -12,7 +12,7 @@ use crate::entry::{Change, Condition, Key, Operation, OperationResult, PutOption
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::limits::{SERVER_IDLE_MS_MAX, SERVER_WATCHES_MAX};
 use crate::policy::Actor;
-use crate::store::{Watch, WatchQuery};
+use crate::store::{Backend, Watch, WatchQuery};
 use crate::transport::Secret;
 use crate::value::Value;
 
@@ -54,6 +54,8 @@ pub(super) struct WriteFields<'a> {
 /// State of a watch between two of its changes.
 struct OpenWatch {
     watch: Watch,
+    /// For a Raft store, the stores whose status shows whether the node still has a leader.
+    cluster: Option<Stores>,
     stopped: watch::Receiver<()>,
     _permit: OwnedSemaphorePermit,
 }
@@ -131,8 +133,13 @@ impl Caller {
             let message = format!("the server has {SERVER_WATCHES_MAX} open watches; close some");
             Error::new(ErrorKind::RateLimited, message).with_detail("limit", SERVER_WATCHES_MAX)
         })?;
-        let watch = self.stores.open(store).await?.watch(&query).await?;
-        let open = OpenWatch { watch, stopped: self.shared.stopped.clone(), _permit: permit };
+        let store = self.stores.open(store).await?;
+        let open = OpenWatch {
+            watch: store.watch(&query).await?,
+            cluster: (store.backend() == Backend::KvRaft).then(|| self.stores.clone()),
+            stopped: self.shared.stopped.clone(),
+            _permit: permit,
+        };
 
         let start = stream::iter([Ok(open.progress())]);
         let changes = stream::try_unfold(open, |mut open| async {
@@ -151,9 +158,19 @@ impl OpenWatch {
             }
         };
         match next {
-            Err(error) if error.kind() == ErrorKind::Timeout => Ok(Some(self.progress())),
-            next => next,
+            Err(error) if error.kind() == ErrorKind::Timeout => {}
+            next => return next,
         }
+
+        // The watch may be quiet only because this node is cut off from the others.
+        if let Some(cluster) = &self.cluster
+            && !cluster.status().await?.ready
+        {
+            return Err(Error::unavailable(
+                "the node has no leader; resume the watch on another node",
+            ));
+        }
+        Ok(Some(self.progress()))
     }
 
     fn progress(&self) -> Change {

@@ -9,7 +9,7 @@
 
 use ring::hmac;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Outcome, Result};
 use crate::kv::{SessionId, SessionStamp};
 use crate::limits::SERVER_REQUEST_IDS_MAX;
 use crate::transport::Secret;
@@ -48,9 +48,13 @@ impl SessionSigner {
             ));
         };
         if signature != self.signature(session, owner) {
-            return Err(Error::invalid(
-                "the session of the request id is for another store, actor or server; open a new one",
-            ));
+            // The server may have issued the session before a restart, and executed this write.
+            let error = Error::unavailable(
+                "the session of the request id is for another store, actor or server; read the \
+                 key, and open a new session",
+            );
+            let error = error.with_detail("reason", "forgotten").with_retryable(false);
+            return Err(error.with_outcome(Outcome::Unknown));
         }
         // Clients do not report which writes they have finished, so keep a fixed number of results.
         Ok(SessionStamp { session, seq, low: seq.saturating_sub(SERVER_REQUEST_IDS_MAX - 1) })

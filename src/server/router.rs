@@ -9,7 +9,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
 use hyper::header::{CONTENT_TYPE, HOST, ORIGIN};
 use hyper::http::uri::Authority;
-use hyper::{Request, Response, Version};
+use hyper::{Method, Request, Response, Version};
 use tonic::body::Body;
 
 use super::budget::{Budget, Reservation};
@@ -25,53 +25,54 @@ const CALL_BYTES: usize = 16 << 10;
 pub(super) struct Router {
     callers: Callers,
     grpc: grpc::Services,
+    /// Budget for health checks and reflection. They need no token, so they must neither use up the
+    /// memory for other calls nor keep a connection open.
+    public_budget: Arc<Budget>,
 }
 
 impl Router {
-    pub const fn new(callers: Callers, grpc: grpc::Services) -> Self {
-        Self { callers, grpc }
+    pub fn new(callers: Callers, grpc: grpc::Services) -> Self {
+        Self { callers, grpc, public_budget: Budget::new(Arc::default()) }
     }
 
+    /// Responds to a request. `budget` is that of its connection.
     pub async fn respond(&self, request: Request<Incoming>, budget: Arc<Budget>) -> Response<Body> {
-        let call = match budget.reserve(CALL_BYTES) {
-            Ok(call) => call,
-            Err(error) => return reject(&request, error),
+        let (is_grpc, is_head) = (is_grpc(&request), request.method() == Method::HEAD);
+        let response = match is_grpc {
+            true => {
+                self.respond_to_grpc(request, budget).await.unwrap_or_else(grpc::error_response)
+            }
+            false => {
+                let response = self.respond_to_json(request, budget).await;
+                response.unwrap_or_else(|error| json::error_response(&error.into()))
+            }
         };
-        let mut response = if is_grpc(&request) {
-            let response = self.respond_to_grpc(request, &budget).await;
-            grpc::within_budget(response.unwrap_or_else(grpc::error_response), budget)
-        } else {
-            let response = self.respond_to_json(request, &budget).await;
-            response.unwrap_or_else(|error| json::error_response(&error.into()))
-        };
-
-        // A watch continues after this method, so the call ends only with the body.
-        let body = std::mem::take(response.body_mut()).map_frame(move |frame| {
-            let _call = &call;
-            frame
-        });
-        *response.body_mut() = Body::new(body);
-        response
+        // hyper omits the body of a `HEAD` only in HTTP/1.
+        if is_head { response.map(|_| Body::empty()) } else { response }
     }
 
     async fn respond_to_grpc(
         &self,
         request: Request<Incoming>,
-        budget: &Arc<Budget>,
+        budget: Arc<Budget>,
     ) -> Result<Response<Body>> {
-        // Health checks and reflection need no token.
         if !grpc::is_for_stores(request.uri().path()) {
-            return Ok(self.grpc.respond_to_standard_service(request).await);
+            let call = self.public_budget.reserve(CALL_BYTES)?;
+            let response = self.grpc.respond_to_standard_service(request).await;
+            let response = grpc::within_budget(response, Arc::clone(&self.public_budget));
+            return Ok(keep_until_sent(call, response));
         }
         let caller = self.callers.find(request.headers())?;
-        let (request, _reservation) = read_body(request, budget).await?;
-        self.grpc.respond(caller, request).await
+        let call = budget.reserve(CALL_BYTES)?;
+        let (request, _body) = read_body(request, &budget).await?;
+        let response = self.grpc.respond(caller, request, &budget).await?;
+        Ok(keep_until_sent(call, grpc::within_budget(response, budget)))
     }
 
     async fn respond_to_json(
         &self,
         request: Request<Incoming>,
-        budget: &Arc<Budget>,
+        budget: Arc<Budget>,
     ) -> Result<Response<Body>> {
         if let Some(page) = json::documentation(request.uri().path()) {
             return Ok(page);
@@ -83,9 +84,19 @@ impl Router {
             ));
         }
         let caller = self.callers.find(request.headers())?;
-        let (request, _reservation) = read_body(request, budget).await?;
-        Ok(json::respond(&caller, &request, budget).await)
+        let call = budget.reserve(CALL_BYTES)?;
+        let (request, _body) = read_body(request, &budget).await?;
+        Ok(keep_until_sent(call, json::respond(&caller, &request, &budget).await))
     }
+}
+
+/// Moves the reservation of a call into the body of its response, which for a watch lasts long.
+fn keep_until_sent(call: Reservation, response: Response<Body>) -> Response<Body> {
+    let own_call = move |error| {
+        let _call = &call;
+        error
+    };
+    response.map(|body| Body::new(body.map_err(own_call)))
 }
 
 /// Returns an error response in the protocol of the request.

@@ -33,6 +33,10 @@ impl Stores {
     /// Returns a store. The detail `store` distinguishes a missing store from a missing key.
     pub async fn open(&self, id: &str) -> Result<StoreHandle> {
         let opened = match self {
+            // The command line accepts such a short name, so users try it here too.
+            Self::Engine(_) if !id.contains(':') => Err(Error::not_found(format!(
+                "there is no store {id:?}; write the whole id, such as app:cache"
+            ))),
             Self::Engine(engine) => engine.store(id).await,
             Self::One(store) if store.id() == id => Ok(store.clone()),
             Self::One(_) => Err(Error::not_found(format!("the server has no store {id:?}"))),

@@ -16,7 +16,7 @@ pub struct InitArgs {
     /// Number of nodes, from 1 to 16
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = Trimmed(clap::value_parser!(u16).range(1..=INIT_NODES_MAX)))]
     pub nodes: u16,
-    /// First port of the first node. Each node uses three ports, and the next one starts 10 higher
+    /// First port of the first node. Each node uses four ports, and the next one starts 10 higher
     #[arg(long, value_name = "PORT", default_value_t = 7946, value_parser = Trimmed(clap::value_parser!(u16).range(1..)))]
     pub base_port: u16,
     /// New or empty folder for the files

@@ -4,6 +4,7 @@ mod convert;
 mod schema;
 mod service;
 mod status;
+mod watch;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Frame, Incoming};
-use hyper::{HeaderMap, Request, Response};
+use hyper::{Request, Response};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -84,8 +85,13 @@ impl Services {
         &self,
         caller: Arc<Caller>,
         request: Request<Bytes>,
+        budget: &Arc<Budget>,
     ) -> Result<Response<Body>> {
-        self.schema.check_request(request.uri().path(), request.body())?;
+        let messages = self.schema.check_request(request.uri().path(), request.body())?;
+        let _decoded = budget.reserve_for_decoding(messages)?;
+        if request.uri().path() == watch::PATH {
+            return Ok(watch::respond(&caller, request.into_body()).await);
+        }
         let mut service =
             StoreServer::from_arc(caller).max_decoding_message_size(SERVER_REQUEST_BYTES_MAX);
         let Ok(response) = service.call(request.map(Full::new)).await;
@@ -116,11 +122,7 @@ pub(super) fn error_response(error: Error) -> Response<Body> {
 pub(super) fn within_budget(response: Response<Body>, budget: Arc<Budget>) -> Response<Body> {
     let hold = move |frame: Frame<Bytes>| match frame.into_data().map(|data| budget.hold(data)) {
         Ok(Ok(data)) => Frame::data(data),
-        Ok(Err(error)) => {
-            let mut trailers = HeaderMap::new();
-            status::encode(&error.into()).add_header(&mut trailers).expect("it escapes its text");
-            Frame::trailers(trailers)
-        }
+        Ok(Err(error)) => status::trailers(&status::encode(&error.into())),
         Err(trailers) => trailers,
     };
     response.map(|body| Body::new(body.map_frame(hold)))

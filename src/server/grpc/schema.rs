@@ -1,7 +1,7 @@
 //! Checks an encoded request against `store.proto` before `prost` decodes it.
 //!
 //! `prost` skips unknown fields, so a condition of a newer client would be ignored. It also
-//! allocates over 100 bytes for a message of two bytes, so the number of messages needs a limit.
+//! allocates over 100 bytes for a message of two bytes, so the check counts the messages.
 
 use std::collections::HashMap;
 
@@ -11,14 +11,11 @@ use prost_types::field_descriptor_proto::Type;
 use prost_types::{DescriptorProto, FileDescriptorSet};
 
 use crate::error::{Error, Result};
-use crate::limits::{TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
+use crate::limits::VALUE_DEPTH_MAX;
 use crate::server::proto::DESCRIPTORS;
 
 /// Maximum nesting of messages: a transaction, its operation, the tables of a value, and a scalar.
 const DEPTH_MAX: usize = VALUE_DEPTH_MAX + 3;
-
-/// Maximum number of messages in a request. Each part of a value takes a byte or more in a store.
-const MESSAGES_MAX: usize = VALUE_BYTES_MAX + TRANSACTION_OPERATIONS_MAX;
 
 /// Messages and methods of the service.
 pub(super) struct Schema {
@@ -42,30 +39,34 @@ impl Schema {
         Self { requests: requests.collect(), messages: file.message_type, positions }
     }
 
-    /// Checks the body of a call. An unknown method passes, so that tonic rejects it.
-    pub fn check_request(&self, path: &str, body: &[u8]) -> Result<()> {
-        let Some(&request) = self.requests.get(path) else { return Ok(()) };
+    /// Checks the body of a call, and returns its number of messages. An unknown method passes, so
+    /// that tonic rejects it.
+    pub fn check_request(&self, path: &str, body: &[u8]) -> Result<usize> {
+        let Some(&request) = self.requests.get(path) else { return Ok(0) };
         // The frame of a message is a flag for compression, and the length in four bytes.
         match body.split_first_chunk::<5>() {
             Some(([1, ..], _)) => Err(Error::invalid("the request is compressed; switch that off")),
             Some((&[0, a, b, c, d], message))
                 if u32::from_be_bytes([a, b, c, d]) as usize == message.len() =>
             {
-                self.check_message(&self.messages[request], message, 1, &mut 0)
+                self.check_message(&self.messages[request], message, 1)
             }
             _ => Err(Error::invalid("the request is not exactly one gRPC message")),
         }
     }
 
-    /// Checks a message at nesting level `depth`, and adds its nested messages to `count`.
+    /// Checks a message at nesting level `depth`. Returns the number of messages, including itself.
     fn check_message(
         &self,
         message: &DescriptorProto,
         mut bytes: &[u8],
         depth: usize,
-        count: &mut usize,
-    ) -> Result<()> {
-        check_limits(depth, *count)?;
+    ) -> Result<usize> {
+        if depth > DEPTH_MAX {
+            let message = format!("the value is too deep, the limit is {VALUE_DEPTH_MAX} levels");
+            return Err(Error::invalid(message).with_detail("limit", VALUE_DEPTH_MAX));
+        }
+        let mut count = 1;
         let invalid = |problem: String| Error::invalid(format!("{}: {problem}", message.name()));
         while !bytes.is_empty() {
             let (number, wire_type, content) =
@@ -80,25 +81,12 @@ impl Schema {
                 return Err(invalid(format!("the field {} is not UTF-8", field.name())));
             }
             if field.r#type() == Type::Message {
-                *count += 1;
                 let nested = &self.messages[self.positions[field.type_name()]];
-                self.check_message(nested, content, depth + 1, count)?;
+                count += self.check_message(nested, content, depth + 1)?;
             }
         }
-        Ok(())
+        Ok(count)
     }
-}
-
-fn check_limits(depth: usize, count: usize) -> Result<()> {
-    if depth > DEPTH_MAX {
-        let message = format!("the value is too deep, the limit is {VALUE_DEPTH_MAX} levels");
-        return Err(Error::invalid(message).with_detail("limit", VALUE_DEPTH_MAX));
-    }
-    if count > MESSAGES_MAX {
-        let message = format!("the value is too large, the limit is {VALUE_BYTES_MAX} bytes");
-        return Err(Error::invalid(message).with_detail("limit", VALUE_BYTES_MAX));
-    }
-    Ok(())
 }
 
 /// Removes the first field from `bytes`. Returns its number, its wire type and its content.

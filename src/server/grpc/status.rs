@@ -1,5 +1,8 @@
 //! Converts errors to gRPC statuses.
 
+use bytes::Bytes;
+use hyper::HeaderMap;
+use hyper::body::Frame;
 use prost::Message as _;
 use tonic::{Code, Status};
 
@@ -37,6 +40,13 @@ pub(super) fn encode(failure: &CallError) -> Status {
     let details = vec![prost_types::Any { type_url, value: error.encode_to_vec() }];
     let status = tonic_types::Status { code: code.into(), message: error.message.clone(), details };
     Status::with_details(code, error.message, status.encode_to_vec().into())
+}
+
+/// Returns the frame that ends a response with a status.
+pub(super) fn trailers(status: &Status) -> Frame<Bytes> {
+    let mut trailers = HeaderMap::new();
+    status.add_header(&mut trailers).expect("tonic escapes the message and the details");
+    Frame::trailers(trailers)
 }
 
 const fn kind_and_code(kind: ErrorKind) -> (Kind, Code) {

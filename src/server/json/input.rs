@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use hyper::Request;
@@ -13,8 +14,9 @@ use serde_json::value::RawValue;
 use crate::config::did_you_mean;
 use crate::entry::Operation;
 use crate::error::{Error, Result};
-use crate::json::{self, payload};
+use crate::json::{self, Tokens, payload};
 use crate::limits::TRANSACTION_OPERATIONS_MAX;
+use crate::server::budget::{Budget, Reservation};
 use crate::server::caller::WriteFields;
 use crate::value::Value;
 
@@ -73,19 +75,25 @@ impl Input<'_> {
     }
 
     /// Returns the body as a value: a string if its type is `application/octet-stream`, else JSON.
-    pub fn value(&self) -> Result<Value> {
+    pub fn value(&self, budget: &Arc<Budget>) -> Result<(Value, Reservation)> {
         let content_type = self.header("content-type")?.unwrap_or_default();
         let media_type = content_type.split(';').next().unwrap_or_default().trim();
         if media_type.eq_ignore_ascii_case("application/octet-stream") {
-            return Ok(Value::String(self.body()?.clone()));
+            return Ok((Value::String(self.body()?.clone()), budget.reserve(0)?));
         }
-        let hint = "the body must be JSON, or have Content-Type: application/octet-stream";
-        decode_value(self.json().map_err(|error| error.context(hint))?)
+        let json = self.json().map_err(|error| {
+            let remedy = "put a string in quotes, or send Content-Type: application/octet-stream";
+            Error::invalid(format!("{}; {remedy}", error.message()))
+        })?;
+        let memory = budget.reserve_for_decoding(count_parts(json))?;
+        Ok((decode_value(json)?, memory))
     }
 
     /// Returns the operations of a transaction. They have the same fields as in Lua.
-    pub fn operations(&self) -> Result<Vec<Operation>> {
-        let body = Object::parse(self.json()?)?;
+    pub fn operations(&self, budget: &Arc<Budget>) -> Result<(Vec<Operation>, Reservation)> {
+        let json = self.json()?;
+        let memory = budget.reserve_for_decoding(count_parts(json))?;
+        let body = Object::parse(json)?;
         body.check_names(&["operations"])?;
         let list = body.0.get("operations").and_then(|list| serde_json::from_str(list.get()).ok());
         let list: Vec<&RawValue> =
@@ -96,7 +104,7 @@ impl Input<'_> {
         let decode = |(index, json): (usize, &RawValue)| {
             decode_operation(json.get()).map_err(|error| error.with_detail("index", index))
         };
-        operations.map(decode).collect()
+        Ok((operations.map(decode).collect::<Result<_>>()?, memory))
     }
 
     fn json(&self) -> Result<&str> {
@@ -151,6 +159,11 @@ impl<'a> Object<'a> {
 pub(super) fn percent_decoded(segment: &str) -> Result<String> {
     let decoded = percent_decode_str(segment).decode_utf8();
     Ok(decoded.map_err(|_| Error::invalid("the path is not UTF-8"))?.into_owned())
+}
+
+/// Returns the number of objects, arrays, names and scalars in valid JSON.
+fn count_parts(json: &str) -> usize {
+    Tokens(json).filter(|token| !matches!(*token, "}" | "]" | ":" | ",")).count()
 }
 
 fn decode_operation(json: &str) -> Result<Operation> {

@@ -95,14 +95,15 @@ impl Call<'_> {
     async fn write(&self, store: &str, key: &str) -> Reply {
         let (only_if_absent, if_version) = self.input.conditions()?;
         let mut fields = WriteFields { key, only_if_absent, if_version, ..WriteFields::default() };
-        let operation = if self.input.0.method() == "PUT" {
+        let (operation, _decoded) = if self.input.0.method() == "PUT" {
             let [ttl] = self.input.parameters(["ttl"])?;
             fields.ttl_seconds = ttl.number()?;
-            fields.value = Some(self.input.value()?);
-            fields.into_put()?
+            let (value, memory) = self.input.value(self.budget)?;
+            fields.value = Some(value);
+            (fields.into_put()?, Some(memory))
         } else {
             let [] = self.input.parameters([])?;
-            fields.into_delete()?
+            (fields.into_delete()?, None)
         };
 
         let result = match self.caller.write(store, operation, self.input.request_id()?).await {
@@ -133,7 +134,7 @@ impl Call<'_> {
         if self.input.conditions()? != (false, None) {
             return Err(Error::invalid("a transaction has its conditions in the body").into());
         }
-        let operations = self.input.operations()?;
+        let (operations, _decoded) = self.input.operations(self.budget)?;
         match self.caller.transact(store, &operations, self.input.request_id()?).await {
             Ok(results) => {
                 let results: Vec<_> = results.iter().map(output::result).collect();

@@ -81,8 +81,10 @@ async fn a_cursor_is_exclusive_and_need_not_exist() {
 #[tokio::test]
 async fn page_has_the_requested_number_of_items() {
     for_every_kind(async |store| {
+        // So many writes through a server would only cost time.
+        let direct = store.fixture.acquire();
         for number in 0..=PAGE_ITEMS_MAX {
-            store.write(&format!("k{number:04}"), 1).await;
+            direct.set(&format!("k{number:04}"), 1, None).await.unwrap();
         }
         for (limit, items) in [
             (0, PAGE_ITEMS_DEFAULT),

@@ -6,13 +6,16 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
+use futures_util::future::join_all;
 use plimsoll::config::{GrpcOptions, LoadOptions};
 use plimsoll::error::Result;
 use plimsoll::server::{Server, proto};
 use plimsoll::{Config, Plimsoll};
 use serde_json::json;
 use tonic::Code;
+use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
+use super::grpc_client::{Channel, origin};
 use super::{CACHE, Served};
 use crate::support::processes::skipped;
 
@@ -97,7 +100,7 @@ async fn token_selects_the_actor_whose_policies_apply() {
 
     let session = http("a").send("POST", &sessions, "").await.json()["session"].clone();
     let request_id = format!("{}/1", session.as_str().unwrap());
-    for (digit, status) in [("e", 400), ("a", 200)] {
+    for (digit, status) in [("e", 410), ("a", 200)] {
         let reply = http(digit).with("idempotency-key", &request_id).send("PUT", &key, "3").await;
         assert_eq!(reply.status, status, "{reply:?}");
     }
@@ -112,6 +115,24 @@ async fn token_selects_the_actor_whose_policies_apply() {
         let reply = served.grpc().await.has(request).await;
         assert_eq!(reply.map(|it| it.into_inner().present).map_err(|it| it.code()), expected);
     }
+}
+
+#[tokio::test]
+async fn calls_without_a_token_do_not_use_up_the_memory_of_others() {
+    let served = serve(folder_with_tokens(), TOKENS).await;
+    let mut streams = Vec::new();
+    let rejection = loop {
+        let health =
+            HealthClient::with_origin(Channel::open(served.address()).await.unwrap(), origin());
+        let watch = async |_| health.clone().watch(HealthCheckRequest::default()).await;
+        streams.extend(join_all((0..512).map(watch)).await);
+        if let Some(Err(status)) = streams.last() {
+            break status.code();
+        }
+    };
+    assert_eq!(rejection, Code::ResourceExhausted);
+    let ann = served.http().with("authorization", &format!("Bearer {}", token("a")));
+    assert_eq!(ann.get(CACHE).await.status, 200);
 }
 
 #[tokio::test]
@@ -172,6 +193,8 @@ async fn server_with_a_certificate_accepts_only_tls() {
             curl(&format!("{version} --cacert server.crt https://")).unwrap().contains("memory")
         );
     }
+    let head = "-I --http2 -w %{http_code} --no-fail -o head --cacert server.crt https://";
+    assert_eq!(curl(head).unwrap(), "405");
     assert_eq!(curl("http://"), None);
 }
 

@@ -13,14 +13,19 @@ use plimsoll::entry::{Condition, Entry, Key, PutOptions, Version};
 use plimsoll::error::{Error, ErrorKind, Outcome, Result};
 use plimsoll::history::recorder::Recorder;
 use plimsoll::keyspace::Keyspace;
-use plimsoll::store::Store as _;
+use plimsoll::policy::Rights;
+use plimsoll::store::{Store as _, WatchQuery};
 use plimsoll::value::Value;
 use tokio::time::{sleep, timeout};
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
-use super::grpc_client::{GrpcStore, connect};
+use super::grpc_client::{Channel, GrpcStore, connect, origin};
+use crate::support::processes::links::Links;
 use crate::support::processes::{Draw, NODES, PATIENCE, Processes};
 
 const CLIENTS: u8 = 6;
+const LOST_ON_PURPOSE: &str = "the test has dropped the answer";
 /// Time after which a client gives up on a node.
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -29,7 +34,7 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 struct Shared {
     recorder: Mutex<Recorder>,
     is_over: AtomicBool,
-    /// Number of writes whose outcome was unknown until a repetition.
+    /// Number of writes with a request id whose answer a fault has prevented.
     repetitions: AtomicU64,
 }
 
@@ -96,7 +101,8 @@ impl Client {
                 return self.end(call, result, true);
             }
             let is_unknown = error.and_then(Error::outcome) == Some(Outcome::Unknown);
-            self.shared.repetitions.fetch_add(is_unknown.into(), Relaxed);
+            let is_from_fault = is_unknown && error.map(Error::message) != Some(LOST_ON_PURPOSE);
+            self.shared.repetitions.fetch_add(is_from_fault.into(), Relaxed);
         }
     }
 
@@ -117,7 +123,11 @@ impl Client {
             *connection = None;
         }
         let is_lost = self.number.is_multiple_of(2) && self.draw.below(8) == 0;
-        if is_lost { Err(no_answer()) } else { result }
+        if is_lost {
+            Err(Error::timeout(LOST_ON_PURPOSE).with_outcome(Outcome::Unknown))
+        } else {
+            result
+        }
     }
 
     fn begin(&self, request: Request) -> u32 {
@@ -164,10 +174,19 @@ fn history_of_grpc_clients_stays_linearizable_while_nodes_die_and_links_are_cut(
     let pause = |seconds| std::thread::sleep(Duration::from_secs(seconds));
     pause(1);
     let leader = processes.settled_leader();
+    let mut watch = runtime.block_on(async {
+        let client = connect(processes.grpc_address(leader)).await.unwrap();
+        let store = GrpcStore::open(client, "app:deployments").await.unwrap();
+        let quiet = WatchQuery { prefix: b"quiet".to_vec(), after: None };
+        store.watch(&quiet, &Rights::unrestricted()).await.unwrap()
+    });
     let others = (0..NODES).filter(|node| *node != leader);
     links.cut(others.flat_map(|other| [(leader, other), (other, leader)]));
-    pause(4);
-    assert_is_not_ready(&runtime, &processes, leader);
+    if Links::are_told_apart() {
+        assert_is_not_ready(&runtime, &processes, leader);
+        let error = runtime.block_on(watch.next(Some(PATIENCE))).unwrap_err();
+        assert!(error.message().contains("resume the watch on another node"), "{error}");
+    }
     links.heal();
     for _ in 0..2 {
         let leader = processes.settled_leader();
@@ -190,19 +209,11 @@ fn history_of_grpc_clients_stays_linearizable_while_nodes_die_and_links_are_cut(
     println!("{} calls, {done} succeeded, {repetitions} repetitions", history.calls.len());
     let result = search::check(&history);
     assert!(matches!(result, SearchResult::Linearizable), "{result:?}");
-    assert!(done > 100 && repetitions > 5, "{done}, {repetitions}\n{}", processes.logs());
+    assert!(done > 100 && repetitions > 0, "{done}, {repetitions}\n{}", processes.logs());
 }
 
 /// Checks that the health service of an isolated node reports its state.
 fn assert_is_not_ready(runtime: &tokio::runtime::Runtime, processes: &Processes, node: usize) {
-    use tonic_health::pb::health_check_response::ServingStatus;
-    use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
-
-    use super::grpc_client::{Channel, origin};
-
-    if !crate::support::processes::links::Links::are_told_apart() {
-        return;
-    }
     processes.wait(PATIENCE, || {
         let status = runtime.block_on(async {
             let channel = Channel::open(processes.grpc_address(node)).await.unwrap();

@@ -48,7 +48,7 @@ async fn malformed_message_names_its_problem_and_writes_nothing() {
     let with = |field: &[u8]| framed(&[&valid, field].concat());
     // The field `value` of a request, with two bytes for each empty table in it.
     let mut many = Vec::new();
-    prost::encoding::bytes::encode(3, &[0x2a, 0].repeat(VALUE_BYTES_MAX + 1_000), &mut many);
+    prost::encoding::bytes::encode(3, &[0x2a, 0].repeat(VALUE_BYTES_MAX + 10_000), &mut many);
 
     for (body, problem) in [
         (with(&[0x78, 1]), "PutRequest: unknown field 15"),

@@ -15,6 +15,7 @@ async fn conditional_writes_have_the_status_codes_of_http() {
     let created = http.with("if-none-match", "*").send("PUT", &key, "1").await;
     let etag = created.headers["etag"].to_str().unwrap();
     assert_eq!((created.status, &created.json()["revision"]), (201, &json!(1)));
+    assert_eq!(created.headers["content-length"], created.text.len().to_string());
     assert_eq!(http.get(&key).await.headers["etag"], etag);
     assert_eq!(served.cache().await.get("a/b c").await.unwrap(), Some(1.into()));
 
@@ -72,8 +73,8 @@ async fn invalid_request_names_its_problem_and_writes_nothing() {
     let put_with =
         |field| format!(r#"{{"operations":[{{"op":"put","key":"k","value":1,{field}}}]}}"#);
     let rows: [(&str, &str, &[u8], u16, &str); 18] = [
-        ("PUT", "/entries/k", b"hello", 400, "the body must be JSON"),
-        ("PUT", "/entries/k", b"", 400, "the body must be JSON"),
+        ("PUT", "/entries/k", b"hello", 400, "put a string in quotes"),
+        ("PUT", "/entries/k", b"", 400, "this is no JSON"),
         ("PUT", "/entries/k", b"\xff\xfe1\0", 400, "this is no JSON"),
         ("PUT", "/entries/k", b"null", 400, "null, which is no value"),
         ("PUT", "/entries/k", b"12345678901234567890", 400, "would be rounded"),

@@ -93,7 +93,7 @@ async fn idle_connections_close_but_a_quiet_watch_reports_its_position() {
 }
 
 #[tokio::test]
-async fn unread_responses_of_one_connection_are_limited_and_block_no_other() {
+async fn unread_responses_of_one_connection_are_limited() {
     let served = Served::memory().await;
     fill_page(&served).await;
     let list = || proto::ListRequest { store: "app:cache".into(), ..Default::default() };
@@ -105,6 +105,26 @@ async fn unread_responses_of_one_connection_are_limited_and_block_no_other() {
     assert_eq!((error.kind(), error.retryable()), (ErrorKind::RateLimited, true));
     assert_eq!(error.detail("limit"), Some(&Value::from(SERVER_BUFFER_BYTES_MAX / 4)));
     assert!(client.clone().list(list()).await.is_ok(), "the memory is free again");
+}
+
+#[tokio::test]
+async fn values_that_decode_to_much_memory_count_against_the_limit() {
+    let served = Served::builtin().await;
+    let items = vec![proto::Value::default(); 100_000];
+    let (store, value) =
+        ("app:deployments".into(), Some(proto::Value { items, ..Default::default() }));
+    let put = proto::PutRequest { store, key: "k".into(), value, ..Default::default() };
+
+    // The requests have 200 kB each. All of them arrive while the first ones wait for the disk.
+    let client = served.grpc().await;
+    let replies =
+        join_all((0..8).map(async |_| message(client.clone().put(put.clone()).await))).await;
+    assert!(replies.iter().any(Result::is_ok));
+    assert_eq!(replies.into_iter().find_map(Result::err).unwrap().kind(), ErrorKind::RateLimited);
+
+    let too_many = format!("[{}1]", "1,".repeat(2 * VALUE_BYTES_MAX));
+    let reply = served.http().send("PUT", &format!("{CACHE}/entries/k"), too_many).await;
+    assert_eq!(reply.error().message(), "the value is too large, the limit is 1048576 bytes");
 }
 
 #[tokio::test]
@@ -166,9 +186,8 @@ async fn watches_are_limited() {
     assert_eq!((reply.status, reply.headers["retry-after"].as_bytes()), (429, &b"1"[..]));
 
     watches.pop();
-    while served.grpc().await.watch(watch()).await.is_err() {
-        sleep(Duration::from_millis(10)).await;
-    }
+    let is_accepted = async { while served.grpc().await.watch(watch()).await.is_err() {} };
+    timeout(PATIENCE, is_accepted).await.unwrap();
 }
 
 #[cfg(unix)]
@@ -195,15 +214,18 @@ async fn thousands_of_idle_connections_cost_little_memory_and_stop_at_the_limit(
         idle.push(TcpStream::connect(address).await.unwrap());
     }
     let status = || proto::StatusRequest {};
-    let error = message(connect(address).await.unwrap().status(status()).await).unwrap_err();
-    assert_eq!(error.detail("limit"), Some(&Value::from(CONNECTIONS_MAX)), "{error:?}");
+    // On a busy machine, the server may close a surplus connection before it has sent the error.
+    let call = async || message(connect(address).await?.status(status()).await);
+    let is_rejected = async {
+        while call().await.unwrap_err().detail("limit") != Some(&CONNECTIONS_MAX.into()) {}
+    };
+    timeout(PATIENCE, is_rejected).await.unwrap();
     assert!(early.status(status()).await.unwrap().into_inner().ready);
     if let Some((before, after)) = before.zip(processes.resident(0)) {
         assert!(after.saturating_sub(before) < CONNECTIONS_MAX * (16 << 10), "{before} to {after}");
     }
 
     drop(idle);
-    let is_accepted =
-        async { while connect(address).await.unwrap().status(status()).await.is_err() {} };
+    let is_accepted = async { while call().await.is_err() {} };
     timeout(PATIENCE, is_accepted).await.unwrap();
 }

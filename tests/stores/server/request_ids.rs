@@ -88,6 +88,7 @@ async fn session_is_valid_only_as_issued_and_for_its_store() {
     for session in [foreign, altered] {
         let error = numbered(&cache, &session, 1).set("k", 1, None).await.unwrap_err();
         assert!(error.message().contains("is for another store, actor or server"), "{error}");
+        assert_eq!(error.outcome(), Some(Outcome::Unknown), "the server may have restarted");
     }
     for id in ["app:records", "app:sessions"] {
         let error = served.grpc_store(id).await.new_session().await.unwrap_err();
