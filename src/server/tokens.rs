@@ -64,7 +64,7 @@ impl Callers {
             return Err(rejection("no token; send the header authorization: Bearer TOKEN"));
         };
         let caller = Secret::parse(token).ok().and_then(|token| by_token.get(&hash(&token)));
-        caller.cloned().ok_or_else(|| rejection("the token is none of cluster.grpc.tokens"))
+        caller.cloned().ok_or_else(|| rejection("unknown token; use one of cluster.grpc.tokens"))
     }
 }
 

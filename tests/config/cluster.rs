@@ -248,7 +248,7 @@ const FIELDS: &[(&str, &str)] = &[
     ("enabled: 1", "5:12: cluster.enabled: expected true or false, found the integer 1"),
     (
         "enable: true",
-        "5:3: cluster.enable: the field is unknown; did you mean enabled? (known are enabled, name, failure_domain, secret_file, tls, membership, client, http, raft, crdt)",
+        "5:3: cluster.enable: the field is unknown; did you mean enabled? (known are enabled, name, failure_domain, secret_file, tls, membership, client, http, raft, crdt, grpc)",
     ),
     (
         "name: ''",
@@ -378,6 +378,8 @@ const FIELDS: &[(&str, &str)] = &[
         "crdt: {eviction_horizon: 1us}",
         "5:28: cluster.crdt.eviction_horizon: 1us is too short: write 1ms or longer, or 0 to turn it off",
     ),
+    ("grpc: {tls: {cert: c.pem}}", "5:15: cluster.grpc.tls.key: the field is missing"),
+    ("grpc: {tokens: [{file: t}]}", "5:19: cluster.grpc.tokens[0].actor: the field is missing"),
     ("crdt: {durable: true}", "5:10: cluster.crdt.durable: the field is unknown"),
     (
         "tls: {ca: ca.pem, cert: c.pem, key: k.pem}",
@@ -462,6 +464,10 @@ const CONTRADICTIONS: &[(&str, &str)] = &[
     (
         "secret_file: s\nclient: {bind_addr: 0.0.0.0, bind_port: 1}\nhttp: {bind_addr: 10.0.0.1, bind_port: 1}",
         "8:42: cluster.http.bind_port: cluster.http and cluster.client both use the port 1",
+    ),
+    (
+        "http: {bind_addr: 127.0.0.1}\ngrpc: {bind_addr: 127.0.0.1, bind_port: 7948}",
+        "7:43: cluster.grpc.bind_port: cluster.grpc and cluster.http both use the port 7948",
     ),
     (
         "raft: {bootstrap_expect: 3}",

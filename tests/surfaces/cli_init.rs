@@ -69,7 +69,7 @@ fn generated_nodes_know_each_other_and_share_a_secret() {
     }
     let names: BTreeSet<_> =
         fs::read_dir(folder.join("c")).unwrap().map(|file| file.unwrap().file_name()).collect();
-    assert_eq!(names, ["n1", "n2", "n3", "secret", "start.sh"].map(Into::into).into());
+    assert_eq!(names, ["n1", "n2", "n3", "secret", "start.sh", "store.proto"].map(Into::into).into());
 }
 
 #[test]
@@ -83,11 +83,12 @@ fn generated_nodes_have_distinct_ports() {
             ports.insert(options.membership.socket_addr().unwrap().port());
             ports.insert(options.client.socket_addr().unwrap().port());
             ports.insert(options.http.socket_addr().unwrap().port());
+            ports.insert(load(folder.path(), node).grpc().unwrap().address.port());
             assert_eq!(options.membership.join_addrs.len(), count - 1);
             assert_eq!(options.raft.bootstrap_expect, count);
             assert_eq!(options.raft.max_voters, count.max(5), "every founder votes");
         }
-        assert_eq!(ports.len(), 3 * count);
+        assert_eq!(ports.len(), 4 * count);
         assert_eq!(ports.first(), Some(&base.parse().unwrap()));
     }
 }
