@@ -1,8 +1,10 @@
 //! The calls of one actor, as far as gRPC and JSON share them.
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
@@ -12,7 +14,7 @@ use crate::entry::{Change, Condition, Key, Operation, OperationResult, PutOption
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::limits::{SERVER_IDLE_MS_MAX, SERVER_WATCHES_MAX};
 use crate::policy::Actor;
-use crate::store::{Backend, Watch, WatchQuery};
+use crate::store::{Backend, StoreHandle, Watch, WatchQuery};
 use crate::transport::Secret;
 use crate::value::Value;
 
@@ -30,6 +32,8 @@ pub(super) struct Shared {
 /// An actor with its access to the stores.
 pub(super) struct Caller {
     pub stores: Stores,
+    /// Stores that the actor has opened, by id.
+    handles: RwLock<HashMap<String, StoreHandle>>,
     actor_id: String,
     shared: Arc<Shared>,
 }
@@ -69,12 +73,24 @@ impl Shared {
 
 impl Caller {
     pub fn new(stores: &Stores, actor: Actor, shared: Arc<Shared>) -> Self {
-        Self { actor_id: actor.id().to_owned(), stores: stores.as_actor(actor), shared }
+        let actor_id = actor.id().to_owned();
+        Self { stores: stores.as_actor(actor), handles: RwLock::default(), actor_id, shared }
+    }
+
+    /// Returns a store with the permissions of the actor.
+    pub async fn store(&self, id: &str) -> Result<StoreHandle> {
+        if let Some(handle) = self.handles.read().unwrap_or_else(PoisonError::into_inner).get(id) {
+            return Ok(handle.clone());
+        }
+        // The future of this rare case is large. Without the box, every call would copy it.
+        let handle = self.stores.open(id).boxed().await?;
+        let mut handles = self.handles.write().unwrap_or_else(PoisonError::into_inner);
+        Ok(handles.entry(id.to_owned()).or_insert(handle).clone())
     }
 
     /// Opens a session in a store, and returns the text with which its request ids start.
     pub async fn open_session(&self, store: &str) -> Result<String> {
-        let session = self.stores.open(store).await?.open_session().await?;
+        let session = self.store(store).await?.open_session().await?;
         Ok(self.shared.signer.sign(session, SessionOwner { actor: &self.actor_id, store }))
     }
 
@@ -87,11 +103,11 @@ impl Caller {
     ) -> Result<OperationResult, CallError> {
         Ok(match (operation, request_id) {
             (Operation::Put { key, value, options }, None) => {
-                let store = self.stores.open(store).await?;
+                let store = self.store(store).await?;
                 OperationResult::Put(store.put(key.as_str(), value, options).await?)
             }
             (Operation::Delete { key, if_version }, None) => {
-                let store = self.stores.open(store).await?;
+                let store = self.store(store).await?;
                 OperationResult::Deleted(store.delete(key.as_str(), if_version).await?)
             }
             (operation, _) => self.transact(store, &[operation], request_id).await?.remove(0),
@@ -105,7 +121,7 @@ impl Caller {
         operations: &[Operation],
         request_id: Option<&str>,
     ) -> Result<Vec<OperationResult>, CallError> {
-        let handle = self.stores.open(store).await?;
+        let handle = self.store(store).await?;
         let owner = SessionOwner { actor: &self.actor_id, store };
         let stamp = request_id.map(|id| self.shared.signer.stamp(id, owner)).transpose()?;
         handle.transact_in_session(stamp, operations).await.map_err(|error| match stamp {
@@ -133,7 +149,7 @@ impl Caller {
             let message = format!("the server has {SERVER_WATCHES_MAX} open watches; close some");
             Error::new(ErrorKind::RateLimited, message).with_detail("limit", SERVER_WATCHES_MAX)
         })?;
-        let store = self.stores.open(store).await?;
+        let store = self.store(store).await?;
         let open = OpenWatch {
             watch: store.watch(&query).await?,
             cluster: (store.backend() == Backend::KvRaft).then(|| self.stores.clone()),

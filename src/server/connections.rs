@@ -104,18 +104,20 @@ impl Connection {
         let service = service_fn(|request| {
             let (router, budget) = (Arc::clone(&router), Arc::clone(&budget));
             let rejection = rejection.clone();
-            async move {
+            // hyper and tokio move the future several times, which is cheaper with a box.
+            Box::pin(async move {
                 Ok::<_, Infallible>(match rejection {
                     Some(error) => router::reject(&request, error),
                     None => router.respond(request, budget).await,
                 })
-            }
+            })
         });
 
         let mut builder = auto::Builder::new(TokioExecutor::new());
         builder.http1().max_buf_size(HTTP_HEAD_BYTES_MAX);
         builder
             .http2()
+            .auto_date_header(false)
             .max_header_list_size(HTTP_HEAD_BYTES_MAX as u32)
             .max_concurrent_streams(CLIENT_REQUESTS_MAX as u32)
             .max_send_buf_size(SEND_BUFFER_BYTES);

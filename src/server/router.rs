@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
 use hyper::header::{CONTENT_TYPE, HOST, ORIGIN};
@@ -43,7 +44,8 @@ impl Router {
                 self.respond_to_grpc(request, budget).await.unwrap_or_else(grpc::error_response)
             }
             false => {
-                let response = self.respond_to_json(request, budget).await;
+                // This future is large. Without the box, every gRPC call would copy it.
+                let response = self.respond_to_json(request, budget).boxed().await;
                 response.unwrap_or_else(|error| json::error_response(&error.into()))
             }
         };

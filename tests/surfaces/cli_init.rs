@@ -69,7 +69,10 @@ fn generated_nodes_know_each_other_and_share_a_secret() {
     }
     let names: BTreeSet<_> =
         fs::read_dir(folder.join("c")).unwrap().map(|file| file.unwrap().file_name()).collect();
-    assert_eq!(names, ["n1", "n2", "n3", "secret", "start.sh", "store.proto"].map(Into::into).into());
+    assert_eq!(
+        names,
+        ["n1", "n2", "n3", "secret", "start.sh", "store.proto"].map(Into::into).into()
+    );
 }
 
 #[test]

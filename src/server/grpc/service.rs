@@ -20,7 +20,7 @@ impl Store for Caller {
     async fn get(&self, request: Request<proto::GetRequest>) -> Reply<proto::Entry> {
         let proto::GetRequest { store, key } = request.into_inner();
         reply(async {
-            let entry = self.stores.open(&store).await?.entry(&key).await?;
+            let entry = self.store(&store).await?.entry(&key).await?;
             Ok((&entry.ok_or_else(|| Error::absent(&key))?).into())
         })
         .await
@@ -29,7 +29,7 @@ impl Store for Caller {
     async fn has(&self, request: Request<proto::HasRequest>) -> Reply<proto::HasResponse> {
         let proto::HasRequest { store, key } = request.into_inner();
         reply(async {
-            Ok(proto::HasResponse { present: self.stores.open(&store).await?.has(&key).await? })
+            Ok(proto::HasResponse { present: self.store(&store).await?.has(&key).await? })
         })
         .await
     }
@@ -67,7 +67,7 @@ impl Store for Caller {
     async fn list(&self, request: Request<proto::ListRequest>) -> Reply<proto::ListResponse> {
         let proto::ListRequest { store, prefix, after, limit } = request.into_inner();
         let query = ListQuery::new().prefix(prefix).after(after).limit(limit as usize);
-        reply(async { Ok(encode_page(&self.stores.open(&store).await?.list(&query).await?)) }).await
+        reply(async { Ok(encode_page(&self.store(&store).await?.list(&query).await?)) }).await
     }
 
     async fn transact(
@@ -114,7 +114,7 @@ impl Store for Caller {
 
     async fn info(&self, request: Request<proto::InfoRequest>) -> Reply<proto::InfoResponse> {
         let store = request.into_inner().store;
-        reply(async { Ok(self.stores.open(&store).await?.info()?.into()) }).await
+        reply(async { Ok(self.store(&store).await?.info()?.into()) }).await
     }
 
     async fn status(&self, _: Request<proto::StatusRequest>) -> Reply<proto::StatusResponse> {

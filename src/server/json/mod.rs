@@ -78,14 +78,14 @@ impl Call<'_> {
 
     async fn get(&self, store: &str, key: &str) -> Reply {
         let [] = self.input.parameters([])?;
-        let entry = self.caller.stores.open(store).await?.entry(key).await?;
+        let entry = self.caller.store(store).await?.entry(key).await?;
         let entry = entry.ok_or_else(|| Error::absent(key))?;
         Ok(with_etag(self.ok(output::entry(&entry)?)?, entry.version))
     }
 
     async fn has(&self, store: &str, key: &str) -> Reply {
         let [] = self.input.parameters([])?;
-        if !self.caller.stores.open(store).await?.has(key).await? {
+        if !self.caller.store(store).await?.has(key).await? {
             return Err(Error::absent(key).into());
         }
         Ok(response(StatusCode::OK, JSON, Body::empty()))
@@ -126,7 +126,7 @@ impl Call<'_> {
     async fn list(&self, store: &str) -> Reply {
         let [prefix, after, limit] = self.input.parameters(["prefix", "after", "limit"])?;
         let query = ListQuery::new().limit(limit.number()?).prefix(prefix.bytes).after(after.bytes);
-        self.ok(output::page(&self.caller.stores.open(store).await?.list(&query).await?)?)
+        self.ok(output::page(&self.caller.store(store).await?.list(&query).await?)?)
     }
 
     async fn transact(&self, store: &str) -> Reply {
@@ -174,7 +174,7 @@ impl Call<'_> {
 
     async fn info(&self, store: &str) -> Reply {
         let [] = self.input.parameters([])?;
-        self.ok(output::info(&self.caller.stores.open(store).await?.info()?).to_string())
+        self.ok(output::info(&self.caller.store(store).await?.info()?).to_string())
     }
 
     async fn status(&self) -> Reply {
