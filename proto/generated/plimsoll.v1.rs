@@ -188,7 +188,7 @@ pub mod operation {
         Put = 1,
         /// Accepts only `key` and `if_version`.
         Delete = 2,
-        /// Tests a condition, and writes nothing.
+        /// Needs `only_if_absent` or `if_version`, and writes nothing.
         Check = 3,
     }
     impl Kind {
@@ -741,8 +741,9 @@ pub mod store_client {
         /// Opens a session, with which a client can repeat writes safely.
         ///
         /// Number your writes, and send "SESSION/NUMBER" as `request_id`. The store executes each number
-        /// once, and answers a repetition with the first result, also on another node. Never use a
-        /// number for two different writes. A session remembers its 128 highest numbers.
+        /// once, and answers a repetition with the first result, also on another node. A different
+        /// write with a used number counts as a repetition, and is lost. A session remembers its 128
+        /// highest numbers.
         ///
         /// Only Raft stores and memory stores have sessions. A write with a request id is a transaction,
         /// so its key and value together may have 1 MiB.
@@ -871,8 +872,9 @@ pub mod store_server {
         /// Opens a session, with which a client can repeat writes safely.
         ///
         /// Number your writes, and send "SESSION/NUMBER" as `request_id`. The store executes each number
-        /// once, and answers a repetition with the first result, also on another node. Never use a
-        /// number for two different writes. A session remembers its 128 highest numbers.
+        /// once, and answers a repetition with the first result, also on another node. A different
+        /// write with a used number counts as a repetition, and is lost. A session remembers its 128
+        /// highest numbers.
         ///
         /// Only Raft stores and memory stores have sessions. A write with a request id is a transaction,
         /// so its key and value together may have 1 MiB.

@@ -213,8 +213,10 @@ impl WriteFields<'_> {
 
     pub fn into_check(self) -> Result<Operation> {
         let condition = self.condition()?;
-        if self.has_fields_of_put() {
-            return Err(Error::invalid("a check takes only a key and a condition"));
+        if self.has_fields_of_put() || condition == Condition::None {
+            return Err(Error::invalid(
+                "a check takes a key, and requires its absence or a version",
+            ));
         }
         Ok(Operation::Check { key: Key::new(self.key)?, condition })
     }

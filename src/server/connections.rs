@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use hyper_util::server::conn::auto;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -17,6 +17,7 @@ use tokio::time::{sleep, sleep_until, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::budget::Budget;
+use super::executor::Calls;
 use super::router::{self, Router};
 use crate::error::{Error, ErrorKind};
 use crate::limits::{
@@ -113,7 +114,8 @@ impl Connection {
             })
         });
 
-        let mut builder = auto::Builder::new(TokioExecutor::new());
+        let (mut calls, executor) = Calls::new();
+        let mut builder = auto::Builder::new(executor);
         builder.http1().max_buf_size(HTTP_HEAD_BYTES_MAX);
         builder
             .http2()
@@ -123,14 +125,13 @@ impl Connection {
             .max_send_buf_size(SEND_BUFFER_BYTES);
         let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
 
-        // An error only means that the client has left, or does not speak HTTP.
         tokio::select! {
-            _ = &mut connection => return,
+            () = calls.run(&mut connection) => return,
             _ = stopped.changed() => {}
             () = wait_until_idle(&budget) => {}
         }
         connection.as_mut().graceful_shutdown();
-        _ = timeout(GRACE_TIME, connection).await;
+        _ = timeout(GRACE_TIME, calls.run(connection)).await;
     }
 }
 

@@ -18,7 +18,7 @@
 //! ```
 //!
 //! One port serves both APIs. A request passes these modules:
-//! 1. `connections` accepts the connection, and closes it when it is idle.
+//! 1. `connections` accepts the connection, and closes it when it is idle. `executor` runs its calls.
 //! 2. `router` finds the actor through `tokens`, and reads the body within the `budget` of memory.
 //! 3. `grpc` or `json` decodes the request, and later encodes the response.
 //! 4. `caller` executes the request on a [`StoreHandle`], which checks the permissions. It uses
@@ -27,6 +27,7 @@
 mod budget;
 mod caller;
 mod connections;
+mod executor;
 mod grpc;
 mod json;
 mod request_ids;

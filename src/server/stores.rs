@@ -35,7 +35,7 @@ impl Stores {
         let opened = match self {
             // The command line accepts such a short name, so users try it here too.
             Self::Engine(_) if !id.contains(':') => Err(Error::not_found(format!(
-                "there is no store {id:?}; write the whole id, such as app:cache"
+                "there is no store {id:?}; write the whole id, as NAMESPACE:NAME"
             ))),
             Self::Engine(engine) => engine.store(id).await,
             Self::One(store) if store.id() == id => Ok(store.clone()),

@@ -61,7 +61,7 @@ impl Callers {
         let rejection =
             |message| Error::permission_denied(message).with_detail("reason", "unauthenticated");
         let Some(token) = bearer_token(headers) else {
-            return Err(rejection("no token; send the header authorization: Bearer TOKEN"));
+            return Err(rejection("no bearer token; send the header authorization: Bearer TOKEN"));
         };
         let caller = Secret::parse(token).ok().and_then(|token| by_token.get(&hash(&token)));
         caller.cloned().ok_or_else(|| rejection("unknown token; use one of cluster.grpc.tokens"))

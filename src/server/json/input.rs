@@ -82,7 +82,8 @@ impl Input<'_> {
             return Ok((Value::String(self.body()?.clone()), budget.reserve(0)?));
         }
         let json = self.json().map_err(|error| {
-            let remedy = "put a string in quotes, or send Content-Type: application/octet-stream";
+            let remedy =
+                "a string needs quotes, and raw bytes need Content-Type: application/octet-stream";
             Error::invalid(format!("{}; {remedy}", error.message()))
         })?;
         let memory = budget.reserve_for_decoding(count_parts(json))?;
@@ -169,8 +170,11 @@ fn count_parts(json: &str) -> usize {
 fn decode_operation(json: &str) -> Result<Operation> {
     let object = Object::parse(json)?;
     let kind: Option<String> = object.get("op", "a string")?;
-    let absent = if kind.as_deref() == Some("check") { "absent" } else { "only_if_absent" };
-    object.check_names(&["op", "key", "value", "ttl", absent, "if_version"])?;
+    let (absent, names): (_, &[&str]) = match kind.as_deref() {
+        Some("check") => ("absent", &["op", "key", "absent", "if_version"]),
+        _ => ("only_if_absent", &["op", "key", "value", "ttl", "only_if_absent", "if_version"]),
+    };
+    object.check_names(names)?;
 
     let key: String = object.get("key", "a string")?.unwrap_or_default();
     let if_version: Option<String> = object.get("if_version", "a string")?;

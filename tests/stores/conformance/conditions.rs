@@ -198,7 +198,7 @@ async fn command_that_changes_data_gets_one_revision() {
             let before = revision().await;
             let writes = [super::put("a", Condition::None), super::put("b", Condition::None)];
             store.transact(&writes).await.unwrap();
-            store.transact(&[super::check("a", Condition::None)]).await.unwrap();
+            store.transact(&[super::check("c", Condition::Absent)]).await.unwrap();
             store.transact(&[]).await.unwrap();
             assert_eq!(revision().await - before, 2, "one transaction, and the probe");
         }

@@ -72,8 +72,8 @@ async fn invalid_request_names_its_problem_and_writes_nothing() {
     let deep = "[".repeat(65) + &"]".repeat(65);
     let put_with =
         |field| format!(r#"{{"operations":[{{"op":"put","key":"k","value":1,{field}}}]}}"#);
-    let rows: [(&str, &str, &[u8], u16, &str); 18] = [
-        ("PUT", "/entries/k", b"hello", 400, "put a string in quotes"),
+    let rows: [(&str, &str, &[u8], u16, &str); 19] = [
+        ("PUT", "/entries/k", b"hello", 400, "a string needs quotes"),
         ("PUT", "/entries/k", b"", 400, "this is no JSON"),
         ("PUT", "/entries/k", b"\xff\xfe1\0", 400, "this is no JSON"),
         ("PUT", "/entries/k", b"null", 400, "null, which is no value"),
@@ -88,6 +88,13 @@ async fn invalid_request_names_its_problem_and_writes_nothing() {
         ("PUT", "/entries/%ff", b"1", 400, "not UTF-8"),
         ("POST", "/entries/k", b"1", 405, "only GET, HEAD, PUT, DELETE"),
         ("PUT", "/keys/k", b"1", 404, "unknown path"),
+        (
+            "POST",
+            "/transactions",
+            br#"{"operations":[{"op":"check","key":"k","absent":false}]}"#,
+            400,
+            "its absence or a version",
+        ),
         ("POST", "/transactions", b"[]", 400, "expected a JSON object"),
         ("POST", "/transactions", &put_with(r#""if_absent":true"#).into_bytes(), 400, "unknown"),
         ("POST", "/transactions", &put_with(r#""if_version":null"#).into_bytes(), 400, "a string"),
