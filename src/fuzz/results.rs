@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
+use super::faults::Fault;
 use super::program::Program;
 
 /// Result of one run of a program.
@@ -39,6 +40,8 @@ pub struct Totals {
     pub faults: AtomicU64,
     /// Time for which programs ran, in microseconds. It is 0 until they have ended.
     pub elapsed_us: AtomicU64,
+    /// Time until the first failure, in microseconds. It excludes the time for shrinking.
+    pub found_after_us: AtomicU64,
     /// Reason why the latest undecided program is undecided.
     pub undecided_reason: Mutex<String>,
     /// Error of the latest call without an answer.
@@ -64,6 +67,6 @@ pub struct Failure {
     pub sentence: String,
     /// The calls that show the failure, one on each line.
     pub calls: Vec<String>,
-    /// True if the program has failed only while faults occurred.
-    pub had_faults: bool,
+    /// Kinds of faults under which the program has failed. Empty if it fails without faults.
+    pub faults: Vec<Fault>,
 }

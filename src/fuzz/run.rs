@@ -1,7 +1,7 @@
 //! Runs programs against a store until one fails or the time is over.
 //!
-//! A run has two phases of equal length. In the first, each program has one client, and there are no
-//! faults. In the second, programs have several clients, and faults occur.
+//! A run has two phases. In the first, each program has one client, and there are no faults. In the
+//! second, programs have several clients, and the kinds of faults occur in turn.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,8 +12,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::client::CALL_TIMEOUT;
 use super::driver::{Capabilities, Driver};
-use super::faults::Injector;
+use super::faults::{Fault, Injector};
 use super::generate;
 use super::lane::Lane;
 use super::program::{CLIENTS_MAX, Program};
@@ -61,10 +62,18 @@ pub struct Run {
 #[derive(Clone)]
 struct Phase {
     mode: Mode,
-    has_faults: bool,
+    /// Kinds of faults that occur in turn.
+    faults: Vec<Fault>,
     end: Instant,
     /// Failed program, if the phase runs only simpler variants of it.
     program_to_shrink: Option<Program>,
+}
+
+impl Phase {
+    /// Returns the kind of a fault, given the number of faults before it in the run.
+    fn fault_at(&self, number: u64) -> Fault {
+        self.faults[number as usize % self.faults.len()]
+    }
 }
 
 impl Run {
@@ -109,32 +118,35 @@ impl Run {
     pub async fn execute(self: &Arc<Self>, faults: &mut Injector) -> Result<Option<Failure>> {
         let new_lane = |index: usize| {
             let key_prefix = format!("{}{index}-", self.key_prefix);
-            let mut lane = Lane::new(&self.driver, &self.totals, key_prefix, faults.call_timeout());
             // Half of the lanes sit out each fault. The others keep the store busy during it.
-            lane.is_calm = (index % 2 == 1).then(|| self.is_calm.subscribe());
+            let is_patient = index % 2 == 1;
+            let timeout = if is_patient { faults.patient_call_timeout() } else { CALL_TIMEOUT };
+            let mut lane = Lane::new(&self.driver, &self.totals, key_prefix, timeout);
+            lane.is_calm = is_patient.then(|| self.is_calm.subscribe());
             lane
         };
         let mut lanes: Vec<_> =
             (0..self.driver.capabilities().parallel_programs).map(new_lane).collect();
 
         let started = Instant::now();
+        let elapsed_us = || started.elapsed().as_micros() as u64;
         let mut failure = None;
-        let modes = self.modes(faults.is_enabled());
-        for mode in &modes {
-            let has_faults = *mode == Mode::Many && faults.is_enabled();
-            let end = Instant::now() + self.options.duration / modes.len() as u32;
-            let phase = Phase { mode: *mode, has_faults, end, program_to_shrink: None };
+        for (mode, duration) in self.schedule(faults.is_enabled()) {
+            let kinds = if mode == Mode::Many { faults.kinds.clone() } else { Vec::new() };
+            let end = Instant::now() + duration;
+            let phase = Phase { mode, faults: kinds, end, program_to_shrink: None };
             failure = self.run_phase(&phase, &mut lanes, faults).await?;
             if failure.is_some() {
                 break;
             }
         }
         if let Some(found) = failure {
+            self.totals.found_after_us.store(elapsed_us(), Ordering::Relaxed);
             let deadline = Instant::now() + SHRINK_TIME;
             let shrunk = self.shrink_with_faults(found, &mut lanes, faults).await;
             failure = Some(shrink(&mut lanes[0], shrunk, deadline, &self.is_interrupted).await);
         }
-        self.totals.elapsed_us.store(started.elapsed().as_micros() as u64, Ordering::Relaxed);
+        self.totals.elapsed_us.store(elapsed_us(), Ordering::Relaxed);
 
         for lane in &mut lanes {
             if !lane.delete_leftover_keys_above(0).await {
@@ -154,25 +166,33 @@ impl Run {
     ) -> Failure {
         // Leave some time for the attempts without faults.
         let deadline = Instant::now() + SHRINK_TIME * 5 / 6;
-        while failure.had_faults && !is_minimal(&failure.program) {
+        while !failure.faults.is_empty() && !is_minimal(&failure.program) {
             let patience = SHRINK_TIME_PER_STEP * (failure.program.step_count() as u32 + 1);
             let end = deadline.min(Instant::now() + patience);
             let program_to_shrink = Some(failure.program.clone());
-            let phase = Phase { mode: Mode::Many, has_faults: true, end, program_to_shrink };
+            let phase =
+                Phase { mode: Mode::Many, faults: failure.faults.clone(), end, program_to_shrink };
             let Ok(Some(simpler)) = self.run_phase(&phase, lanes, faults).await else { break };
             failure = simpler;
         }
         failure
     }
 
-    fn modes(&self, has_faults: bool) -> Vec<Mode> {
-        match (self.options.mode, &self.options.program) {
-            _ if !self.driver.capabilities().is_linearizable => vec![Mode::One],
-            (Some(mode), _) => vec![mode],
-            (None, Some(program)) if program.has_one_client() && !has_faults => vec![Mode::One],
-            (None, Some(_)) => vec![Mode::Many],
-            (None, None) => vec![Mode::One, Mode::Many],
-        }
+    /// Returns the mode and the duration of each phase.
+    fn schedule(&self, has_faults: bool) -> Vec<(Mode, Duration)> {
+        let total = self.options.duration;
+        let only_mode = match (self.options.mode, &self.options.program) {
+            _ if !self.driver.capabilities().is_linearizable => Mode::One,
+            (Some(mode), _) => mode,
+            (None, Some(program)) if program.has_one_client() && !has_faults => Mode::One,
+            (None, Some(_)) => Mode::Many,
+            (None, None) => {
+                // Each fault takes up to a few seconds, and a short run should reach all kinds.
+                let first = if has_faults { total / 4 } else { total / 2 };
+                return vec![(Mode::One, first), (Mode::Many, total - first)];
+            }
+        };
+        vec![(only_mode, total)]
     }
 
     async fn run_phase(
@@ -192,14 +212,15 @@ impl Run {
             });
         }
 
-        while phase.has_faults && self.may_continue(phase) {
+        while !phase.faults.is_empty() && self.may_continue(phase) {
             Injector::wait_between_faults().await;
             if self.may_continue(phase) {
                 self.is_calm.send_replace(false);
-                let injected = faults.inject_one(&*self.driver).await;
+                let fault = phase.fault_at(self.ended_faults());
+                let injected = faults.inject(fault, &*self.driver).await;
+                self.totals.faults.fetch_add(1, Ordering::Relaxed);
                 self.is_calm.send_replace(true);
                 injected?;
-                self.totals.faults.fetch_add(1, Ordering::Relaxed);
             }
         }
 
@@ -237,19 +258,35 @@ impl Run {
         let may_use_ttl = index.is_multiple_of(LANES_PER_LANE_WITH_TTL);
         while self.may_continue(phase) {
             let program = self.next_program(&mut rng, phase, may_use_ttl);
-            match lane.run(&program, phase.has_faults).await? {
+            let earlier_faults = self.ended_faults();
+            match lane.run(&program, !phase.faults.is_empty()).await? {
                 Verdict::Undecided(reason) => self.totals.record_undecided(reason),
                 Verdict::Passed => _ = self.totals.programs.fetch_add(1, Ordering::Relaxed),
                 Verdict::Violated { sentence, calls } => {
                     self.totals.programs.fetch_add(1, Ordering::Relaxed);
-                    let had_faults = phase.has_faults;
-                    return Ok(Some(Failure { program, sentence, calls, had_faults }));
+                    let faults = self.suspected_faults(phase, earlier_faults);
+                    return Ok(Some(Failure { program, sentence, calls, faults }));
                 }
             }
             // A store in this process may never block, so give signals and other lanes a turn.
             tokio::task::coop::consume_budget().await;
         }
         Ok(None)
+    }
+
+    fn ended_faults(&self) -> u64 {
+        self.totals.faults.load(Ordering::Relaxed)
+    }
+
+    /// Returns the kinds of faults that were active during a program, given the number of faults
+    /// that ended before its start. If there were none, any earlier fault may be the cause.
+    fn suspected_faults(&self, phase: &Phase, earlier_faults: u64) -> Vec<Fault> {
+        let is_fault_active = !*self.is_calm.borrow();
+        let numbers = earlier_faults..self.ended_faults() + u64::from(is_fault_active);
+        if numbers.is_empty() {
+            return phase.faults.clone();
+        }
+        numbers.take(phase.faults.len()).map(|number| phase.fault_at(number)).collect()
     }
 
     fn next_program(&self, rng: &mut Rng, phase: &Phase, may_use_ttl: bool) -> Program {

@@ -10,7 +10,7 @@ use super::lane::Lane;
 use super::program::{Action, Program, Step, Write};
 use super::results::{Failure, Verdict};
 
-/// Total time for shrinking a failure.
+/// Time after which shrinking starts no further program.
 pub const SHRINK_TIME: Duration = Duration::from_secs(30);
 /// Number of runs after which a concurrent program counts as correct. A race may need luck.
 const CONCURRENT_ATTEMPTS: usize = 40;
@@ -24,7 +24,7 @@ pub async fn shrink(
 ) -> Failure {
     let has_time = || Instant::now() < deadline && !is_interrupted.load(Ordering::Relaxed);
     let mut candidates = simpler_programs(&failure.program);
-    if failure.had_faults {
+    if !failure.faults.is_empty() {
         // The same program without faults is simpler too.
         candidates.push(failure.program.clone());
     }
@@ -35,7 +35,7 @@ pub async fn shrink(
             let Ok(verdict) = lane.run(&candidate, false).await else { return failure };
             if let Verdict::Violated { sentence, calls } = verdict {
                 candidates = simpler_programs(&candidate);
-                failure = Failure { program: candidate, sentence, calls, had_faults: false };
+                failure = Failure { program: candidate, sentence, calls, faults: Vec::new() };
                 break;
             }
         }

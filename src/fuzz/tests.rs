@@ -1,14 +1,18 @@
 //! Tests programs and their judges on a memory store, with and without deliberate bugs.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use fastrand::Rng;
 
+use super::driver::{Capabilities, Connection, answer_from_value};
 use super::drivers::PlimsollDriver;
-use super::faults::Injector;
-use super::{Driver as _, Failure, Mode, Options, Program, Run, generate};
+use super::faults::{Fault, Injector, Proxy};
+use super::{Driver, Failure, Mode, Options, Program, Run, generate};
+use crate::check::history::{Request, ReturnValue};
+use crate::error::Result;
 
 /// Fuzzes a memory store on this thread, on which a deliberate bug may be active.
 fn fuzz_memory_store(mode: Mode, duration: Duration) -> (Arc<Run>, Option<Failure>) {
@@ -38,6 +42,54 @@ fn concurrent_clients_reveal_a_transaction_that_is_not_atomic() {
     crate::mutant::set(Some("failed transaction keeps earlier writes"));
     let (_, failure) = fuzz_memory_store(Mode::Many, Duration::from_secs(60));
     assert!(failure.is_some());
+}
+
+/// A slow, empty store. Its first read of the key `a` returns a value that no client wrote.
+#[derive(Clone, Default)]
+struct StoreWithOneWrongAnswer {
+    has_read_a: Arc<AtomicBool>,
+}
+
+#[async_trait]
+impl Driver for StoreWithOneWrongAnswer {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { parallel_programs: 1, ..Capabilities::CONDITIONS_ONLY }
+    }
+
+    async fn connect(&self) -> Result<Box<dyn Connection>> {
+        Ok(Box::new(self.clone()))
+    }
+}
+
+#[async_trait]
+impl Connection for StoreWithOneWrongAnswer {
+    async fn execute(&mut self, request: &Request) -> Result<ReturnValue> {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        let reads_a = matches!(request, Request::Get(key) if key.as_str().ends_with("/a"));
+        let is_wrong = reads_a && !self.has_read_a.swap(true, Ordering::Relaxed);
+        answer_from_value(request, is_wrong.then_some(7))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn shrinking_stops_after_30_seconds() {
+    // The program has 60 simpler variants. Each of them passes, and takes about 1.2 s.
+    let program: Program = ("get b;".repeat(59) + "get a").parse().unwrap();
+    for kinds in [vec![], vec![Fault::Delay]] {
+        // The store does not use the proxy, so the proxy never connects to its address.
+        let proxies = vec![Proxy::start("127.0.0.1:0", None).await.unwrap()];
+        let mut faults = Injector { kinds, proxies, ..Injector::default() };
+        let duration = Duration::from_secs(10);
+        let options = Options { duration, seed: 1, mode: None, program: Some(program.clone()) };
+        let run = Run::new(Arc::new(StoreWithOneWrongAnswer::default()), options).unwrap();
+
+        let failure = run.execute(&mut faults).await.unwrap().unwrap();
+        assert_eq!((&failure.program, &failure.faults), (&program, &faults.kinds));
+        let shrink_us = run.totals.elapsed_us.load(Ordering::Relaxed)
+            - run.totals.found_after_us.load(Ordering::Relaxed);
+        // The last program starts before the limit, and runs to its end.
+        assert!((30_000_000..31_300_000).contains(&shrink_us), "{shrink_us} µs");
+    }
 }
 
 #[test]

@@ -23,15 +23,15 @@ pub struct FuzzArgs {
     /// Time to run, such as 90s or 10m
     #[arg(long = "for", value_name = "DURATION", default_value = "10s", value_parser = parse_run_time)]
     pub duration: Duration,
-    /// Run only this kind of programs; by default, each kind gets half of the time
+    /// Run only this kind of programs; by default, both kinds run
     #[arg(long, value_enum)]
     pub mode: Option<Mode>,
     /// Start a server with this shell command, in which {dir} is an empty folder. The server may be
     /// killed and paused. May be given several times
     #[arg(long = "start", value_name = "COMMAND")]
     pub start_commands: Vec<String>,
-    /// Faults, separated by commas: delay, cut, drop-answer, late-request, outage, kill, pause; or
-    /// none. By default, all that are possible except outage
+    /// Faults, separated by commas: delay, cut, drop-answer, late-request, overload, eviction, kill,
+    /// pause; or none. By default, all that are possible
     #[arg(long, value_name = "LIST", value_parser = parse_faults)]
     pub faults: Option<FaultList>,
     /// Run only this program, again and again, such as 'put a if-absent; get a | delete a'
@@ -60,7 +60,8 @@ fn parse_faults(text: &str) -> Result<FaultList, String> {
     }
     let faults = text.split(',').map(|name| Fault::from_str(name.trim(), true));
     let hint = |_| {
-        "write none, or some of delay,cut,drop-answer,late-request,outage,kill,pause".to_owned()
+        "write none, or some of delay,cut,drop-answer,late-request,overload,eviction,kill,pause"
+            .to_owned()
     };
     faults.collect::<Result<_, _>>().map(FaultList).map_err(hint)
 }

@@ -107,8 +107,8 @@ impl Report<'_> {
         for start_command in &self.args.start_commands {
             command += &format!(" --start {}", word(start_command));
         }
-        if failure.had_faults {
-            let names: Vec<_> = self.fault_kinds.iter().map(Fault::to_string).collect();
+        if !failure.faults.is_empty() {
+            let names: Vec<_> = failure.faults.iter().map(Fault::to_string).collect();
             command += &format!(" --faults {}", names.join(","));
         } else if !self.fault_kinds.is_empty() || self.args.faults.is_some() {
             command += " --faults none";
@@ -122,6 +122,7 @@ impl Report<'_> {
                 "explanation": failure.sentence,
                 "program": failure.program.to_string(),
                 "steps": failure.program.step_count(),
+                "found_after_seconds": count(&self.totals.found_after_us) as f64 / 1e6,
                 "calls": failure.calls,
                 "repeat": self.repeat_command(failure),
             })

@@ -8,12 +8,14 @@ use tokio::time::timeout;
 
 use crate::cli::args::{FaultList, FuzzArgs};
 use crate::cli::open_store::{CLIENT_PORT, OpenStore};
-use crate::cli::output;
+use crate::cli::{output, secret_file};
+use crate::client::ClientOptions;
 use crate::config::HostAddress;
 use crate::error::{Error, Result};
 use crate::fuzz::drivers::{PlimsollDriver, Target};
 use crate::fuzz::faults::{Fault, Injector, Proxy, Server};
 use crate::fuzz::{CONNECT_TIMEOUT, Driver, Mode, wait_until_available};
+use crate::transport::Secret;
 
 /// An open store, with its servers and proxies.
 pub struct Setup {
@@ -27,8 +29,10 @@ impl Setup {
     pub async fn open(args: &FuzzArgs) -> Result<Self> {
         let foreign = Target::parse(&args.target)?;
         let mut addresses = server_addresses(args, foreign.as_ref())?;
-        let mut faults =
-            Injector { kinds: choose_faults(args, &addresses)?, ..Injector::default() };
+        let cluster = if foreign.is_some() { None } else { cluster_options(args, &addresses)? };
+        let secret = cluster.as_ref().map(|cluster| cluster.secret.clone());
+        let kinds = choose_faults(args, &addresses, cluster.is_some())?;
+        let mut faults = Injector { kinds, cluster, ..Injector::default() };
         let is_starting = !args.start_commands.is_empty();
         check_addresses(&addresses, is_starting).await?;
 
@@ -38,7 +42,7 @@ impl Setup {
         if faults.kinds.iter().any(|fault| fault.needs_proxy()) {
             for address in &mut addresses {
                 let cannot_start = |error| Error::unavailable(format!("no proxy: {error}"));
-                let proxy = Proxy::start(address).await.map_err(cannot_start)?;
+                let proxy = Proxy::start(address, secret.clone()).await.map_err(cannot_start)?;
                 address.clone_from(&proxy.address);
                 faults.proxies.push(proxy);
             }
@@ -99,20 +103,32 @@ fn server_addresses(args: &FuzzArgs, foreign: Option<&Target>) -> Result<Vec<Str
     args.location.cluster.addresses().iter().map(with_port).collect()
 }
 
+/// Returns the options for a client of the nodes that `--cluster` names, or None without nodes.
+fn cluster_options(args: &FuzzArgs, addresses: &[String]) -> Result<Option<ClientOptions>> {
+    if addresses.is_empty() {
+        return Ok(None);
+    }
+    let secret = Secret::from_file(secret_file(&args.location.cluster)?)
+        .map_err(|error| Error::invalid(error.to_string()))?;
+    Ok(Some(ClientOptions { addresses: addresses.to_vec(), secret, name: "fuzz".to_owned() }))
+}
+
 /// Returns the faults to inject. Fails if the user has asked for one that is not possible.
-fn choose_faults(args: &FuzzArgs, addresses: &[String]) -> Result<Vec<Fault>> {
-    let obstacle = |fault: &Fault| match fault.needs_proxy() {
-        true if addresses.is_empty() => {
+fn choose_faults(args: &FuzzArgs, addresses: &[String], is_cluster: bool) -> Result<Vec<Fault>> {
+    let obstacle = |fault: &Fault| {
+        if fault.needs_cluster() && !is_cluster {
+            Some("needs a Plimsoll cluster; name its nodes with --cluster")
+        } else if fault.needs_proxy() && addresses.is_empty() {
             Some("needs a server; name one with a URL or with --cluster")
+        } else if fault.needs_own_server() && args.start_commands.is_empty() {
+            Some("needs a server that --start has started")
+        } else {
+            None
         }
-        false if args.start_commands.is_empty() => Some("needs a server that --start has started"),
-        _ => None,
     };
     let Some(FaultList(requested)) = &args.faults else {
         let all_faults = Fault::value_variants().iter().copied();
-        // An outage would take most of the time of a short run.
-        let short_faults = all_faults.filter(|fault| *fault != Fault::Outage);
-        return Ok(short_faults.filter(|fault| obstacle(fault).is_none()).collect());
+        return Ok(all_faults.filter(|fault| obstacle(fault).is_none()).collect());
     };
     for fault in requested {
         if let Some(obstacle) = obstacle(fault) {

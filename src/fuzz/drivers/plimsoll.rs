@@ -4,14 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
+use tokio::time::sleep;
 
 use crate::check::history::{Request, ReturnValue};
 use crate::clock::{Clock, UnixMillis};
 use crate::entry::{Entry, OperationResult, PutOptions};
 use crate::error::{Error, Result};
 use crate::fuzz::driver::{
-    Capabilities, Connection, Driver, Expiry, entry_answer, page_answer, unsupported, value_number,
-    version_from_number,
+    Capabilities, Connection, Driver, Expiry, RETRY_PAUSE, entry_answer, page_answer, unsupported,
+    value_number, version_from_number,
 };
 use crate::store::{
     Backend, Consistency, Info, MemoryOptions, MemoryStore, ResolvedWrite, StoreHandle,
@@ -105,7 +106,7 @@ impl Driver for PlimsollDriver {
 #[async_trait]
 impl Connection for PlimsollDriver {
     async fn execute(&mut self, request: &Request) -> Result<ReturnValue> {
-        let written = match request {
+        let mut written = match request {
             Request::Get(key) => {
                 let entry = self.store.entry(key.as_str()).await?;
                 let entry = entry.ok_or_else(|| Error::absent(key.as_str()))?;
@@ -132,10 +133,12 @@ impl Connection for PlimsollDriver {
         };
 
         // A Raft store names a write of unknown outcome, and promises that its retry is safe.
-        let written = match written {
-            Err(error) if error.detail("operation").is_some() => self.store.resolve(&error).await,
-            written => written,
-        };
+        while let Err(error) = &written
+            && error.detail("operation").is_some()
+        {
+            sleep(RETRY_PAUSE).await;
+            written = self.store.resolve(error).await;
+        }
         Ok(match written? {
             ResolvedWrite::Put(entry) => entry_answer(Self::with_numbered_version(entry)),
             ResolvedWrite::Deleted(existed) => ReturnValue::Present(existed),

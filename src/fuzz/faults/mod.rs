@@ -1,8 +1,9 @@
 //! Faults between the clients and their servers, one at a time.
 //!
 //! A [`Proxy`] in front of each server disturbs the network. A [`Server`] is a process that the run
-//! has started, and may therefore kill and pause.
+//! has started, and may therefore kill and pause. `cluster` has the faults for Plimsoll's own nodes.
 
+mod cluster;
 mod proxy;
 mod server;
 
@@ -15,6 +16,7 @@ use tokio::time::sleep;
 
 use super::client::CALL_TIMEOUT;
 use super::driver::{Driver, wait_until_available};
+use crate::client::ClientOptions;
 use crate::error::{Error, Result};
 pub use proxy::Proxy;
 pub use server::Server;
@@ -22,8 +24,10 @@ pub use server::Server;
 /// Time without a fault before each fault, in milliseconds.
 const CALM_MS: std::ops::Range<u64> = 100..400;
 const NETWORK_FAULT_MS: std::ops::Range<u64> = 100..300;
-/// Length of an outage. Plimsoll's client gives up a write after five seconds.
-const OUTAGE_TIME: Duration = Duration::from_secs(6);
+/// Length of an overload. Plimsoll's client waits up to 500 ms before it connects again.
+const OVERLOAD_TIME: Duration = Duration::from_millis(700);
+/// Time after which a client gives up a call that should outlast a fault.
+const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(12);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Fault {
@@ -35,8 +39,10 @@ pub enum Fault {
     DropAnswer,
     /// A connection breaks, and its last requests arrive after the client has connected again
     LateRequest,
-    /// Answers are lost, and then no server is reachable for six seconds; only on request
-    Outage,
+    /// Answers are lost, and the proxy rejects all requests like a busy node; needs --cluster
+    Overload,
+    /// Answers are lost, and new client sessions evict the old ones; needs --cluster and --start
+    Eviction,
     /// SIGKILL, and a restart on the same data; needs --start
     Kill,
     /// SIGSTOP for about a second; needs --start
@@ -46,6 +52,15 @@ pub enum Fault {
 impl Fault {
     pub const fn needs_proxy(self) -> bool {
         !matches!(self, Self::Kill | Self::Pause)
+    }
+
+    pub const fn needs_cluster(self) -> bool {
+        matches!(self, Self::Overload | Self::Eviction)
+    }
+
+    /// Returns true if the fault would harm other users of the server.
+    pub const fn needs_own_server(self) -> bool {
+        matches!(self, Self::Eviction | Self::Kill | Self::Pause)
     }
 }
 
@@ -58,10 +73,12 @@ impl fmt::Display for Fault {
 /// Injects faults into the servers of a run.
 #[derive(Default)]
 pub struct Injector {
-    /// Kinds of faults to inject. Each needs at least one proxy or at least one server.
+    /// Kinds of faults to inject. The other fields must provide what each kind needs.
     pub kinds: Vec<Fault>,
     pub proxies: Vec<Proxy>,
     pub servers: Vec<Server>,
+    /// Access to the nodes that bypasses the proxies, if the servers are a Plimsoll cluster.
+    pub cluster: Option<ClientOptions>,
 }
 
 impl Injector {
@@ -69,47 +86,44 @@ impl Injector {
         !self.kinds.is_empty()
     }
 
-    /// Returns the time after which a client gives up a call.
-    ///
-    /// Clients sit out an outage, to see how the store's own client handles it.
-    pub(super) fn call_timeout(&self) -> Duration {
-        if self.kinds.contains(&Fault::Outage) { 2 * OUTAGE_TIME } else { CALL_TIMEOUT }
+    /// Returns the time limit for calls that should outlast a fault. Only Plimsoll's client retries
+    /// a call, so only a cluster needs a longer limit.
+    pub(super) const fn patient_call_timeout(&self) -> Duration {
+        if self.cluster.is_some() { LONG_CALL_TIMEOUT } else { CALL_TIMEOUT }
     }
 
     pub(super) async fn wait_between_faults() {
         sleep(Duration::from_millis(fastrand::u64(CALM_MS))).await;
     }
 
-    /// Injects a random fault, and returns when it is over.
-    pub(super) async fn inject_one(&mut self, driver: &dyn Driver) -> Result<()> {
+    /// Injects a fault, and returns when the store answers again.
+    pub(super) async fn inject(&mut self, fault: Fault, driver: &dyn Driver) -> Result<()> {
         // No seed could repeat the timing of a real server.
         let mut rng = Rng::new();
         self.check_servers_run()?;
-        let fault = *rng.choice(&self.kinds).expect("faults are enabled");
-        if fault == Fault::Outage {
-            self.proxies.iter().for_each(|proxy| proxy.start_fault(fault));
-            sleep(OUTAGE_TIME).await;
-            for proxy in &self.proxies {
-                proxy.end_fault().await;
+        match fault {
+            Fault::Delay | Fault::Cut | Fault::DropAnswer | Fault::LateRequest => {
+                let proxy = rng.choice(&self.proxies).expect("a network fault has a proxy");
+                let time = Duration::from_millis(rng.u64(NETWORK_FAULT_MS));
+                disturb_during(std::slice::from_ref(proxy), fault, sleep(time)).await;
             }
-            return self.while_servers_run(wait_until_available(driver)).await;
-        }
-        if fault.needs_proxy() {
-            let proxy = rng.choice(&self.proxies).expect("a network fault has a proxy");
-            proxy.start_fault(fault);
-            sleep(Duration::from_millis(rng.u64(NETWORK_FAULT_MS))).await;
-            proxy.end_fault().await;
-            return Ok(());
-        }
-
-        let server = rng.choice(&mut self.servers).expect("a process fault has a server");
-        if fault == Fault::Kill {
-            server.kill_and_restart()?;
-        } else {
-            // Some pauses outlast the patience of the clients, whose writes then take effect late.
-            server.pause_for(CALL_TIMEOUT.mul_f64(0.3 + rng.f64())).await;
+            Fault::Overload => disturb_during(&self.proxies, fault, sleep(OVERLOAD_TIME)).await,
+            Fault::Eviction => {
+                let cluster = self.cluster.as_ref().expect("an eviction has a cluster");
+                disturb_during(&self.proxies, fault, cluster::evict_sessions(cluster)).await?;
+            }
+            Fault::Kill => self.random_server(&mut rng).kill_and_restart()?,
+            Fault::Pause => {
+                // Some pauses outlast the time limit of a call, whose write then takes effect late.
+                let time = CALL_TIMEOUT.mul_f64(0.3 + rng.f64());
+                self.random_server(&mut rng).pause_for(time).await;
+            }
         }
         self.while_servers_run(wait_until_available(driver)).await
+    }
+
+    fn random_server(&mut self, rng: &mut Rng) -> &mut Server {
+        rng.choice(&mut self.servers).expect("a process fault has a server")
     }
 
     /// Waits for a future, but fails as soon as a server ends by itself.
@@ -132,4 +146,14 @@ impl Injector {
     fn check_servers_run(&mut self) -> Result<(), Error> {
         self.servers.iter_mut().try_for_each(Server::check_runs)
     }
+}
+
+/// Keeps a fault active in some proxies until `work` has finished.
+async fn disturb_during<T>(proxies: &[Proxy], fault: Fault, work: impl Future<Output = T>) -> T {
+    proxies.iter().for_each(|proxy| proxy.start_fault(fault));
+    let output = work.await;
+    for proxy in proxies {
+        proxy.end_fault().await;
+    }
+    output
 }

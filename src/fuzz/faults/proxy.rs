@@ -11,7 +11,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Fault;
+use super::{Fault, cluster};
+use crate::transport::Secret;
 
 const DELAY_MS_MAX: u64 = 50;
 /// A fault breaks one of this many messages, so that clients can still connect meanwhile.
@@ -33,6 +34,8 @@ pub struct Proxy {
 /// State that all connections of a proxy share.
 struct Shared {
     server_address: String,
+    /// Secret of the server, if it is a Plimsoll node.
+    secret: Option<Secret>,
     fault: watch::Sender<Option<Fault>>,
     /// Late requests subscribe to the traffic until they are delivered.
     traffic: watch::Sender<Traffic>,
@@ -58,11 +61,12 @@ struct LateRequests {
 }
 
 impl Proxy {
-    pub async fn start(server_address: &str) -> io::Result<Self> {
+    pub async fn start(server_address: &str, secret: Option<Secret>) -> io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?.to_string();
         let shared = Arc::new(Shared {
             server_address: server_address.to_owned(),
+            secret,
             fault: watch::Sender::new(None),
             traffic: watch::Sender::default(),
         });
@@ -86,10 +90,9 @@ async fn accept_connections(listener: TcpListener, shared: Arc<Shared>) {
     let mut connections = JoinSet::new();
     loop {
         match listener.accept().await {
-            Ok(_) if *shared.fault.borrow() == Some(Fault::Outage) => {}
             Ok((client, _)) => {
                 shared.traffic.send_modify(|traffic| traffic.connections += 1);
-                connections.spawn(forward_connection(client, Arc::clone(&shared)));
+                connections.spawn(serve_connection(client, Arc::clone(&shared)));
             }
             // The process may be out of file descriptors until some connections end.
             Err(_) => sleep(Duration::from_millis(DELAY_MS_MAX)).await,
@@ -98,16 +101,31 @@ async fn accept_connections(listener: TcpListener, shared: Arc<Shared>) {
     }
 }
 
+/// Forwards a new connection, unless the current fault keeps clients away from the server.
+async fn serve_connection(client: TcpStream, shared: Arc<Shared>) {
+    let mut fault = shared.fault.subscribe();
+    _ = fault.wait_for(|fault| *fault != Some(Fault::Eviction)).await;
+    let is_overloaded = *fault.borrow() == Some(Fault::Overload);
+    // An error ends only this connection, which the client notices.
+    match &shared.secret {
+        Some(secret) if is_overloaded => tokio::select! {
+            _ = cluster::reject_requests(client, secret) => {}
+            _ = fault.changed() => {}
+        },
+        _ => _ = forward_connection(client, &shared).await,
+    }
+}
+
 /// Forwards both directions of a connection, and closes both when one of them ends.
-async fn forward_connection(mut client: TcpStream, shared: Arc<Shared>) -> io::Result<()> {
+async fn forward_connection(mut client: TcpStream, shared: &Shared) -> io::Result<()> {
     let mut server = TcpStream::connect(&shared.server_address).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     let (from_client, to_client) = client.split();
     let (from_server, to_server) = server.split();
     let late_requests = tokio::select! {
-        end = forward(from_client, to_server, Direction::Requests, &shared) => end?,
-        end = forward(from_server, to_client, Direction::Answers, &shared) => end?,
+        end = forward(from_client, to_server, Direction::Requests, shared) => end?,
+        end = forward(from_server, to_client, Direction::Answers, shared) => end?,
     };
     drop(client);
     match late_requests {
@@ -138,7 +156,7 @@ async fn forward(
             (Some(Fault::Cut), _) | (Some(Fault::DropAnswer), Direction::Answers) if is_hit => {
                 return Ok(None);
             }
-            (Some(Fault::Outage), Direction::Answers) => return Ok(None),
+            (Some(Fault::Overload | Fault::Eviction), Direction::Answers) => return Ok(None),
             (Some(Fault::LateRequest), Direction::Requests) if is_hit => {
                 let traffic = shared.traffic.subscribe();
                 let mut chunks = vec![buffer[..length].to_vec()];
