@@ -27,7 +27,7 @@ use crate::kv::{
     Action, Command, CommandResult, Rejection, RejectionReason, SessionId, SessionStamp,
 };
 use crate::protocol::{AppliedWrite, time_left};
-use crate::raft::ClientSession;
+use crate::raft::{ClientSession, Failure};
 
 /// Connection to a cluster that executes each write exactly once.
 pub struct ClusterSession {
@@ -106,7 +106,7 @@ impl ClusterSession {
         let response = self.access.write(command, time_left(deadline)).await;
         let AppliedWrite { reply, .. } = response.answer.map_err(|failure| {
             // Even if this copy was not sent, an earlier one may have been executed.
-            let error = failure.to_error().with_outcome(Outcome::Unknown);
+            let error = Failure { outcome: Outcome::Unknown, ..failure }.to_error();
             error.with_detail("operation", write_id.to_owned())
         })?;
 
