@@ -32,6 +32,9 @@ pub trait Driver: Send + Sync {
     /// Sets a simulated clock back by one TTL, until the next [`Driver::advance_clock`].
     async fn set_clock_back(&self) {}
 
+    /// Replaces the store's own client, if all connections share one.
+    fn replace_shared_client(&self) {}
+
     /// Removes what the driver has created in the store, such as a table.
     async fn close(&self) -> Result<()> {
         Ok(())

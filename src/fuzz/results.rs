@@ -40,7 +40,7 @@ pub struct Totals {
     pub faults: AtomicU64,
     /// Time for which programs ran, in microseconds. It is 0 until they have ended.
     pub elapsed_us: AtomicU64,
-    /// Time until the first failure, in microseconds. It excludes the time for shrinking.
+    /// Time until the first program failed, in microseconds, or 0.
     pub found_after_us: AtomicU64,
     /// Reason why the latest undecided program is undecided.
     pub undecided_reason: Mutex<String>,
@@ -52,6 +52,16 @@ pub struct Totals {
 impl Totals {
     pub(super) fn record_problem(&self, message: &str) {
         message.clone_into(&mut self.last_problem.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+
+    /// Records the time of a failure, unless an earlier one is recorded.
+    pub(super) fn record_failure(&self, elapsed_us: u64) {
+        _ = self.found_after_us.compare_exchange(
+            0,
+            elapsed_us,
+            Ordering::Relaxed,
+            Ordering::Relaxed,
+        );
     }
 
     pub(super) fn record_undecided(&self, reason: String) {

@@ -1,7 +1,7 @@
 //! Runs programs against a store until one fails or the time is over.
 //!
-//! A run has two phases. In the first, each program has one client, and there are no faults. In the
-//! second, programs have several clients, and the kinds of faults occur in turn.
+//! A run has two phases. In one, each program has one client, and there are no faults. In the other,
+//! programs have several clients, and the kinds of faults occur in turn.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -53,6 +53,7 @@ pub struct Run {
     pub key_prefix: String,
     driver: Arc<dyn Driver>,
     options: Options,
+    started: Instant,
     is_interrupted: AtomicBool,
     has_lane_stopped: AtomicBool,
     /// False while a fault is active.
@@ -99,6 +100,7 @@ impl Run {
             key_prefix: format!("fuzz-{:08x}-", fastrand::u32(..)),
             driver,
             options,
+            started: Instant::now(),
             is_interrupted: AtomicBool::new(false),
             has_lane_stopped: AtomicBool::new(false),
             is_calm: watch::Sender::new(true),
@@ -112,6 +114,10 @@ impl Run {
 
     fn is_interrupted(&self) -> bool {
         self.is_interrupted.load(Ordering::Relaxed)
+    }
+
+    fn elapsed_us(&self) -> u64 {
+        self.started.elapsed().as_micros() as u64
     }
 
     /// Runs programs, and returns the first failure after shrinking it. Removes the keys of the run.
@@ -128,8 +134,6 @@ impl Run {
         let mut lanes: Vec<_> =
             (0..self.driver.capabilities().parallel_programs).map(new_lane).collect();
 
-        let started = Instant::now();
-        let elapsed_us = || started.elapsed().as_micros() as u64;
         let mut failure = None;
         for (mode, duration) in self.schedule(faults.is_enabled()) {
             let kinds = if mode == Mode::Many { faults.kinds.clone() } else { Vec::new() };
@@ -141,12 +145,14 @@ impl Run {
             }
         }
         if let Some(found) = failure {
-            self.totals.found_after_us.store(elapsed_us(), Ordering::Relaxed);
-            let deadline = Instant::now() + SHRINK_TIME;
-            let shrunk = self.shrink_with_faults(found, &mut lanes, faults).await;
+            let found_after_us = self.totals.found_after_us.load(Ordering::Relaxed);
+            let deadline = self.started + Duration::from_micros(found_after_us) + SHRINK_TIME;
+            // Leave some time for the attempts without faults.
+            let end_of_faults = deadline - SHRINK_TIME / 6;
+            let shrunk = self.shrink_with_faults(found, end_of_faults, &mut lanes, faults).await;
             failure = Some(shrink(&mut lanes[0], shrunk, deadline, &self.is_interrupted).await);
         }
-        self.totals.elapsed_us.store(elapsed_us(), Ordering::Relaxed);
+        self.totals.elapsed_us.store(self.elapsed_us(), Ordering::Relaxed);
 
         for lane in &mut lanes {
             if !lane.delete_leftover_keys_above(0).await {
@@ -161,11 +167,10 @@ impl Run {
     async fn shrink_with_faults(
         self: &Arc<Self>,
         mut failure: Failure,
+        deadline: Instant,
         lanes: &mut Vec<Lane>,
         faults: &mut Injector,
     ) -> Failure {
-        // Leave some time for the attempts without faults.
-        let deadline = Instant::now() + SHRINK_TIME * 5 / 6;
         while !failure.faults.is_empty() && !is_minimal(&failure.program) {
             let patience = SHRINK_TIME_PER_STEP * (failure.program.step_count() as u32 + 1);
             let end = deadline.min(Instant::now() + patience);
@@ -186,11 +191,11 @@ impl Run {
             (Some(mode), _) => mode,
             (None, Some(program)) if program.has_one_client() && !has_faults => Mode::One,
             (None, Some(_)) => Mode::Many,
-            (None, None) => {
-                // Each fault takes up to a few seconds, and a short run should reach all kinds.
-                let first = if has_faults { total / 4 } else { total / 2 };
-                return vec![(Mode::One, first), (Mode::Many, total - first)];
+            // A short run should reach all kinds of faults, so they come first and get more time.
+            (None, None) if has_faults => {
+                return vec![(Mode::Many, total * 3 / 4), (Mode::One, total / 4)];
             }
+            (None, None) => return vec![(Mode::One, total / 2), (Mode::Many, total / 2)],
         };
         vec![(only_mode, total)]
     }
@@ -213,6 +218,10 @@ impl Run {
         }
 
         while !phase.faults.is_empty() && self.may_continue(phase) {
+            if phase.program_to_shrink.is_some() {
+                // The bug that caused the failure may also have left the client unable to write.
+                self.driver.replace_shared_client();
+            }
             Injector::wait_between_faults().await;
             if self.may_continue(phase) {
                 self.is_calm.send_replace(false);
@@ -254,16 +263,22 @@ impl Run {
         index: usize,
         phase: &Phase,
     ) -> Result<Option<Failure>> {
-        let mut rng = Rng::with_seed(self.options.seed ^ ((index as u64) << 32));
+        let seed = self.options.seed ^ ((index as u64) << 32);
+        let mut rng = Rng::with_seed(seed);
         let may_use_ttl = index.is_multiple_of(LANES_PER_LANE_WITH_TTL);
         while self.may_continue(phase) {
-            let program = self.next_program(&mut rng, phase, may_use_ttl);
             let earlier_faults = self.ended_faults();
+            if phase.program_to_shrink.is_some() {
+                // Repeat one variant until the next fault, which would otherwise hit mostly slow ones.
+                rng.seed(seed ^ earlier_faults);
+            }
+            let program = self.next_program(&mut rng, phase, may_use_ttl);
             match lane.run(&program, !phase.faults.is_empty()).await? {
                 Verdict::Undecided(reason) => self.totals.record_undecided(reason),
                 Verdict::Passed => _ = self.totals.programs.fetch_add(1, Ordering::Relaxed),
                 Verdict::Violated { sentence, calls } => {
                     self.totals.programs.fetch_add(1, Ordering::Relaxed);
+                    self.totals.record_failure(self.elapsed_us());
                     let faults = self.suspected_faults(phase, earlier_faults);
                     return Ok(Some(Failure { program, sentence, calls, faults }));
                 }

@@ -117,6 +117,17 @@ fn three_raft_nodes_pass_with_all_faults() {
 }
 
 #[test]
+fn raft_client_passes_if_its_retries_are_rejected() {
+    for fault in ["overload", "eviction"] {
+        let folder = tempdir().unwrap();
+        let cluster = new_cluster(&folder, 1);
+        let mut arguments: Vec<_> = cluster.iter().map(String::as_str).collect();
+        arguments.extend(["--faults", fault, "--program", "put a if-absent", "--for", "1s"]);
+        assert_ne!(fuzz(&folder, &arguments, 0)["unknown_outcomes"], 0, "{fault}");
+    }
+}
+
+#[test]
 fn sql_store_on_postgres_passes_and_its_rows_are_removed() {
     let Some(server) = postgres::shared() else { return };
     let (role, folder) = (server.new_role(), tempdir().unwrap());
@@ -286,6 +297,7 @@ fn run_that_cannot_test_the_store_is_refused_with_the_cause() {
     for (arguments, cause) in [
         (&["app:cache", "--faults", "cut"][..], "cut needs a server"),
         (&[&closed, "--faults", "kill"], "kill needs a server that --start has started"),
+        (&[&closed, "--faults", "overload"], "overload needs a Plimsoll cluster"),
         (&[&closed], "cannot connect to"),
         (&[&closed, "--start", "echo no license; exit 7"], "no license"),
         (&[&taken, "--start", "true"], "a server already listens"),

@@ -15,6 +15,8 @@ use crate::error::{Error, Result};
 use crate::fuzz::drivers::{PlimsollDriver, Target};
 use crate::fuzz::faults::{Fault, Injector, Proxy, Server};
 use crate::fuzz::{CONNECT_TIMEOUT, Driver, Mode, wait_until_available};
+use crate::keyspace::Keyspace;
+use crate::store::Backend;
 use crate::transport::Secret;
 
 /// An open store, with its servers and proxies.
@@ -91,7 +93,13 @@ async fn open_driver(
         return Ok((driver, None));
     }
     let opened = OpenStore::open_at(&args.location, &addresses, &args.target).await?;
-    Ok((Arc::new(PlimsollDriver::new(opened.store.clone())?), Some(opened)))
+    let mut driver = PlimsollDriver::new(opened.store.clone())?;
+    if opened.store.backend() == Backend::KvRaft
+        && let Some(options) = cluster_options(args, &addresses)?
+    {
+        driver.remote = Some((options, Keyspace::new(&args.target)?));
+    }
+    Ok((Arc::new(driver), Some(opened)))
 }
 
 /// Returns the addresses of the servers that the user has named, in a URL or with `--cluster`.

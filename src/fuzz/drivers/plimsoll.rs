@@ -4,18 +4,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::check::history::{Request, ReturnValue};
+use crate::client::{Client, ClientOptions};
 use crate::clock::{Clock, UnixMillis};
+use crate::cluster::{ClusterAccess, ClusterSession};
 use crate::entry::{Entry, OperationResult, PutOptions};
 use crate::error::{Error, Result};
 use crate::fuzz::driver::{
     Capabilities, Connection, Driver, Expiry, RETRY_PAUSE, entry_answer, page_answer, unsupported,
     value_number, version_from_number,
 };
+use crate::keyspace::Keyspace;
 use crate::store::{
-    Backend, Consistency, Info, MemoryOptions, MemoryStore, ResolvedWrite, StoreHandle,
+    Backend, Consistency, Info, MemoryOptions, MemoryStore, RaftStore, ResolvedWrite, StoreHandle,
 };
 
 const SQL_EXPIRY: Expiry = Expiry::in_real_time(200, 0);
@@ -29,10 +33,13 @@ const NEVER: u64 = u64::MAX;
 
 #[derive(Clone)]
 pub struct PlimsollDriver {
-    store: StoreHandle,
+    /// Current handle of the store, which all clones of the driver share.
+    store: watch::Sender<StoreHandle>,
     info: Arc<Info>,
     /// The store and its clock, if it is a memory store of this driver.
     memory: Option<(Arc<MemoryStore>, Arc<SimulatedClock>)>,
+    /// Options for a new client and the store's keyspace, if it is a Raft store of other processes.
+    pub remote: Option<(ClientOptions, Keyspace)>,
 }
 
 impl PlimsollDriver {
@@ -42,7 +49,7 @@ impl PlimsollDriver {
         if store.backend() == Backend::Memory {
             return Self::in_memory();
         }
-        Ok(Self { info: Arc::new(store.info()?), store, memory: None })
+        Self::for_handle(store)
     }
 
     pub fn in_memory() -> Result<Self> {
@@ -50,7 +57,16 @@ impl PlimsollDriver {
         let options = MemoryOptions { cleanup_interval: None, ..MemoryOptions::default() };
         let memory = MemoryStore::with_clock(options, MEMORY_EPOCH, clock.clone());
         let store = StoreHandle::new("fuzz", memory.clone());
-        Ok(Self { info: Arc::new(store.info()?), store, memory: Some((memory, clock)) })
+        Ok(Self { memory: Some((memory, clock)), ..Self::for_handle(store)? })
+    }
+
+    fn for_handle(store: StoreHandle) -> Result<Self> {
+        let info = Arc::new(store.info()?);
+        Ok(Self { store: watch::Sender::new(store), info, memory: None, remote: None })
+    }
+
+    fn store(&self) -> StoreHandle {
+        self.store.borrow().clone()
     }
 
     /// Makes the value serve as the version, unless the store numbers its versions.
@@ -98,22 +114,30 @@ impl Driver for PlimsollDriver {
         let Some((_, clock)) = &self.memory else { return };
         let elapsed_ms = clock.elapsed_ms.load(Ordering::SeqCst);
         // A store learns the time from its writes. This one changes no entry.
-        let _ = self.store.delete("clock", None).await;
+        let _ = self.store().delete("clock", None).await;
         clock.behind_at_ms.store(elapsed_ms, Ordering::SeqCst);
+    }
+
+    fn replace_shared_client(&self) {
+        let Some((options, keyspace)) = self.remote.clone() else { return };
+        let session = ClusterSession::new(ClusterAccess::Client(Client::new(options)));
+        let store = RaftStore::new(Arc::new(session), keyspace);
+        self.store.send_replace(StoreHandle::new(&self.info.id, Arc::new(store)));
     }
 }
 
 #[async_trait]
 impl Connection for PlimsollDriver {
     async fn execute(&mut self, request: &Request) -> Result<ReturnValue> {
+        let store = self.store();
         let mut written = match request {
             Request::Get(key) => {
-                let entry = self.store.entry(key.as_str()).await?;
+                let entry = store.entry(key.as_str()).await?;
                 let entry = entry.ok_or_else(|| Error::absent(key.as_str()))?;
                 return Ok(entry_answer(Self::with_numbered_version(entry)));
             }
             Request::List(query) => {
-                let page = self.store.list(query).await?;
+                let page = store.list(query).await?;
                 let items = page.items.into_iter().map(Self::with_numbered_version).collect();
                 return Ok(page_answer(items, page.has_more));
             }
@@ -121,14 +145,14 @@ impl Connection for PlimsollDriver {
             Request::Put(put) => {
                 let options = PutOptions { ttl: put.ttl, condition: put.condition };
                 let value = put.value.as_ref().clone();
-                self.store.put(put.key.as_str(), value, options).await.map(ResolvedWrite::Put)
+                store.put(put.key.as_str(), value, options).await.map(ResolvedWrite::Put)
             }
             Request::Delete(delete) => {
-                let existed = self.store.delete(delete.key.as_str(), delete.if_version).await;
+                let existed = store.delete(delete.key.as_str(), delete.if_version).await;
                 existed.map(ResolvedWrite::Deleted)
             }
             Request::Transact(operations) => {
-                self.store.transact(operations).await.map(ResolvedWrite::Transacted)
+                store.transact(operations).await.map(ResolvedWrite::Transacted)
             }
         };
 
@@ -137,7 +161,7 @@ impl Connection for PlimsollDriver {
             && error.detail("operation").is_some()
         {
             sleep(RETRY_PAUSE).await;
-            written = self.store.resolve(error).await;
+            written = store.resolve(error).await;
         }
         Ok(match written? {
             ResolvedWrite::Put(entry) => entry_answer(Self::with_numbered_version(entry)),

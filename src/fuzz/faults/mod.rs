@@ -103,9 +103,8 @@ impl Injector {
         self.check_servers_run()?;
         match fault {
             Fault::Delay | Fault::Cut | Fault::DropAnswer | Fault::LateRequest => {
-                let proxy = rng.choice(&self.proxies).expect("a network fault has a proxy");
                 let time = Duration::from_millis(rng.u64(NETWORK_FAULT_MS));
-                disturb_during(std::slice::from_ref(proxy), fault, sleep(time)).await;
+                disturb_during(&self.proxies, fault, sleep(time)).await;
             }
             Fault::Overload => disturb_during(&self.proxies, fault, sleep(OVERLOAD_TIME)).await,
             Fault::Eviction => {
@@ -148,7 +147,7 @@ impl Injector {
     }
 }
 
-/// Keeps a fault active in some proxies until `work` has finished.
+/// Keeps a fault active in the proxies until `work` has finished.
 async fn disturb_during<T>(proxies: &[Proxy], fault: Fault, work: impl Future<Output = T>) -> T {
     proxies.iter().for_each(|proxy| proxy.start_fault(fault));
     let output = work.await;

@@ -9,19 +9,22 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{Fault, cluster};
 use crate::transport::Secret;
 
 const DELAY_MS_MAX: u64 = 50;
-/// A fault breaks one of this many messages, so that clients can still connect meanwhile.
+/// A fault hits the next message of each open connection, and then one of this many messages.
+/// Clients can therefore still connect meanwhile.
 const MESSAGES_PER_LOSS: u8 = 4;
 const CHUNK_BYTES: usize = 16 << 10;
 /// Time for which the proxy collects requests before it breaks their connection.
 const HOLD_TIME: Duration = Duration::from_millis(100);
 /// Maximum time from the break of a connection until its late requests arrive.
 const LATENESS_MAX: Duration = Duration::from_millis(1_500);
+/// Number of newer chunks that overtake late requests, so that the client has finished its retries.
+const OVERTAKING_CHUNKS: u64 = 64;
 
 /// Forwards connections to a server, until it is dropped.
 pub struct Proxy {
@@ -56,7 +59,7 @@ enum Direction {
 
 /// Requests that the proxy has held back, to deliver them after it has broken their connection.
 struct LateRequests {
-    chunks: Vec<Vec<u8>>,
+    bytes: Vec<u8>,
     traffic: watch::Receiver<Traffic>,
 }
 
@@ -142,13 +145,15 @@ async fn forward(
     shared: &Shared,
 ) -> io::Result<Option<LateRequests>> {
     let mut buffer = vec![0; CHUNK_BYTES];
+    let mut faults = shared.fault.subscribe();
     loop {
         let length = reader.read(&mut buffer).await?;
         if length == 0 {
             return Ok(None);
         }
-        let fault = *shared.fault.borrow();
-        let is_hit = fastrand::u8(..MESSAGES_PER_LOSS) == 0;
+        let is_fault_new = faults.has_changed().unwrap_or(false);
+        let fault = *faults.borrow_and_update();
+        let is_hit = is_fault_new || fastrand::u8(..MESSAGES_PER_LOSS) == 0;
         match (fault, direction) {
             (Some(Fault::Delay), _) => {
                 sleep(Duration::from_millis(fastrand::u64(..DELAY_MS_MAX))).await;
@@ -159,9 +164,8 @@ async fn forward(
             (Some(Fault::Overload | Fault::Eviction), Direction::Answers) => return Ok(None),
             (Some(Fault::LateRequest), Direction::Requests) if is_hit => {
                 let traffic = shared.traffic.subscribe();
-                let mut chunks = vec![buffer[..length].to_vec()];
-                chunks.extend(read_for_a_moment(&mut reader).await);
-                return Ok(Some(LateRequests { chunks, traffic }));
+                let bytes = [&buffer[..length], &read_for_a_moment(&mut reader).await].concat();
+                return Ok(Some(LateRequests { bytes, traffic }));
             }
             _ => {}
         }
@@ -173,23 +177,14 @@ async fn forward(
 }
 
 impl LateRequests {
-    /// Waits until a client has connected again, and then sends the requests one by one.
+    /// Waits until a client has connected again and has moved on, and then sends the requests.
     async fn deliver(mut self, mut server: TcpStream) -> io::Result<()> {
         let deadline = Instant::now() + LATENESS_MAX;
         let at_break = *self.traffic.borrow();
         self.wait_until(deadline, |now| now.connections > at_break.connections).await;
-
-        // A late request does harm between the client's retry and the end of its program. To hit
-        // that period at any speed of the store, 2 to 128 newer chunks overtake each late one.
-        let at_reconnect = *self.traffic.borrow();
-        let random_count = |_| (1.0 + 6.0 * fastrand::f64()).exp2() as u64;
-        let mut counts: Vec<_> = self.chunks.iter().map(random_count).collect();
-        counts.sort_unstable();
-        for (chunk, count) in std::mem::take(&mut self.chunks).iter().zip(counts) {
-            let position = at_reconnect.request_chunks + count;
-            self.wait_until(deadline, |now| now.request_chunks >= position).await;
-            server.write_all(chunk).await?;
-        }
+        let position = self.traffic.borrow().request_chunks + OVERTAKING_CHUNKS;
+        self.wait_until(deadline, |now| now.request_chunks >= position).await;
+        server.write_all(&self.bytes).await?;
 
         // A server may abandon the requests of a closed connection.
         read_for_a_moment(&mut server.split().0).await;
@@ -201,12 +196,10 @@ impl LateRequests {
     }
 }
 
-/// Returns the chunks that arrive within [`HOLD_TIME`].
-async fn read_for_a_moment(reader: &mut ReadHalf<'_>) -> Vec<Vec<u8>> {
-    let end = Instant::now() + HOLD_TIME;
-    let (mut buffer, mut chunks) = (vec![0; CHUNK_BYTES], Vec::new());
-    while let Ok(Ok(length @ 1..)) = timeout_at(end, reader.read(&mut buffer)).await {
-        chunks.push(buffer[..length].to_vec());
-    }
-    chunks
+/// Returns the bytes that arrive within [`HOLD_TIME`].
+async fn read_for_a_moment(reader: &mut ReadHalf<'_>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    // After a timeout or an error, `bytes` contains the data that has arrived before.
+    _ = timeout(HOLD_TIME, reader.read_to_end(&mut bytes)).await;
+    bytes
 }

@@ -13,11 +13,15 @@ use super::{PLIMSOLL, new_cluster};
 const STEPS_MAX: u64 = 6;
 
 /// Bugs that need a Raft node, each with the fault that makes its client send a write again.
-const BUGS_OF_RETRIES: [(&str, &str); 4] = [
+const BUGS_OF_RETRIES: [(&str, &str); 8] = [
     ("repeated command is applied again", "drop-answer"),
     ("only the last reply is kept", "drop-answer"),
     ("late retry is applied again", "late-request"),
     ("response is matched to the wrong request", "delay"),
+    ("failed retry reports the write as not executed", "overload"),
+    ("failed resolve reports the write as not executed", "overload"),
+    ("resolve uses a new sequence number", "overload"),
+    ("unknown session is opened silently", "eviction"),
 ];
 
 /// Bugs that no program can show, by reason. `tests/engine/machine_mutants.rs` finds them.
@@ -49,10 +53,7 @@ const INVISIBLE_BUGS: [(&str, &[&str]); 5] = [
             "unresolved commands have no limit",
         ],
     ),
-    (
-        "needs 10,000 other client sessions",
-        &["sessions are evicted by age", "unknown session is opened silently"],
-    ),
+    ("a client must accept an eviction at any time", &["sessions are evicted by age"]),
     ("needs a second store with the same keys", &["listing continues into other keyspaces"]),
 ];
 
@@ -97,13 +98,4 @@ fn every_mutant_of_retries_is_caught() {
             });
         }
     });
-}
-
-#[test]
-fn outage_reveals_a_resolved_write_that_executes_twice() {
-    // Each round of shrinking would take a whole outage, so start with a short program.
-    let folder = tempdir().unwrap();
-    let mut arguments = new_cluster(&folder, 1);
-    arguments.extend(["--faults=outage", "--program=put a if-absent"].map(String::from));
-    assert_eq!(steps_to_show("resolve uses a new sequence number", &folder, &arguments), 1);
 }
