@@ -171,14 +171,21 @@ impl Run {
         lanes: &mut Vec<Lane>,
         faults: &mut Injector,
     ) -> Failure {
+        let mut has_failed_again = false;
         while !failure.faults.is_empty() && !is_minimal(&failure.program) {
             let patience = SHRINK_TIME_PER_STEP * (failure.program.step_count() as u32 + 1);
             let end = deadline.min(Instant::now() + patience);
             let program_to_shrink = Some(failure.program.clone());
             let phase =
                 Phase { mode: Mode::Many, faults: failure.faults.clone(), end, program_to_shrink };
-            let Ok(Some(simpler)) = self.run_phase(&phase, lanes, faults).await else { break };
-            failure = simpler;
+            match self.run_phase(&phase, lanes, faults).await {
+                Ok(Some(simpler)) => (failure, has_failed_again) = (simpler, true),
+                // The cause may be a fault that ended before the program started.
+                Ok(None) if !has_failed_again && failure.faults != faults.kinds => {
+                    failure.faults.clone_from(&faults.kinds);
+                }
+                Ok(None) | Err(_) => break,
+            }
         }
         failure
     }

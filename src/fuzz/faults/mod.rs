@@ -25,7 +25,7 @@ pub use server::Server;
 const CALM_MS: std::ops::Range<u64> = 100..400;
 const NETWORK_FAULT_MS: std::ops::Range<u64> = 100..300;
 /// Length of an overload. Plimsoll's client waits up to 500 ms before it connects again.
-const OVERLOAD_TIME: Duration = Duration::from_millis(700);
+const OVERLOAD_TIME: Duration = Duration::from_millis(800);
 /// Time after which a client gives up a call that should outlast a fault.
 const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(12);
 

@@ -19,7 +19,7 @@ const DELAY_MS_MAX: u64 = 50;
 /// Clients can therefore still connect meanwhile.
 const MESSAGES_PER_LOSS: u8 = 4;
 const CHUNK_BYTES: usize = 16 << 10;
-/// Time for which the proxy collects requests before it breaks their connection.
+/// Time for which the proxy collects messages before it breaks their connection.
 const HOLD_TIME: Duration = Duration::from_millis(100);
 /// Maximum time from the break of a connection until its late requests arrive.
 const LATENESS_MAX: Duration = Duration::from_millis(1_500);
@@ -161,7 +161,11 @@ async fn forward(
             (Some(Fault::Cut), _) | (Some(Fault::DropAnswer), Direction::Answers) if is_hit => {
                 return Ok(None);
             }
-            (Some(Fault::Overload | Fault::Eviction), Direction::Answers) => return Ok(None),
+            (Some(Fault::Overload | Fault::Eviction), Direction::Answers) => {
+                // The server executes further requests meanwhile, and their answers are lost too.
+                read_for_a_moment(&mut reader).await;
+                return Ok(None);
+            }
             (Some(Fault::LateRequest), Direction::Requests) if is_hit => {
                 let traffic = shared.traffic.subscribe();
                 let bytes = [&buffer[..length], &read_for_a_moment(&mut reader).await].concat();
