@@ -109,7 +109,12 @@ impl Injector {
             Fault::Overload => disturb_during(&self.proxies, fault, sleep(OVERLOAD_TIME)).await,
             Fault::Eviction => {
                 let cluster = self.cluster.as_ref().expect("an eviction has a cluster");
-                disturb_during(&self.proxies, fault, cluster::evict_sessions(cluster)).await?;
+                let evict = async {
+                    // Wait for the broken connections, because each request renews its session.
+                    sleep(Duration::from_millis(NETWORK_FAULT_MS.end)).await;
+                    cluster::evict_sessions(cluster).await
+                };
+                disturb_during(&self.proxies, fault, evict).await?;
             }
             Fault::Kill => self.random_server(&mut rng).kill_and_restart()?,
             Fault::Pause => {
