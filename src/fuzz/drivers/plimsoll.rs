@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::sync::watch;
@@ -14,8 +15,8 @@ use crate::cluster::{ClusterAccess, ClusterSession};
 use crate::entry::{Entry, OperationResult, PutOptions};
 use crate::error::{Error, Result};
 use crate::fuzz::driver::{
-    Capabilities, Connection, Driver, Expiry, RETRY_PAUSE, entry_answer, page_answer, unsupported,
-    value_number, version_from_number,
+    Capabilities, Connection, Driver, Expiry, entry_answer, page_answer, unsupported, value_number,
+    version_from_number,
 };
 use crate::keyspace::Keyspace;
 use crate::store::{
@@ -26,6 +27,8 @@ const SQL_EXPIRY: Expiry = Expiry::in_real_time(200, 0);
 /// Replicated stores judge expiry by timestamps that may lag behind the clock or run ahead of it.
 const REPLICATED_EXPIRY: Expiry = Expiry::in_real_time(500, 2_000);
 const SIMULATED_EXPIRY: Expiry = Expiry { ttl_ms: 100, late_ms: 0, has_simulated_clock: true };
+/// Pause between two attempts to resolve a write.
+const RESOLVE_PAUSE: Duration = Duration::from_millis(200);
 const PARALLEL_PROGRAMS: usize = 32;
 /// Id of the memory store. It is fixed, so that a run can be repeated exactly.
 const MEMORY_EPOCH: u64 = 7;
@@ -157,10 +160,12 @@ impl Connection for PlimsollDriver {
         };
 
         // A Raft store names a write of unknown outcome, and promises that its retry is safe.
+        let mut pause = Duration::ZERO;
         while let Err(error) = &written
             && error.detail("operation").is_some()
         {
-            sleep(RETRY_PAUSE).await;
+            sleep(pause).await;
+            pause = RESOLVE_PAUSE;
             written = store.resolve(error).await;
         }
         Ok(match written? {
