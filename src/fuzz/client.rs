@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::driver::{
-    CONNECT_TIMEOUT, Connection, Driver, RETRY_PAUSE, is_answer, is_fatal, within,
+    CALL_TIMEOUT, CONNECT_TIMEOUT, Connection, Driver, RETRY_PAUSE, is_answer, is_fatal, within,
 };
 use super::program::{Action, Requirement, Step, Write};
 use super::results::Totals;
@@ -18,8 +18,6 @@ use crate::entry::{
 };
 use crate::error::{ErrorKind, Outcome, Result};
 
-/// Time after which a client normally gives up a call.
-pub const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const LONG_TTL_MS: u64 = 600_000;
 /// Distance between the first values of two clients. A client writes fewer values in one program.
 const VALUES_PER_CLIENT: i64 = 1_000;

@@ -13,6 +13,8 @@ use crate::entry::{Condition, Entry, Key, Operation, OperationResult, Page, PutO
 use crate::error::{Error, ErrorKind, Result};
 use crate::value::Value;
 
+/// Time after which a client normally gives up a call.
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time that a server gets to start, or to recover from a fault.
 pub const START_TIMEOUT: Duration = Duration::from_secs(30);
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -12,8 +12,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::client::CALL_TIMEOUT;
-use super::driver::{Capabilities, Driver};
+use super::driver::{CALL_TIMEOUT, Capabilities, Driver};
 use super::faults::{Fault, Injector};
 use super::generate;
 use super::lane::Lane;

@@ -70,8 +70,8 @@ fn new_cluster(folder: &TempDir, node_count: usize) -> Vec<String> {
 
     let mut arguments = ["deployments", "--secret-file", "c/secret"].map(String::from).to_vec();
     for node in 0..node_count {
-        // Each node has ports for nodes, clients and HTTP. Other tests may use the default ones.
-        let addresses = [free_address(), free_address(), free_address()];
+        // Each node has four ports, the second for clients. Other tests may use the default ones.
+        let addresses = [(); 4].map(|()| free_address());
         for (default_port, address) in (7946 + 10 * node..).zip(&addresses) {
             let (_, port) = address.rsplit_once(':').unwrap();
             for config in &mut configs {

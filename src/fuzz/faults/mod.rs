@@ -14,8 +14,7 @@ use clap::ValueEnum as _;
 use fastrand::Rng;
 use tokio::time::sleep;
 
-use super::client::CALL_TIMEOUT;
-use super::driver::{Driver, wait_until_available};
+use super::driver::{CALL_TIMEOUT, Driver, wait_until_available};
 use crate::client::ClientOptions;
 use crate::error::{Error, Result};
 pub use proxy::Proxy;
