@@ -254,7 +254,8 @@ pub struct WatchRequest {
 /// The events of one write, transaction or expiry.
 ///
 /// A Change without events reports the position of the watch. One starts each stream, and one
-/// follows every 10 seconds without a change. A node without a leader ends the stream instead.
+/// follows every 10 seconds without a change. For a Raft store, a node without a leader ends the
+/// stream instead.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Change {
     #[prost(string, tag = "1")]
@@ -421,7 +422,7 @@ pub mod error {
         Invalid = 3,
         /// UNAUTHENTICATED without a valid token.
         PermissionDenied = 4,
-        /// FAILED_PRECONDITION for a request id that the store has forgotten.
+        /// FAILED_PRECONDITION if the request id is forgotten, or is for another store or actor.
         Unavailable = 5,
         Internal = 6,
         Canceled = 7,

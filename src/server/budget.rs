@@ -1,7 +1,8 @@
 //! Bounds the memory for requests and responses, however slowly the clients read.
 //!
 //! Each call, each request body and each part of a response holds a [`Reservation`] for as long as
-//! it is in memory. If a reservation does not fit, the call fails with `RATE_LIMITED`.
+//! it is in memory. If a reservation does not fit, the call fails with `RATE_LIMITED`. Only small
+//! responses are always sent.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -59,10 +60,10 @@ impl Budget {
         Ok(reservation)
     }
 
-    /// Reserves memory to decode a request with so many tables, keys and scalars.
+    /// Reserves memory to decode a request that has `parts` tables, keys and scalars.
     ///
     /// A decoded value can be a hundred times as large as its request. The reservation is capped so
-    /// that each valid value fits, which underestimates the largest ones about five times.
+    /// that each valid value fits; the largest ones need about five times as much.
     pub fn reserve_for_decoding(self: &Arc<Self>, parts: usize) -> Result<Reservation> {
         if parts > PARTS_MAX {
             let message = format!("the value is too large, the limit is {VALUE_BYTES_MAX} bytes");
@@ -80,7 +81,7 @@ impl Budget {
         }
     }
 
-    /// Returns when the client has last started a call, or received a whole message.
+    /// Returns when a reservation was last made for a request, or was last released.
     pub fn last_activity(&self) -> Instant {
         *self.last_activity.lock().unwrap_or_else(PoisonError::into_inner)
     }

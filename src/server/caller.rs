@@ -1,4 +1,4 @@
-//! The calls of one actor, as far as gRPC and JSON share them.
+//! Executes the requests of one actor, for both gRPC and JSON.
 
 use std::collections::HashMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -137,7 +137,7 @@ impl Caller {
     /// Starts a watch. A change without events reports the position of the watch.
     ///
     /// The stream starts with such a change, and ends with an error. It reads from the store only
-    /// when it is polled, so a slow client makes the server buffer nothing.
+    /// when it is polled, so only the connection's send buffer and one change wait for a slow client.
     pub async fn watch(
         &self,
         store: &str,

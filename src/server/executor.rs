@@ -10,6 +10,7 @@ use std::task::Poll;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::sync::mpsc;
+use tokio::task::coop::has_budget_remaining;
 
 type Call = BoxFuture<'static, ()>;
 
@@ -39,10 +40,17 @@ impl Calls {
     /// Runs a connection and its calls until the connection ends.
     pub async fn run(&mut self, connection: impl Future) {
         let mut connection = pin!(connection);
+        let mut were_calls_busy = false;
         poll_fn(|context| {
+            // tokio limits the work in one poll of a task. If the calls have used up that budget,
+            // the socket could not make progress, so it now goes first.
+            if were_calls_busy && connection.as_mut().poll(context).is_ready() {
+                return Poll::Ready(());
+            }
             loop {
                 // The calls go first, so that the connection writes all their responses together.
                 while let Poll::Ready(Some(())) = self.running.poll_next_unpin(context) {}
+                were_calls_busy = !has_budget_remaining();
                 if connection.as_mut().poll(context).is_ready() {
                     return Poll::Ready(());
                 }
@@ -56,5 +64,31 @@ impl Calls {
             }
         })
         .await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use hyper::rt::Executor as _;
+    use tokio::task::{coop::consume_budget, yield_now};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn busy_calls_do_not_starve_their_connection() {
+        let (mut calls, executor) = Calls::new();
+        let connection = async {
+            executor.execute(async {
+                loop {
+                    consume_budget().await;
+                }
+            });
+            yield_now().await;
+            // Like a socket, this makes progress only while the task has some budget left.
+            consume_budget().await;
+        };
+        assert!(tokio::time::timeout(Duration::from_secs(5), calls.run(connection)).await.is_ok());
     }
 }

@@ -78,7 +78,8 @@ pub struct Server {
 impl Server {
     /// Serves the stores of an engine, and starts its cluster node if it has one.
     ///
-    /// [`Config::grpc`](crate::Config::grpc) returns the options of a configuration file.
+    /// [`Config::grpc`](crate::Config::grpc) returns the options of a configuration file. Close the
+    /// server before the engine: it keeps using the stores that it has opened.
     ///
     /// # Errors
     /// - `INVALID` if a certificate or token can't be read, or the address needs TLS or tokens.
@@ -112,7 +113,7 @@ impl Server {
         let listener = TcpListener::bind(options.address).await.map_err(cannot_listen)?;
         let address = listener.local_addr().map_err(cannot_listen)?;
 
-        // A store that is opened before its node would read the node's files instead.
+        // Start the node first. Otherwise a replicated store would read from disk instead.
         stores.cluster().await?;
         let (services, report_health) = grpc::Services::new(stores).await;
         let router = Router::new(callers, services);

@@ -40,7 +40,7 @@ impl SessionSigner {
         format!("{:x}-{:x}-{signature:032x}", session.epoch, session.index)
     }
 
-    /// Converts a request id to the stamp of its write.
+    /// Verifies a request id, and returns the session and sequence number that identify its write.
     pub fn stamp(&self, request_id: &str, owner: SessionOwner<'_>) -> Result<SessionStamp> {
         let Some((session, signature, seq)) = parse(request_id) else {
             return Err(Error::invalid(

@@ -94,6 +94,7 @@ impl Router {
 
 /// Moves the reservation of a call into the body of its response, which for a watch lasts long.
 fn keep_until_sent(call: Reservation, response: Response<Body>) -> Response<Body> {
+    // The closure changes no error. It keeps the reservation until the body is dropped.
     let own_call = move |error| {
         let _call = &call;
         error

@@ -39,8 +39,8 @@ impl Schema {
         Self { requests: requests.collect(), messages: file.message_type, positions }
     }
 
-    /// Checks the body of a call, and returns its number of messages. An unknown method passes, so
-    /// that tonic rejects it.
+    /// Checks the body of a call, and returns its number of protobuf messages, including nested
+    /// ones. An unknown method passes, so that tonic rejects it.
     pub fn check_request(&self, path: &str, body: &[u8]) -> Result<usize> {
         let Some(&request) = self.requests.get(path) else { return Ok(0) };
         // The frame of a message is a flag for compression, and the length in four bytes.
@@ -69,8 +69,8 @@ impl Schema {
         let mut count = 1;
         let invalid = |problem: String| Error::invalid(format!("{}: {problem}", message.name()));
         while !bytes.is_empty() {
-            let (number, wire_type, content) =
-                split_field(&mut bytes).ok_or_else(|| invalid("this is no protobuf".into()))?;
+            let (number, wire_type, content) = split_field(&mut bytes)
+                .ok_or_else(|| invalid("invalid protobuf encoding".into()))?;
             let Some(field) = message.field.iter().find(|it| it.number() as u32 == number) else {
                 return Err(invalid(format!("unknown field {number}; the node may be too old")));
             };

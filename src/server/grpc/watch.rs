@@ -35,7 +35,7 @@ pub(super) async fn respond(caller: &Caller, body: Bytes) -> Response<Body> {
         Err(status) => return status.into_http(),
     };
 
-    // hyper ends the response at the first trailers.
+    // OK is the final status, unless an error comes first: hyper stops at the first trailers.
     let frames = changes.chain(stream::iter([Err(Status::ok(""))])).map(|change| match change {
         Ok(change) => Ok::<_, Infallible>(Frame::data(encode(&change))),
         Err(status) => Ok(status::trailers(&status)),

@@ -55,7 +55,7 @@ async fn malformed_message_names_its_problem_and_writes_nothing() {
         (with(&[0x1a, 2, 0x78, 1]), "Value: unknown field 15"),
         (with(&[0x10, 1]), "the field key has a wrong type"),
         (with(&[0x12, 1, 0xff]), "the field key is not UTF-8"),
-        (with(&[0x12, 9, b'k']), "this is no protobuf"),
+        (with(&[0x12, 9, b'k']), "invalid protobuf encoding"),
         (with(&many), "the limit is 1048576 bytes"),
         (framed(&put(nested(500)).encode_to_vec()), "the limit is 64 levels"),
         (framed(&vec![0; SERVER_REQUEST_BYTES_MAX]), "more than 8388608 bytes"),
