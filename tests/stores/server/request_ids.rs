@@ -9,6 +9,8 @@ use plimsoll::store::StoreHandle;
 
 use super::Served;
 use super::grpc_client::GrpcStore;
+use super::http_client::Http;
+use crate::support::processes::{NODES, Processes};
 
 const STORES_WITH_SESSIONS: [&str; 2] = ["app:cache", "app:deployments"];
 const CREATE: PutOptions = PutOptions { ttl: None, condition: Condition::Absent };
@@ -77,6 +79,29 @@ async fn repeated_write_gets_its_result_from_a_full_store() {
         cache.set(&number.to_string(), 1, None).await.unwrap();
     }
     assert_eq!(write.put("k", 1, CREATE).await, Ok(created));
+}
+
+#[cfg(unix)]
+#[tokio::test]
+async fn write_of_unknown_outcome_is_retryable_only_with_a_request_id() {
+    const STORE: &str = "/v1/stores/app:deployments";
+    let mut processes = Processes::start();
+    let leader = processes.settled_leader();
+    let (http, key) = (Http::new(processes.grpc_address(leader)), format!("{STORE}/entries/k"));
+    let session =
+        http.send("POST", &format!("{STORE}/sessions"), "").await.json()["session"].clone();
+    let with_id = http.with("idempotency-key", &format!("{}/1", session.as_str().unwrap()));
+    assert_eq!(http.send("PUT", &key, "1").await.status, 200);
+
+    (0..NODES).filter(|node| *node != leader).for_each(|node| processes.kill(node));
+    let (plain, numbered) =
+        tokio::join!(http.send("PUT", &key, "2"), with_id.send("PUT", &key, "3"));
+    assert_eq!((numbered.status, numbered.error().outcome()), (503, Some(Outcome::Unknown)));
+    assert!(numbered.headers.contains_key("retry-after"), "{numbered:?}");
+
+    // On a busy machine, the leader may step down before it appends the write without an id.
+    let is_safe = plain.error().outcome() == Some(Outcome::None);
+    assert_eq!((plain.status, plain.headers.contains_key("retry-after")), (503, is_safe));
 }
 
 #[tokio::test]
