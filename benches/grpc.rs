@@ -7,6 +7,8 @@
 
 #[path = "../tests/stores/server/grpc_client.rs"]
 mod grpc_client;
+#[path = "../tests/support/ports.rs"]
+mod ports;
 #[path = "../tests/support/processes/mod.rs"]
 mod processes;
 

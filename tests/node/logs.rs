@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::nodes::free_address;
+use crate::support::ports::free_port;
 use plimsoll::json;
 use plimsoll::value::{Table, Value};
 use tokio::net::unix::pipe;
@@ -24,7 +24,7 @@ struct Node {
 impl Node {
     fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let port = free_address().parse::<SocketAddr>().unwrap().port();
+        let port = free_port();
         let text = format!(
             "version: \"1.0\"\nnamespace: app\nentries: []\ncluster:\n  enabled: true\n  name: n1\n  \
              http: {{bind_addr: 127.0.0.1, bind_port: {port}}}\n  raft: {{data_dir: data}}\n"

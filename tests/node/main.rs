@@ -14,6 +14,7 @@ mod lifecycle;
 mod logs;
 mod membership;
 mod own_writes;
+mod ports;
 mod processes;
 mod processes_bad_input;
 mod processes_crdt;

@@ -10,6 +10,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::support::ports::free_port;
 use crate::support::processes::{NODES, Processes};
 use plimsoll::transport::{Connection, Greeting, Role, Secret, TransportError, connect};
 use tokio::net::TcpStream;
@@ -26,21 +27,17 @@ fn refused(processes: &mut Processes, node: usize) -> String {
     said
 }
 
-fn unused_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
-}
-
 #[test]
 fn process_that_cannot_start_reports_the_reason() {
     let mut processes = Processes::start();
     processes.serves();
-    // A second process in the folder of the first, on ports that the system chooses.
+    // A second process in the folder of the first, on other ports.
     let folder = processes.folder.path().join("c/n1");
     let config = fs::read_to_string(folder.join("plimsoll.yaml")).unwrap();
     let second: Vec<_> = config
         .lines()
         .map(|line| match line.split_once("bind_port: ") {
-            Some((indent, _)) => format!("{indent}bind_port: {}", unused_port()),
+            Some((indent, _)) => format!("{indent}bind_port: {}", free_port()),
             None => line.to_owned(),
         })
         .collect();

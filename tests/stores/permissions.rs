@@ -2,7 +2,7 @@
 //! listings, and the messages for denied calls. They also cover the stores of a cluster, on a node
 //! and over a client connection.
 
-use crate::support::address;
+use crate::support::ports::free_port;
 use std::time::Duration;
 
 use plimsoll::config::{Config, LoadOptions};
@@ -505,17 +505,14 @@ async fn cluster(folder: &std::path::Path, cache: &str, policies: &str) -> [Plim
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o600);
         std::fs::set_permissions(&secret, mode).unwrap();
     }
-    let (members, clients) = (address::free_address(), address::free_address());
-    let port = |address: &str| address.rsplit_once(':').unwrap().1.to_owned();
+    let (members, clients) = (free_port(), free_port());
     let node = format!(
-        "membership: {{bind_addr: 127.0.0.1, bind_port: {}}}
-  client: {{bind_addr: 127.0.0.1, bind_port: {}}}
-  raft: {{data_dir: data}}",
-        port(&members),
-        port(&clients)
+        "membership: {{bind_addr: 127.0.0.1, bind_port: {members}}}
+  client: {{bind_addr: 127.0.0.1, bind_port: {clients}}}
+  raft: {{data_dir: data}}"
     );
     let client = format!(
-        "membership: {{join_addrs: ['{clients}']}}
+        "membership: {{join_addrs: ['127.0.0.1:{clients}']}}
   raft: {{role: client}}"
     );
     let open = async |section: &str| {

@@ -3,7 +3,6 @@
 //! Each test program compiles all of them and uses some.
 #![allow(dead_code)]
 
-pub mod address;
 pub mod brute;
 pub mod client;
 pub mod crdt;
@@ -24,6 +23,7 @@ pub mod machine;
 pub mod mutants;
 pub mod nodes;
 pub mod policies;
+pub mod ports;
 pub mod postgres;
 pub mod processes;
 pub mod raft;

@@ -17,7 +17,7 @@ use plimsoll::storage_fs::FsDisk;
 use plimsoll::transport::Secret;
 use plimsoll::value::{Encoded, Value};
 
-pub use super::address::free_address;
+pub use super::ports::free_address;
 
 /// Timeout for requests and for conditions that a test waits for.
 pub const PATIENCE: Duration = Duration::from_secs(20);

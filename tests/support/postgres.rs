@@ -7,7 +7,7 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,6 +16,8 @@ use std::time::{Duration, Instant};
 
 use plimsoll::sql::{Password, PostgresOptions, SslMode};
 use tokio_postgres::{Client, NoTls};
+
+use super::ports::free_port;
 
 /// PostgreSQL server of the tests.
 pub struct Server {
@@ -65,7 +67,7 @@ impl Server {
         if let Some((_, uid, gid)) = user {
             std::os::unix::fs::chown(&folder, Some(uid), Some(gid)).unwrap();
         }
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = free_port();
         let mut shell = match &user {
             None => Command::new("sh"),
             Some((name, ..)) => {

@@ -1,7 +1,7 @@
 //! Connects the store of a test to its node, either within the process or as a client over
 //! loopback.
 
-use super::address;
+use super::ports::free_address;
 use plimsoll::client::{Client, ClientOptions};
 use plimsoll::cluster::ClusterAccess;
 use plimsoll::node::{ClusterNode, NetworkOptions};
@@ -18,12 +18,12 @@ pub enum Reach {
 impl Reach {
     /// Returns the network options that the node needs for this connection.
     pub fn network(self) -> Option<NetworkOptions> {
-        let listen = address::free_address();
+        let listen = free_address();
         (self == Self::Client).then(|| NetworkOptions {
             secret: secret(),
             advertise: listen.clone(),
             listen,
-            listen_clients: Some(address::free_address()),
+            listen_clients: Some(free_address()),
             join: Vec::new(),
         })
     }

@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 use serde_json::Value as Json;
 use tempfile::{TempDir, tempdir};
 
-use crate::support::address::free_address;
+use crate::support::ports::{free_address, free_ports};
 use crate::support::postgres;
 
 #[cfg(deliberate_bugs)]
@@ -61,30 +61,16 @@ fn redis(settings: &str) -> (String, String) {
 }
 
 /// Creates a cluster in the folder `c`. Returns the arguments that start and fuzz it.
-fn new_cluster(folder: &TempDir, node_count: usize) -> Vec<String> {
-    let created = plimsoll(folder, &["init", "c", "--nodes", &node_count.to_string()]);
+fn new_cluster(folder: &TempDir, node_count: u16) -> Vec<String> {
+    let base_port = free_ports(10 * node_count);
+    let (nodes, port) = (node_count.to_string(), base_port.to_string());
+    let created = plimsoll(folder, &["init", "c", "--nodes", &nodes, "--base-port", &port]);
     assert!(created.status.success(), "{created:?}");
-    let config_path = |node| folder.path().join(format!("c/n{}/plimsoll.yaml", node + 1));
-    let mut configs: Vec<_> =
-        (0..node_count).map(|node| fs::read_to_string(config_path(node)).unwrap()).collect();
 
     let mut arguments = ["deployments", "--secret-file", "c/secret"].map(String::from).to_vec();
     for node in 0..node_count {
-        // Each node has four ports, the second for clients. Other tests may use the default ones.
-        let addresses = [(); 4].map(|()| free_address());
-        for (default_port, address) in (7946 + 10 * node..).zip(&addresses) {
-            let (_, port) = address.rsplit_once(':').unwrap();
-            for config in &mut configs {
-                *config = config
-                    .replace(&format!(":{default_port}"), &format!(":{port}"))
-                    .replace(&format!(" {default_port}"), &format!(" {port}"));
-            }
-        }
-        let start = format!("'{PLIMSOLL}' node --config c/n{}/plimsoll.yaml", node + 1);
-        arguments.extend([format!("--cluster={}", addresses[1]), format!("--start={start}")]);
-    }
-    for (node, config) in configs.iter().enumerate() {
-        fs::write(config_path(node), config).unwrap();
+        arguments.push(format!("--cluster=127.0.0.1:{}", base_port + 10 * node + 1));
+        arguments.push(format!("--start='{PLIMSOLL}' node --config c/n{}/plimsoll.yaml", node + 1));
     }
     arguments
 }

@@ -331,13 +331,14 @@ impl NodeObserver for DemoObserver {
 fn free_addresses() -> impl Iterator<Item = String> {
     // Spread consecutive process ids 64 ports apart, so that concurrent demos do not collide.
     let first = std::process::id() * 64 % PORTS;
-    let ports = (0..PORTS).map(move |offset| 10_000 + (first + offset) % PORTS);
+    let ports = (0..PORTS).map(move |offset| FIRST_PORT + (first + offset) % PORTS);
     let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
     addresses.filter(|address| TcpListener::bind(address).is_ok())
 }
 
+const FIRST_PORT: u32 = 20_000;
 /// Number of ports from which the demo chooses.
-const PORTS: u32 = 20_000;
+const PORTS: u32 = 10_000;
 
 const SECRET_FILE: &str = "cluster.secret";
 /// Length of a Raft tick in milliseconds. Loopback allows short ticks, with which an election takes

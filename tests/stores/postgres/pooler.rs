@@ -13,6 +13,7 @@ use plimsoll::sql::{PoolOptions, PostgresDatabase, PostgresOptions};
 use plimsoll::store::StoreHandle;
 
 use super::Fixture;
+use crate::support::ports::free_port;
 use crate::support::postgres::{DATABASE, PASSWORD, skipped};
 
 /// PgBouncer's message for a server that is lost in the middle of a statement.
@@ -97,7 +98,7 @@ impl<'a> PgBouncer<'a> {
             skipped("pgbouncer is not installed");
             return None;
         }
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = free_port();
         let folder = fixture.server.folder();
         let users = folder.join(format!("{}.txt", fixture.role));
         std::fs::write(&users, format!("\"{}\" \"{PASSWORD}\"\n", fixture.role)).unwrap();

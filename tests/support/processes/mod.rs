@@ -13,7 +13,6 @@ use std::io::Write;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use plimsoll::client::ClientOptions;
@@ -23,6 +22,7 @@ use plimsoll::value::{Table, Value};
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 
+use super::ports::free_ports;
 use links::Links;
 use small_disk::SmallDisk;
 
@@ -34,9 +34,6 @@ pub const SNAPSHOT_THRESHOLD: usize = 500;
 /// Longest time until a cluster serves requests, agrees or has caught up, on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(40);
 const LOOK: Duration = Duration::from_millis(100);
-
-/// Number of ports that this process has assigned to its clusters.
-static PORTS: AtomicU16 = AtomicU16::new(0);
 
 /// Generator of random numbers that depend only on the seed.
 #[derive(Clone, Debug)]
@@ -95,9 +92,7 @@ impl Processes {
     /// The first `expect` nodes bootstrap the cluster. The others join it when they start.
     pub fn places(count: usize, expect: usize) -> Self {
         let folder = TempDir::new().unwrap();
-        // These ports are below the range from which the system assigns ports to connections.
-        let place = PORTS.fetch_add(10 * count as u16, Ordering::Relaxed);
-        let base_port = 10_000 + (std::process::id() % 200) as u16 * 100 + place;
+        let base_port = free_ports(10 * count as u16);
         let (nodes, port) = (count.to_string(), base_port.to_string());
         let made = Command::new(env!("CARGO_BIN_EXE_plimsoll"))
             .args(["init", "--nodes", &nodes, "--base-port", &port, "c"])
