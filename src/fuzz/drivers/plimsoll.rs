@@ -30,6 +30,9 @@ const SIMULATED_EXPIRY: Expiry = Expiry { ttl_ms: 100, late_ms: 0, has_simulated
 /// Pause between two attempts to resolve a write.
 const RESOLVE_PAUSE: Duration = Duration::from_millis(200);
 const PARALLEL_PROGRAMS: usize = 32;
+/// A fault tests the retries of only those writes that are in flight when it starts. About one in
+/// five of them would show a second execution, so a cluster needs many.
+const PARALLEL_PROGRAMS_IN_CLUSTER: usize = 96;
 /// Id of the memory store. It is fixed, so that a run can be repeated exactly.
 const MEMORY_EPOCH: u64 = 7;
 const NEVER: u64 = u64::MAX;
@@ -88,6 +91,12 @@ impl Driver for PlimsollDriver {
             Backend::Sql => SQL_EXPIRY,
             Backend::KvRaft | Backend::KvCrdt => REPLICATED_EXPIRY,
         };
+        let parallel_programs = match (&self.memory, &self.remote) {
+            // Parallel programs would disturb each other by advancing a simulated clock.
+            (Some(_), _) => 1,
+            (None, Some(_)) => PARALLEL_PROGRAMS_IN_CLUSTER,
+            (None, None) => PARALLEL_PROGRAMS,
+        };
         Capabilities {
             conditions: self.info.conditional_put,
             transactions: self.info.transact,
@@ -95,8 +104,7 @@ impl Driver for PlimsollDriver {
             expiry: self.info.ttl.then_some(expiry),
             rejects_foreign_versions: self.info.conditional_put,
             is_linearizable: self.info.consistency != Consistency::Eventual,
-            // Parallel programs would disturb each other by advancing a simulated clock.
-            parallel_programs: if self.memory.is_some() { 1 } else { PARALLEL_PROGRAMS },
+            parallel_programs,
         }
     }
 
