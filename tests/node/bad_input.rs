@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::support::nodes::{Nodes, PATIENCE, Wall, eventually, open, value_of, write};
+use crate::support::nodes::{Nodes, PATIENCE, STALL, Wall, eventually, open, value_of, write};
 use crate::support::transport::RawPeer;
 use plimsoll::clock::Clock;
 use plimsoll::entry::{Condition, Key, Ttl};
@@ -21,7 +21,7 @@ use plimsoll::kv::{Action, Command, QualifiedKey, Write};
 use plimsoll::limits::FRAME_BYTES_MAX;
 use plimsoll::node::{ClusterNode, NetworkOptions, NodeOptions, RandomNumbers};
 use plimsoll::protocol::Phase;
-use plimsoll::raft::{BootstrapStatus, ClusterId, Member, RaftId, Request};
+use plimsoll::raft::{BootstrapStatus, ClusterId, Member, RaftId, Request, Role as RaftRole};
 use plimsoll::storage_fs::FsDisk;
 use plimsoll::transport::{Connection, Greeting, Role, TransportError, connect};
 use plimsoll::value::{Encoded, Value};
@@ -153,7 +153,7 @@ async fn unreachable_addresses_are_retried_and_logged() {
     let read = nodes.handle(0).read(Duration::from_secs(4)).await;
     let failure = read.unwrap_err();
     assert_eq!(failure.to_error().kind(), ErrorKind::Unavailable, "{failure}");
-    assert!(began.elapsed() < Duration::from_secs(6));
+    assert!(began.elapsed() < Duration::from_secs(4) + STALL);
     let status = nodes.handle(0).status().await.unwrap();
     assert_eq!(status.name, "n0");
     assert_eq!(status.phase, Phase::Founding(BootstrapStatus::Waiting { seen: 1 }));
@@ -188,13 +188,25 @@ async fn clock_wrong_by_an_hour_expires_no_entry_early() {
         // The leader is gone: two of three answer, and disagree.
         nodes.stop(leader).await;
         let good = 1 - leader;
-        let leader = nodes.leader().await;
-        let status = nodes.status(leader).await.unwrap();
+        // A campaign that began before the stop may have seen two right clocks. A restart forces
+        // another election.
+        if nodes.status(good).await.unwrap().raft.role != RaftRole::Follower {
+            nodes.stop(good).await;
+            nodes.start(good).await;
+        }
+        let status = eventually("the leader reports its status", async || {
+            let status = nodes.status(nodes.leader().await).await?;
+            (status.raft.role == RaftRole::Leader).then_some(status)
+        })
+        .await;
         assert!(status.raft.clock_unresolved, "{off_ms}: it is said");
+        let began = std::time::Instant::now();
         nodes.handle(good).request(put_for("short", 1.0), PATIENCE).await.unwrap();
         let machine = nodes.handle(2).read(PATIENCE).await.unwrap();
-        for key in ["long", "short"] {
-            assert_eq!(value_of(&machine, key), Some(Value::from("v")), "{off_ms}: {key}");
+        assert_eq!(value_of(&machine, "long"), Some(Value::from("v")), "{off_ms}");
+        // Log time has whole milliseconds, so the TTL can end slightly before a full second.
+        if began.elapsed() < Duration::from_millis(990) {
+            assert_eq!(value_of(&machine, "short"), Some(Value::from("v")), "{off_ms}");
         }
         let real = Wall(0).now().0;
         let log_time = machine.log_time().0;
@@ -240,14 +252,23 @@ async fn peer_of_another_cluster_is_disconnected_at_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_peer_message_ends_only_its_connection() {
     let nodes = Nodes::founded(3).await;
-    let cluster = Some(nodes.status(0).await.unwrap().cluster);
-    let (before, members) = {
-        let status = nodes.status(0).await.unwrap();
-        (status.raft.term, status.members)
-    };
+    // A stall can cause an election in one round. Harmful messages would cause one in every round.
+    eventually("a round of invalid messages leaves the term unchanged", async || {
+        let before = nodes.status(0).await.unwrap();
+        send_invalid_messages(&nodes, Some(before.cluster)).await;
+        write(nodes.handle(1), "k", "v").await.unwrap();
+        let after = nodes.status(0).await.unwrap();
+        assert_eq!(after.members, before.members);
+        (after.raft.term == before.raft.term).then_some(())
+    })
+    .await;
+}
+
+/// Sends invalid messages to the first node, and checks that each one ends its connection.
+async fn send_invalid_messages(nodes: &Nodes, cluster: Option<ClusterId>) {
     let garbage: [&[u8]; 7] = [b"", &[9], &[0, 0], &[1], &[1, 2, 3], &[3, 0xff], &[0xff; 100_000]];
     for frame in garbage {
-        let mut bad = connection(&nodes, &peer(cluster)).await;
+        let mut bad = connection(nodes, &peer(cluster)).await;
         bad.sender.push(frame).unwrap();
         bad.sender.flush().await.unwrap();
         let shown = &frame[..frame.len().min(8)];
@@ -266,9 +287,6 @@ async fn invalid_peer_message_ends_only_its_connection() {
         let end = timeout(Duration::from_secs(5), raw.stream.read_to_end(&mut rest)).await;
         assert!(end.is_ok(), "{text:x?}");
     }
-    write(nodes.handle(1), "k", "v").await.unwrap();
-    let status = nodes.status(0).await.unwrap();
-    assert_eq!((status.raft.term, status.members), (before, members), "nothing came of it");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

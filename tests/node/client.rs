@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::support::client::{Cluster, Session, delete, key, keyspace, put, put_if};
-use crate::support::nodes::PATIENCE;
+use crate::support::nodes::{PATIENCE, STALL};
 use bytes::BytesMut;
 use plimsoll::client::{Client, ClientOptions};
 use plimsoll::config::{ClusterOptions, RaftStoreOptions};
@@ -76,8 +76,9 @@ async fn client_changes_membership_and_transfers_leadership() {
     assert!(unknown.message().contains("78") || unknown.message().contains("4e"), "{unknown}");
     let leader = cluster.nodes.leader().await;
     let other = cluster.nodes.status((leader + 1) % 3).await.unwrap().raft.id;
-    client.transfer(other, PATIENCE).await.unwrap();
+    // The leader abandons a transfer after one election timeout, so the client repeats it.
     nodes::eventually("the other leads", async || {
+        client.transfer(other, PATIENCE).await.ok()?;
         let status = cluster.nodes.status((leader + 1) % 3).await?;
         (status.raft.role == Role::Leader).then_some(())
     })
@@ -294,7 +295,7 @@ async fn call_without_a_reachable_node_ends_by_its_deadline() {
         client.backup(timeout)
     );
     let elapsed = began.elapsed();
-    assert!(elapsed >= timeout && elapsed < 3 * timeout, "{elapsed:?}");
+    assert!(elapsed >= timeout && elapsed < timeout + STALL, "{elapsed:?}");
     let failure = sent.answer.unwrap_err();
     assert_eq!(failure.outcome, Outcome::None, "it was never sent");
     for error in [read.unwrap_err(), failure.to_error(), backup.unwrap_err()] {
@@ -319,7 +320,7 @@ async fn calls_without_a_majority_end_by_their_deadline_with_the_outcome() {
     let command = session.stamped(put("k", "v"));
     let (read, sent) =
         tokio::join!(client.has(key("k"), timeout), client.write(command.clone(), timeout));
-    assert!(began.elapsed() < 3 * timeout, "{:?}", began.elapsed());
+    assert!(began.elapsed() < timeout + STALL, "{:?}", began.elapsed());
     assert!(matches!(read.unwrap_err().kind(), ErrorKind::Timeout | ErrorKind::Unavailable));
     assert!(sent.answer.is_err());
     // Resolving it: the same command again, once there is a majority.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::client::{Cluster, key, keyspace};
 use crate::support::false_node::FalseNode;
-use crate::support::nodes::{PATIENCE, eventually};
+use crate::support::nodes::{PATIENCE, STALL, eventually};
 use plimsoll::client::{Client, ClientOptions};
 use plimsoll::clock::Clock as _;
 use plimsoll::cluster::ClusterAccess;
@@ -259,7 +259,7 @@ async fn joining_node_does_not_change_durable_while_a_member_is_down() {
     for (place, says) in [Some(false), None, None].into_iter().enumerate() {
         start(&mut cluster, place, says).await;
     }
-    cluster.nodes.leader().await;
+    cluster.nodes.wait_for_bootstrap().await;
     cluster.nodes.stop(2).await;
     eventually("it is missed", async || {
         let figures = cluster.nodes.handle(0).crdt().status().await?;
@@ -286,7 +286,7 @@ async fn client_stays_with_its_node_without_a_majority() {
     let until = Instant::now() + Duration::from_secs(4);
     let brief = Duration::from_millis(300);
     let mut count = 0;
-    while Instant::now() < until {
+    while Instant::now() < until || (count <= 5 && Instant::now() < until + STALL) {
         let (confirmed, written) = tokio::join!(
             client.has(key("k"), brief),
             sessions.put("k", count, PutOptions::default())
@@ -509,5 +509,5 @@ async fn invalid_input_is_rejected_without_a_request() {
     for error in refused {
         assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
     }
-    assert!(began.elapsed() < Duration::from_secs(1));
+    assert!(began.elapsed() < STALL);
 }

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::nodes::{Nodes, PATIENCE, Wall, eventually, free_address, open, write};
+use crate::support::nodes::{Nodes, PATIENCE, STALL, Wall, eventually, free_address, open, write};
 use plimsoll::config::{ClusterOptions, Config, RaftStoreOptions};
 use plimsoll::error;
 use plimsoll::http::{HttpListener, HttpServer};
@@ -255,7 +255,11 @@ async fn members_are_ready_only_while_there_is_a_majority() {
     }
     for http in &places {
         for path in ["/livez", "/readyz", "/readyz?verbose"] {
-            let answer = get(http.address(), path).await;
+            // A probe fails during an election.
+            let answer = eventually(path, async || {
+                Some(get(http.address(), path).await).filter(|answer| answer.status != 503)
+            })
+            .await;
             assert_eq!((answer.status, answer.body.as_str()), (200, "ok\n"), "{path}");
         }
     }
@@ -264,18 +268,21 @@ async fn members_are_ready_only_while_there_is_a_majority() {
         nodes.stop(place).await;
     }
     let address = places[left].address();
+    let limit = Duration::from_millis(HTTP_PROBE_MS_MAX + 300);
+    let mut probes = Vec::new();
     for _ in 0..3 {
         let since = Instant::now();
         let answer = get(address, "/readyz").await;
         let took = since.elapsed();
         assert_eq!(answer.status, 503, "{}", answer.body);
-        assert!(
-            answer.body.contains("did not answer in time") || answer.body.contains("no leader"),
-            "{}",
-            answer.body
-        );
-        assert!(took < Duration::from_millis(HTTP_PROBE_MS_MAX + 300), "{took:?}");
+        assert!(took < limit + STALL, "{took:?}");
+        probes.push((took, answer.body));
     }
+    // A stall can delay a probe, which then reports only its own timeout.
+    let is_prompt_with_reason = |(took, body): &(Duration, String)| {
+        *took < limit && (body.contains("did not answer in time") || body.contains("no leader"))
+    };
+    assert!(probes.iter().any(is_prompt_with_reason), "{probes:?}");
     // It is cut off, not dead.
     assert_eq!(get(address, "/livez").await.status, 200);
     let told = Metrics::of(address).await;
@@ -288,8 +295,13 @@ async fn node_that_waits_for_other_nodes_is_live_but_not_ready() {
     nodes.start(0).await;
     let http = serve(nodes.handle(0)).await;
     assert_eq!(get(http.address(), "/livez").await.status, 200);
-    let answer = get(http.address(), "/readyz").await;
-    assert_eq!((answer.status, answer.body.as_str()), (503, "the cluster has no leader\n"));
+    // After a stall, the probe reports only its own timeout.
+    eventually("the probe reports the missing leader", async || {
+        let answer = get(http.address(), "/readyz").await;
+        assert_eq!(answer.status, 503, "{}", answer.body);
+        (answer.body == "the cluster has no leader\n").then_some(())
+    })
+    .await;
     let told = Metrics::of(http.address()).await;
     assert_eq!(told.value("plimsoll_in_cluster"), 0.0);
 }

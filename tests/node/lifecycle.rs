@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::nodes::{Nodes, PATIENCE, Wall, eventually, open, value_of, write};
+use crate::support::nodes::{Nodes, PATIENCE, STALL, Wall, eventually, open, value_of, write};
 use plimsoll::clock::UnixMillis;
 use plimsoll::error::Outcome;
 use plimsoll::node::{ClusterNode, NodeObserver, NodeOptions, RandomNumbers};
@@ -62,7 +62,8 @@ impl NodeObserver for SlowDisk {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// The runtime has one thread, so each spawned task starts before the next pause ends.
+#[tokio::test]
 async fn closing_node_rejects_requests_immediately() {
     let folder = tempfile::tempdir().unwrap();
     let disk = Arc::new(SlowDisk::default());
@@ -177,7 +178,7 @@ async fn node_that_restarts_before_it_was_added_is_added_later() {
     for place in 0..3 {
         nodes.start(place).await;
     }
-    nodes.leader().await;
+    nodes.wait_for_bootstrap().await;
     // One of three voters is left. It can describe the cluster but cannot add a member.
     nodes.stop(1).await;
     nodes.stop(2).await;
@@ -243,7 +244,7 @@ async fn requests_without_a_majority_end_by_their_deadline() {
     let (read, written) =
         tokio::join!(handle.read(timeout), handle.request(nodes::put("k", "v"), timeout));
     assert!(read.is_err() && written.is_err());
-    assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
+    assert!(began.elapsed() < timeout + STALL, "{:?}", began.elapsed());
     let status = eventually("the leader steps down", async || {
         nodes.status(leader).await.filter(|status| status.raft.role != Role::Leader)
     })
@@ -390,6 +391,7 @@ async fn later_leader_reaches_a_learner_at_its_new_address() {
     for place in 0..3 {
         nodes.start(place).await;
     }
+    nodes.wait_for_bootstrap().await;
     let leader = nodes.leader().await;
     let heir = (leader + 1) % 3;
     // The learner joins through one follower, which learns its address directly.
@@ -409,8 +411,9 @@ async fn later_leader_reaches_a_learner_at_its_new_address() {
     nodes.start_with(3, options).await;
     all_are_known(&nodes).await;
     let id = nodes.status(heir).await.unwrap().raft.id;
-    nodes.handle(leader).request(Request::Transfer(id), PATIENCE).await.unwrap();
+    // The leader abandons a transfer after one election timeout, so the test repeats it.
     eventually("the follower leads", async || {
+        nodes.handle(leader).request(Request::Transfer(id), PATIENCE).await.ok()?;
         nodes.status(heir).await.filter(|status| status.raft.role == Role::Leader)
     })
     .await;

@@ -21,7 +21,7 @@ async fn founded(others: usize) -> Nodes {
     for place in 0..3 + others {
         start(&mut nodes, place).await;
         if place >= 2 {
-            nodes.leader().await;
+            nodes.wait_for_bootstrap().await;
         }
         if place >= 3 {
             let what = "it is a learner that could vote";
@@ -82,8 +82,8 @@ async fn standby_replaces_a_killed_voter() {
     let dead_id = id_of(&nodes, dead).await;
     kill(&mut nodes, dead);
     eventually("the leader says what it waits for", async || {
-        let status = nodes.status(leader).await?;
-        let away_ms = status.standings[&dead_id].away_ms?;
+        let status = leader_status(&nodes).await;
+        let away_ms = status.standings.get(&dead_id)?.away_ms?;
         let waits_for = status.waits_for?;
         assert!(away_ms < FAILURE_MS + 5_000, "{away_ms}");
         let what = format!("n{dead} is unreachable");
@@ -248,7 +248,8 @@ async fn voters_spread_over_failure_domains_and_keep_their_data() {
         let voters =
             status.standings.values().filter(|standing| standing.part == MemberRole::Voter);
         let domains: BTreeSet<_> = voters.map(|it| it.failure_domain.clone()).collect();
-        (domains.len() == 3 && !domains.contains(&None)).then_some(status)
+        let is_spread = domains.len() == 3 && !domains.contains(&None);
+        (is_spread && status.raft.outgoing.is_empty()).then_some(status)
     })
     .await;
     assert_eq!((spread.raft.voters.len(), spread.members.len()), (3, 4));

@@ -316,7 +316,7 @@ fn command_line_works_with_a_cluster() {
     serves_replicas(&processes);
     let (is_done, text) = processes.cli(&["status"]);
     assert!(is_done && text.contains("leader") && text.contains("follower"), "{text}");
-    let leader = processes.leader().unwrap();
+    let leader = processes.settled_leader();
     let other = format!("n{}", (leader + 1) % NODES + 1);
     assert_eq!(processes.cli(&["member", "transfer-leader", &other]), (true, "done\n".to_owned()));
     let (is_done, text) = processes.cli(&["member", "remove", "nobody"]);

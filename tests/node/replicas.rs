@@ -131,8 +131,11 @@ async fn replicas_of_three_nodes_converge() {
         .await;
         assert_eq!(read(nodes.handle(0).crdt(), space, "k0").await, None);
     }
-    let figures = nodes.handle(0).crdt().status().await.unwrap();
-    assert_eq!(figures.sights.iter().filter(|sight| sight.is_up).count(), 2);
+    eventually("gossip reports both other nodes alive", async || {
+        let figures = nodes.handle(0).crdt().status().await?;
+        (figures.sights.iter().filter(|sight| sight.is_up).count() == 2).then_some(())
+    })
+    .await;
     eventually("all are whole", async || {
         let figures = nodes.handle(0).crdt().status().await?;
         figures.spaces.values().all(|space| space.status.is_whole).then_some(())
@@ -149,7 +152,7 @@ async fn founded_through_one_door(count: usize) -> Nodes {
         options.network.as_mut().unwrap().join = door;
         nodes.nodes[place] = Some(open_in(&nodes.data_dir(place), options).await);
     }
-    nodes.leader().await;
+    nodes.wait_for_bootstrap().await;
     nodes
 }
 

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use crate::support::ports::free_address;
 use crate::support::transport::{GREETING, LONG, RawPeer, accepted, frame, greeting, pair, secret};
 use plimsoll::limits::{FRAME_BYTES_MAX, GREETING_TEXT_BYTES_MAX};
 use plimsoll::transport::{
@@ -333,9 +334,7 @@ async fn two_hundred_idle_tcp_connections_close_cleanly() {
 
 #[tokio::test]
 async fn connection_error_names_the_address_and_the_reason() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    drop(listener);
+    let address = free_address();
     let error = connect(&address, &secret(), &greeting("n1"), LONG).await.unwrap_err();
     assert!(matches!(error, TransportError::Unreachable { .. }), "{error:?}");
     assert!(error.to_string().contains(&address), "{error}");

@@ -25,8 +25,11 @@ fn operation(error: &Error) -> String {
 
 const SHORT: Duration = Duration::from_millis(300);
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unknown_write_is_resolved_after_failed_attempts() {
+/// Starts a cluster, stops the followers and writes through the leader.
+///
+/// Returns the nodes, the place of the leader, the session and the error of the write. Returns None
+/// if the write had no effect, because the leader stepped down before it.
+async fn write_without_a_majority() -> Option<(Nodes, usize, ClusterSession, Error)> {
     let mut nodes = Nodes::founded(3).await;
     let leader = nodes.leader().await;
     let session = ClusterSession::new(ClusterAccess::Node(nodes.handle(leader).clone()));
@@ -35,6 +38,13 @@ async fn unknown_write_is_resolved_after_failed_attempts() {
         nodes.stop(place).await;
     }
     let error = session.write(action("k", "second"), SHORT).await.unwrap_err();
+    (error.outcome() != Some(Outcome::None)).then_some((nodes, leader, session, error))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unknown_write_is_resolved_after_failed_attempts() {
+    let (mut nodes, leader, session, error) =
+        eventually("a write has an unknown outcome", write_without_a_majority).await;
     let name = operation(&error);
     eventually("the leader steps down", async || {
         nodes.status(leader).await.filter(|status| status.raft.role != Role::Leader)

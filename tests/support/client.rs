@@ -22,7 +22,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts three nodes and waits until they have a leader.
+    /// Starts three nodes and waits until all are members and one leads.
     pub async fn founded() -> Self {
         let nodes = Nodes::places(3, 3);
         let clients = (0..3).map(|_| free_address()).collect();
@@ -30,7 +30,7 @@ impl Cluster {
         for place in 0..3 {
             cluster.start(place).await;
         }
-        cluster.nodes.leader().await;
+        cluster.nodes.wait_for_bootstrap().await;
         cluster
     }
 

@@ -22,6 +22,9 @@ pub use super::ports::free_address;
 /// Timeout for requests and for conditions that a test waits for.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
+/// Time that an upper bound on a duration allows for a stalled thread or a slow sync.
+pub const STALL: Duration = Duration::from_secs(4);
+
 /// System clock with an offset in milliseconds.
 pub struct Wall(pub i64);
 
@@ -58,13 +61,13 @@ impl Nodes {
         }
     }
 
-    /// Starts a cluster of `count` voters and waits for a leader.
+    /// Starts a cluster of `count` voters and waits until all are members and one leads.
     pub async fn founded(count: usize) -> Self {
         let mut nodes = Self::places(count, count);
         for place in 0..count {
             nodes.start(place).await;
         }
-        nodes.leader().await;
+        nodes.wait_for_bootstrap().await;
         nodes
     }
 
@@ -110,6 +113,16 @@ impl Nodes {
 
     pub async fn status(&self, place: usize) -> Option<MemberStatus> {
         member_status(self.nodes[place].as_ref()?.handle()).await
+    }
+
+    /// Waits until all running nodes are members and one leads.
+    ///
+    /// A majority can elect a leader while another node still bootstraps.
+    pub async fn wait_for_bootstrap(&self) {
+        for node in self.nodes.iter().flatten() {
+            eventually("the node is a member", async || member_status(node.handle()).await).await;
+        }
+        self.leader().await;
     }
 
     /// Waits until a leader can serve reads, and returns its place.
