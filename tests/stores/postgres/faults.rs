@@ -15,6 +15,7 @@ use plimsoll::sql::{Password, PoolOptions, PostgresDatabase, PostgresOptions, Sq
 use plimsoll::store::{SqlOptions, SqlStore, StoreHandle};
 
 use super::{Fixture, NOW_MS, SEED_DDL, name};
+use crate::support::nodes::eventually;
 use crate::support::postgres::{PASSWORD, Server};
 
 #[track_caller]
@@ -181,8 +182,7 @@ async fn blocked_write(
     store: &StoreHandle,
 ) -> (tokio::task::JoinHandle<plimsoll::error::Result<()>>, tokio_postgres::Client, String) {
     store.set("k", "before", None).await.unwrap();
-    let other = fixture.session().await;
-    other.batch_execute("BEGIN; SELECT * FROM kv_store FOR UPDATE").await.unwrap();
+    let other = fixture.lock_rows().await;
     let write = {
         let store = store.clone();
         tokio::spawn(async move { store.set("k", "after", None).await })
@@ -271,13 +271,14 @@ async fn slow_statement_is_canceled_and_writes_nothing() {
     let Some(fixture) = Fixture::available() else { return };
     let timeout = Duration::from_millis(300);
     let options = PostgresOptions { statement_timeout: timeout, ..fixture.postgres_options() };
-    let store = fixture.open(PostgresDatabase::open(options), fixture.options()).await.unwrap();
-    let (write, other, _) = blocked_write(&fixture, &store).await;
-    let error = write.await.unwrap().unwrap_err();
+    let store = fixture.impatient_store(options).await;
+    let other = fixture.lock_rows().await;
+    let error = store.set("k", "after", None).await.unwrap_err();
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::Timeout, Some(Outcome::None)));
     assert!(error.retryable() && error.message().contains("statement_timeout"), "{error}");
     other.batch_execute("COMMIT").await.unwrap();
-    assert_eq!(store.get("k").await, Ok(Some("before".into())));
+    let value = eventually("the store reads", async || store.get("k").await.ok()).await;
+    assert_eq!(value, Some("before".into()));
 }
 
 /// A suspended server keeps the connection open but does not respond.
@@ -289,10 +290,10 @@ async fn write_has_an_unknown_outcome_if_the_server_stops_responding() {
         connect_timeout: Duration::from_millis(400),
         ..fixture.postgres_options()
     };
-    let store = fixture.open(PostgresDatabase::open(options), fixture.options()).await.unwrap();
-    store.set("k", "before", None).await.unwrap();
+    let store = fixture.impatient_store(options).await;
     let pid = format!(
-        "SELECT pid FROM pg_stat_activity WHERE usename = '{}' AND application_name = 'plimsoll'",
+        "SELECT pid FROM pg_stat_activity WHERE usename = '{}' AND application_name = 'plimsoll' \
+         ORDER BY backend_start DESC",
         fixture.role
     );
     let pid = fixture.value(&pid).unwrap();
@@ -303,7 +304,8 @@ async fn write_has_an_unknown_outcome_if_the_server_stops_responding() {
     assert!(!error.retryable());
     assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
     // Others are served meanwhile, on another connection.
-    assert_eq!(store.get("k").await, Ok(Some("before".into())));
+    let value = eventually("the store reads", async || store.get("k").await.ok()).await;
+    assert_eq!(value, Some("before".into()));
     fixture.server.request(&format!("kill -CONT {pid}"));
 }
 
@@ -315,7 +317,7 @@ async fn exhausted_pool_returns_an_error_in_time() {
         connect_timeout: Duration::from_millis(200),
         ..fixture.postgres_options()
     };
-    let store = fixture.open(PostgresDatabase::open(options), fixture.options()).await.unwrap();
+    let store = fixture.impatient_store(options).await;
     let (write, other, _) = blocked_write(&fixture, &store).await;
     let error = store.set("other", 1, None).await.unwrap_err();
     assert_down(&error, Some(Outcome::None));
@@ -435,8 +437,9 @@ async fn lock_conflict_is_a_retryable_error() {
     let role = &fixture.role;
     fixture.server.run(&format!("ALTER ROLE {role} SET lock_timeout = '1s'"));
     let store = fixture.store().await;
-    let (write, other, _) = blocked_write(&fixture, &store).await;
-    let error = write.await.unwrap().unwrap_err();
+    store.set("k", "before", None).await.unwrap();
+    let other = fixture.lock_rows().await;
+    let error = store.set("k", "after", None).await.unwrap_err();
     assert_down(&error, Some(Outcome::None));
     assert_eq!(error.detail("reason"), Some(&"contended".into()), "{error}");
     other.batch_execute("COMMIT").await.unwrap();

@@ -21,6 +21,7 @@ mod table;
 mod tls;
 mod writes;
 
+use crate::support::nodes::eventually;
 use crate::support::postgres;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -118,7 +119,29 @@ impl Fixture {
         self.open(self.database(), self.options()).await.expect("opens")
     }
 
-    /// The same, for an actor with some rights.
+    /// Opens a store with short timeouts, and sets `k` to "before".
+    ///
+    /// These steps can time out too, so they are retried. The final read leaves a connection in the
+    /// pool even if a slow commit has closed one.
+    async fn impatient_store(&self, options: PostgresOptions) -> StoreHandle {
+        let database = PostgresDatabase::open(options);
+        eventually("the store writes and reads", async || {
+            let store = self.open(Arc::clone(&database), self.options()).await.ok()?;
+            store.set("k", "before", None).await.ok()?;
+            store.get("k").await.ok()?;
+            Some(store)
+        })
+        .await
+    }
+
+    /// Locks all rows until the returned connection commits.
+    async fn lock_rows(&self) -> tokio_postgres::Client {
+        let other = self.session().await;
+        other.batch_execute("BEGIN; SELECT * FROM kv_store FOR UPDATE").await.unwrap();
+        other
+    }
+
+    /// Opens the store for an actor with some rights.
     async fn store_with_rights(&self, rights: Rights) -> StoreHandle {
         let store = SqlStore::open(self.database(), self.options()).await.expect("opens");
         StoreHandle::with_rights("app:records", store, rights)

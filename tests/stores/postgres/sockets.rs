@@ -43,10 +43,8 @@ async fn statement_over_a_socket_is_canceled() {
         statement_timeout: std::time::Duration::from_millis(200),
         ..fixture.postgres_options()
     };
-    let store = fixture.open(PostgresDatabase::open(options), fixture.options()).await.unwrap();
-    store.set("k", 1, None).await.unwrap();
-    let other = fixture.session().await;
-    other.batch_execute("BEGIN; SELECT * FROM kv_store FOR UPDATE").await.unwrap();
+    let store = fixture.impatient_store(options).await;
+    let other = fixture.lock_rows().await;
     let error = store.set("k", 2, None).await.unwrap_err();
     assert_eq!(error.outcome(), Some(plimsoll::error::Outcome::None), "{error}");
     other.batch_execute("COMMIT").await.unwrap();

@@ -10,6 +10,7 @@ use plimsoll::sql::{PostgresDatabase, PostgresOptions, RootCertificates, SslMode
 use plimsoll::store::{SqlOptions, SqlStore, StoreHandle};
 
 use super::name;
+use crate::support::nodes::eventually;
 use crate::support::postgres::{Server, skipped};
 
 /// Makes two authorities in the folder of the server, and its certificate by the first.
@@ -106,8 +107,9 @@ async fn a_statement_is_canceled_over_an_encrypted_connection() {
         statement_timeout: Duration::from_millis(200),
         ..server.options(&role)
     };
-    let store = open(options).await.unwrap();
-    store.set("k", 1, None).await.unwrap();
+    // The short timeout also applies to the statements that should succeed, so they are retried.
+    let store = eventually("the store opens", async || open(options.clone()).await.ok()).await;
+    eventually("the store writes", async || store.set("k", 1, None).await.ok()).await;
     let other = server.connect(&role).await.unwrap();
     other.batch_execute("BEGIN; SELECT * FROM kv_store FOR UPDATE").await.unwrap();
     let error = store.set("k", 2, None).await.unwrap_err();
@@ -117,5 +119,6 @@ async fn a_statement_is_canceled_over_an_encrypted_connection() {
         "{error}"
     );
     other.batch_execute("COMMIT").await.unwrap();
-    assert_eq!(store.get("k").await, Ok(Some(1.into())));
+    let value = eventually("the store reads", async || store.get("k").await.ok()).await;
+    assert_eq!(value, Some(1.into()));
 }

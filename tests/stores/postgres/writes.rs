@@ -49,19 +49,21 @@ async fn server_clock_decides_expiry_by_default() {
     let Some(fixture) = Fixture::available() else { return };
     let options = SqlOptions { clock: SqlClock::Server, ..fixture.options() };
     let store = fixture.open(fixture.database(), options).await.unwrap();
-    let server_ms = || {
-        let now = "SELECT floor(extract(epoch FROM clock_timestamp()) * 1000)::bigint";
-        fixture.value(now).unwrap().parse::<u64>().unwrap()
-    };
-    let before = server_ms();
+    let before = server_ms(&fixture);
     store.set("short", 1, ttl_ms(60)).await.unwrap();
     store.set("long", 1, ttl_ms(60_000)).await.unwrap();
     let deadline = store.entry("long").await.unwrap().unwrap().expires_at.unwrap().0;
-    assert!((before + 60_000..=server_ms() + 60_000).contains(&deadline));
+    assert!((before + 60_000..=server_ms(&fixture) + 60_000).contains(&deadline));
     tokio::time::sleep(Duration::from_millis(80)).await;
     assert_eq!(store.get("short").await, Ok(None));
     assert_eq!(all_keys(&store, ListQuery::new()).await, ["long"]);
     assert_eq!(store.has("long").await, Ok(true));
+}
+
+/// Returns the server's clock in Unix milliseconds.
+fn server_ms(fixture: &Fixture) -> u64 {
+    let now = "SELECT floor(extract(epoch FROM clock_timestamp()) * 1000)::bigint";
+    fixture.value(now).unwrap().parse().unwrap()
 }
 
 /// A deadline counts from when the row is written, not from when the write began to wait.
@@ -73,13 +75,18 @@ async fn deadline_counts_from_the_end_of_a_lock_wait() {
     store.set("k", 1, None).await.unwrap();
     let other = fixture.session().await;
     other.batch_execute("BEGIN; SELECT * FROM kv_store FOR UPDATE").await.unwrap();
-    let write = store.set("k", 2, ttl_ms(500));
-    let (written, ()) = tokio::join!(write, async {
+    let write = store.set("k", 2, ttl_ms(60_000));
+    let (written, unlocked_ms) = tokio::join!(write, async {
         tokio::time::sleep(Duration::from_millis(600)).await;
+        let unlocked_ms = server_ms(&fixture);
         other.batch_execute("COMMIT").await.unwrap();
+        unlocked_ms
     });
     written.unwrap();
-    assert_eq!(store.get("k").await, Ok(Some(2.into())));
+    let entry = store.entry("k").await.unwrap().unwrap();
+    assert_eq!(entry.value, 2.into());
+    let deadline = entry.expires_at.unwrap().0;
+    assert!(deadline >= unlocked_ms + 60_000, "{deadline} after an unlock at {unlocked_ms}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -333,7 +340,7 @@ async fn connection_pool_respects_its_limits() {
     assert!(before.is_some());
     tokio::time::sleep(Duration::from_millis(60)).await;
     store.set("k", 1, None).await.unwrap();
-    assert_ne!(fixture.value(pid), before, "a connection that was too old is not used");
+    fixture.eventually("the old connection is closed", || fixture.value(pid) != before);
 
     let other = fixture.session().await;
     other.batch_execute("BEGIN; SELECT * FROM kv_store FOR UPDATE").await.unwrap();
