@@ -1,8 +1,15 @@
 -- From its deadline on an entry is an absent key, swept or not.
-cache:set("short", "soon gone", 0.04)
 cache:set("long", "still there", 60)
-print("before:", cache:has("short"), cache:get("short"))
-time.sleep(0.08)
+-- A slow write can outlast the ttl. The script then retries with a longer one.
+local ttl, has, value = 0.02, nil, nil
+repeat
+  ttl = 2 * ttl
+  local start = time.now()
+  assert(cache:set("short", "soon gone", ttl))
+  has, value = cache:has("short"), cache:get("short")
+until value or time.now() - start < ttl / 2
+print("before:", has, value)
+time.sleep(ttl + 0.04)
 print("get:", select(2, cache:get("short")):kind())
 print("entry:", select(2, cache:entry("short")):kind())
 print("has:", cache:has("short"))

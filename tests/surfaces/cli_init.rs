@@ -177,10 +177,8 @@ while :; do sleep 0.05; done
 
 #[cfg(unix)]
 fn write_program(folder: &Path, text: &str) -> String {
-    use std::os::unix::fs::PermissionsExt;
     let path = folder.join("program");
-    fs::write(&path, text).unwrap();
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+    crate::executables::write_executable(&path, text);
     path.to_str().unwrap().to_owned()
 }
 

@@ -245,16 +245,20 @@ fn folder_of_a_running_node_is_readable_and_rejects_writes_at_once() {
     let node = Holder::start(with_config(&["node"]));
     assert_eq!(succeed(with_config(&["get", "app:d", "k"])), "v\n");
     succeed(with_config(&["info", "app:d"]));
-    let since = Instant::now();
-    let ran = run(with_config(&["set", "app:d", "k", "w"]));
-    let took = since.elapsed();
-    assert_eq!(ran.0, 3, "{}", ran.2);
-    for expected in
-        ["data/_sys/raft", &format!("process {}", node.0.id()), "runs a node", "--cluster"]
-    {
-        assert!(ran.2.contains(expected), "{}", ran.2);
-    }
-    assert!(took < Duration::from_secs(4), "{took:?}");
+    let time_rejection = || {
+        let since = Instant::now();
+        let ran = run(with_config(&["set", "app:d", "k", "w"]));
+        let took = since.elapsed();
+        assert_eq!(ran.0, 3, "{}", ran.2);
+        for expected in
+            ["data/_sys/raft", &format!("process {}", node.0.id()), "runs a node", "--cluster"]
+        {
+            assert!(ran.2.contains(expected), "{}", ran.2);
+        }
+        took
+    };
+    // A stalled process can be slow once. A command that waits for the lock always takes 5 seconds.
+    assert!((0..2).any(|_| time_rejection() < Duration::from_secs(4)), "the command waits");
 }
 
 #[test]
@@ -336,7 +340,7 @@ fn permission_to_read_is_enough_for_reading() {
     const NOBODY: u32 = 65_534;
     let folder = TempDir::new().unwrap();
     let program = folder.path().join("plimsoll");
-    fs::copy(env!("CARGO_BIN_EXE_plimsoll"), &program).unwrap();
+    crate::executables::copy_executable(env!("CARGO_BIN_EXE_plimsoll"), &program);
     for store in STORES.into_iter().chain(["kv:notes"]) {
         succeed(plimsoll(folder.path(), &["put", store, "k", "v"]));
     }

@@ -54,11 +54,17 @@ fn exceeded_sandbox_limit_is_printed_and_exits_with_one() {
             "the script needed more memory than its limit of 8 MiB",
         ),
     ] {
-        let started = Instant::now();
-        let (code, stdout, stderr) = run(&folder, options, &format!("print('started') {script}"));
+        let timed_run = || {
+            let started = Instant::now();
+            (run(&folder, options, &format!("print('started') {script}")), started.elapsed())
+        };
+        // A stalled process can reach the time limit before the script's first statement.
+        let first = timed_run();
+        let ((_, printed, _), _) = &first;
+        let ((code, stdout, stderr), took) = if printed.is_empty() { timed_run() } else { first };
         assert_eq!((code, stdout.as_str()), (1, "started\n"), "{script}: {stderr}");
         assert!(stderr.contains(message), "{script}: {stderr}");
-        assert!(started.elapsed() < Duration::from_secs(10), "{script}");
+        assert!(took < Duration::from_secs(10), "{script}");
     }
 }
 

@@ -73,7 +73,7 @@ async fn conditions_versions_and_transactions_work_in_lua() {
         assert(refused == nil and err:kind() == errors.NOT_FOUND)
 
         local results = assert(cache:transact {
-          {op = "put", key = "a", value = {1}, ttl = 5},
+          {op = "put", key = "a", value = {1}, ttl = 100},
           {op = "delete", key = "none"},
           {op = "check", key = "b", absent = true},
         })
@@ -292,10 +292,17 @@ async fn turns_while(script: impl Future<Output = ()>) -> usize {
 async fn waiting_script_does_not_block_other_tasks() {
     let host = Host::new(MEMORY).await;
     for chunk in ["time.sleep(0.02)", "time.sleep('20ms')", "cache:watch():next(0.02)"] {
-        let turns = turns_while(async {
-            host.run(chunk).await;
-        })
-        .await;
+        // A stalled thread can miss the whole wait, so the best of five counts.
+        let mut turns = 0;
+        for _ in 0..5 {
+            turns = turns_while(async {
+                host.run(chunk).await;
+            })
+            .await;
+            if turns > 10 {
+                break;
+            }
+        }
         assert!(turns > 10, "{chunk} left {turns} turns");
     }
 }

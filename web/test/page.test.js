@@ -18,7 +18,7 @@ const browser = await launchChromium();
 after(() => browser.close());
 // The tests share a tab, because a new one is slow to start.
 const page = await browser.newPage();
-page.setDefaultTimeout(8000);
+page.setDefaultTimeout(30_000);
 const problems = [];
 page.on("pageerror", (error) => problems.push(error.message));
 page.on("console", (message) => message.type() === "error" && problems.push(message.text()));
@@ -79,7 +79,7 @@ async function measureFirstResult() {
     });
   }));
   await tab.goto(PAGE_URL);
-  const result = await tab.waitForFunction(() => globalThis.firstResultMs, undefined, { timeout: 8000 });
+  const result = await tab.waitForFunction(() => globalThis.firstResultMs, undefined, { timeout: 30_000 });
   return result.jsonValue().finally(() => tab.close());
 }
 

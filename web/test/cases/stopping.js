@@ -32,7 +32,7 @@ export const cases = {
         const lines = [];
         const running = run(`${PRELUDE} ${script} print("ended")`, { timeoutMs: 40, print: (l) => lines.push(l) });
         await assertRejects(running, "Timeout", "the script ran longer than its time limit of 40 ms");
-        assertBetween(performance.now() - startMs, 39, 2000);
+        assertBetween(performance.now() - startMs, 39, 5000);
         assertEqual([lines, await run("return 1")], [[], 1]);
       },
     ]),

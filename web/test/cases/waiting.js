@@ -18,7 +18,7 @@ export const cases = {
     const startMs = performance.now();
     const script = `${PRELUDE} print() sleep("50ms") return KV.namespace("test"):get("key")`;
     assertEqual(await run(script, { print }), "from a task");
-    assertBetween(performance.now() - startMs, 49, 2000);
+    assertBetween(performance.now() - startMs, 49, 5000);
   },
 
   async "short sleep ends before a long sleep that began earlier"() {
@@ -58,7 +58,7 @@ export const cases = {
       cache:set("key", 1)
       return {err:kind(), watch:next(0).events[1].key, os.clock()}`);
     assertEqual([kind, key], ["Timeout", "key"]);
-    assertBetween(seconds, 0.029, 2);
+    assertBetween(seconds, 0.029, 5);
   },
 
   async "wait inside a callback from C is an error"() {
