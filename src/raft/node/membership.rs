@@ -46,6 +46,11 @@ impl Node {
             return Err(ForwardRejection::Busy);
         }
         self.check_changes(changes).map_err(ForwardRejection::Refused)?;
+        match self.check_reachability(changes) {
+            Ok(()) => {}
+            Err(_) if self.awaits_responses() => return Err(ForwardRejection::Busy),
+            Err(reason) => return Err(ForwardRejection::Refused(reason)),
+        }
 
         // The leader does not remove or demote itself, but transfers leadership first. `Busy` makes
         // the sender retry the request, which then goes to the new leader.
@@ -79,6 +84,19 @@ impl Node {
         }
         if self.peak_member_count_during(changes) > RAFT_MEMBERS_MAX {
             return Err(format!("a cluster has at most {RAFT_MEMBERS_MAX} members"));
+        }
+        if self.voters_after(changes).is_empty() {
+            return Err("a cluster needs a voter".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Checks that the members respond that a valid change needs.
+    fn check_reachability(&self, changes: &[MemberChange]) -> Result<(), String> {
+        for change in changes {
+            if let MemberChange::Promote(id) = change {
+                self.check_promotion(*id)?;
+            }
         }
         self.check_quorum(self.current_voters(), self.voters_after(changes))
     }
@@ -135,7 +153,10 @@ impl Node {
             MemberChange::AddLearner(_) => Ok(()),
 
             MemberChange::Promote(_) if is_voter => Err(format!("{id} is a voter already")),
-            MemberChange::Promote(_) => self.check_promotion(id),
+            MemberChange::Promote(_) if !is_member => {
+                Err(format!("{id} is no member: add it as a learner first"))
+            }
+            MemberChange::Promote(_) => Ok(()),
 
             MemberChange::Demote(_) if !is_voter => Err(format!("{id} is no voter")),
             MemberChange::Demote(_) if is_only_voter => Err(only_voter_error()),
@@ -153,13 +174,10 @@ impl Node {
 
     /// Checks whether a learner may become a voter. It must respond and have nearly the whole log.
     fn check_promotion(&self, id: RaftId) -> Result<(), String> {
-        let Some(progress) = self.replication_progress(id) else {
-            return Err(format!("{id} is no member: add it as a learner first"));
-        };
-
         // raft-rs marks new members as active at once, so also require a replicated entry.
-        let last_replicated_index = progress.matched;
-        if !progress.recent_active || last_replicated_index == 0 {
+        let last_replicated_index =
+            self.replication_progress(id).map_or(0, |progress| progress.matched);
+        if !self.is_recently_active(id) || last_replicated_index == 0 {
             return Err(format!("{id} can't be reached"));
         }
 
@@ -180,10 +198,6 @@ impl Node {
         voters_before: BTreeSet<RaftId>,
         voters_after: BTreeSet<RaftId>,
     ) -> Result<(), String> {
-        if voters_after.is_empty() {
-            return Err("a cluster needs a voter".to_owned());
-        }
-
         // While the change is in progress, every decision needs a majority of the new voters and a
         // majority of the old voters.
         let is_reachable = |voter: &&RaftId| **voter == self.id || self.is_recently_active(**voter);

@@ -60,6 +60,16 @@ impl Node {
         self.replication_progress(member).is_some_and(|progress| progress.recent_active)
     }
 
+    /// Returns true if a member that looks unreachable may only have had no time to respond.
+    ///
+    /// Each election timeout, raft-rs marks all members as inactive. A healthy member becomes active
+    /// again when it responds to the next heartbeat.
+    pub(super) fn awaits_responses(&self) -> bool {
+        let response_ticks = self.options.heartbeat_ticks.midpoint(self.options.election_ticks);
+        let is_inactive = |id: &RaftId| *id != self.id && !self.is_recently_active(*id);
+        self.raw_node.raft.election_elapsed < response_ticks && self.members.keys().any(is_inactive)
+    }
+
     /// Returns the ids of the cluster's voters and learners.
     pub(super) fn configuration(&self) -> &ConfState {
         self.log().configuration()
