@@ -113,7 +113,8 @@ fn invalid_event_is_rejected_with_its_line() {
         (edn("0 invoke read nil"), "process 0 has not completed its operation of line 1"),
         (edn("1 ok read 1"), "process 1 completes an operation without invoking it"),
         (edn("0 ok write 1"), "process 0 invoked another operation in line 1"),
-        (edn("1 invoke append 1"), "f: \":append\" is not supported"),
+        (edn("1 invoke txn 1"), "f: \":txn\" is not supported"),
+        (edn("1 invoke append 1"), "the value of an append must be a string"),
         (edn("1 invoke cas 1"), "the value of a cas must be [old new]"),
         (edn("0 done read 1"), "type: \":done\" is unknown"),
         (edn("-1 invoke read nil"), "process: -1 is invalid"),
@@ -129,6 +130,22 @@ fn invalid_event_is_rejected_with_its_line() {
         let error = read(format!("{first}{second}").as_bytes()).unwrap_err();
         assert!(error.message().starts_with(&format!("line 2: {problem}")), "{error}");
     }
+}
+
+#[test]
+fn history_that_would_be_misread_is_rejected() {
+    let backwards = r#"{"process":0,"type":"invoke","f":"read","index":2}
+        {"process":1,"type":"invoke","f":"read","index":1}"#;
+    for (text, problem) in [
+        (json(&in_turn(&["write 9223372036854775808"])), "does not fit a signed 64-bit integer"),
+        (json(&in_turn(&["write -99999999999999999999"])), "does not fit a signed 64-bit integer"),
+        (edn(&in_turn(&["write [1 2]", r#"read ["1" nil]"#])), r#"key "1" occurs with two types"#),
+        (backwards.to_owned(), "index 1 follows 2; sort the events"),
+    ] {
+        let error = read(text.as_bytes()).unwrap_err();
+        assert!(error.message().contains(problem), "{error}");
+    }
+    assert!(is_linearizable(&json(&in_turn(&["write 9223372036854775807"]))));
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod check_histories;
 mod check_mutants;
 mod check_properties;
 mod check_search;
+mod history_appends;
 mod history_file;
 mod history_formats;
 mod hlc_properties;

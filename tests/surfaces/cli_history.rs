@@ -94,7 +94,7 @@ fn undecidable_history_exits_with_two() {
         (".", "", ".: cannot read line 1"),
         ("-", "[]", "nothing to check"),
         ("-", "hello", "-: line 1: unknown format"),
-        ("-", "{:process 0 :type :invoke :f :append}", "line 1: f: \":append\" is not supported"),
+        ("-", "{:process 0 :type :invoke :f :txn}", "line 1: f: \":txn\" is not supported"),
     ] {
         let (code, stdout, stderr) = run(&[argument], stdin);
         assert_eq!((code, stdout.as_str()), (2, ""), "{argument}: {stderr}");

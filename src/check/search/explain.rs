@@ -65,6 +65,9 @@ fn describe_key(names: &Names, key: KeyId, slot: Slot, writer: Option<&Call>) ->
     });
     match (value, slot.entry, writer.created_version()) {
         (None, ..) => format!("{name:?} is absent (deleted by call {id})"),
+        (Some(value), ..) if names.is_append(writer) => {
+            format!("{name:?} ends with {value:?} (appended by call {id})")
+        }
         (Some(_), None, _) => format!("{name:?} is absent (written by call {id}, then expired)"),
         (Some(value), Some(_), Some(version)) if !names.versions_are_values => {
             format!("{name:?} holds {value:?} ({}, written by call {id})", ShortVersion(version))

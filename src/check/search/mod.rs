@@ -14,17 +14,20 @@
 //!
 //! `names` numbers the keys, values and versions, and `steps` translates each call into conditions
 //! and changes. `groups` separates the calls that share no keys. `walk` orders each group, with the
-//! model of the store in `state` and the cache in `visited`. `explain` describes a failure.
+//! model of the store in `state` and the cache in `visited`. `texts` computes appends, and
+//! `explain` describes a failure.
 
 mod explain;
 mod groups;
 mod names;
 mod state;
 mod steps;
+mod texts;
 mod unknown;
 mod visited;
 mod walk;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::history::History;
@@ -78,6 +81,8 @@ pub struct ValueHistory {
     pub history: History,
     /// All values that the calls write, read or require, without duplicates.
     pub values: Vec<Arc<Value>>,
+    /// Ids of the puts that append their text to that of the key. An absent key has the empty text.
+    pub appends: BTreeSet<u64>,
 }
 
 impl ValueHistory {
@@ -110,7 +115,7 @@ pub fn check_within(history: &History, limits: Limits) -> SearchResult {
 /// Searches for a valid order of calls that compare values.
 #[must_use]
 pub fn check_values(recorded: &ValueHistory, limits: Limits) -> SearchResult {
-    search(&recorded.history, Names::new(&recorded.history, Some(&recorded.values)), limits)
+    search(&recorded.history, Names::new(&recorded.history, Some(recorded)), limits)
 }
 
 fn search<'a>(history: &'a History, mut names: Names<'a>, limits: Limits) -> SearchResult {

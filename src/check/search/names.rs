@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -18,6 +17,9 @@ pub(super) type KeyId = u32;
 pub(super) type ValueId = u32;
 /// Number of a version of one key. Equal versions of different keys have different numbers.
 pub(super) type VersionId = u32;
+
+/// Replaces each value and version that no condition mentions.
+pub(super) const UNSEEN: u32 = u32::MAX;
 
 /// A version in a form that can be sorted.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -36,11 +38,13 @@ pub(super) struct Names<'a> {
     pub creators: Vec<Option<&'a Call>>,
     /// True for a [`ValueHistory`].
     pub versions_are_values: bool,
+    /// The history, if it contains appends.
+    pub with_appends: Option<&'a ValueHistory>,
 }
 
 impl<'a> Names<'a> {
-    /// Numbers the keys of a history. `values` are those of a [`ValueHistory`].
-    pub fn new(history: &'a History, values: Option<&[Arc<Value>]>) -> Self {
+    /// Numbers the keys of a history. `recorded` is the same history, if it compares values.
+    pub fn new(history: &'a History, recorded: Option<&'a ValueHistory>) -> Self {
         let mut keys = Vec::new();
         for call in &history.calls {
             let mut add = |key| keys.push((&call.keyspace, key));
@@ -60,10 +64,11 @@ impl<'a> Names<'a> {
             values: BTreeMap::new(),
             versions: BTreeMap::new(),
             creators: Vec::new(),
-            versions_are_values: values.is_some(),
+            versions_are_values: recorded.is_some(),
+            with_appends: recorded.filter(|recorded| !recorded.appends.is_empty()),
         };
         // The number of each value becomes its index, which `version_for_value` relies on.
-        for value in values.unwrap_or_default() {
+        for value in recorded.iter().flat_map(|recorded| &recorded.values) {
             names.value(value);
         }
         names
@@ -116,5 +121,18 @@ impl<'a> Names<'a> {
     pub fn version_for_value(&mut self, key: KeyId, value: ValueId) -> Option<VersionId> {
         let version = ValueHistory::version_of(value as usize);
         self.versions_are_values.then(|| self.version(key, version))
+    }
+
+    /// Returns the versions of a [`ValueHistory`], by their key and value.
+    pub fn versions_by_value(&self) -> BTreeMap<(KeyId, ValueId), VersionId> {
+        let by_value = self.versions.iter().filter_map(|((key, version), id)| match version {
+            SortableVersion::Numbered(_, value) => Some(((*key, *value as ValueId), *id)),
+            SortableVersion::Unversioned | SortableVersion::Stamped(_) => None,
+        });
+        by_value.collect()
+    }
+
+    pub fn is_append(&self, call: &Call) -> bool {
+        self.with_appends.is_some_and(|recorded| recorded.appends.contains(&call.id))
     }
 }

@@ -3,11 +3,12 @@
 //! The state decides as late as possible. An entry expires only when a call needs its key to be
 //! absent, and an unknown write gets its version only when a call reveals it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::names::{KeyId, Names, ValueId, VersionId};
+use super::names::{KeyId, Names, UNSEEN, ValueId, VersionId};
 use super::steps::Step;
+use super::texts::Texts;
 use super::visited::fingerprint;
 
 /// The state of one key.
@@ -54,6 +55,9 @@ pub(super) struct State {
     /// Unknown writes, each with a version that it did not create.
     exclusions: BTreeSet<(Option<usize>, VersionId)>,
     undo_log: Vec<Undo>,
+    /// Results of appends, and the version that stands for each. Empty without appends.
+    texts: Texts,
+    versions_by_value: BTreeMap<(KeyId, ValueId), VersionId>,
     /// Fingerprint of all entries.
     pub fingerprint: u128,
     /// Work done for the current group of calls.
@@ -67,7 +71,13 @@ impl State {
             Some(_) => Origin::KnownWrite,
             None => Origin::Unclaimed,
         };
+        let (texts, versions_by_value) = match names.with_appends {
+            Some(recorded) => (Texts::new(&recorded.values), names.versions_by_value()),
+            None => Default::default(),
+        };
         Self {
+            texts,
+            versions_by_value,
             slots: vec![Slot::default(); names.key_count()],
             origins: names.creators.iter().map(origin).collect(),
             exclusions: BTreeSet::new(),
@@ -172,8 +182,20 @@ impl State {
                 self.set(key, Slot { entry: None, writer: Some(action) });
                 true
             }
+            Step::Append { key, suffix } => {
+                let entry = self.entry_after_append(key, suffix);
+                self.set(key, Slot { entry, writer: Some(action) });
+                true
+            }
         };
         if holds { Ok(()) } else { Err(step.keys()) }
+    }
+
+    fn entry_after_append(&mut self, key: KeyId, suffix: ValueId) -> Option<Entry> {
+        let old = self.slot(key).entry.map(|entry| entry.value);
+        let value = self.texts.append(old, suffix, &mut self.steps_taken)?;
+        let version = self.versions_by_value.get(&(key, value)).copied().unwrap_or(UNSEEN);
+        Some(Entry { value, version: Some(version), has_ttl: false, exclusions: 0 })
     }
 
     /// Returns true if the key is absent, or expires now.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::names::{KeyId, Names, ValueId, VersionId};
+use super::names::{KeyId, Names, UNSEEN, ValueId, VersionId};
 use crate::check::history::{Call, CallResult, History, Request, ReturnValue, ShortVersion};
 use crate::check::operations::{Effect, OperationRef, failed_operation_index, operations_of};
 use crate::check::spec::Rejection;
@@ -11,9 +11,6 @@ use crate::check::violation::Violation;
 use crate::entry::{Condition, Key, ListQuery, OperationResult, Page, Version};
 use crate::error::ErrorKind;
 use crate::value::Value;
-
-/// Replaces each value and version that no condition mentions.
-const UNSEEN: u32 = u32::MAX;
 
 /// A condition on the store, or a change of one key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,6 +46,10 @@ pub(super) enum Step {
     Delete {
         key: KeyId,
     },
+    Append {
+        key: KeyId,
+        suffix: ValueId,
+    },
 }
 
 impl Step {
@@ -66,12 +67,17 @@ impl Step {
             Self::Has { key, .. }
             | Self::Lacks { key, .. }
             | Self::Put { key, .. }
-            | Self::Delete { key } => key..key + 1,
+            | Self::Delete { key }
+            | Self::Append { key, .. } => key..key + 1,
         }
     }
 
     pub const fn is_change(self) -> bool {
-        matches!(self, Self::Put { .. } | Self::Delete { .. })
+        matches!(self, Self::Put { .. } | Self::Delete { .. } | Self::Append { .. })
+    }
+
+    pub const fn is_append(self) -> bool {
+        matches!(self, Self::Append { .. })
     }
 }
 
@@ -99,9 +105,10 @@ impl Action<'_> {
         self.steps.iter().all(|step| step.keys() == (key..key + 1)).then_some(key)
     }
 
-    /// Returns true if the action has a condition on the key.
+    /// Returns true if the action has a condition on the key, or appends to it.
     pub fn observes(&self, key: KeyId) -> bool {
-        self.steps.iter().any(|step| !step.is_change() && step.keys().contains(&key))
+        let depends_on_entry = |step: &&Step| !step.is_change() || step.is_append();
+        self.steps.iter().filter(depends_on_entry).any(|step| step.keys().contains(&key))
     }
 
     /// Returns the number of ways in which the action can take place.
@@ -138,7 +145,10 @@ pub(super) fn translate<'a>(
             actions.push(Action { call, steps: steps.into(), needs_one_step });
         }
     }
-    merge_unseen(&mut actions, names.creators.len());
+    // An append can turn a value that no call has seen into one that a call has seen.
+    if names.with_appends.is_none() {
+        merge_unseen(&mut actions, names.creators.len());
+    }
     Ok(actions)
 }
 
@@ -255,6 +265,9 @@ impl Translator<'_, '_> {
         self.expect_condition(operation);
         let key = self.key(operation.key);
         match operation.effect {
+            Effect::Put { value, .. } if self.names.is_append(self.call) => {
+                self.steps.push(Step::Append { key, suffix: self.names.value(value) });
+            }
             Effect::Put { value, ttl } => {
                 let value = self.names.value(value);
                 let version = match (self.names.version_for_value(key, value), created) {

@@ -188,13 +188,14 @@ impl<'w> Walk<'w> {
 
     fn list_unknown_moves(&mut self) {
         // A call may need an unknown write if a condition fails, or holds only by an assumption:
-        // that an entry expired, or that it has a certain version.
+        // that an entry expired, or that it has a certain version. An append may always need one.
         let mut needed = Vec::new();
         for next in self.known_moves() {
             let steps = &self.actions[next.action].steps;
             if steps.iter().any(|step| self.state.is_too_early_for(*step)) {
                 continue;
             }
+            needed.extend(steps.iter().filter(|step| step.is_append()).map(|step| step.keys()));
             let mark = self.state.mark();
             needed.extend(self.apply_conditions(next).err().map(|(_, keys)| keys));
             needed.extend(self.state.changed_keys(mark).map(|key| key..key + 1));

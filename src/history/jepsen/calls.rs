@@ -1,6 +1,7 @@
 //! Turns operations on registers into the calls of a [`ValueHistory`].
 //!
-//! A register is a key, and `nil` is its absence. For `get` and `put`, the empty string is absence too.
+//! A register is a key, and `nil` is its absence. In Porcupine's key-value format, the empty string
+//! is absence too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,12 +26,17 @@ const ONLY_KEY: &str = "register";
 pub(super) fn convert(operations: &[Operation]) -> Result<ValueHistory> {
     let mut converter = Converter {
         has_key_tuples: has_key_tuples(operations),
+        has_appends: operations.iter().any(is_append),
         recorded: ValueHistory::default(),
+        key_names: BTreeMap::new(),
         observations: BTreeMap::new(),
     };
     let keyspace = Keyspace::new("jepsen")?;
     for (id, operation) in (1..).zip(operations) {
         let (request, outcome) = converter.request_and_result(operation)?;
+        if is_append(operation) {
+            converter.recorded.appends.insert(id);
+        }
         converter.recorded.history.calls.push(Call {
             id,
             client: operation.invocation.process,
@@ -45,6 +51,10 @@ pub(super) fn convert(operations: &[Operation]) -> Result<ValueHistory> {
         });
     }
     Ok(converter.recorded)
+}
+
+fn is_append(operation: &Operation) -> bool {
+    operation.invocation.function == Function::Append
 }
 
 /// Returns true if the values are `[key value]` tuples, and not pairs in a single register.
@@ -66,11 +76,17 @@ fn pair(value: &Json) -> Option<(&Json, &Json)> {
     }
 }
 
-fn contains_nil(value: &Json) -> bool {
+/// Returns a part of a value that the conversion would lose, which would make different values equal.
+fn unsupported_part(value: &Json) -> Option<&'static str> {
+    const INTEGER_END: f64 = i64::MAX as f64;
     match value {
-        Json::Array(items) => items.iter().any(contains_nil),
-        Json::Object(map) => map.values().any(contains_nil),
-        _ => value.is_null(),
+        Json::Array(items) => items.iter().find_map(unsupported_part),
+        Json::Object(map) => map.values().find_map(unsupported_part),
+        Json::Null => Some("nil inside a value is not supported"),
+        Json::Number(number) if !number.is_i64() && number.as_f64()?.abs() >= INTEGER_END => {
+            Some("the number does not fit a signed 64-bit integer; write it as a string")
+        }
+        _ => None,
     }
 }
 
@@ -80,7 +96,10 @@ fn failed(kind: ErrorKind) -> CallResult {
 
 struct Converter {
     has_key_tuples: bool,
+    has_appends: bool,
     recorded: ValueHistory,
+    /// Each key as the file writes it.
+    key_names: BTreeMap<Key, Option<Json>>,
     /// Each value with the version that stands for it, by its encoding.
     observations: BTreeMap<Bytes, Arc<Observation>>,
 }
@@ -89,12 +108,7 @@ impl Converter {
     fn request_and_result(&mut self, operation: &Operation) -> Result<(Request, CallResult)> {
         let Operation { invocation, completion, .. } = operation;
         let (name, argument) = self.key_and_value(invocation)?;
-        let key = match name {
-            None => Key::new(ONLY_KEY),
-            Some(Json::String(name)) => Key::new(name),
-            Some(name) => Key::new(&name.to_string()),
-        };
-        let key = key.map_err(|error| line_error(invocation.line, error.message()))?;
+        let key = self.key(name).map_err(|problem| line_error(invocation.line, problem))?;
 
         let (request, success) = match (invocation.function.is_read(), completion) {
             (false, _) => self.write(invocation, key, argument)?,
@@ -121,7 +135,20 @@ impl Converter {
         Ok((request, result))
     }
 
-    /// Returns the request of a write or compare-and-set, and the result that it has if it succeeds.
+    fn key(&mut self, name: Option<&Json>) -> Result<Key, String> {
+        let key = match name {
+            None => Key::new(ONLY_KEY),
+            Some(Json::String(name)) => Key::new(name),
+            Some(name) => Key::new(&name.to_string()),
+        };
+        let key = key.map_err(|error| error.message().to_owned())?;
+        if self.key_names.entry(key.clone()).or_insert_with(|| name.cloned()).as_ref() != name {
+            return Err(format!("the key {key:?} occurs with two types; use only one"));
+        }
+        Ok(key)
+    }
+
+    /// Returns the request of a write, and the result that it has if it succeeds.
     fn write(&mut self, event: &Event, key: Key, argument: &Json) -> Result<(Request, CallResult)> {
         let mut options = PutOptions::default();
         let mut new_value = argument;
@@ -132,7 +159,14 @@ impl Converter {
             options.condition = old.map_or(Condition::Absent, |it| Condition::Version(it.version));
             new_value = new;
         }
-        if let Some(written) = self.observation(event, new_value)? {
+        let written = match event.function {
+            Function::Append if new_value.is_string() => Some(self.intern(event, new_value)?),
+            Function::Append => {
+                return Err(line_error(event.line, "the value of an append must be a string"));
+            }
+            _ => self.observation(event, new_value)?,
+        };
+        if let Some(written) = written {
             let request = Request::put(key, Arc::clone(&written.value), options);
             return Ok((request, CallResult::Ok(ReturnValue::Entry(written))));
         }
@@ -161,7 +195,8 @@ impl Converter {
 
     /// Returns the entry of a register with this value, or None if the register is empty.
     fn observation(&mut self, event: &Event, value: &Json) -> Result<Option<Arc<Observation>>> {
-        let is_key_value = matches!(event.function, Function::Get | Function::Put);
+        let is_key_value =
+            self.has_appends || matches!(event.function, Function::Get | Function::Put);
         if value.is_null() || (is_key_value && value == "") {
             return Ok(None);
         }
@@ -169,10 +204,11 @@ impl Converter {
     }
 
     fn intern(&mut self, event: &Event, json: &Json) -> Result<Arc<Observation>> {
-        // A table drops nil, which would make different values equal.
+        if let Some(problem) = unsupported_part(json) {
+            return Err(line_error(event.line, problem));
+        }
         let value = json::from_json(json.clone())
-            .filter(|_| !contains_nil(json))
-            .ok_or_else(|| line_error(event.line, "nil inside a value is not supported"))?;
+            .ok_or_else(|| line_error(event.line, "the value is not supported"))?;
         let encoded = Encoded::new(&value).map_err(|it| line_error(event.line, it.message()))?;
         let values = &mut self.recorded.values;
         let observation =

@@ -90,6 +90,9 @@ fn add_map(map: Json, line: usize, pairing: &mut Pairing) -> Result<()> {
     if name(field("process")?) == Some("nemesis") {
         return Ok(());
     }
+    if let Some(index) = map.get("index").and_then(Json::as_u64) {
+        pairing.check_index(index, line)?;
+    }
     let event = new_event(field("process")?, field("type")?, field("f")?, line);
     let event = event.map_err(|problem| line_error(line, problem))?;
     // A missing value would turn a read into a claim that the register was empty.
@@ -117,7 +120,7 @@ fn new_event(process: &Json, status: &Json, function: &Json, line: usize) -> Res
     };
     let function =
         Function::ALL.into_iter().find(|known| name(function) == Some(known.name())).ok_or_else(
-            || format!("f: {function} is not supported; use read, write, cas, get or put"),
+            || format!("f: {function} is not supported; use read, write, cas, get, put or append"),
         )?;
     Ok(Event { line, process, status, function, key: None, value: Json::Null })
 }

@@ -20,7 +20,7 @@ pub(super) enum Status {
     Info,
 }
 
-/// The kind of an operation. `Get` and `Put` belong to Porcupine's key-value format.
+/// The kind of an operation. `Get`, `Put` and `Append` belong to Porcupine's key-value format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Function {
     Read,
@@ -28,10 +28,12 @@ pub(super) enum Function {
     Cas,
     Get,
     Put,
+    Append,
 }
 
 impl Function {
-    pub const ALL: [Self; 5] = [Self::Read, Self::Write, Self::Cas, Self::Get, Self::Put];
+    pub const ALL: [Self; 6] =
+        [Self::Read, Self::Write, Self::Cas, Self::Get, Self::Put, Self::Append];
 
     pub const fn name(self) -> &'static str {
         match self {
@@ -40,6 +42,7 @@ impl Function {
             Self::Cas => "cas",
             Self::Get => "get",
             Self::Put => "put",
+            Self::Append => "append",
         }
     }
 
@@ -96,9 +99,21 @@ pub(super) struct Pairing {
     /// For each process, the index of its operation that has not completed.
     running: BTreeMap<u32, usize>,
     event_count: u64,
+    /// The field `index` of the latest event that had one.
+    last_index: Option<u64>,
 }
 
 impl Pairing {
+    /// Checks that an event's field `index` agrees with the position of the event in its file.
+    pub fn check_index(&mut self, index: u64, line: usize) -> Result<()> {
+        match self.last_index.replace(index).filter(|last| *last > index) {
+            Some(last) => {
+                Err(line_error(line, format!("index {index} follows {last}; sort the events")))
+            }
+            None => Ok(()),
+        }
+    }
+
     pub fn add(&mut self, event: Event) -> Result<()> {
         self.event_count += 1;
         let error =
