@@ -16,7 +16,7 @@ use crate::check::spec::Rejection;
 use crate::entry::{
     Condition, Key, ListQuery, Operation, OperationResult, PutOptions, Ttl, Version,
 };
-use crate::error::{ErrorKind, Outcome, Result};
+use crate::error::{Error, ErrorKind, Outcome, Result};
 
 const LONG_TTL_MS: u64 = 600_000;
 /// Distance between the first values of two clients. A client writes fewer values in one program.
@@ -43,25 +43,31 @@ impl Client {
     /// Fails if the test cannot continue, for example because the store denies access.
     pub async fn call(&mut self, request: &Request) -> Result<CallResult> {
         self.totals.calls.fetch_add(1, Ordering::Relaxed);
-        let error = match self.execute(request).await {
-            Ok(returned) => return Ok(CallResult::Ok(returned)),
-            Err(error) if is_answer(&error) => return Ok(failed(error.kind())),
+        let answer = match self.execute(request).await {
+            Ok(returned) => CallResult::Ok(returned),
+            Err(error) if is_answer(&error) => failed(error.kind()),
             Err(error) if is_fatal(&error) => return Err(error),
-            Err(error) => error,
+            Err(error) => return Ok(self.give_up(request, &error).await),
         };
+        self.totals.answers.record_answer(request);
+        Ok(answer)
+    }
 
+    /// Returns the result of a request that the store has not answered.
+    async fn give_up(&mut self, request: &Request, error: &Error) -> CallResult {
         // A late answer on the old connection must not count as the answer to the next request.
         self.connection = None;
         self.totals.record_problem(error.message());
+        self.totals.answers.record_error(request, error.message());
         sleep(RETRY_PAUSE).await;
 
         let may_take_effect = request.is_write() && error.outcome() != Some(Outcome::None);
         if !may_take_effect {
-            return Ok(failed(ErrorKind::Unavailable));
+            return failed(ErrorKind::Unavailable);
         }
         self.unknown_outcomes += 1;
         self.totals.unknown_outcomes.fetch_add(1, Ordering::Relaxed);
-        Ok(CallResult::Unknown)
+        CallResult::Unknown
     }
 
     async fn execute(&mut self, request: &Request) -> Result<ReturnValue> {

@@ -10,6 +10,7 @@
 //! `shrink` removes the steps that the failure does not need. A `client` turns steps into requests,
 //! and one of the [`drivers`] carries them to the store.
 
+mod answers;
 mod client;
 mod driver;
 pub mod drivers;

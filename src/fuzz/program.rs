@@ -93,6 +93,14 @@ impl Program {
         self.clients.len() == 1
     }
 
+    /// Returns false if the program only waits or retries, and so sends no request.
+    pub(super) fn has_request(&self) -> bool {
+        let is_request = |step: &Step| {
+            !matches!(step, Step::Retry | Step::Wait | Step::WaitHalf | Step::ClockBack)
+        };
+        self.clients.iter().flatten().any(is_request)
+    }
+
     /// Returns the first step that needs an operation which the store lacks.
     pub(super) fn unsupported_step(&self, store: &Capabilities) -> Option<&Step> {
         self.clients.iter().flatten().find(|step| !step.is_supported_by(store))

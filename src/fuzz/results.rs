@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
+use super::answers::Answers;
 use super::faults::Fault;
 use super::program::Program;
 
@@ -46,6 +47,7 @@ pub struct Totals {
     pub undecided_reason: Mutex<String>,
     /// Error of the latest call without an answer.
     pub last_problem: Mutex<String>,
+    pub answers: Answers,
     pub has_leftover_keys: AtomicBool,
 }
 

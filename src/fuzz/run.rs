@@ -87,6 +87,11 @@ impl Run {
         if let Some(step) = program.and_then(|program| program.unsupported_step(&store)) {
             return Err(Error::invalid(format!("--program: the store does not support `{step}`")));
         }
+        if program.is_some_and(|program| !program.has_request()) {
+            return Err(Error::invalid(
+                "--program: no step sends a request; add one, such as `get a`",
+            ));
+        }
         let has_concurrent_program = program.is_some_and(|program| !program.has_one_client());
         if (options.mode == Some(Mode::Many) || has_concurrent_program) && !store.is_linearizable {
             return Err(Error::invalid(

@@ -81,6 +81,7 @@ fn simpler_programs(program: &Program) -> Vec<Program> {
         copy.clients.remove(client);
         simpler.push(copy);
     }
+    simpler.retain(Program::has_request);
     simpler
 }
 

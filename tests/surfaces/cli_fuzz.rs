@@ -300,6 +300,9 @@ fn run_that_cannot_test_the_store_is_refused_with_the_cause() {
         (&["app:cache", "--program", "put z"], "is not a step"),
         (&["app:cache", "--for", "0s"], "above zero"),
         (&["exec:true"], "the driver ended"),
+        (&["app:cache", "--program", "wait"], "no step sends a request"),
+        (&[r#"exec:read line; echo '{"condition":true}'"#], r#"has "condition": true; the fields"#),
+        (&[r#"exec:read line; echo '{"list":1}'"#], "write true or false"),
         (&["exec:read line; echo hello"], "no JSON object"),
         (&["exec:while read line; do echo {}; done"], "does not fit"),
     ] {
@@ -311,15 +314,33 @@ fn run_that_cannot_test_the_store_is_refused_with_the_cause() {
 #[test]
 fn store_that_answers_no_write_is_undecided() {
     let driver = r#"exec:while read -r line; do case $line in
-        *hello*|*'"get"'*) echo '{"value":null}';; *) echo '{"error":"disk full"}';; esac; done"#;
+        *hello*) echo {};; *'"get"'*) echo '{"value":null}';; *) echo '{"error":"disk full"}';; esac; done"#;
     for program in ["put a", "put a | put a; get a"] {
         let arguments = [driver, "--for", "200ms", "--program", program];
         let error = fuzz_error(&tempdir().unwrap(), &arguments);
-        assert!(
-            error.contains("too few programs were decided") && error.contains("disk full"),
-            "{error}"
-        );
+        assert!(error.contains("disk full"), "{error}");
     }
+}
+
+#[test]
+fn store_that_answers_no_compare_and_set_is_undecided() {
+    let driver = r#"exec:while read -r line; do case $line in
+        *hello*) echo '{"conditions":true}';; *if_version*) echo '{"error":"unsupported"}';;
+        *'"put"'*|*'"delete"'*) echo '{"ok":true}';;
+        *probe*) echo '{"value":null}';; *) echo '{"value":1}';; esac; done"#;
+    let program = format!("put a{}", "; put a if-latest".repeat(5));
+    let arguments = [driver, "--for", "1s", "--mode", "many", "--program", &program];
+    let error = fuzz_error(&tempdir().unwrap(), &arguments);
+    assert!(error.contains("puts with if_version") && error.contains("unsupported"), "{error}");
+}
+
+#[test]
+fn junit_file_reports_a_store_that_cannot_be_tested() {
+    let folder = tempdir().unwrap();
+    fuzz_error(&folder, &[&format!("redis://:secret@{}", free_address()), "--junit", "report.xml"]);
+    let xml = fs::read_to_string(folder.path().join("report.xml")).unwrap();
+    assert!(xml.contains(r#"errors="1""#) && xml.contains("cannot connect to"), "{xml}");
+    assert!(!xml.contains("secret"), "{xml}");
 }
 
 #[test]

@@ -3,8 +3,10 @@
 //! `setup` starts the servers and opens the store, and `report` prints the result. Every error has
 //! the exit code 2, because 1 means that the store gave a wrong answer.
 
+mod junit;
 mod report;
 mod setup;
+mod target;
 
 use std::io::IsTerminal as _;
 use std::sync::Arc;
@@ -17,20 +19,20 @@ use super::Exit;
 use super::args::FuzzArgs;
 use super::output;
 use super::signals::StopSignal;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::fuzz::{Options, Run};
+use junit::write_junit_error;
 use report::Report;
 use setup::Setup;
+use target::failed_to_test;
 
 const PROGRESS_INTERVAL_ON_TERMINAL: Duration = Duration::from_secs(2);
 const PROGRESS_INTERVAL_IN_LOGS: Duration = Duration::from_secs(30);
 
 pub async fn fuzz(args: FuzzArgs) -> Exit {
-    // Empty the file first, so that a run that ends with an error leaves no earlier result.
-    if let Some(path) = &args.junit
-        && let Err(error) = std::fs::write(path, "")
-    {
-        return Exit::Failed(Error::invalid(format!("--junit {}: {error}", path.display())));
+    // Write the file first, so that a run that is killed leaves no earlier result.
+    if let Err(error) = write_junit_error(&args, "the run did not finish") {
+        return Exit::Failed(error);
     }
     let opened = tokio::select! {
         opened = Setup::open(&args) => opened,
@@ -46,8 +48,9 @@ pub async fn fuzz(args: FuzzArgs) -> Exit {
         Err(error) => Err(error),
     };
     result.unwrap_or_else(|error| {
-        let target = report::without_password(&args.target);
-        Exit::Failed(Error::invalid(format!("{target}: {}", error.message())))
+        // If the file cannot be written now, the first error is the more useful one.
+        _ = write_junit_error(&args, error.message());
+        failed_to_test(&args, error.message())
     })
 }
 

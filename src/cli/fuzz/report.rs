@@ -1,14 +1,16 @@
-//! Result of `plimsoll fuzz`, as text, as JSON and as JUnit XML.
+//! Result of `plimsoll fuzz`, as text and as JSON.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use serde_json::json;
 
+use super::junit::{JunitResult, write_junit};
+use super::target::{failed_to_test, without_password};
 use crate::cli::Exit;
 use crate::cli::args::FuzzArgs;
 use crate::cli::output::say;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::fuzz::faults::Fault;
 use crate::fuzz::{Failure, Totals};
 use crate::quote::shell_word;
@@ -24,20 +26,17 @@ pub struct Report<'a> {
 }
 
 impl Report<'_> {
-    /// Prints the result, and writes the JUnit file. Fails if the run has proved too little.
+    /// Prints the result, and writes the JUnit file. Fails if it cannot write the file.
     pub fn publish(&self) -> Result<Exit> {
         if self.args.json {
             say!("{}", self.to_json());
         } else {
             self.lines().iter().for_each(|line| say!("{line}"));
         }
-        if let Some(path) = &self.args.junit {
-            std::fs::write(path, self.to_junit())
-                .map_err(|error| Error::invalid(format!("--junit {}: {error}", path.display())))?;
-        }
+        write_junit(self.args, self.junit_result(), self.seconds())?;
         match self.verdict() {
             "failed" => Ok(Exit::Negative),
-            "undecided" => Err(Error::invalid(self.why_undecided())),
+            "undecided" => Ok(failed_to_test(self.args, &self.why_undecided())),
             _ => Ok(Exit::Done),
         }
     }
@@ -45,7 +44,9 @@ impl Report<'_> {
     fn verdict(&self) -> &'static str {
         if self.failure.is_some() {
             "failed"
-        } else if count(&self.totals.programs) <= count(&self.totals.undecided) {
+        } else if count(&self.totals.programs) <= count(&self.totals.undecided)
+            || self.totals.answers.untested_kind().is_some()
+        {
             "undecided"
         } else {
             "passed"
@@ -53,6 +54,9 @@ impl Report<'_> {
     }
 
     fn why_undecided(&self) -> String {
+        if let Some(untested) = self.totals.answers.untested_kind() {
+            return untested;
+        }
         let (reason, problem) =
             (text(&self.totals.undecided_reason), text(&self.totals.last_problem));
         let details = [reason, problem].into_iter().filter(|detail| !detail.is_empty());
@@ -142,63 +146,16 @@ impl Report<'_> {
         })
     }
 
-    fn to_junit(&self) -> String {
-        let details = xml_text(&self.lines().join("\n"));
-        let (failures, errors, body) = match (&self.failure, self.verdict()) {
+    fn junit_result(&self) -> JunitResult {
+        let details = self.lines().join("\n");
+        match (&self.failure, self.verdict()) {
             (Some(failure), _) => {
-                let message = xml_text(&failure.sentence);
-                (1, 0, format!(r#"<failure message="{message}">{details}</failure>"#))
+                JunitResult::Failure { message: failure.sentence.clone(), details }
             }
-            (None, "undecided") => {
-                let message = xml_text(&self.why_undecided());
-                (0, 1, format!(r#"<error message="{message}">{details}</error>"#))
-            }
-            (None, _) => (0, 0, format!("<system-out>{details}</system-out>")),
-        };
-        let (name, seconds) = (xml_text(&without_password(&self.args.target)), self.seconds());
-        format!(
-            r#"<?xml version="1.0" encoding="UTF-8"?>
-<testsuite name="plimsoll fuzz" tests="1" failures="{failures}" errors="{errors}" time="{seconds:.3}">
-<testcase classname="plimsoll.fuzz" name="{name}" time="{seconds:.3}">{body}</testcase>
-</testsuite>
-"#
-        )
-    }
-}
-
-/// Replaces the password in a URL, because reports end up in logs.
-pub fn without_password(target: &str) -> String {
-    let Some((scheme, rest)) = target.split_once("://").filter(|(scheme, _)| !scheme.contains(':'))
-    else {
-        return target.to_owned();
-    };
-    let rest = match rest.split_once("password=") {
-        Some((before, after)) => {
-            let other_parameters = after.find('&').map_or("", |start| &after[start..]);
-            format!("{before}password=PASSWORD{other_parameters}")
-        }
-        None => rest.to_owned(),
-    };
-    let Some((login, server)) = rest.rsplit_once('@') else { return format!("{scheme}://{rest}") };
-    match login.split_once(':') {
-        Some((user, _password)) => format!("{scheme}://{user}:PASSWORD@{server}"),
-        // In a Redis URL, a login without a colon is a password.
-        None if scheme.starts_with("redis") => format!("{scheme}://PASSWORD@{server}"),
-        None => format!("{scheme}://{rest}"),
-    }
-}
-
-/// Escapes text for XML, which cannot contain most control characters.
-fn xml_text(text: &str) -> String {
-    let mut escaped = String::new();
-    for character in text.chars() {
-        match character {
-            '&' | '<' | '>' | '"' | '\n' => escaped += &format!("&#{};", u32::from(character)),
-            _ if character.is_control() => escaped.extend(character.escape_default()),
-            _ => escaped.push(character),
+            (None, "undecided") => JunitResult::Error { message: self.why_undecided(), details },
+            (None, _) => JunitResult::Passed { details },
         }
     }
-    escaped
 }
 
 fn count(counter: &AtomicU64) -> u64 {

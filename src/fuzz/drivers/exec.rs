@@ -35,6 +35,7 @@ impl Exec {
         let answer = timeout(START_TIMEOUT, process.greet()).await.map_err(|_| {
             Error::invalid("the driver does not answer; flush its output after each line")
         })??;
+        check_greeting(&answer)?;
 
         let milliseconds = |name: &str| answer[name].as_u64().map(|ms| ms.min(TTL_MS_MAX));
         let late_ms = milliseconds("late_ms").unwrap_or(0);
@@ -49,6 +50,21 @@ impl Exec {
         };
         Ok(Self { command, capabilities })
     }
+}
+
+/// Rejects a misspelled or mistyped field, which would leave an operation untested.
+fn check_greeting(answer: &Json) -> Result<()> {
+    for (name, value) in answer.as_object().into_iter().flatten() {
+        let fix = match name.as_str() {
+            "conditions" | "transactions" | "list" if value.is_boolean() => continue,
+            "conditions" | "transactions" | "list" => "write true or false",
+            "ttl_ms" | "late_ms" if value.is_u64() || value.is_null() => continue,
+            "ttl_ms" | "late_ms" => "write a whole number",
+            _ => "the fields are conditions, transactions, list, ttl_ms and late_ms",
+        };
+        return Err(Error::invalid(format!("the answer to hello has {name:?}: {value}; {fix}")));
+    }
+    Ok(())
 }
 
 #[async_trait]
