@@ -75,7 +75,7 @@ const MODELS: &[NamedModel<Bounds>] = &[
         },
         deep: SearchScope {
             bounds: Bounds { timeouts: 2, ..REPLACEMENT },
-            unique_states: 11_283_553,
+            unique_states: 11_280_543,
         },
     },
     NamedModel {
@@ -83,11 +83,11 @@ const MODELS: &[NamedModel<Bounds>] = &[
         about: "two of three voters are removed, while nodes time out",
         standard: SearchScope {
             bounds: Bounds { timeouts: 2, ..TWO_REMOVALS },
-            unique_states: 697_761,
+            unique_states: 695_999,
         },
         deep: SearchScope {
             bounds: Bounds { timeouts: 1, crashes: 1, ..TWO_REMOVALS },
-            unique_states: 1_255_784,
+            unique_states: 1_252_340,
         },
     },
     NamedModel {
