@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use crate::check::history::Request;
 use crate::entry::Condition;
 
-/// Number of requests from which a kind without any answer is no accident.
+/// Minimum number of unanswered requests before their kind counts as untested.
 const UNANSWERED_MIN: u64 = 5;
 
 #[derive(Debug, Default)]

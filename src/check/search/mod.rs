@@ -81,7 +81,7 @@ pub struct ValueHistory {
     pub history: History,
     /// All values that the calls write, read or require, without duplicates.
     pub values: Vec<Arc<Value>>,
-    /// Ids of the puts that append their text to that of the key. An absent key has the empty text.
+    /// Ids of the puts that append to the key's text instead of replacing it. An absent key is empty.
     pub appends: BTreeSet<u64>,
 }
 

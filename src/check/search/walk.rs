@@ -188,7 +188,8 @@ impl<'w> Walk<'w> {
 
     fn list_unknown_moves(&mut self) {
         // A call may need an unknown write if a condition fails, or holds only by an assumption:
-        // that an entry expired, or that it has a certain version. An append may always need one.
+        // that an entry expired, or that it has a certain version. The result of an append
+        // depends on all earlier writes, so an append may need an unknown write too.
         let mut needed = Vec::new();
         for next in self.known_moves() {
             let steps = &self.actions[next.action].steps;

@@ -1,4 +1,4 @@
-//! The target of `plimsoll fuzz` in reports and errors.
+//! Names the tested store in reports and errors, without its password.
 
 use crate::cli::Exit;
 use crate::cli::args::FuzzArgs;

@@ -30,8 +30,8 @@ const SIMULATED_EXPIRY: Expiry = Expiry { ttl_ms: 100, late_ms: 0, has_simulated
 /// Pause between two attempts to resolve a write.
 const RESOLVE_PAUSE: Duration = Duration::from_millis(200);
 const PARALLEL_PROGRAMS: usize = 32;
-/// A fault tests the retries of only those writes that are in flight when it starts. About one in
-/// five of them would show a second execution, so a cluster needs many.
+/// A cluster needs many writes in flight. A fault causes retries of only these writes, and most of
+/// them return the same answer even if they execute twice.
 const PARALLEL_PROGRAMS_IN_CLUSTER: usize = 96;
 /// Id of the memory store. It is fixed, so that a run can be repeated exactly.
 const MEMORY_EPOCH: u64 = 7;

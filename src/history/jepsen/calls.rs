@@ -76,7 +76,7 @@ fn pair(value: &Json) -> Option<(&Json, &Json)> {
     }
 }
 
-/// Returns a part of a value that the conversion would lose, which would make different values equal.
+/// Returns an error message if converting a value would lose information, such as a nested nil.
 fn unsupported_part(value: &Json) -> Option<&'static str> {
     const INTEGER_END: f64 = i64::MAX as f64;
     match value {

@@ -91,7 +91,7 @@ impl Node {
         Ok(())
     }
 
-    /// Checks that the members respond that a valid change needs.
+    /// Checks that the learners to promote and a quorum of voters are reachable.
     fn check_reachability(&self, changes: &[MemberChange]) -> Result<(), String> {
         for change in changes {
             if let MemberChange::Promote(id) = change {

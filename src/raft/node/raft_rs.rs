@@ -60,7 +60,7 @@ impl Node {
         self.replication_progress(member).is_some_and(|progress| progress.recent_active)
     }
 
-    /// Returns true if a member that looks unreachable may only have had no time to respond.
+    /// Returns true if it is too early to treat an inactive member as unreachable.
     ///
     /// Each election timeout, raft-rs marks all members as inactive. A healthy member becomes active
     /// again when it responds to the next heartbeat.
