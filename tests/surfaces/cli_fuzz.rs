@@ -328,7 +328,8 @@ fn store_that_answers_no_compare_and_set_is_undecided() {
         *hello*) echo '{"conditions":true}';; *if_version*) echo '{"error":"unsupported"}';;
         *'"put"'*|*'"delete"'*) echo '{"ok":true}';;
         *probe*) echo '{"value":null}';; *) echo '{"value":1}';; esac; done"#;
-    let program = format!("put a{}", "; put a if-latest".repeat(5));
+    // The second client sends nothing. With it, the checker accepts unknown outcomes.
+    let program = format!("put a{} | retry", "; put a if-latest".repeat(5));
     let arguments = [driver, "--for", "1s", "--mode", "many", "--program", &program];
     let error = fuzz_error(&tempdir().unwrap(), &arguments);
     assert!(error.contains("puts with if_version") && error.contains("unsupported"), "{error}");
