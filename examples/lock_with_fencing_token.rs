@@ -1,22 +1,11 @@
-//! A lock that expires. Its fencing token keeps a former holder from using the protected resource.
+//! A lock. Its fencing token keeps a former holder from using the protected resource.
 //! `cargo run --example lock_with_fencing_token`
 use std::error::Error;
 use std::io::{Write, stdout};
 use std::time::Duration;
 
-use plimsoll::entry::{Condition, PutOptions, Ttl, Version};
-use plimsoll::error::Result;
-use plimsoll::store::{MemoryOptions, StoreHandle};
+use plimsoll::store::{LockOptions, MemoryOptions};
 use plimsoll::{Config, Plimsoll};
-
-/// Acquires the lock and returns its fencing token, a number that grows with each new holder.
-async fn lock(locks: &StoreHandle, holder: &str, ttl: Option<Ttl>) -> Result<u64> {
-    let options = PutOptions { ttl, condition: Condition::Absent };
-    match locks.put("lock:printer", holder, options).await?.version {
-        Version::Numbered { revision, .. } => Ok(revision),
-        _ => unreachable!("a store that takes conditions numbers its versions"),
-    }
-}
 
 /// Resource that the lock protects. It rejects a token that is older than the newest one it has seen.
 #[derive(Default)]
@@ -35,25 +24,28 @@ impl Printer {
 }
 
 /// Runs the example and prints its results to `out`.
-pub async fn run(out: &mut impl Write) -> std::result::Result<(), Box<dyn Error>> {
+pub async fn run(out: &mut impl Write) -> Result<(), Box<dyn Error>> {
     let config = Config::builder().memory("app:locks", MemoryOptions::default()).build()?;
     let engine = Plimsoll::open(config).await?;
     let (locks, mut printer) = (engine.store("app:locks").await?, Printer::default());
+    let options = LockOptions::default().ttl(Duration::from_secs(1));
 
-    let first = lock(&locks, "first", Ttl::from_seconds(1.0)?).await?;
-    writeln!(out, "{}", printer.print(first, "by the first"))?;
-    let refusal = lock(&locks, "second", None).await.expect_err("it is taken");
-    writeln!(out, "the second: {:?}", refusal.kind())?;
+    let first = locks.lock("printer", options.clone()).await?;
+    writeln!(out, "{}", printer.print(first.token(), "by the first"))?;
+    let refusal = locks.lock("printer", options.clone().wait(Duration::ZERO)).await;
+    writeln!(out, "the second: {:?}", refusal.expect_err("it is taken").kind())?;
 
-    // The first holder stalls until its lock has expired, so the second one acquires the lock.
-    tokio::time::sleep(Duration::from_millis(1_100)).await;
-    let second = lock(&locks, "second", None).await?;
-    writeln!(out, "{}", printer.print(second, "by the second"))?;
-    writeln!(out, "{}", printer.print(first, "by the first, late"))?;
-    Ok(())
+    // The only thread of this program stalls, so nothing renews the lock, and it expires.
+    std::thread::sleep(Duration::from_millis(1_100));
+    let second = locks.lock("printer", options).await?;
+    writeln!(out, "{}", printer.print(second.token(), "by the second"))?;
+
+    // The first holder may have checked `is_held` just before the stall. Only the token stops it.
+    writeln!(out, "{}", printer.print(first.token(), "by the first, late"))?;
+    Ok(second.release().await?)
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> std::result::Result<(), Box<dyn Error>> {
+async fn main() -> Result<(), Box<dyn Error>> {
     run(&mut stdout()).await
 }

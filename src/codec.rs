@@ -187,6 +187,13 @@ impl Reader {
         Ok(byte)
     }
 
+    /// Skips the next byte if it is `byte`, and returns whether it was.
+    pub(crate) fn skip(&mut self, byte: u8) -> bool {
+        let is_next = self.input.get(self.offset) == Some(&byte);
+        self.offset += usize::from(is_next);
+        is_next
+    }
+
     /// Reads an unsigned varint, and rejects padded encodings. `what` names the number in errors.
     pub fn unsigned(&mut self, what: &'static str) -> Result<u64, DecodeError> {
         varint_at(&self.input, &mut self.offset).ok_or(self.expected(what))

@@ -4,6 +4,7 @@
 //! A [`Key`], [`Version`] or [`Ttl`] is checked when it is created, so it is always valid.
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use crate::clock::{UnixMillis, milliseconds_of};
 use crate::error::{Error, Result};
 use crate::hlc::HybridTime;
 use crate::limits::{KEY_BYTES_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, TTL_MS_MAX};
-use crate::value::Value;
+use crate::value::{Shape, Value};
 
 /// Largest wall time that fits into a [`StampVersion`].
 const WALL_MAX: u64 = (1 << 48) - 1;
@@ -163,6 +164,10 @@ impl StampVersion {
 }
 
 impl Version {
+    /// Position of a store that was never written, and so has no epoch yet. It precedes the first
+    /// change of every epoch, and no entry has it.
+    pub(crate) const BEGINNING: Self = Self::Numbered { epoch: 0, revision: 0 };
+
     /// Parses the text form of a version.
     ///
     /// # Errors
@@ -505,6 +510,87 @@ pub struct Change {
     pub revision: Version,
     /// The changes in order.
     pub events: Vec<Event>,
+}
+
+/// Entry or page, with the position at which the store has read it and the shapes of its values.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Read<T> {
+    /// Entry or page.
+    pub found: T,
+    /// Version of the last change that the read has seen. A watch after it misses no change.
+    ///
+    /// None in a store without watches, and if the node that has answered knows only format 1.
+    pub position: Option<Version>,
+    /// Shapes of the values in `found`.
+    pub shapes: Shapes,
+}
+
+impl<T> Read<T> {
+    /// Creates a read without a position and without shapes.
+    pub fn new(found: T) -> Self {
+        Self { found, position: None, shapes: Shapes::default() }
+    }
+}
+
+#[cfg(feature = "store")]
+impl Read<Option<Entry>> {
+    pub(crate) fn of_entry(entry: Option<(Entry, Shape)>, position: Option<Version>) -> Self {
+        let mut shapes = Shapes::default();
+        let found = entry.map(|(entry, shape)| {
+            shapes.insert(&entry.key, shape);
+            entry
+        });
+        Self { found, position, shapes }
+    }
+
+    /// Returns the read of a present entry, or `NOT_FOUND` with the position in `details.position`.
+    #[cfg(any(feature = "grpc", feature = "lua-api"))]
+    pub(crate) fn into_present(self, key: &str) -> Result<Read<Entry>> {
+        let Self { found, position, shapes } = self;
+        match (found, position) {
+            (Some(found), _) => Ok(Read { found, position, shapes }),
+            (None, None) => Err(Error::absent(key)),
+            (None, Some(at)) => Err(Error::absent(key).with_detail("position", at.to_string())),
+        }
+    }
+}
+
+#[cfg(feature = "store")]
+impl Read<Page> {
+    /// Appends an entry to the page, and moves the cursor to its key.
+    pub(crate) fn push(&mut self, entry: Entry, shape: Shape) {
+        self.shapes.insert(&entry.key, shape);
+        entry.key.as_str().clone_into(&mut self.found.cursor);
+        self.found.items.push(entry);
+    }
+}
+
+/// Shapes of the values of a read, a change or a transaction, by key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Shapes(BTreeMap<Key, Shape>);
+
+impl Shapes {
+    /// Returns the shape of a key's value.
+    #[must_use]
+    pub fn get(&self, key: &Key) -> &Shape {
+        self.0.get(key).unwrap_or(&Shape::Implied)
+    }
+
+    /// Sets the shape of a key's value.
+    pub fn insert(&mut self, key: &Key, shape: Shape) {
+        if shape == Shape::Implied {
+            self.0.remove(key);
+        } else {
+            self.0.insert(key.clone(), shape);
+        }
+    }
+
+    /// Returns true if each value implies its shape.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
 }
 
 #[cfg(test)]

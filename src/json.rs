@@ -18,9 +18,9 @@
 pub mod payload;
 mod text;
 
-#[cfg(any(feature = "grpc", feature = "lua"))]
+#[cfg(any(feature = "grpc", feature = "lua-api"))]
 pub(crate) use text::Tokens;
-#[cfg(feature = "lua")]
+#[cfg(feature = "lua-api")]
 pub(crate) use text::float_round_trips;
 pub use text::{check, check_numbers, compact, parses_losslessly};
 

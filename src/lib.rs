@@ -59,10 +59,12 @@ cfg_if::cfg_if! {
         pub mod value;
         mod value_types;
 
-        // Layer 1: the state machine, its specification, permissions and storage.
+        // Layer 1: the state machine, its specification, locks, permissions and storage.
         pub mod check;
         pub mod kv;
         pub mod kv_api;
+        #[doc(hidden)]
+        pub mod lock;
         pub mod policy;
         pub mod storage;
 
@@ -75,6 +77,8 @@ cfg_if::cfg_if! {
         pub mod raft;
 
         // Layers 3 and 4: files, databases, connections, and the recording of histories.
+        #[cfg(any(feature = "blocking", feature = "fs", feature = "sql"))]
+        mod fork;
         #[cfg(any(feature = "raft", feature = "store"))]
         pub mod history;
         #[cfg(feature = "store")]
@@ -111,7 +115,7 @@ cfg_if::cfg_if! {
         mod fuzz;
         #[cfg(feature = "http")]
         pub mod http;
-        #[cfg(feature = "lua")]
+        #[cfg(feature = "lua-api")]
         pub mod lua;
         #[cfg(feature = "grpc")]
         pub mod server;
@@ -137,6 +141,16 @@ pub use old_names::modules::*;
 struct PermissionsPage;
 
 /// The Rust examples of the page run as documentation tests.
+#[cfg(all(doctest, feature = "store"))]
+#[doc = include_str!("../docs/locks.md")]
+struct LocksPage;
+
+/// The Rust examples of the page run as documentation tests.
 #[cfg(all(doctest, feature = "blocking", feature = "lua", feature = "serde", feature = "sql"))]
 #[doc = include_str!("../docs/embedding.md")]
 struct EmbeddingPage;
+
+/// The Rust examples of the page run as documentation tests.
+#[cfg(all(doctest, feature = "store"))]
+#[doc = include_str!("../docs/documents.md")]
+struct DocumentsPage;

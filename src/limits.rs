@@ -35,6 +35,15 @@ pub const TRANSACTION_OPERATIONS_MAX: usize = 128;
 /// Maximum size of all keys and encoded values in a transaction, in bytes.
 pub const TRANSACTION_BYTES_MAX: usize = 1 << 20;
 
+/// Time to live of a lock if its options set none, in milliseconds.
+pub const LOCK_TTL_MS_DEFAULT: u64 = 30_000;
+
+/// Minimum time to live of a lock in milliseconds.
+pub const LOCK_TTL_MS_MIN: u64 = 100;
+
+/// Time for which a caller waits for the release of a lock, in milliseconds.
+pub const LOCK_RELEASE_MS_MAX: u64 = 10_000;
+
 /// Maximum number of expired entries that one command removes.
 pub const REMOVALS_MAX: usize = 1_000;
 
@@ -358,13 +367,13 @@ pub const HTTP_CONNECTION_MS_MAX: u64 = 5_000;
 /// usual timeout of one second for probes.
 pub const HTTP_PROBE_MS_MAX: u64 = 900;
 
-/// Maximum size of the body of a gRPC or JSON request, in bytes.
+/// Maximum size of the body of a gRPC or JSON request, in bytes, before and after decompression.
 pub const SERVER_REQUEST_BYTES_MAX: usize = 8 << 20;
 
 /// Maximum time in which a client sends the body of a gRPC or JSON request, in milliseconds.
 pub const SERVER_REQUEST_MS_MAX: u64 = 20_000;
 
-/// Time after which the server closes a connection on which no call to a store starts, and no
+/// Time after which the server closes a connection on which no store executes a call, and no
 /// message is read to its end, in milliseconds.
 pub const SERVER_IDLE_MS_MAX: u64 = 30_000;
 
@@ -372,11 +381,18 @@ pub const SERVER_IDLE_MS_MAX: u64 = 30_000;
 /// a quarter of it.
 pub const SERVER_BUFFER_BYTES_MAX: usize = 256 << 20;
 
+/// Maximum time for which the server repeats the compare-and-set of a write with `If-Match: *` or a
+/// list of ETags, in milliseconds.
+pub const SERVER_CONDITION_MS_MAX: u64 = 10_000;
+
 /// Maximum number of open watches of a server.
 pub const SERVER_WATCHES_MAX: usize = 4_096;
 
 /// Number of request ids that a session of a server remembers, counted down from the highest.
 pub const SERVER_REQUEST_IDS_MAX: u64 = 128;
+
+/// Minimum time between two warnings of the same kind in the log of a server, in milliseconds.
+pub const SERVER_WARNING_PAUSE_MS: u64 = 5_000;
 
 /// Size of a segment of the write-ahead log, in bytes. A larger batch has a segment of its own.
 pub const SEGMENT_BYTES: usize = 16 << 20;

@@ -9,10 +9,10 @@ field() { sed -n "s/.*\"$1\":\"\([^\"]*\)\".*/\1/p"; }
 status -X PUT "$store/entries/web/replicas?ttl=3600" -H 'If-None-Match: *' -d 2
 status -X PUT "$store/entries/web/replicas" -H 'If-None-Match: *' -d 3
 
-# Compare and set: 200, and then 412.
+# Compare and set: 200, and then 412. Without the inner quotes, curl would drop the header if the variable were empty.
 version=$(curl -sS "$store/entries/web/replicas" | field version)
-status -X PUT "$store/entries/web/replicas" -H "If-Match: $version" -d 3
-status -X DELETE "$store/entries/web/replicas" -H "If-Match: $version"
+status -X PUT "$store/entries/web/replicas" -H "If-Match: \"$version\"" -d 3
+status -X DELETE "$store/entries/web/replicas" -H "If-Match: \"$version\""
 
 # With a request id, the repetition of a write gets the first answer: 201 both times.
 session=$(curl -sS -X POST "$store/sessions" | field session)

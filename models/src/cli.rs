@@ -19,6 +19,7 @@ use crate::engine_bug::EngineBug;
 use crate::exchange::ExchangeModel;
 use crate::group::{ModelGroup, MutantTest};
 use crate::jobs::{Job, run_in_parallel};
+use crate::lock::LockModel;
 use crate::lww_map::LwwMapModel;
 use crate::membership::MembershipModel;
 use crate::raft::RaftModel;
@@ -40,6 +41,7 @@ const GROUPS: &[Group] = &[
     Group::of::<ReadIndexModel>(),
     Group::of::<MembershipModel>(),
     Group::of::<RecoveryModel>(),
+    Group::of::<LockModel>(),
     Group::of::<TombstoneModel>(),
     Group::of::<ExchangeModel>(),
     Group::of::<LwwMapModel>(),

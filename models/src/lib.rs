@@ -29,6 +29,7 @@ cfg_if::cfg_if! {
         pub mod group;
         pub mod integer_store;
         mod jobs;
+        pub mod lock;
         pub mod lww_map;
         pub mod membership;
         mod mutant;

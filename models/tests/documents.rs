@@ -9,6 +9,7 @@ use plimsoll_models::collection::TombstoneModel;
 use plimsoll_models::conditional_write::ConditionalWriteModel;
 use plimsoll_models::exchange::ExchangeModel;
 use plimsoll_models::group::ModelGroup;
+use plimsoll_models::lock::LockModel;
 use plimsoll_models::lww_map::LwwMapModel;
 use plimsoll_models::membership::MembershipModel;
 use plimsoll_models::raft::RaftModel;
@@ -26,7 +27,7 @@ struct EngineModel {
     mutants: Vec<(&'static str, &'static str, usize)>,
 }
 
-fn engine_models() -> [EngineModel; 5] {
+fn engine_models() -> [EngineModel; 6] {
     fn describe<G: ModelGroup>() -> EngineModel {
         EngineModel {
             invariants: G::INVARIANTS.iter().map(|invariant| invariant.name).collect(),
@@ -40,6 +41,7 @@ fn engine_models() -> [EngineModel; 5] {
         describe::<ReadIndexModel>(),
         describe::<MembershipModel>(),
         describe::<RecoveryModel>(),
+        describe::<LockModel>(),
     ]
 }
 
@@ -65,7 +67,7 @@ fn each_engine_bug_is_refuted_or_explained() {
     listed.sort();
 
     let bugs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../bugs");
-    let folders = ["cluster", "consensus", "machine", "raft", "storage"];
+    let folders = ["cluster", "consensus", "lock", "machine", "raft", "storage"];
     let files = folders.iter().flat_map(|folder| bugs.join(folder).read_dir().unwrap());
     let mut files: Vec<_> =
         files.map(|it| it.unwrap().file_name().into_string().unwrap()).collect();

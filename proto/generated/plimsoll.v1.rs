@@ -246,8 +246,9 @@ pub struct WatchRequest {
     /// Reports only the keys that start with this text.
     #[prost(string, tag = "2")]
     pub prefix: ::prost::alloc::string::String,
-    /// The `version` of the last Change that you have received, from any node. If it is empty, the
-    /// watch starts now. Fails with OUT_OF_RANGE if the store no longer has the later changes.
+    /// The position of a Get or of the first page of a List, or the `version` of the last Change that
+    /// you have received, from any node. If it is empty, the watch starts now. Fails with
+    /// OUT_OF_RANGE if the store no longer has the later changes.
     #[prost(string, tag = "3")]
     pub after: ::prost::alloc::string::String,
 }
@@ -598,6 +599,9 @@ pub mod store_client {
             self
         }
         /// Returns an entry. Fails with NOT_FOUND if the key is absent.
+        ///
+        /// In a store with watches, the metadata `plimsoll-position` of Get and List names the last change
+        /// that the read has seen. With NOT_FOUND, it is in the trailing metadata.
         pub async fn get(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRequest>,
@@ -743,8 +747,8 @@ pub mod store_client {
         ///
         /// Number your writes, and send "SESSION/NUMBER" as `request_id`. The store executes each number
         /// once, and answers a repetition with the first result, also on another node. A different
-        /// write with a used number counts as a repetition, and is lost. A session remembers its 128
-        /// highest numbers.
+        /// write with a used number fails with INVALID_ARGUMENT. A session remembers its 128 highest
+        /// numbers.
         ///
         /// Only Raft stores and memory stores have sessions. A write with a request id is a transaction,
         /// so its key and value together may have 1 MiB.
@@ -827,6 +831,9 @@ pub mod store_server {
     #[async_trait]
     pub trait Store: std::marker::Send + std::marker::Sync + 'static {
         /// Returns an entry. Fails with NOT_FOUND if the key is absent.
+        ///
+        /// In a store with watches, the metadata `plimsoll-position` of Get and List names the last change
+        /// that the read has seen. With NOT_FOUND, it is in the trailing metadata.
         async fn get(
             &self,
             request: tonic::Request<super::GetRequest>,
@@ -874,8 +881,8 @@ pub mod store_server {
         ///
         /// Number your writes, and send "SESSION/NUMBER" as `request_id`. The store executes each number
         /// once, and answers a repetition with the first result, also on another node. A different
-        /// write with a used number counts as a repetition, and is lost. A session remembers its 128
-        /// highest numbers.
+        /// write with a used number fails with INVALID_ARGUMENT. A session remembers its 128 highest
+        /// numbers.
         ///
         /// Only Raft stores and memory stores have sessions. A write with a request id is a transaction,
         /// so its key and value together may have 1 MiB.

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use crate::choices::Schedule;
 use crate::clients::Clients;
+use crate::clients::locks::{self, LockClients};
 use crate::clients::scripted::ScriptedClient;
 use crate::coverage::Coverage;
 use crate::faults::Rates;
@@ -186,7 +187,13 @@ impl Report {
 /// Runs a simulation with the default clients. For custom clients, use `run_with`.
 #[must_use]
 pub fn run(job: &Job, options: &RunOptions) -> Report {
-    run_with(job, options, |plan| Box::new(Clients::new(plan)), |_| {})
+    let new_workload = |plan: &Plan| -> Box<dyn Workload> {
+        match plan.scenario == locks::SCENARIO {
+            true => Box::new(LockClients::new(plan)),
+            false => Box::new(Clients::new(plan)),
+        }
+    };
+    run_with(job, options, new_workload, |_| {})
 }
 
 /// Runs a simulation with custom clients.

@@ -20,8 +20,8 @@ use crate::rng::Rng;
 pub(crate) use plan::Parts;
 pub use plan::{HOSTS_MAX, Plan};
 use rates::{
-    CALM, CLOCKS, CRASHES, CRDT, DISKS, ELECTIONS, FOUNDING, LAGGARDS, LOST_MAJORITY, MEMBERSHIP,
-    NETWORK, NON_NETWORK, RACES, REPLICAS_ONLY, RESTARTS, TTL,
+    CALM, CLOCKS, CRASHES, CRDT, DISKS, ELECTIONS, FOUNDING, LAGGARDS, LOCKS, LOST_MAJORITY,
+    MEMBERSHIP, NETWORK, NON_NETWORK, RACES, REPLICAS_ONLY, RESTARTS, TTL, UPGRADE,
 };
 
 /// Constant mixed into a simulation's seed to derive a separate seed for its settings.
@@ -74,6 +74,8 @@ impl Scenario {
                 &all_faults,
                 overrides::add_replicas,
             ),
+            build("locks", "clients compete for a lock", LOCKS, overrides::several_nodes),
+            build("upgrade", "nodes get a newer release", UPGRADE, overrides::membership_changes),
         ]
     }
 

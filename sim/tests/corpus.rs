@@ -40,6 +40,7 @@ fn recorded_schedule_replays_the_run_of_its_seed() {
         "founding",
         "crdt",
         "whole-node",
+        "upgrade",
     ] {
         let scenario = Scenario::named(name).unwrap();
         let job = Job::Seed { scenario, seed: 7, nodes: Some(3) };

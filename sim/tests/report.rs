@@ -17,8 +17,12 @@ fn job(scenario: &str, seed: u64) -> Job {
 
 /// Runs seeds with a deliberate bug until one fails. Returns its report and the text of the report.
 fn fail(scenario: &str, mutant: &str) -> (Report, String) {
+    fail_from(1, scenario, mutant)
+}
+
+fn fail_from(first_seed: u64, scenario: &str, mutant: &str) -> (Report, String) {
     let options = RunOptions { mutant: Some(mutant.to_owned()), ..RunOptions::default() };
-    let mut reports = (1..100).map(|seed| run(&job(scenario, seed), &options));
+    let mut reports = (first_seed..100).map(|seed| run(&job(scenario, seed), &options));
     let report = reports.find(|report| report.result.is_err()).expect("a seed finds the bug");
     let violation = report.result.as_ref().unwrap_err();
     let text = report.failure.as_ref().unwrap().report(scenario, violation);
@@ -33,15 +37,19 @@ fn word_after<'a>(text: &'a str, before: &str) -> &'a str {
 
 #[test]
 fn every_cluster_mutant_is_caught() {
+    // A run of `upgrade` is long, so the search starts at a seed that is known to find the bug.
     let scenarios = BTreeMap::from([
-        ("recovery returns to an earlier term", "lost-majority"),
-        ("replicated deadline is rounded up", "crdt"),
-        ("response from before a restart is accepted", "disks"),
-        ("tick counts twice", "crash-recovery"),
+        ("format switches without the learners", ("upgrade", 16)),
+        ("new leader forgets the format", ("upgrade", 3)),
+        ("recovery returns to an earlier term", ("lost-majority", 1)),
+        ("replicated deadline is rounded up", ("crdt", 1)),
+        ("response from before a restart is accepted", ("disks", 1)),
+        ("shape is forwarded to an older leader", ("upgrade", 2)),
+        ("tick counts twice", ("crash-recovery", 1)),
     ]);
     assert!(scenarios.keys().eq(plimsoll::mutant::CLUSTER), "each bug has a scenario");
-    for (mutant, scenario) in scenarios {
-        let (report, _) = fail(scenario, mutant);
+    for (mutant, (scenario, first_seed)) in scenarios {
+        let (report, _) = fail_from(first_seed, scenario, mutant);
         // Without the bug, the same faults break nothing.
         let replay = Job::Schedule(Box::new(report.schedule));
         assert!(run(&replay, &RunOptions::default()).result.is_ok(), "{mutant}");

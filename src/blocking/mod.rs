@@ -16,11 +16,17 @@
 //! # Ok::<(), plimsoll::error::Error>(())
 //! ```
 //!
+//! # Fork
+//! A forked child has none of the engine's threads, so it must open its own engine. There, calls of
+//! the parent's engine return `INVALID` with `details.reason = "forked"`, and [`Plimsoll::wait`]
+//! panics. The child holds neither the parent's data folder nor its ports.
+//!
 //! # Panics
 //! All methods that wait panic if they are called from async code, because they would block the
 //! runtime. Use the async API there. If a blocking function must be called, use
 //! `tokio::task::spawn_blocking`.
 
+mod lock;
 mod runtime;
 mod store;
 #[cfg(feature = "serde")]
@@ -32,8 +38,10 @@ use std::fmt;
 use crate::config::Config;
 use crate::engine;
 use crate::error::Result;
+use crate::fork::Local;
 use crate::policy::Actor;
 
+pub use lock::Lock;
 use runtime::Runtime;
 pub use store::Store;
 pub use watch::Watch;
@@ -44,7 +52,7 @@ pub use watch::Watch;
 /// clone and the last [`Store`] and [`Watch`] are dropped.
 #[derive(Clone)]
 pub struct Plimsoll {
-    engine: engine::Plimsoll,
+    engine: Local<engine::Plimsoll>,
     runtime: Runtime,
 }
 
@@ -61,13 +69,13 @@ impl Plimsoll {
     pub fn open(config: Config) -> Result<Self> {
         let runtime = Runtime::start()?;
         let engine = runtime.wait(engine::Plimsoll::open(config))?;
-        Ok(Self { engine, runtime })
+        Ok(Self { engine: Local::new(engine), runtime })
     }
 
     /// Returns the same engine with the permissions of an actor.
     #[must_use]
     pub fn as_actor(&self, actor: Actor) -> Self {
-        Self { engine: self.engine.as_actor(actor), runtime: self.runtime.clone() }
+        Self { engine: Local::new(self.engine.as_actor(actor)), runtime: self.runtime.clone() }
     }
 
     /// Returns the actor whose permissions apply.
@@ -88,7 +96,7 @@ impl Plimsoll {
     /// As [`engine::Plimsoll::store`].
     #[track_caller]
     pub fn store(&self, id: &str) -> Result<Store> {
-        let handle = self.wait(self.engine.store(id))?;
+        let handle = self.runtime.try_wait(self.engine.store(id))?;
         Ok(Store::new(handle, self.runtime.clone()))
     }
 
@@ -107,12 +115,14 @@ impl Plimsoll {
     /// Ends background work and closes the databases. Closing again has no effect.
     #[track_caller]
     pub fn close(&self) {
-        self.wait(self.engine.close());
+        if !self.engine.is_inherited() {
+            self.wait(self.engine.close());
+        }
     }
 }
 
 impl fmt::Debug for Plimsoll {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.engine, f)
+        fmt::Debug::fmt(&*self.engine, f)
     }
 }

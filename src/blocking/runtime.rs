@@ -4,16 +4,20 @@ use std::sync::Arc;
 
 use tokio::runtime;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Outcome, Result};
+use crate::fork::{self, Local};
+
+const FORKED: &str = "the engine was opened before a fork; open it again in this process";
 
 /// Runtime with one background thread. Clones share it, and it ends with the last clone.
 #[derive(Clone)]
-pub(super) struct Runtime(Arc<Shared>);
+pub(super) struct Runtime(Local<Arc<Shared>>);
 
 struct Shared(Option<runtime::Runtime>);
 
 impl Runtime {
     pub(super) fn start() -> Result<Self> {
+        fork::watch_forks();
         let runtime = runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("plimsoll")
@@ -22,17 +26,27 @@ impl Runtime {
             .map_err(|error| {
                 Error::unavailable(format!("cannot start a thread for the engine: {error}"))
             })?;
-        Ok(Self(Arc::new(Shared(Some(runtime)))))
+        Ok(Self(Local::new(Arc::new(Shared(Some(runtime))))))
     }
 
     /// Runs a future on the current thread and returns its output.
     ///
     /// # Panics
-    /// If it is called from async code.
+    /// If it is called from async code, or in a forked child.
     #[track_caller]
     pub(super) fn wait<F: Future>(&self, future: F) -> F::Output {
-        let runtime = self.0.0.as_ref().expect("only drop takes the runtime");
-        runtime.block_on(future)
+        assert!(!self.0.is_inherited(), "{FORKED}");
+        self.try_wait(async { Ok(future.await) }).expect("the process is the same")
+    }
+
+    /// Runs a future like [`Runtime::wait`], but returns an error in a forked child.
+    #[track_caller]
+    pub(super) fn try_wait<T>(&self, future: impl Future<Output = Result<T>>) -> Result<T> {
+        if self.0.is_inherited() {
+            let error = Error::invalid(FORKED).with_detail("reason", "forked");
+            return Err(error.with_outcome(Outcome::None));
+        }
+        self.0.0.as_ref().expect("only drop takes the runtime").block_on(future)
     }
 }
 

@@ -4,22 +4,25 @@ use std::fmt;
 
 use super::Watch;
 use super::runtime::Runtime;
-use crate::entry::{Entry, ListQuery, Operation, OperationResult, Page, PutOptions, Ttl, Version};
+use crate::entry::{
+    Entry, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes, Ttl, Version,
+};
 use crate::error::{Error, Result};
+use crate::fork::Local;
 use crate::store::{Backend, Info, ResolvedWrite, StoreHandle, WatchQuery};
-use crate::value::Value;
+use crate::value::{Shape, Value};
 
 /// A handle to a store. Its methods work like those of [`StoreHandle`], and block until they are
 /// done.
 #[derive(Clone)]
 pub struct Store {
-    handle: StoreHandle,
+    handle: Local<StoreHandle>,
     runtime: Runtime,
 }
 
 impl Store {
-    pub(super) const fn new(handle: StoreHandle, runtime: Runtime) -> Self {
-        Self { handle, runtime }
+    pub(super) fn new(handle: StoreHandle, runtime: Runtime) -> Self {
+        Self { handle: Local::new(handle), runtime }
     }
 
     /// Returns the async handle.
@@ -29,8 +32,8 @@ impl Store {
     }
 
     #[track_caller]
-    pub(super) fn wait<F: Future>(&self, future: F) -> F::Output {
-        self.runtime.wait(future)
+    pub(super) fn wait<T>(&self, future: impl Future<Output = Result<T>>) -> Result<T> {
+        self.runtime.try_wait(future)
     }
 
     /// Returns the id of the store, for example `app:cache`.
@@ -93,6 +96,24 @@ impl Store {
         self.wait(self.handle.entry(key))
     }
 
+    /// Returns the entry of a key with its shape and the position of the read.
+    ///
+    /// # Errors
+    /// As [`StoreHandle::read`].
+    #[track_caller]
+    pub fn read(&self, key: &str) -> Result<Read<Option<Entry>>> {
+        self.wait(self.handle.read(key))
+    }
+
+    /// Returns one page of entries with their shapes and the position of the read.
+    ///
+    /// # Errors
+    /// As [`StoreHandle::read_page`].
+    #[track_caller]
+    pub fn read_page(&self, query: &ListQuery) -> Result<Read<Page>> {
+        self.wait(self.handle.read_page(query))
+    }
+
     /// Returns true if the key is present.
     ///
     /// # Errors
@@ -119,6 +140,21 @@ impl Store {
     #[track_caller]
     pub fn put(&self, key: &str, value: impl Into<Value>, options: PutOptions) -> Result<Entry> {
         self.wait(self.handle.put(key, value, options))
+    }
+
+    /// Writes a value like [`put`](Self::put), and keeps its shape.
+    ///
+    /// # Errors
+    /// As [`StoreHandle::put_shaped`].
+    #[track_caller]
+    pub fn put_shaped(
+        &self,
+        key: &str,
+        value: Value,
+        shape: &Shape,
+        options: PutOptions,
+    ) -> Result<Entry> {
+        self.wait(self.handle.put_shaped(key, value, shape, options))
     }
 
     /// Deletes a key and returns true if it was present. With `if_version`, deletes only that
@@ -149,6 +185,19 @@ impl Store {
         self.wait(self.handle.transact(operations))
     }
 
+    /// Executes a transaction like [`transact`](Self::transact), and keeps the shapes of its values.
+    ///
+    /// # Errors
+    /// As [`StoreHandle::transact_shaped`].
+    #[track_caller]
+    pub fn transact_shaped(
+        &self,
+        operations: &[Operation],
+        shapes: &Shapes,
+    ) -> Result<Vec<OperationResult>> {
+        self.wait(self.handle.transact_shaped(operations, shapes))
+    }
+
     /// Retries the write that failed with `error`, whose outcome must be unknown, and returns its
     /// result. The write takes effect at most once.
     ///
@@ -173,12 +222,12 @@ impl Store {
 /// Prints the handle as Lua does: `store.Store{}`.
 impl fmt::Display for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.handle, f)
+        fmt::Display::fmt(&*self.handle, f)
     }
 }
 
 impl fmt::Debug for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.handle, f)
+        fmt::Debug::fmt(&*self.handle, f)
     }
 }

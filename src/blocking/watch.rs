@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::runtime::Runtime;
 use crate::entry::Change;
 use crate::error::Result;
+use crate::fork::Local;
 use crate::store;
 
 /// Stream of changes, returned by [`Store::watch`](super::Store::watch).
@@ -29,13 +30,13 @@ use crate::store;
 /// # Ok::<(), plimsoll::error::Error>(())
 /// ```
 pub struct Watch {
-    watch: store::Watch,
+    watch: Local<store::Watch>,
     runtime: Runtime,
 }
 
 impl Watch {
-    pub(super) const fn new(watch: store::Watch, runtime: Runtime) -> Self {
-        Self { watch, runtime }
+    pub(super) fn new(watch: store::Watch, runtime: Runtime) -> Self {
+        Self { watch: Local::new(watch), runtime }
     }
 
     /// Waits for the next change. Returns None if the watch is closed.
@@ -44,12 +45,14 @@ impl Watch {
     /// As [`store::Watch::next`]. Every error except a timeout closes the watch.
     #[track_caller]
     pub fn next(&mut self, timeout: Option<Duration>) -> Result<Option<Change>> {
-        self.runtime.wait(self.watch.next(timeout))
+        self.runtime.try_wait(self.watch.next(timeout))
     }
 
     /// Ends the watch.
     pub fn close(&mut self) {
-        self.watch.close();
+        if !self.watch.is_inherited() {
+            self.watch.close();
+        }
     }
 }
 
@@ -63,6 +66,6 @@ impl Iterator for Watch {
 
 impl fmt::Debug for Watch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.watch, f)
+        fmt::Debug::fmt(&*self.watch, f)
     }
 }

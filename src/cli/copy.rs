@@ -20,14 +20,14 @@ use super::{Exit, kv, namespaces, open, output};
 use crate::clock::{Clock, UnixMillis};
 use crate::config::Config;
 use crate::engine::Plimsoll;
-use crate::entry::{Entry, Key, ListQuery, Ttl};
+use crate::entry::{self, Condition, Entry, Key, ListQuery, Shapes, Ttl};
 use crate::error::{Error, ErrorKind, Result};
 use crate::json;
 use crate::kv_api::{Cursor, Expiry, Namespace, Namespaces, PutOptions, Query, Record};
 use crate::limits::PAGE_ITEMS_MAX;
 use crate::quote::shell_word;
 use crate::store::{StoreHandle, WallClock};
-use crate::value::{Encoded, Value};
+use crate::value::{Encoded, Shape, Value};
 
 /// Runs `plimsoll copy`.
 pub async fn copy(args: CopyArgs) -> Result<Exit> {
@@ -137,6 +137,7 @@ struct Item {
     key: Bytes,
     /// The entry's value. Values from a `KV` namespace are always strings.
     value: Value,
+    shape: Shape,
     /// JSON metadata, which only entries of `KV` namespaces can have.
     metadata: Option<Bytes>,
     expires_at: Option<UnixMillis>,
@@ -144,7 +145,7 @@ struct Item {
 
 /// An entry that was converted for the destination of the copy, and is ready to be written.
 enum ConvertedEntry {
-    ForStore { key: Key, value: Value },
+    ForStore { key: Key, value: Value, shape: Shape },
     ForNamespace { key: Bytes, value: Bytes, options: PutOptions },
 }
 
@@ -282,8 +283,10 @@ impl Endpoint {
         match self {
             Self::Store(store) => {
                 let query = ListQuery::new().prefix(prefix).after(cursor).limit(PAGE_ITEMS_MAX);
-                let page = store.list(&query).await?;
-                Ok((page.items.into_iter().map(Item::from_entry).collect(), page.has_more))
+                let read = store.read_page(&query).await?;
+                let items =
+                    read.found.items.into_iter().map(|it| Item::from_entry(it, &read.shapes));
+                Ok((items.collect(), read.found.has_more))
             }
             Self::Namespace(namespace) => {
                 let cursor = Cursor::parse(cursor)?;
@@ -317,15 +320,19 @@ impl Endpoint {
                     return Err(Error::invalid("it has metadata, which a store can't hold"));
                 }
                 // Check that the value is within the limits of a store.
-                Encoded::new(&item.value)?;
+                Encoded::with_shape(&item.value, &item.shape)?;
                 let key = Key::from_bytes(&item.key)
                     .map_err(|error| error.context("only a namespace of KV can hold it"))?;
-                Ok(ConvertedEntry::ForStore { key, value: item.value.clone() })
+                Ok(ConvertedEntry::ForStore {
+                    key,
+                    value: item.value.clone(),
+                    shape: item.shape.clone(),
+                })
             }
             Self::Namespace(namespace) => {
                 let value = match &item.value {
                     Value::String(bytes) => bytes.clone(),
-                    value => json::to_text("value", value)?.into(),
+                    value => plain_json(value, &item.shape)?,
                 };
                 let metadata = item.metadata.as_deref().map(text_of_metadata).transpose()?;
                 let expiry = match item.expires_at {
@@ -343,7 +350,8 @@ impl Endpoint {
     async fn read(&self, converted: &ConvertedEntry) -> Result<Option<Item>> {
         match (self, converted) {
             (Self::Store(store), ConvertedEntry::ForStore { key, .. }) => {
-                Ok(store.entry(key.as_str()).await?.map(Item::from_entry))
+                let read = store.read(key.as_str()).await?;
+                Ok(read.found.map(|entry| Item::from_entry(entry, &read.shapes)))
             }
             (Self::Namespace(namespace), ConvertedEntry::ForNamespace { key, .. }) => {
                 Ok(namespace.get(key).await?.map(|record| Item::from_record(key, record)))
@@ -359,14 +367,15 @@ impl Endpoint {
         now: UnixMillis,
     ) -> Result<()> {
         match (self, converted) {
-            (Self::Store(store), ConvertedEntry::ForStore { key, value }) => {
+            (Self::Store(store), ConvertedEntry::ForStore { key, value, shape }) => {
                 // At least 1 ms: with 0, the entry would never expire.
                 let left_ms = expires_at.map(|deadline| deadline.0.saturating_sub(now.0).max(1));
                 let ttl = match left_ms {
                     Some(left_ms) => Ttl::from_ms(left_ms)?,
                     None => None,
                 };
-                store.set(key.as_str(), value.clone(), ttl).await
+                let options = entry::PutOptions { ttl, condition: Condition::None };
+                store.put_shaped(key.as_str(), value.clone(), shape, options).await.map(drop)
             }
             (Self::Namespace(namespace), ConvertedEntry::ForNamespace { key, value, options }) => {
                 // `options` already contains the expiry.
@@ -378,9 +387,10 @@ impl Endpoint {
 }
 
 impl Item {
-    fn from_entry(entry: Entry) -> Self {
+    fn from_entry(entry: Entry, shapes: &Shapes) -> Self {
+        let shape = shapes.get(&entry.key).clone();
         let key = Bytes::copy_from_slice(entry.key.as_str().as_bytes());
-        Self { key, value: entry.value, metadata: None, expires_at: entry.expires_at }
+        Self { key, value: entry.value, shape, metadata: None, expires_at: entry.expires_at }
     }
 
     fn from_record(key: &Bytes, record: Record) -> Self {
@@ -388,7 +398,13 @@ impl Item {
             .expiration
             .map(|seconds| UnixMillis(u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000)));
         let value = Value::String(record.value);
-        Self { key: key.clone(), value, metadata: record.metadata, expires_at }
+        Self {
+            key: key.clone(),
+            value,
+            shape: Shape::Implied,
+            metadata: record.metadata,
+            expires_at,
+        }
     }
 
     /// Returns true if value and metadata equal those of the written entry.
@@ -404,6 +420,17 @@ impl Item {
             }
         }
     }
+}
+
+/// Returns a value as JSON without tagged objects, or an error if it has no such form.
+fn plain_json(value: &Value, shape: &Shape) -> Result<Bytes> {
+    if *shape != Shape::Implied {
+        let text = String::from_utf8(json::payload::encode_shaped(value, shape)?);
+        if let Some(text) = text.ok().filter(|text| !text.contains(r#"{"$plimsoll":""#)) {
+            return Ok(text.into());
+        }
+    }
+    Ok(json::to_text("value", value)?.into())
 }
 
 /// Returns the metadata of a record as text, or an error if the metadata is not valid JSON.

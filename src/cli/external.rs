@@ -34,7 +34,8 @@ pub fn run(command: &str, arguments: &[OsString]) -> Exit {
     };
     let message = match error.kind() {
         io::ErrorKind::NotFound => format!(
-            "{program} is not installed; run cargo install --git URL plimsoll-sim plimsoll-models"
+            "{program} is not installed; in a clone of Plimsoll, run cargo install --locked --path \
+             {command}"
         ),
         _ => format!("{program} can't be started: {error}"),
     };

@@ -10,6 +10,8 @@
 //! - 2: the usage or the configuration is wrong.
 //! - 3: the store is unavailable.
 //! - 4: standard output could not be written.
+//!
+//! `plimsoll lock` also passes on the exit code of its command.
 
 mod admin;
 mod args;
@@ -24,6 +26,7 @@ mod inherited;
 mod init;
 mod input;
 mod kv;
+mod lock;
 mod log;
 mod node;
 mod open_store;
@@ -42,7 +45,7 @@ use std::sync::Arc;
 use clap::CommandFactory as _;
 
 use crate::config::{Config, LoadOptions, LuatProject};
-use crate::engine::Plimsoll;
+use crate::engine::{Plimsoll, Purpose};
 use crate::error::{Error, ErrorKind};
 use crate::kv_api::Namespaces;
 use crate::sql::SqliteNamespaces;
@@ -60,6 +63,10 @@ pub use inherited::capture as capture_inherited;
 pub fn main() -> ExitCode {
     // `sim` and `models` are separate programs, which parse their arguments themselves.
     if let Some(exit) = external::run_if_requested(std::env::args_os()) {
+        return exit.report();
+    }
+    #[cfg(unix)]
+    if let Some(exit) = lock::supervisor::run_if_requested(std::env::args_os()) {
         return exit.report();
     }
     let command = match Cli::parse_process() {
@@ -103,6 +110,8 @@ enum Exit {
     Reported(ErrorKind),
     /// The command was stopped by this signal, and has cleaned up.
     Stopped(StopSignal),
+    /// The command ends with this exit code, and has printed all that it has to.
+    Code(u8),
     /// A script failed with this message, which includes the stack.
     ScriptFailed(String),
     /// Standard output could not be written.
@@ -135,6 +144,7 @@ impl Exit {
             }
             Self::Reported(kind) => ExitCode::from(exit_code(kind)),
             Self::Stopped(signal) => ExitCode::from(signal.exit_code()),
+            Self::Code(code) => ExitCode::from(code),
             Self::ScriptFailed(message) => {
                 output::script_error(&message);
                 ExitCode::from(1)
@@ -202,6 +212,7 @@ async fn execute(command: Command) -> Exit {
         Command::Delete(args) => verbs::delete(args).await,
         Command::List(args) => verbs::list(args).await,
         Command::Watch(args) => verbs::watch(args).await,
+        Command::Lock(args) => lock::lock(args).await,
         Command::Copy(args) => copy::copy(args).await,
         Command::Info(args) => verbs::info(args).await,
     };
@@ -230,12 +241,16 @@ fn namespaces(engine: &Plimsoll) -> Result<Namespaces, Error> {
 
 /// Opens the engine with the configuration that the arguments name, or with the built-in one.
 async fn open(args: &ConfigArgs) -> Result<Plimsoll, Error> {
+    open_for(Purpose::Command, args).await
+}
+
+async fn open_for(purpose: Purpose, args: &ConfigArgs) -> Result<Plimsoll, Error> {
     let config = match &args.config {
         Some(path) => Config::load(path, LoadOptions::default())
             .map_err(|error| if args.is_after_script { with_script_hint(error) } else { error })?,
         None => Config::builtin("."),
     };
-    Ok(Plimsoll::open(config).await?.as_actor(args.actor.to_actor()))
+    Ok(Plimsoll::open_for(purpose, config).await?.as_actor(args.actor.to_actor()))
 }
 
 fn with_script_hint(error: Error) -> Error {

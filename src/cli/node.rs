@@ -8,7 +8,7 @@ use super::output::error_text;
 use super::signals::StopSignal;
 use super::{Exit, stdout};
 use crate::config::{ClusterOptions, Config, LoadOptions};
-use crate::engine::Plimsoll;
+use crate::engine::{Plimsoll, Purpose};
 use crate::error::Error;
 use crate::quote::visible;
 use crate::server::Server;
@@ -30,7 +30,7 @@ async fn run(args: NodeArgs) -> Result<Exit, Error> {
     let config = Config::load(&args.config, LoadOptions::default())?;
     #[cfg(unix)]
     allow_more_open_files();
-    let engine = Plimsoll::open(config).await?;
+    let engine = Plimsoll::open_for(Purpose::Server, config).await?;
     // A client has access to a cluster, but no node of its own.
     let cluster_access = engine.node().await?;
     let Some(node) = cluster_access.node() else {

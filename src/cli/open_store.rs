@@ -12,7 +12,7 @@ use crate::store::{Backend, StoreHandle};
 
 /// An open store, together with the engine that must be closed after use.
 pub struct OpenStore {
-    engine: Plimsoll,
+    pub engine: Plimsoll,
     pub store: StoreHandle,
 }
 

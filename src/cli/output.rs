@@ -9,14 +9,14 @@ use std::io::Write as _;
 use super::args::FormatArgs;
 use super::{Exit, stdout};
 use crate::config::Config;
-use crate::entry::{Change, Entry, Event};
+use crate::entry::{Change, Entry, Event, Shapes, Version};
 use crate::error::Error;
 use crate::json::compact;
 use crate::kv_api::{Record, Row};
 use crate::quote::{is_printable, shell_word, visible};
 use crate::sql::payload;
 use crate::store::Info;
-use crate::value::{Table, Value};
+use crate::value::{Shape, Table, Value};
 
 /// Prints a line without styles.
 macro_rules! say {
@@ -33,30 +33,30 @@ macro_rules! say_styled {
 pub(super) use say_styled;
 
 /// Prints a value and a newline: a string as its bytes, any other value as JSON.
-pub fn value(value: &Value, format: &FormatArgs) {
+pub fn value(value: &Value, shape: &Shape, format: &FormatArgs) {
     match value {
         Value::String(text) if !format.json => bytes(text),
-        value => line(&json(value)),
+        value => line(&shaped_json(value, shape)),
     }
 }
 
 /// Prints the exact bytes of a string, or the JSON of any other value, without a newline.
-pub fn raw_value(value: &Value) {
+pub fn raw_value(value: &Value, shape: &Shape) {
     match value {
         Value::String(bytes) => stdout::write(bytes),
-        value => stdout::write(json(value).as_bytes()),
+        value => stdout::write(shaped_json(value, shape).as_bytes()),
     }
 }
 
 /// Prints an entry of a store, one field per line.
-pub fn entry(entry: &Entry, format: &FormatArgs) {
+pub fn entry(entry: &Entry, shape: &Shape, position: Option<Version>, format: &FormatArgs) {
     if format.json {
-        return line(&entry_json(entry));
+        return line(&entry_json(entry, shape, position));
     }
     named_bytes("key:     ", &quote_key_on_terminal(entry.key.as_str().as_bytes()));
     match &entry.value {
         Value::String(text) => named_bytes("value:   ", text),
-        value => say!("value:   {}", json(value)),
+        value => say!("value:   {}", shaped_json(value, shape)),
     }
     say!("version: {}", entry.version);
     match entry.expires_at {
@@ -103,14 +103,15 @@ impl Listing {
     }
 
     /// Prints one line per entry: the key, a tab and the value.
-    pub fn print_entries(&mut self, entries: &[Entry]) {
+    pub fn print_entries(&mut self, entries: &[Entry], shapes: &Shapes) {
         let line = |entry: &Entry| {
             let mut line = quote_key_on_terminal(entry.key.as_str().as_bytes());
             line.push(b'\t');
-            line.extend_from_slice(escape_text_on_terminal(&json(&entry.value)).as_bytes());
+            let value = shaped_json(&entry.value, shapes.get(&entry.key));
+            line.extend_from_slice(escape_text_on_terminal(&value).as_bytes());
             line
         };
-        self.print(entries, entry_json, line);
+        self.print(entries, |entry| entry_json(entry, shapes.get(&entry.key), None), line);
     }
 
     /// Prints one line per row: the key's name, expiration and metadata, separated by tabs. A
@@ -152,9 +153,10 @@ impl Listing {
     }
 
     /// Ends the listing of a store. The cursor is the last key of the listing.
-    pub fn end_entries(self, cursor: &str, has_more: bool) {
+    pub fn end_entries(self, cursor: &str, has_more: bool, position: Option<Version>) {
         if self.is_json {
-            say!(r#"],"cursor":{},"has_more":{has_more}}}"#, json(&cursor.into()));
+            let (cursor, position) = (json(&cursor.into()), position_member(position));
+            say!(r#"],"cursor":{cursor},"has_more":{has_more}{position}}}"#);
         } else if has_more && !stdout::has_failed() {
             progress(&format!("more: --after {}", shell_word(cursor.as_bytes())));
         }
@@ -174,10 +176,10 @@ impl Listing {
 }
 
 /// Prints a change of a store, with one line per event: revision, kind of event, key and value.
-pub fn print_change(change: &Change, format: &FormatArgs) {
+pub fn print_change(change: &Change, shapes: &Shapes, format: &FormatArgs) {
     let revision = change.revision;
     if format.json {
-        let events: Vec<_> = change.events.iter().map(event_json).collect();
+        let events: Vec<_> = change.events.iter().map(|it| event_json(it, shapes)).collect();
         say!(r#"{{"revision":"{revision}","events":[{}]}}"#, events.join(","));
         return;
     }
@@ -187,18 +189,22 @@ pub fn print_change(change: &Change, format: &FormatArgs) {
         lines.extend(quote_key_on_terminal(event.key.as_str().as_bytes()));
         if let Some(entry) = &event.entry {
             lines.push(b'\t');
-            lines.extend_from_slice(escape_text_on_terminal(&json(&entry.value)).as_bytes());
+            let value = shaped_json(&entry.value, shapes.get(&entry.key));
+            lines.extend_from_slice(escape_text_on_terminal(&value).as_bytes());
         }
         lines.push(b'\n');
     }
     stdout::write(&lines);
 }
 
-fn event_json(event: &Event) -> String {
+fn event_json(event: &Event, shapes: &Shapes) -> String {
     let kind = event.kind.as_str();
     let key = json(&event.key.as_str().into());
     match &event.entry {
-        Some(entry) => format!(r#"{{"type":"{kind}","key":{key},"entry":{}}}"#, entry_json(entry)),
+        Some(entry) => {
+            let entry = entry_json(entry, shapes.get(&entry.key), None);
+            format!(r#"{{"type":"{kind}","key":{key},"entry":{entry}}}"#)
+        }
         None => format!(r#"{{"type":"{kind}","key":{key}}}"#),
     }
 }
@@ -347,14 +353,20 @@ fn escape_text_on_terminal(text: &str) -> Cow<'_, str> {
 ///
 /// The text is built by hand. Converting the entry to a [`Value`] first could exceed the size limit
 /// for values.
-fn entry_json(entry: &Entry) -> String {
+fn entry_json(entry: &Entry, shape: &Shape, position: Option<Version>) -> String {
     let key = json(&entry.key.as_str().into());
-    let (value, version) = (json(&entry.value), entry.version);
+    let (value, version) = (shaped_json(&entry.value, shape), entry.version);
     let expires_at = match entry.expires_at {
         Some(deadline) => format!(r#","expires_at":{:?}"#, deadline.as_seconds()),
         None => String::new(),
     };
-    format!(r#"{{"key":{key},"value":{value},"version":"{version}"{expires_at}}}"#)
+    let position = position_member(position);
+    format!(r#"{{"key":{key},"value":{value},"version":"{version}"{expires_at}{position}}}"#)
+}
+
+/// Returns the text `,"position":…` for the end of a JSON object, or nothing without a position.
+fn position_member(position: Option<Version>) -> String {
+    position.map(|position| format!(r#","position":"{position}""#)).unwrap_or_default()
 }
 
 /// Returns the text `,"expiration":…,"metadata":…` for the end of a JSON object.
@@ -389,7 +401,11 @@ pub fn json_of_bytes(bytes: &[u8]) -> String {
 /// Returns a value as JSON. Data that JSON cannot express, such as binary strings, becomes an
 /// object with a `$plimsoll` tag.
 fn json(value: &Value) -> String {
-    let bytes = payload::encode(value).expect("the value was in a store");
+    shaped_json(value, &Shape::Implied)
+}
+
+fn shaped_json(value: &Value, shape: &Shape) -> String {
+    let bytes = payload::encode_shaped(value, shape).expect("the value was in a store");
     String::from_utf8(bytes).expect("JSON is UTF-8")
 }
 

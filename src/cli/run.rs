@@ -21,8 +21,8 @@ use std::path::Path;
 
 use super::args::RunArgs;
 use super::input::read_file;
-use super::{Exit, namespaces, open, output, stdout};
-use crate::engine::Plimsoll;
+use super::{Exit, namespaces, open_for, output, stdout};
+use crate::engine::{Plimsoll, Purpose};
 use crate::error::Error;
 use crate::lua::mlua::{self, Function, Lua, MultiValue, Value};
 use crate::lua::{Sandbox, SandboxOptions, run_script, source_text};
@@ -38,7 +38,7 @@ pub async fn run(args: RunArgs) -> Exit {
         Ok(source) => source,
         Err(error) => return error.into(),
     };
-    let engine = match open(&args.config).await {
+    let engine = match open_for(Purpose::Embedded, &args.config).await {
         Ok(engine) => engine,
         Err(error) => return error.into(),
     };

@@ -7,54 +7,77 @@
 use std::pin::pin;
 
 use super::args::{
-    DeleteArgs, FormatArgs, GetArgs, InfoArgs, KeyArgs, ListArgs, PutArgs, SetArgs, Target,
-    ValueArgs, WatchArgs,
+    DeleteArgs, EntryArgs, FormatArgs, GetArgs, InfoArgs, KeyArgs, ListArgs, PositionArgs, PutArgs,
+    SetArgs, Target, ValueArgs, WatchArgs,
 };
 use super::input::value_bytes;
 use super::open_store::OpenStore;
 use super::output::Listing;
 use super::{Exit, absent, delete, kv, output, stdout};
-use crate::entry::{Condition, ListQuery, PutOptions, Ttl, Version};
+use crate::entry::{Condition, Entry, ListQuery, PutOptions, Read, Ttl, Version};
 use crate::error::Error;
 use crate::json;
 use crate::limits::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, VALUE_BYTES_MAX};
 use crate::sql::payload;
 use crate::store::WatchQuery;
-use crate::value::Value;
+use crate::value::{Shape, Value};
 
 /// Runs `plimsoll get`.
 pub async fn get(args: GetArgs) -> Result<Exit, Error> {
     let key = args.common.key()?;
     let id = match &args.common.store {
+        Target::KvNamespace(_) if args.position.is_wanted => return Err(no_position()),
         Target::KvNamespace(name) => return kv::get(name, &key, &args).await,
         Target::Store(id) => id,
     };
-    let opened = OpenStore::open(&args.common.location, id).await?;
-    let value = opened.store.get(text_of(&key)?).await?;
-    opened.close().await;
-    match value {
-        None => return Err(absent(&key)),
-        Some(value) if args.raw => output::raw_value(&value),
-        Some(value) => output::value(&value, &args.common.format),
+    let read = read_entry(id, &key, &args.common, &args.position).await?;
+    let (value, shape) = (&read.found.value, read.shapes.get(&read.found.key));
+    if args.raw {
+        output::raw_value(value, shape);
+    } else {
+        output::value(value, shape, &args.common.format);
     }
     Ok(Exit::Done)
 }
 
 /// Runs `plimsoll entry`.
-pub async fn entry(args: KeyArgs) -> Result<Exit, Error> {
+pub async fn entry(EntryArgs { common: args, position }: EntryArgs) -> Result<Exit, Error> {
     let key = args.key()?;
     let id = match &args.store {
+        Target::KvNamespace(_) if position.is_wanted => return Err(no_position()),
         Target::KvNamespace(name) => return kv::entry(name, &key, &args).await,
         Target::Store(id) => id,
     };
-    let opened = OpenStore::open(&args.location, id).await?;
-    let entry = opened.store.entry(text_of(&key)?).await?;
-    opened.close().await;
-    match entry {
-        Some(entry) => output::entry(&entry, &args.format),
-        None => return Err(absent(&key)),
-    }
+    let read = read_entry(id, &key, &args, &position).await?;
+    output::entry(&read.found, read.shapes.get(&read.found.key), read.position, &args.format);
     Ok(Exit::Done)
+}
+
+/// Reads an entry that must be present, and prints the position of the read if the user wants it.
+async fn read_entry(
+    id: &str,
+    key: &[u8],
+    args: &KeyArgs,
+    position_args: &PositionArgs,
+) -> Result<Read<Entry>, Error> {
+    let opened = OpenStore::open(&args.location, id).await?;
+    let Read { found, position, shapes } = opened.store.read(text_of(key)?).await?;
+    opened.close().await;
+    print_position(position_args, position)?;
+    Ok(Read { found: found.ok_or_else(|| absent(key))?, position, shapes })
+}
+
+fn print_position(args: &PositionArgs, position: Option<Version>) -> Result<(), Error> {
+    if args.is_wanted {
+        output::line(&position.ok_or_else(no_position)?.to_string());
+    }
+    Ok(())
+}
+
+fn no_position() -> Error {
+    Error::invalid(
+        "--position: the store reports none; use a store with watches, on nodes of this release",
+    )
 }
 
 /// Runs `plimsoll set`.
@@ -65,10 +88,11 @@ pub async fn set(args: SetArgs) -> Result<Exit, Error> {
         Target::KvNamespace(name) => return kv::put(name, &key, &args.common, &args.value).await,
         Target::Store(id) => id,
     };
-    let (value, ttl) = parse_value(&args.value, &args.common.format)?;
+    let (value, shape, ttl) = parse_value(&args.value, &args.common.format)?;
     let opened = OpenStore::open(&args.common.location, id).await?;
     opened.warn_if_in_memory();
-    opened.store.set(text_of(&key)?, value, ttl).await?;
+    let options = PutOptions { ttl, condition: Condition::None };
+    opened.store.put_shaped(text_of(&key)?, value, &shape, options).await?;
     opened.close().await;
     // As in Lua, a successful `set` returns true.
     Ok(output::answer(true))
@@ -85,7 +109,7 @@ pub async fn put(args: PutArgs) -> Result<Exit, Error> {
         Target::KvNamespace(name) => return kv::put(name, &key, &args.common, &args.value).await,
         Target::Store(id) => id,
     };
-    let (value, ttl) = parse_value(&args.value, &args.common.format)?;
+    let (value, shape, ttl) = parse_value(&args.value, &args.common.format)?;
     let condition = match (args.if_absent, &args.if_version) {
         (true, Some(_)) => {
             return Err(Error::invalid("--if-absent and --if-version exclude each other"));
@@ -97,9 +121,9 @@ pub async fn put(args: PutArgs) -> Result<Exit, Error> {
     let opened = OpenStore::open(&args.common.location, id).await?;
     opened.warn_if_in_memory();
     let options = PutOptions { ttl, condition };
-    let entry = opened.store.put(text_of(&key)?, value, options).await?;
+    let entry = opened.store.put_shaped(text_of(&key)?, value, &shape, options).await?;
     opened.close().await;
-    output::entry(&entry, &args.common.format);
+    output::entry(&entry, &shape, None, &args.common.format);
     Ok(Exit::Done)
 }
 
@@ -140,6 +164,7 @@ pub async fn delete(args: DeleteArgs) -> Result<Exit, Error> {
 /// Runs `plimsoll list`. It reads and prints page by page, because a store may be larger than the memory.
 pub async fn list(args: ListArgs) -> Result<Exit, Error> {
     let id = match &args.store {
+        Target::KvNamespace(_) if args.position.is_wanted => return Err(no_position()),
         Target::KvNamespace(name) => return kv::list(name, &args).await,
         Target::Store(id) => id,
     };
@@ -147,13 +172,19 @@ pub async fn list(args: ListArgs) -> Result<Exit, Error> {
     let mut left = args.entries_max(PAGE_ITEMS_DEFAULT);
     let opened = OpenStore::open(&args.location, id).await?;
     let mut listing = Listing::for_store(&args.format);
+    // A watch after the position of the first page misses no change of any page.
+    let mut first_position = None;
     loop {
         query = query.limit(left.min(PAGE_ITEMS_MAX));
-        let page = opened.store.list(&query).await?;
-        listing.print_entries(&page.items);
+        let Read { found: page, position, shapes } = opened.store.read_page(&query).await?;
+        if first_position.is_none() {
+            print_position(&args.position, position)?;
+        }
+        let position = *first_position.get_or_insert(position);
+        listing.print_entries(&page.items, &shapes);
         left -= page.items.len();
         if !page.has_more || left == 0 || stdout::has_failed() {
-            listing.end_entries(&page.cursor, page.has_more);
+            listing.end_entries(&page.cursor, page.has_more, position);
             break;
         }
         query = query.after(page.cursor);
@@ -182,7 +213,7 @@ pub async fn watch(args: WatchArgs) -> Result<Exit, Error> {
             () = &mut pipe_closed => None,
         };
         let Some(change) = next else { break };
-        output::print_change(&change, &args.format);
+        output::print_change(&change, &watch.shapes(), &args.format);
         changes_left -= 1;
     }
     opened.close().await;
@@ -203,7 +234,7 @@ pub async fn info(args: InfoArgs) -> Result<Exit, Error> {
 
 /// Warns about a key with a carriage return at its end. A script has probably read it from a Windows text
 /// file.
-fn warn_if_key_ends_with_cr(key: &[u8]) {
+pub fn warn_if_key_ends_with_cr(key: &[u8]) {
     if key.ends_with(b"\r") {
         output::warning(
             "the key ends with a carriage return, as each line of a file from Windows does",
@@ -212,7 +243,7 @@ fn warn_if_key_ends_with_cr(key: &[u8]) {
 }
 
 /// Returns the key as text, or an error if it is not UTF-8. Only `KV` namespaces accept other keys.
-fn text_of(key: &[u8]) -> Result<&str, Error> {
+pub fn text_of(key: &[u8]) -> Result<&str, Error> {
     std::str::from_utf8(key).map_err(|error| {
         Error::invalid(format!(
             "the key is not UTF-8 (bad byte at {}); only a namespace of KV has such keys",
@@ -221,8 +252,11 @@ fn text_of(key: &[u8]) -> Result<&str, Error> {
     })
 }
 
-/// Returns the value to write and its time to live.
-fn parse_value(args: &ValueArgs, format: &FormatArgs) -> Result<(Value, Option<Ttl>), Error> {
+/// Returns the value to write, its shape and its time to live.
+fn parse_value(
+    args: &ValueArgs,
+    format: &FormatArgs,
+) -> Result<(Value, Shape, Option<Ttl>), Error> {
     if args.expiration.is_some() || args.metadata.is_some() {
         return Err(Error::invalid(
             "--expiration and --metadata are for namespaces of KV: write kv:NAMESPACE for the store",
@@ -230,15 +264,16 @@ fn parse_value(args: &ValueArgs, format: &FormatArgs) -> Result<(Value, Option<T
     }
     // JSON can be much longer than its value: up to 6 bytes per character, plus whitespace.
     let bytes = value_bytes(args, format, 8 * VALUE_BYTES_MAX)?;
-    let value = if format.json { value_of_json(&bytes)? } else { Value::from(bytes) };
+    let (value, shape) =
+        if format.json { value_of_json(&bytes)? } else { (bytes.into(), Shape::Implied) };
     let ttl = args.ttl.map(Ttl::from_seconds).transpose()?.flatten();
-    Ok((value, ttl))
+    Ok((value, shape, ttl))
 }
 
-fn value_of_json(text: &[u8]) -> Result<Value, Error> {
+fn value_of_json(text: &[u8]) -> Result<(Value, Shape), Error> {
     let in_value =
         |error: Error| Error::invalid(error.message().to_owned()).context("the value of --json");
-    let value = payload::decode(text).map_err(in_value)?;
+    let value = payload::decode_shaped(text).map_err(in_value)?;
     json::check_numbers(&String::from_utf8_lossy(text)).map_err(in_value)?;
     Ok(value)
 }

@@ -11,13 +11,12 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::attempts::{ConnectAttempts, NextAttempt};
 use super::{
-    CONNECT_TIMEOUT, ClientOptions, KEEPALIVE_PERIOD, deadline_after, failed_read_error,
-    response_to_error,
+    ClientOptions, KEEPALIVE_PERIOD, deadline_after, failed_read_error, response_to_error,
 };
 use crate::error::{Error, Result};
 use crate::protocol::time_left;
 use crate::protocol::{ClientFrame, ClientRequest, ClientResponse, NodeFrame};
-use crate::transport::{Connection, TransportError, connect};
+use crate::transport::{Connection, TransportError};
 
 /// Id of the backup request. A backup has its own connection, so a fixed id is enough.
 const REQUEST_ID: u64 = 1;
@@ -153,10 +152,9 @@ async fn connect_to_any(options: &ClientOptions, deadline: Instant) -> Result<Co
         return Err(Error::unavailable("the client has no address of a node"));
     }
 
-    let greeting = options.greeting();
     let mut attempts = ConnectAttempts::new(options.addresses.len());
     for address in options.addresses.iter().cycle() {
-        let attempt = connect(address, &options.secret, &greeting, CONNECT_TIMEOUT);
+        let attempt = options.connect(address);
         let error = match timeout(time_left(deadline), attempt).await {
             Ok(Ok(connection)) => return Ok(connection),
             Ok(Err(error)) => error,

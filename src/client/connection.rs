@@ -6,7 +6,7 @@
 //! Invariants:
 //! 1. Each request ends once: with a response, at its deadline, or because no node can be reached.
 //! 2. Writes to CRDT replicas are sent only once. If the connection breaks, their outcome is
-//!    unknown.
+//!    unknown, unless the node has said goodbye.
 //! 3. If the connection breaks, watches end without an error. Their reader starts them again.
 //! 4. A slow connection never delays a deadline.
 //!
@@ -25,14 +25,15 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::attempts::{ConnectAttempts, NextAttempt};
 use super::pending::{PendingRequest, PendingRequests, ResponseSender};
-use super::{
-    BACKOFF_MAX, BACKOFF_MIN, CONNECT_TIMEOUT, ClientOptions, KEEPALIVE_PERIOD, SILENCE_MAX,
-};
+use super::{BACKOFF_MAX, BACKOFF_MIN, ClientOptions, KEEPALIVE_PERIOD, SILENCE_MAX};
 use crate::error::Outcome;
+use crate::kv::FIRST_FORMAT;
 use crate::limits::CLIENT_WATCH_BYTES_MAX;
-use crate::protocol::{ClientFrame, ClientRequest, ClientResponse, NodeFrame, time_left};
+use crate::protocol::{
+    ClientFrame, ClientRequest, ClientResponse, GOODBYE_ID, NodeFrame, time_left,
+};
 use crate::raft::{Failure, FailureReason};
-use crate::transport::{Connection, FrameSender, TransportError, connect};
+use crate::transport::{Connection, FrameSender, TransportError};
 use crate::value::Value;
 
 /// Maximum size of the requests that wait in the buffer of a connection, in bytes.
@@ -71,6 +72,8 @@ pub struct ConnectionTask {
     /// Errors from the latest attempts to connect. They explain why a request could not be sent.
     connect_errors: String,
     is_connected: bool,
+    /// True if the connected node knows only format version 1.
+    is_node_older: bool,
 }
 
 /// Decision whether the client stays connected to its current node or switches to another one.
@@ -111,6 +114,7 @@ impl ConnectionTask {
             address_index: 0,
             connect_errors: String::new(),
             is_connected: false,
+            is_node_older: false,
         }
     }
 
@@ -130,6 +134,7 @@ impl ConnectionTask {
 
             let connected_at = Instant::now();
             self.is_connected = true;
+            self.is_node_older = connection.receiver.format == FIRST_FORMAT;
             self.use_connection(connection).await?;
             self.is_connected = false;
             self.handle_disconnect();
@@ -150,7 +155,6 @@ impl ConnectionTask {
     /// Gives up and returns None once all pending requests have failed or were canceled.
     async fn connect_if_needed(&mut self) -> Result<Option<Connection>, ClientDropped> {
         let options = self.options.clone();
-        let greeting = options.greeting();
         let address_count = options.addresses.len();
         if address_count == 0 {
             self.fail_all_pending("the client has no address of a node");
@@ -162,7 +166,7 @@ impl ConnectionTask {
         while !self.pending.is_empty() {
             // Connecting can take a while, so we keep accepting new requests in the meantime.
             let address = &options.addresses[self.address_index % address_count];
-            let attempt = connect(address, &options.secret, &greeting, CONNECT_TIMEOUT);
+            let attempt = options.connect(address);
             let connect_result = self.accept_requests_during(attempt).await?;
             let error = match connect_result {
                 Ok(connection) => return Ok(Some(connection)),
@@ -315,6 +319,7 @@ impl ConnectionTask {
             let Some(pending) = self.pending.get(id) else { continue };
             let timeout_ms = time_left(pending.deadline).as_millis() as u64;
             let request = pending.request.clone();
+            let request = if self.is_node_older { request.in_first_format() } else { request };
             let frame = ClientFrame::Request { id, timeout_ms, request };
             match sender.push(&frame.encode()) {
                 Ok(()) => self.mark_as_sent(id),
@@ -340,6 +345,10 @@ impl ConnectionTask {
     fn handle_frame(&mut self, frame: Bytes) -> ConnectionVerdict {
         match NodeFrame::decode(frame) {
             Ok(NodeFrame::Alive) => ConnectionVerdict::Keep,
+            Ok(NodeFrame::Response { id: GOODBYE_ID, .. }) => {
+                self.pending.mark_unrepeatable_as_unsent();
+                ConnectionVerdict::SwitchNodeNow
+            }
             Ok(NodeFrame::Response { id, response }) => self.handle_response(id, response),
             Err(_invalid_frame) => ConnectionVerdict::SwitchNodeNow,
         }

@@ -40,7 +40,10 @@ use crate::protocol::{
     time_left,
 };
 use crate::raft::{Failure, FailureReason, MemberChange, RaftId};
-use crate::transport::{Greeting, Role, Secret};
+use crate::transport::{
+    ALL_FORMATS, Connection, Greeting, Role, Secret, TimeLimits, TransportError, connect_within,
+    local,
+};
 
 pub use backup::Backup;
 use connection::{ConnectionTask, Message};
@@ -202,9 +205,17 @@ impl Client {
         key: QualifiedKey,
         timeout: Duration,
     ) -> Result<Option<Arc<Record>>> {
+        Ok(self.record_with_position(key, timeout).await?.0)
+    }
+
+    pub(crate) async fn record_with_position(
+        &self,
+        key: QualifiedKey,
+        timeout: Duration,
+    ) -> Result<(Option<Arc<Record>>, Option<Version>)> {
         match self.read(Read::Record(key), timeout).await? {
-            ClientResponse::Record(entry) => Ok(entry.map(|(_, record)| record)),
-            response => Err(response_to_error(response)),
+            (ClientResponse::Record(entry), position) => Ok((entry.map(|(_, it)| it), position)),
+            (response, _) => Err(response_to_error(response)),
         }
     }
 
@@ -214,7 +225,7 @@ impl Client {
     /// Fails with `TIMEOUT` or `UNAVAILABLE` if the cluster cannot serve a linearizable read in
     /// time.
     pub async fn has(&self, key: QualifiedKey, timeout: Duration) -> Result<bool> {
-        match self.read(Read::Has(key), timeout).await? {
+        match self.read(Read::Has(key), timeout).await?.0 {
             ClientResponse::Has(is_present) => Ok(is_present),
             response => Err(response_to_error(response)),
         }
@@ -231,9 +242,18 @@ impl Client {
         query: &ListQuery,
         timeout: Duration,
     ) -> Result<MachinePage> {
+        Ok(self.page_with_position(keyspace, query, timeout).await?.0)
+    }
+
+    pub(crate) async fn page_with_position(
+        &self,
+        keyspace: &Keyspace,
+        query: &ListQuery,
+        timeout: Duration,
+    ) -> Result<(MachinePage, Option<Version>)> {
         match self.read(Read::Page(keyspace.clone(), query.clone()), timeout).await? {
-            ClientResponse::Page(page) => Ok(page),
-            response => Err(response_to_error(response)),
+            (ClientResponse::Page(page), position) => Ok((page, position)),
+            (response, _) => Err(response_to_error(response)),
         }
     }
 
@@ -321,18 +341,29 @@ impl Client {
     }
 
     /// Reads from a node's state machine, and notifies the [`ClientObserver`], if there is one.
-    async fn read(&self, read: Read, timeout: Duration) -> Result<ClientResponse> {
+    ///
+    /// Also returns the version of the last change that the read has seen, if the node reports it.
+    async fn read(
+        &self,
+        read: Read,
+        timeout: Duration,
+    ) -> Result<(ClientResponse, Option<Version>)> {
         // An optional observer records at which Raft log position each read was served.
-        let Some(observer) = &self.shared.observer else {
-            return self.read_only_request(ClientRequest::Read(read), timeout).await;
+        let request = match self.shared.observer {
+            Some(_) => ClientRequest::ReadWithPosition(read),
+            None => ClientRequest::Read(read),
         };
-
-        match self.read_only_request(ClientRequest::ReadWithPosition(read), timeout).await? {
-            ClientResponse::ReadWithPosition { position, response } => {
-                observer.read(position); // Notify the observer.
-                Ok(*response)
+        let (response, version) = match self.read_only_request(request, timeout).await? {
+            ClientResponse::ReadAtVersion { version, response } => (*response, Some(version)),
+            response => (response, None),
+        };
+        match (response, &self.shared.observer) {
+            (response, None) => Ok((response, version)),
+            (ClientResponse::ReadWithPosition { position, response }, Some(observer)) => {
+                observer.read(position);
+                Ok((*response, version))
             }
-            response => Err(response_to_error(response)),
+            (response, Some(_)) => Err(response_to_error(response)),
         }
     }
 
@@ -441,15 +472,20 @@ impl Drop for CancelOnDrop {
 }
 
 impl ClientOptions {
-    /// Returns the handshake message with which the client introduces itself to a node.
-    fn greeting(&self) -> Greeting {
-        Greeting {
+    /// Connects to a node, in the newest format version that the node knows.
+    async fn connect(&self, address: &str) -> Result<Connection, TransportError> {
+        let greeting = Greeting {
             role: Role::Client,
             cluster: None,
             id: None,
             name: self.name.clone(),
             address: String::new(),
+        };
+        if let Some(socket) = local::socket_of(address) {
+            return local::connect(&socket, &greeting, CONNECT_TIMEOUT).await;
         }
+        let limits = TimeLimits::overall(CONNECT_TIMEOUT);
+        connect_within(limits, ALL_FORMATS, address, &self.secret, &greeting).await
     }
 }
 

@@ -98,6 +98,13 @@ impl PendingRequests {
         self.requests.values().any(|pending| pending.was_sent() && !pending.request.is_repeatable())
     }
 
+    /// Records that the node has executed none of the requests that are not safe to send again.
+    pub fn mark_unrepeatable_as_unsent(&mut self) {
+        for pending in self.requests.values_mut().filter(|it| !it.request.is_repeatable()) {
+            pending.times_sent = 0;
+        }
+    }
+
     pub fn insert(&mut self, id: u64, pending: PendingRequest) {
         self.timeouts.insert((pending.deadline, id));
         self.requests.insert(id, pending);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::client::{Client, WriteResponse};
+use crate::entry::Version;
 use crate::error::Result;
 use crate::kv::{Command, KeyRef, QualifiedKey, Record};
 use crate::node::NodeHandle;
@@ -41,14 +42,23 @@ impl ClusterAccess {
         key: QualifiedKey,
         timeout: Duration,
     ) -> Result<Option<Arc<Record>>> {
+        Ok(self.record_with_position(key, timeout).await?.0)
+    }
+
+    /// Returns the record of a key, and the version of the last change that the read has seen.
+    pub(crate) async fn record_with_position(
+        &self,
+        key: QualifiedKey,
+        timeout: Duration,
+    ) -> Result<(Option<Arc<Record>>, Option<Version>)> {
         match self {
             Self::Node(node) => {
                 let machine = node.read(timeout).await.map_err(|failure| failure.to_error())?;
                 let key = KeyRef { keyspace: key.keyspace(), key: key.key().as_bytes() };
                 // Expire entries by the log time, which all nodes share, not by this node's clock.
-                Ok(machine.get(key, machine.log_time()).cloned())
+                Ok((machine.get(key, machine.log_time()).cloned(), Some(machine.position())))
             }
-            Self::Client(client) => client.record(key, timeout).await,
+            Self::Client(client) => client.record_with_position(key, timeout).await,
         }
     }
 

@@ -10,11 +10,11 @@ use std::time::Duration;
 use tokio::sync::{OnceCell, RwLock, watch};
 use tokio::time::timeout;
 
-use super::engine_closed;
 use super::folder_cache::FolderCache;
-use super::node::{OpenNode, Purpose};
+use super::node::OpenNode;
 use super::node_folders::NodeFolders;
 use super::node_options::replica_options;
+use super::{Purpose, engine_closed};
 use crate::cluster::ClusterAccess;
 use crate::config::{ClusterOptions, Config, RaftRole};
 use crate::crdt::Replica;
@@ -28,7 +28,10 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(super) struct LazyNode {
     config: Arc<Config>,
+    purpose: Purpose,
     node: OnceCell<OpenNode>,
+    /// The node that the client in `node` had taken over when the program asked for the node itself.
+    kept: OnceCell<OpenNode>,
     machine_cache: FolderCache<SavedMachine>,
     replica_cache: FolderCache<Option<Replica>>,
     /// Set when the node starts or the engine closes, so that watches stop polling the data folders.
@@ -39,11 +42,13 @@ pub(super) struct LazyNode {
 
 impl LazyNode {
     /// Creates the node without starting it. Returns None if the configuration enables no cluster.
-    pub(super) fn from_config(config: &Arc<Config>) -> Option<Self> {
+    pub(super) fn from_config(config: &Arc<Config>, purpose: Purpose) -> Option<Self> {
         let folders = NodeFolders::new(config.cluster()?);
         Some(Self {
             config: Arc::clone(config),
+            purpose,
             node: OnceCell::new(),
+            kept: OnceCell::new(),
             machine_cache: FolderCache::new(folders.raft_dir),
             replica_cache: FolderCache::new(folders.crdt_dir),
             stop_polling: watch::Sender::new(false),
@@ -51,51 +56,60 @@ impl LazyNode {
         })
     }
 
-    /// Returns the node, or None if this process has not started it.
+    /// Returns the node that this process has opened, or a client of another process that serves it.
+    ///
+    /// Returns None if reads have to use the files. A command always does, because as a client it would stand by, and
+    /// could end up with the folders.
     ///
     /// # Errors
     /// `UNAVAILABLE` after [`LazyNode::close`].
-    pub(super) async fn get_if_open(&self) -> Result<Option<&OpenNode>> {
+    pub(super) async fn get_if_running(&self) -> Result<Option<&OpenNode>> {
         if self.is_closed().await {
             return Err(engine_closed());
         }
-        Ok(self.node.get())
+        match self.node.get() {
+            None if self.purpose == Purpose::Embedded && self.folders().are_served() => {
+                self.get_or_open().await.map(Some)
+            }
+            node => Ok(node),
+        }
     }
 
-    /// Returns the node, and starts it at the first call.
+    /// Returns the node or a client of it, and opens that at the first call.
     ///
     /// # Errors
     /// As [`OpenNode::open`]; `UNAVAILABLE` after [`LazyNode::close`].
-    pub(super) async fn get_or_open(&self, purpose: Purpose) -> Result<&OpenNode> {
+    pub(super) async fn get_or_open(&self) -> Result<&OpenNode> {
+        self.get_or_open_for(self.purpose).await
+    }
+
+    /// Returns the node for a program that wants to run it for good.
+    ///
+    /// # Errors
+    /// As [`LazyNode::get_or_open`].
+    pub(super) async fn run(&self) -> Result<&OpenNode> {
+        let is_server = self.purpose == Purpose::Server;
+        let node =
+            self.get_or_open_for(if is_server { self.purpose } else { Purpose::RunNode }).await?;
+        let _is_closed = self.is_closed.read().await;
+        let kept = self.kept.get_or_try_init(|| async { node.keep_node().await.ok_or(()) }).await;
+        let node = kept.unwrap_or(node);
+        node.mark_locks_as_long_lived();
+        Ok(node)
+    }
+
+    async fn get_or_open_for(&self, purpose: Purpose) -> Result<&OpenNode> {
         // Hold the lock until the node is open, so that `close` cannot miss the node.
         let is_closed = self.is_closed.read().await;
         if *is_closed {
             return Err(engine_closed());
         }
-        let node = self.node.get_or_try_init(|| self.open_or_connect(purpose)).await?;
+        let open = || OpenNode::open_for(purpose, self.options(), self.config.entries());
+        let node = self.node.get_or_try_init(open).await?;
 
         // Watches can now use the node instead of polling its files.
         self.stop_polling.send_replace(true);
-        if purpose == Purpose::RunNode {
-            node.mark_locks_as_long_lived();
-        }
         Ok(node)
-    }
-
-    async fn open_or_connect(&self, purpose: Purpose) -> Result<OpenNode> {
-        let error = match OpenNode::open_for(purpose, self.options(), self.config.entries()).await {
-            Ok(node) => return Ok(node),
-            Err(error) => error,
-        };
-
-        // Another process may already run the node. A client of that process is enough to use the stores.
-        if purpose == Purpose::UseStores
-            && error.kind() == ErrorKind::Unavailable
-            && let Some(client) = OpenNode::connect_to_other_process(self.options())?
-        {
-            return Ok(client);
-        }
-        Err(error)
     }
 
     /// Reads the Raft state machine from disk, without starting the node.
@@ -166,7 +180,7 @@ impl LazyNode {
     pub(super) async fn close(&self) {
         *self.is_closed.write().await = true;
         self.stop_polling.send_replace(true);
-        if let Some(node) = self.node.get() {
+        for node in self.node.get().into_iter().chain(self.kept.get()) {
             node.close().await;
         }
     }

@@ -3,6 +3,7 @@
 //! The node is standalone, or runs in another process. Until the first write of this process, all reads and watches
 //! use the data folders of the node directly. They take no lock and create no data, so that any number of processes can
 //! read while one writes. The first write opens the node in this process, which then keeps the folders open.
+//! If another process runs the node and serves this one, a program reads from that process instead.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +12,13 @@ use async_trait::async_trait;
 use tokio::sync::OnceCell;
 
 use super::lazy_node::{LazyNode, WeakNode};
-use super::node::{OpenNode, Purpose};
+use super::node::OpenNode;
 use super::polling_watch::PollingWatch;
 use crate::clock::Clock as _;
 use crate::config::{CrdtStoreOptions, RaftStoreOptions};
-use crate::entry::{Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Version};
+use crate::entry::{
+    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes, Version,
+};
 use crate::error::Result;
 use crate::keyspace::Keyspace;
 use crate::kv::{SessionId, SessionStamp};
@@ -25,7 +28,7 @@ use crate::store::{
     CrdtStore, Info, RaftStore, ResolvedWrite, SavedStore, Store, WallClock, Watch, WatchCursor,
     WatchQuery,
 };
-use crate::value::Value;
+use crate::value::{Shape, Value};
 
 /// Maximum time to wait for a CRDT replica to receive the data of the other members.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -69,7 +72,7 @@ impl LazyStore {
         lazy_node.folders().check_no_data_is_left_behind()?;
 
         // A running node has already loaded its data.
-        let is_running = lazy_node.get_if_open().await?.is_some();
+        let is_running = lazy_node.get_if_running().await?.is_some();
         if is_running || !lazy_node.has_data() {
             return Ok(());
         }
@@ -95,9 +98,9 @@ impl LazyStore {
     }
 
     async fn find_read_source(&self) -> Result<ReadSource<'_>> {
-        // Prefer a node that is already running in this process.
+        // Prefer a node that is already running.
         let lazy_node = self.node.upgrade()?;
-        if let Some(running_node) = lazy_node.get_if_open().await? {
+        if let Some(running_node) = lazy_node.get_if_running().await? {
             return Ok(ReadSource::Live(self.live_store_for(running_node).await));
         }
 
@@ -150,13 +153,19 @@ impl LazyStore {
         Ok(ReadSource::Empty)
     }
 
+    /// Returns the result of a read before the first write.
+    fn nothing_found<T: Default>(&self) -> Read<T> {
+        let position = matches!(self.kind, ReplicatedKind::Raft(_)).then_some(Version::BEGINNING);
+        Read { position, ..Read::default() }
+    }
+
     /// Starts the node if necessary, and returns the store that sends requests to it.
     async fn open_live_store(&self) -> Result<&Arc<dyn Store>> {
         if let Some(store) = self.live_store.get() {
             return Ok(store);
         }
         let lazy_node = self.node.upgrade()?;
-        let running_node = lazy_node.get_or_open(Purpose::UseStores).await?;
+        let running_node = lazy_node.get_or_open().await?;
         Ok(self.live_store_for(running_node).await)
     }
 
@@ -175,15 +184,29 @@ impl Store for LazyStore {
     }
 
     async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
+        Ok(self.read(key).await?.found)
+    }
+
+    async fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
         match self.read_source().await? {
-            ReadSource::Live(store) => store.entry(key).await,
-            ReadSource::Disk(saved) => saved.entry(key, self.clock.now()),
-            ReadSource::Empty => Ok(None),
+            ReadSource::Live(store) => store.read(key).await,
+            ReadSource::Disk(saved) => saved.read(key, self.clock.now()),
+            ReadSource::Empty => Ok(self.nothing_found()),
         }
     }
 
     async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {
-        self.open_live_store().await?.put(key, value, options).await
+        self.put_shaped(key, value, &Shape::Implied, options).await
+    }
+
+    async fn put_shaped(
+        &self,
+        key: Key,
+        value: Value,
+        shape: &Shape,
+        options: PutOptions,
+    ) -> Result<Entry> {
+        self.open_live_store().await?.put_shaped(key, value, shape, options).await
     }
 
     async fn delete(&self, key: &Key, if_version: Option<Version>) -> Result<bool> {
@@ -195,10 +218,14 @@ impl Store for LazyStore {
     }
 
     async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
+        Ok(self.read_page(query, rights).await?.found)
+    }
+
+    async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
         match self.read_source().await? {
-            ReadSource::Live(store) => store.list(query, rights).await,
+            ReadSource::Live(store) => store.read_page(query, rights).await,
             ReadSource::Disk(saved) => saved.list(query, rights, self.clock.now()).await,
-            ReadSource::Empty => Ok(Page::default()),
+            ReadSource::Empty => Ok(self.nothing_found()),
         }
     }
 
@@ -237,6 +264,15 @@ impl Store for LazyStore {
         operations: &[Operation],
     ) -> Result<Vec<OperationResult>> {
         self.open_live_store().await?.transact_once(stamp, operations).await
+    }
+
+    async fn transact_shaped(
+        &self,
+        stamp: Option<SessionStamp>,
+        operations: &[Operation],
+        shapes: &Shapes,
+    ) -> Result<Vec<OperationResult>> {
+        self.open_live_store().await?.transact_shaped(stamp, operations, shapes).await
     }
 
     async fn close(&self) {

@@ -9,7 +9,8 @@
 //! store return `UNAVAILABLE`.
 //!
 //! `resources` opens the stores and databases. The other modules serve the replicated stores:
-//! - `node` starts the cluster node of this process, with `node_options` and `node_folders`.
+//! - `node` starts the cluster node of this process (`running_node`), with `node_options` and `node_folders`.
+//! - `standby` takes over from another process with the same configuration.
 //! - `lazy_node` delays that start until a call needs the node.
 //! - `lazy_store` and `polling_watch` meanwhile read the node's data folders, through a `folder_cache`.
 
@@ -28,6 +29,10 @@ mod node_options;
 #[cfg(feature = "node")]
 mod polling_watch;
 mod resources;
+#[cfg(feature = "node")]
+mod running_node;
+#[cfg(feature = "node")]
+mod standby;
 
 use std::fmt;
 use std::sync::Arc;
@@ -38,12 +43,10 @@ use crate::config::{Config, EntryKind, RegistryEntry, did_you_mean};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv_api::Namespaces;
 use crate::policy::{Actor, Permission, Policies, Rights, Subject};
-use crate::store::{StoreBackend, StoreHandle, WallClock};
+use crate::store::{LockContext, StoreBackend, StoreHandle, WallClock};
 
 #[cfg(feature = "node")]
 pub use node::OpenNode;
-#[cfg(feature = "node")]
-use node::Purpose;
 use resources::Resources;
 
 /// Engine for a configuration, with the actor that uses it. Clones share the engine.
@@ -77,10 +80,44 @@ pub struct Plimsoll {
     actor: Arc<Actor>,
 }
 
+/// Reason why a process opens its cluster node. It decides how the process treats others with its configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "cli"), allow(dead_code))]
+pub(crate) enum Purpose {
+    /// A program uses the stores. It runs the node for the others, or is a client and stands by.
+    Embedded,
+    /// A command uses the stores for a moment. Several commands open a standalone node by turns.
+    Command,
+    /// A program needs the node itself for a moment, and neither serves others nor is their client.
+    Exclusive,
+    /// A program needs the node itself for good. It waits for a previous one that is still ending.
+    RunNode,
+    /// `plimsoll node` runs it, and gets the folders back after a restart.
+    Server,
+}
+
+#[cfg(feature = "node")]
+impl Purpose {
+    /// Returns true if a client of another process is as good as the node.
+    const fn shares(self) -> bool {
+        matches!(self, Self::Embedded | Self::Command)
+    }
+
+    /// Returns true if the process that runs the node accepts others on its socket.
+    fn serves(self, options: &crate::config::ClusterOptions) -> bool {
+        match self {
+            Self::Embedded | Self::RunNode | Self::Server => true,
+            Self::Command => options.membership.socket_addr().is_some(),
+            Self::Exclusive => false,
+        }
+    }
+}
+
 /// The part of an engine that all actors share.
 struct SharedEngine {
     policies: Policies,
     resources: Resources,
+    lock_context: Arc<LockContext>,
     /// True once the engine is closed. Read-locked while a store opens, so that closing waits for the store.
     is_closed: RwLock<bool>,
 }
@@ -92,9 +129,19 @@ impl Plimsoll {
     /// Returns the error of the first broken entry, and closes the entries that are already open. An unreachable
     /// database is not an error here; its first use tries again.
     pub async fn open(config: Config) -> Result<Self> {
+        Self::open_for(Purpose::Embedded, config).await
+    }
+
+    pub(crate) async fn open_for(purpose: Purpose, config: Config) -> Result<Self> {
+        let mut lock_context = LockContext::default();
+        if let Some(cluster) = config.cluster() {
+            lock_context.clock_bound = cluster.raft.clock_bound;
+            lock_context.election_timeout = cluster.raft.election_timeout;
+        }
         let shared = SharedEngine {
+            lock_context: Arc::new(lock_context),
             policies: collect_policies(&config),
-            resources: Resources::new(Arc::new(config)),
+            resources: Resources::new(Arc::new(config), purpose),
             is_closed: RwLock::new(false),
         };
         let engine = Self { shared: Arc::new(shared), actor: Arc::new(Actor::anonymous()) };
@@ -150,7 +197,9 @@ impl Plimsoll {
             return Err(engine_closed());
         }
         let store = self.shared.resources.store(entry).await?;
-        Ok(StoreHandle::with_rights(id, store, rights))
+        let mut handle = StoreHandle::with_rights(id, store, rights);
+        handle.lock_context = Arc::clone(&self.shared.lock_context);
+        Ok(handle)
     }
 
     /// Returns the entry point of the `KV` API, or None if the configuration selects no store for that API.
@@ -171,7 +220,9 @@ impl Plimsoll {
     /// Closes all stores and databases, and stops the node. Further calls do nothing.
     ///
     /// Existing [`StoreHandle`]s stay safe to call. Whether their calls fail depends on the kind of store.
+    /// Locks that are being released get some seconds to finish. Those that are still held are lost.
     pub async fn close(&self) {
+        self.shared.lock_context.close().await;
         let mut is_closed = self.shared.is_closed.write().await;
         if *is_closed {
             return;
@@ -188,7 +239,8 @@ impl Plimsoll {
 
     /// Returns the cluster node of this process, and starts the node if necessary.
     ///
-    /// With the role `client`, the result is only a client of the other nodes.
+    /// With the role `client`, the result is only a client of the other nodes. The same holds if a store of this
+    /// engine has found that another process runs the node.
     ///
     /// # Errors
     /// - `INVALID` if the configuration enables no cluster.
@@ -202,7 +254,7 @@ impl Plimsoll {
             )
             .with_detail("field", "cluster.enabled"));
         };
-        node.get_or_open(Purpose::RunNode).await
+        node.run().await
     }
 
     /// Returns the ids of the stores that the actor may open, in order.

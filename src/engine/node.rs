@@ -1,50 +1,32 @@
 //! Opens the cluster node of this process, or a client of the cluster, from the section `cluster`.
 //!
-//! A server opens its folders, then its HTTP address, then the node. A client opens nothing on disk; it sends all
-//! requests to the nodes in `membership.join_addrs`.
+//! With the role `client`, the process opens nothing on disk; it sends all requests to the nodes in
+//! `membership.join_addrs`. Of several processes with the same role `server`, the first one runs the node. The others
+//! are its clients, and stand by to take over (`standby`).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
-#[cfg(feature = "http")]
-use std::time::{Duration, Instant};
 
+use super::Purpose;
 use super::node_folders::NodeFolders;
-use super::node_options::{client_options, node_options};
-use crate::client::Client;
+use super::node_options::client_options;
+use super::running_node::RunningNode;
+use super::standby::Standby;
+use crate::client::{Client, ClientOptions};
 use crate::cluster::{ClusterAccess, ClusterSession};
 use crate::config::{ClusterOptions, RaftRole, RegistryEntry};
-use crate::error::{Error, Result};
-#[cfg(feature = "http")]
-use crate::http::{HttpListener, HttpServer};
-use crate::node::{ClusterNode, RandomNumbers};
-use crate::storage_fs::{FolderLock, FsDisk};
-
-/// Maximum time to wait for the HTTP address to become free.
-#[cfg(feature = "http")]
-const BIND_TIMEOUT: Duration = Duration::from_secs(1);
-#[cfg(feature = "http")]
-const BIND_RETRY_DELAY: Duration = Duration::from_millis(10);
+use crate::error::{ErrorKind, Result};
+use crate::node::ClusterNode;
+use crate::transport::local;
 
 /// This process's participant in a cluster: a running node, or only a client if the node runs elsewhere.
 #[derive(Debug)]
 pub struct OpenNode {
-    /// The running node, or None if this process is only a client of the cluster.
-    node: Option<ClusterNode>,
-    /// HTTP server, or None if the configuration has no address for it.
-    #[cfg(feature = "http")]
-    http: Option<HttpServer>,
+    /// The running node, or None if this process is a client.
+    running: Option<RunningNode>,
+    /// Task of a client that takes over when the process of its node ends.
+    standby: Option<Standby>,
     session: Arc<ClusterSession>,
-    /// Locks of the node's folders; empty for a client.
-    locks: Vec<FolderLock>,
-}
-
-/// Reason why a process starts its cluster node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
-    /// The process only needs to read and write stores, often briefly.
-    UseStores,
-    /// The process is a server that runs the node until it is stopped, like `plimsoll node`.
-    RunNode,
 }
 
 impl OpenNode {
@@ -59,10 +41,10 @@ impl OpenNode {
     ///   support an option, such as HTTP.
     /// - `INTERNAL` if the folder is damaged.
     pub async fn open(options: &ClusterOptions, entries: &[RegistryEntry]) -> Result<Self> {
-        Self::open_for(Purpose::UseStores, options, entries).await
+        Self::open_for(Purpose::Exclusive, options, entries).await
     }
 
-    /// Opens the node like [`OpenNode::open`]. With [`Purpose::RunNode`], also waits for a previous server to exit.
+    /// Opens the node like [`OpenNode::open`], or a client of another process if the purpose allows that.
     ///
     /// # Errors
     /// As [`OpenNode::open`].
@@ -73,94 +55,74 @@ impl OpenNode {
     ) -> Result<Self> {
         if options.raft.role == RaftRole::Client {
             let servers = options.membership.join_addrs.iter().map(ToString::to_string).collect();
-            return Self::client(options, servers);
+            return Ok(Self::client(client_options(options, servers)?, None));
         }
-
-        // Check everything before the first change on disk, so that a failed start leaves nothing behind.
-        reject_unsupported_eviction(options)?;
-        let node_options = node_options(options, entries)?;
         let folders = NodeFolders::new(options);
-        folders.check_no_data_is_left_behind()?;
-        folders.check_writable()?;
-        #[cfg(feature = "http")]
-        check_http_address_is_free(options, &folders).await?;
-        #[cfg(not(feature = "http"))]
-        reject_unsupported_http(options)?;
+        let running = match RunningNode::start(purpose, options, entries).await {
+            Ok(running) => running,
+            // An older release, or a process of another user, may still accept clients on its port.
+            Err(error) if purpose.shares() && error.kind() == ErrorKind::Unavailable => {
+                let address = client_address(options).filter(|_| folders.are_locked());
+                let addresses = vec![address.ok_or(error)?];
+                return Ok(Self::client(client_options(options, addresses)?, None));
+            }
+            Err(error) => return Err(error),
+        };
 
-        let wait_for_server_exit = purpose == Purpose::RunNode;
-        let disks = folders.open(wait_for_server_exit).await?;
-        let mut locks = vec![disks.raft.lock()];
-        locks.extend(disks.crdt.as_ref().map(FsDisk::lock));
-
-        // Bind only now: the process that held the folder locks may also have held the address.
-        #[cfg(feature = "http")]
-        let listener = bind_http(options).await?;
-        let node = ClusterNode::open_on(disks, node_options, RandomNumbers::from_system()).await?;
-        let handle = node.handle().clone();
-        Ok(Self {
-            node: Some(node),
-            #[cfg(feature = "http")]
-            http: listener.map(|listener| listener.serve(handle.clone(), Some(folders.raft_dir))),
-            session: Arc::new(ClusterSession::new(ClusterAccess::Node(handle))),
-            locks,
+        // A node that `plimsoll node` may want back is used through its socket, like that of another process.
+        let is_borrowed = |running: &RunningNode| {
+            purpose.shares() && running.is_serving() && folders.belong_to_a_server()
+        };
+        Ok(match running {
+            Some(running) if !is_borrowed(&running) => Self::direct(running),
+            running => {
+                let addresses = local::address_of(&folders.socket).into_iter().collect();
+                let name = options.name.clone();
+                let standby = Standby::start(options, entries, running);
+                Self::client(
+                    ClientOptions { addresses, secret: local::SECRET, name },
+                    Some(standby),
+                )
+            }
         })
     }
 
-    /// Returns a client of another local process that already runs this node.
-    ///
-    /// Returns None if no process runs the node, or the node accepts no clients.
-    ///
-    /// # Errors
-    /// `INVALID` for a secret that can't be read.
-    pub(super) fn connect_to_other_process(options: &ClusterOptions) -> Result<Option<Self>> {
-        let is_running = NodeFolders::new(options).are_locked();
-        if !is_running {
-            return Ok(None);
-        }
-        let Some(mut address) = options.client.socket_addr() else { return Ok(None) };
-
-        // A node that listens on all addresses is reachable on the loopback address.
-        match address.ip() {
-            IpAddr::V4(Ipv4Addr::UNSPECIFIED) => address.set_ip(Ipv4Addr::LOCALHOST.into()),
-            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => address.set_ip(Ipv6Addr::LOCALHOST.into()),
-            _ => {}
-        }
-        Self::client(options, vec![address.to_string()]).map(Some)
+    fn direct(running: RunningNode) -> Self {
+        let session = ClusterSession::new(ClusterAccess::Node(running.node.handle().clone()));
+        Self { running: Some(running), standby: None, session: Arc::new(session) }
     }
 
-    fn client(options: &ClusterOptions, server_addresses: Vec<String>) -> Result<Self> {
-        let client = Client::new(client_options(options, server_addresses)?);
-        Ok(Self {
-            node: None,
-            #[cfg(feature = "http")]
-            http: None,
-            session: Arc::new(ClusterSession::new(ClusterAccess::Client(client))),
-            locks: Vec::new(),
-        })
+    fn client(options: ClientOptions, standby: Option<Standby>) -> Self {
+        let session = ClusterSession::new(ClusterAccess::Client(Client::new(options)));
+        Self { running: None, standby, session: Arc::new(session) }
+    }
+
+    /// Takes the node from a client that has taken over. The client goes on using it through the socket.
+    pub(super) async fn keep_node(&self) -> Option<Self> {
+        self.standby.as_ref()?.keep_node().await.map(Self::direct)
     }
 
     /// Records in the lock files that a server holds them, so that other processes do not wait for their release.
     pub(super) fn mark_locks_as_long_lived(&self) {
-        for lock in &self.locks {
-            // A failure is harmless: other processes then wait a few seconds for the lock.
-            _ = lock.announce_node();
-        }
+        self.running.iter().for_each(RunningNode::mark_locks_as_long_lived);
     }
 
     /// Returns the node in this process, or None for a client.
     #[must_use]
     pub const fn node(&self) -> Option<&ClusterNode> {
-        self.node.as_ref()
+        match &self.running {
+            Some(running) => Some(&running.node),
+            None => None,
+        }
     }
 
     /// Stops the node after its acknowledged writes are durable.
     pub async fn close(&self) {
-        #[cfg(feature = "http")]
-        if let Some(http) = &self.http {
-            http.close().await;
+        if let Some(standby) = &self.standby {
+            standby.close().await;
         }
-        if let Some(node) = &self.node {
-            node.close().await;
+        if let Some(running) = &self.running {
+            running.close().await;
         }
     }
 
@@ -171,77 +133,15 @@ impl OpenNode {
     }
 }
 
-/// Test-binds the HTTP address before a node's first start, so that a busy address leaves no data folders behind.
-///
-/// # Errors
-/// `UNAVAILABLE` if the address is in use.
-#[cfg(feature = "http")]
-async fn check_http_address_is_free(
-    options: &ClusterOptions,
-    folders: &NodeFolders<'_>,
-) -> Result<()> {
-    let folders_exist = || folders.have_data() || folders.are_locked();
-    if folders_exist() {
-        return Ok(());
-    }
-    let bind_result = bind_http_or_give_up(options, folders_exist).await;
+/// Returns the address at which a node on this computer accepts clients, or None if it has no such port.
+fn client_address(options: &ClusterOptions) -> Option<String> {
+    let mut address = options.client.socket_addr()?;
 
-    // Another process may have started the same node meanwhile. A busy address is then expected.
-    if folders_exist() {
-        return Ok(());
+    // A node that listens on all addresses is reachable on the loopback address.
+    match address.ip() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => address.set_ip(Ipv4Addr::LOCALHOST.into()),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => address.set_ip(Ipv6Addr::LOCALHOST.into()),
+        _ => {}
     }
-    bind_result.map(|_listener| ())
-}
-
-/// Binds the HTTP address. Returns None if no address is configured.
-#[cfg(feature = "http")]
-async fn bind_http(options: &ClusterOptions) -> Result<Option<HttpListener>> {
-    let never_give_up_early = || false;
-    bind_http_or_give_up(options, never_give_up_early).await
-}
-
-/// Binds the HTTP address, if one is configured. Retries until [`BIND_TIMEOUT`], or until `should_give_up` is true.
-///
-/// # Errors
-/// `UNAVAILABLE` if the address is in use.
-#[cfg(feature = "http")]
-async fn bind_http_or_give_up(
-    options: &ClusterOptions,
-    should_give_up: impl Fn() -> bool,
-) -> Result<Option<HttpListener>> {
-    let Some(address) = options.http.socket_addr() else { return Ok(None) };
-    let deadline = Instant::now() + BIND_TIMEOUT;
-    loop {
-        match HttpListener::bind(address).await {
-            Ok(listener) => return Ok(Some(listener)),
-            Err(error) if Instant::now() >= deadline || should_give_up() => return Err(error),
-            // Another starting process could be holding the address briefly, to test that it is free.
-            Err(_) => tokio::time::sleep(BIND_RETRY_DELAY).await,
-        }
-    }
-}
-
-/// Rejects the option to evict long-absent members, which is not implemented.
-fn reject_unsupported_eviction(options: &ClusterOptions) -> Result<()> {
-    if options.crdt.eviction_horizon.is_some() {
-        return Err(Error::invalid(
-            "this build can't evict absent members: write \
-             cluster.crdt.eviction_horizon: 0, and remove a member that will not come back",
-        )
-        .with_detail("field", "cluster.crdt.eviction_horizon"));
-    }
-    Ok(())
-}
-
-/// Rejects an HTTP address, which this build does not support, instead of ignoring it.
-#[cfg(not(feature = "http"))]
-fn reject_unsupported_http(options: &ClusterOptions) -> Result<()> {
-    if options.http.socket_addr().is_some() {
-        return Err(Error::invalid(
-            "this build has no HTTP server: build it with the feature http, or remove the \
-             section cluster.http",
-        )
-        .with_detail("field", "cluster.http"));
-    }
-    Ok(())
+    Some(address.to_string())
 }

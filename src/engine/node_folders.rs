@@ -1,29 +1,69 @@
 //! The data folders of a node. One process at a time can open them; any number can read them.
 
+use std::cell::Cell;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::Purpose;
 use crate::config::{ClusterOptions, default_folder};
 use crate::error::{Error, Result};
+use crate::fork::Marked;
 use crate::node::{Disks, storage_error};
-use crate::private_files::folder_builder;
+use crate::private_files::{file_options, folder_builder};
 use crate::storage::{DiskError, DiskErrorKind, StorageError};
 use crate::storage_fs::{self, FsDisk, Patience};
+use crate::transport::local;
 
 /// Maximum time to wait for another process to release a folder lock. The wait restarts for each new lock holder.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of attempts to take a [`ServerClaim`].
+const CLAIM_ATTEMPTS: usize = 40;
 
 /// Data folders of a node: one for the Raft engine, one for the CRDT replicas.
 pub(super) struct NodeFolders<'a> {
     options: &'a ClusterOptions,
     pub(super) raft_dir: PathBuf,
     pub(super) crdt_dir: PathBuf,
+    /// Socket on which the process that runs the node serves the others.
+    pub(super) socket: PathBuf,
+    claim_file: PathBuf,
+}
+
+/// Lock with which `plimsoll node` asks other processes to leave the folders to it.
+#[derive(Debug)]
+pub(super) struct ServerClaim {
+    _file: Marked<File>,
+}
+
+impl ServerClaim {
+    /// Returns None if another server has the claim, or the file can't be created.
+    fn take(path: &Path) -> Option<Self> {
+        // Without a socket, those who leave the folders to the server could not use it.
+        local::address_of(path)?;
+        let mut options = file_options();
+        let file = Marked::open(|| options.write(true).create(true).open(path)).ok()?;
+        // Each look of a standby locks the file for a moment.
+        for _ in 0..CLAIM_ATTEMPTS {
+            if file.try_lock().is_ok() {
+                return Some(Self { _file: file });
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        None
+    }
 }
 
 impl<'a> NodeFolders<'a> {
     pub(super) fn new(options: &'a ClusterOptions) -> Self {
         let system_dir = options.raft.data_dir.join("_sys");
-        Self { options, raft_dir: system_dir.join("raft"), crdt_dir: system_dir.join("kvcrdt") }
+        Self {
+            options,
+            raft_dir: system_dir.join("raft"),
+            crdt_dir: system_dir.join("kvcrdt"),
+            socket: system_dir.join("socket"),
+            claim_file: system_dir.join("server"),
+        }
     }
 
     /// Returns true if a node has written data to the folders.
@@ -57,28 +97,76 @@ impl<'a> NodeFolders<'a> {
         Ok(())
     }
 
+    /// Returns true if a process runs the node, and this one may use its socket.
+    pub(super) fn are_served(&self) -> bool {
+        is_served(&self.socket)
+    }
+
+    /// Returns true if `plimsoll node` has ever asked for the folders.
+    pub(super) fn belong_to_a_server(&self) -> bool {
+        self.claim_file.exists()
+    }
+
+    /// Returns true if `plimsoll node` has the folders or waits for them.
+    pub(super) fn are_claimed(&self) -> bool {
+        storage_fs::is_file_locked(&self.claim_file)
+    }
+
+    /// Returns true if the process that had the folders has ended, and was not `plimsoll node`.
+    pub(super) fn are_abandoned(&self) -> bool {
+        let may_be_restarting =
+            || self.belong_to_a_server() && storage_fs::was_last_held_by_node(&self.raft_dir);
+        // Removed folders stay removed.
+        !self.are_locked() && self.raft_dir.is_dir() && !self.are_claimed() && !may_be_restarting()
+    }
+
     /// Creates and locks the data folders. Waits a few seconds if another process holds the locks.
     ///
-    /// If a server (`plimsoll node`) holds the locks, this fails after a short check, unless
-    /// `wait_for_server_exit` is set.
-    pub(super) async fn open(&self, wait_for_server_exit: bool) -> Result<Disks<FsDisk>> {
+    /// If a server holds the locks, this fails after a short check, unless the purpose is to run a server too.
+    /// Returns None if the purpose allows to be a client, and another process serves the folders or has claimed them.
+    pub(super) async fn open(
+        &self,
+        purpose: Purpose,
+    ) -> Result<Option<(Disks<FsDisk>, Option<ServerClaim>)>> {
         let is_new = !self.have_data();
 
         // Waiting for a file lock blocks the thread.
-        let lock_wait = Patience { for_each: LOCK_TIMEOUT, waits_for_nodes: wait_for_server_exit };
-        let raft_dir = self.raft_dir.clone();
-        let crdt_dir = self.crdt_dir.clone();
+        let waits_for_nodes = matches!(purpose, Purpose::RunNode | Purpose::Server);
+        let lock_wait = Patience { for_each: LOCK_TIMEOUT, waits_for_nodes };
+        let (raft_dir, crdt_dir) = (self.raft_dir.clone(), self.crdt_dir.clone());
+        let (socket, claim_file) = (self.socket.clone(), self.claim_file.clone());
         let open_task = tokio::task::spawn_blocking(move || {
-            let raft = FsDisk::open_within(&raft_dir, &lock_wait)?;
-            let crdt = FsDisk::open_within(&crdt_dir, &lock_wait)?;
-            Ok(Disks { raft, crdt: Some(crdt) })
+            let is_client = Cell::new(false);
+            let gives_up = || {
+                is_client.set(purpose.shares() && is_served(&socket));
+                is_client.get()
+            };
+            let is_promised = || {
+                purpose.shares()
+                    && !storage_fs::is_locked(&raft_dir)
+                    && storage_fs::is_file_locked(&claim_file)
+            };
+            if gives_up() || is_promised() {
+                return Ok(None);
+            }
+            let claim = || (purpose == Purpose::Server).then(|| ServerClaim::take(&claim_file))?;
+            let early_claim = claim();
+            let raft = match FsDisk::open_unless(&raft_dir, &lock_wait, &gives_up) {
+                Err(_) if is_client.get() => return Ok(None),
+                result => result?,
+            };
+            let crdt = Some(FsDisk::open_within(&crdt_dir, &lock_wait)?);
+            // The folder was new, or a previous server had the claim.
+            Ok(Some((Disks { raft, crdt }, early_claim.or_else(claim))))
         });
         let result = open_task.await.expect("opening a folder does not panic");
-        let disks = result.map_err(|error| self.diagnose_open_error(error))?;
+        let Some(opened) = result.map_err(|error| self.diagnose_open_error(error))? else {
+            return Ok(None);
+        };
 
         // Record who owns the folder, so that the node finds its data even if the host is renamed.
         default_folder::write_owner_marker(&self.options.name, self.data_dir(), is_new);
-        Ok(disks)
+        Ok(Some(opened))
     }
 
     /// Converts a failure to open the data folders to an error that names the cause and the fix.
@@ -119,6 +207,10 @@ impl<'a> NodeFolders<'a> {
     fn data_dir(&self) -> &Path {
         &self.options.raft.data_dir
     }
+}
+
+fn is_served(socket: &Path) -> bool {
+    local::address_of(socket).is_some() && local::is_listening(socket)
 }
 
 /// Converts a failure to read a data folder to an error that names the cause.

@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
 use super::lazy_node::{LazyNode, WeakNode, store_closed};
-use super::node::{OpenNode, Purpose};
+use super::node::OpenNode;
 use crate::clock::{Clock as _, UnixMillis};
-use crate::entry::{Change, Version};
+use crate::entry::{Change, Shapes, Version};
 use crate::error::Result;
 use crate::keyspace::Keyspace;
 use crate::kv::StateMachine;
@@ -35,6 +35,7 @@ const REMOVAL_RETRY_DELAY: Duration = Duration::from_secs(5);
 pub(super) struct PollingWatch {
     node: WeakNode,
     keyspace: Keyspace,
+    /// Query for a store that has no data yet. Its watch begins with the first change.
     query: WatchQuery,
     rights: Rights,
     /// Position after the last reported change, or None until the store is first written.
@@ -62,7 +63,7 @@ impl PollingWatch {
         Self {
             node: node.clone(),
             keyspace: keyspace.clone(),
-            query: query.clone(),
+            query: WatchQuery { after: query.after.or(Some(Version::BEGINNING)), ..query.clone() },
             rights: rights.clone(),
             cursor,
             last_removal: None,
@@ -82,7 +83,7 @@ impl PollingWatch {
             if lazy_node.is_closed().await {
                 return Err(store_closed());
             }
-            if let Some(running_node) = lazy_node.get_if_open().await? {
+            if let Some(running_node) = lazy_node.get_if_running().await? {
                 self.switch_to_live_watch(running_node).await?;
                 continue;
             }
@@ -97,12 +98,9 @@ impl PollingWatch {
 
     async fn switch_to_live_watch(&mut self, node: &OpenNode) -> Result<()> {
         let store = RaftStore::new(Arc::clone(node.session()), self.keyspace.clone());
-        let live_watch = match &self.cursor {
-            // Continue after the last reported change.
-            Some(cursor) => store.watch(&cursor.query(), &self.rights).await?,
-            None => store.watch_from_beginning(&self.query, &self.rights).await?,
-        };
-        self.live_watch = Some(live_watch);
+        // Continue after the last reported change.
+        let query = self.cursor.as_ref().map_or_else(|| self.query.clone(), WatchCursor::query);
+        self.live_watch = Some(store.watch(&query, &self.rights).await?);
         Ok(())
     }
 
@@ -114,13 +112,18 @@ impl PollingWatch {
             SavedMachine::Unfounded => return Ok(None),
             // Other members have joined, so the files don't show what is committed. Start the node instead.
             SavedMachine::Shared => {
-                node.get_or_open(Purpose::UseStores).await?;
+                node.get_or_open().await?;
                 return Ok(None);
             }
         };
         let cursor = match &mut self.cursor {
             Some(cursor) => cursor,
-            None => self.cursor.insert(self.initial_cursor(&machine)?),
+            None => self.cursor.insert(WatchCursor::new(
+                &machine,
+                &self.keyspace,
+                &self.query,
+                &self.rights,
+            )?),
         };
         let change = cursor.next(&machine)?;
         if change.is_none() {
@@ -128,14 +131,6 @@ impl PollingWatch {
             self.remove_expired_entry(node, &machine).await;
         }
         Ok(change)
-    }
-
-    /// Returns the cursor for a watch that began before the store's first write.
-    fn initial_cursor(&self, machine: &StateMachine) -> Result<WatchCursor> {
-        let before_first_change = Version::Numbered { epoch: machine.epoch(), revision: 0 };
-        let after = self.query.after.unwrap_or(before_first_change);
-        let query = WatchQuery { after: Some(after), ..self.query.clone() };
-        WatchCursor::new(machine, &self.keyspace, &query, &self.rights)
     }
 
     /// Starts a temporary node to remove an expired entry, unless another process runs the node and removes it.
@@ -172,6 +167,13 @@ impl ChangeSource for PollingWatch {
         match &self.live_watch {
             Some(watch) => watch.position(),
             None => self.cursor.as_ref().map(WatchCursor::last_scanned_version),
+        }
+    }
+
+    fn shapes(&self) -> Shapes {
+        match &self.live_watch {
+            Some(watch) => watch.shapes(),
+            None => self.cursor.as_ref().map(WatchCursor::shapes).unwrap_or_default(),
         }
     }
 }

@@ -10,12 +10,11 @@ use std::time::Duration;
 
 use tokio::sync::OnceCell;
 
+use super::Purpose;
 #[cfg(feature = "node")]
 use super::lazy_node::LazyNode;
 #[cfg(feature = "node")]
 use super::lazy_store::{LazyStore, ReplicatedKind};
-#[cfg(feature = "node")]
-use super::node::Purpose;
 use crate::config::{Config, EntryId, EntryKind, RegistryEntry};
 use crate::error::{Error, Result};
 #[cfg(feature = "postgres")]
@@ -41,14 +40,15 @@ pub(super) struct Resources {
 }
 
 impl Resources {
-    pub(super) fn new(config: Arc<Config>) -> Self {
+    #[cfg_attr(not(feature = "node"), allow(unused_variables))]
+    pub(super) fn new(config: Arc<Config>, purpose: Purpose) -> Self {
         let store_entries = config.entries().iter().filter(|entry| entry.kind().is_store());
         Self {
             stores: store_entries.map(|entry| (entry.id().clone(), OnceCell::new())).collect(),
             #[cfg(feature = "sql")]
             databases: create_databases(&config),
             #[cfg(feature = "node")]
-            node: LazyNode::from_config(&config).map(Arc::new),
+            node: LazyNode::from_config(&config, purpose).map(Arc::new),
             config,
         }
     }
@@ -103,7 +103,7 @@ impl Resources {
             EntryKind::RaftStore(_) | EntryKind::CrdtStore(_) => {
                 // Opening the node creates its data folders.
                 let node = self.node().ok_or_else(|| no_cluster_error(entry))?;
-                node.get_or_open(Purpose::UseStores).await?;
+                node.get_or_open().await?;
                 Ok(())
             }
             _ => Ok(()),
@@ -151,7 +151,7 @@ impl Resources {
     ) -> Result<Arc<dyn Store>> {
         let lazy_node = self.node.as_ref().ok_or_else(|| no_cluster_error(entry))?;
 
-        // Don't start a standalone node before the first write: a running node locks out other processes.
+        // Don't start a standalone node before the first write: a running node locks out older releases and other users.
         if lazy_node.is_standalone() {
             let store = LazyStore::new(lazy_node, kind);
             store.check_saved_data_is_readable().await?;
@@ -160,7 +160,7 @@ impl Resources {
 
         // Don't wait for the other members, which may be down for long. Each request reports their absence.
         let sync_timeout = Duration::ZERO;
-        match lazy_node.get_or_open(Purpose::UseStores).await {
+        match lazy_node.get_or_open().await {
             Ok(node) => Ok(kind.open_store(node, sync_timeout).await),
             // Another process runs the node and accepts no clients. The data on disk is still readable.
             Err(_) if lazy_node.folders().are_locked() => {

@@ -69,6 +69,7 @@ impl Collector for NodeMetrics {
         self.write_store_counts(&mut writer)?;
         self.write_connections(&mut writer)?;
         self.write_requests(&mut writer)?;
+        self.write_server(&mut writer)?;
         self.write_raft_activity(&mut writer)
     }
 }
@@ -303,6 +304,29 @@ impl NodeMetrics {
             ([("operation", operation.as_str())], metrics.request_times(operation))
         });
         writer.duration_histograms("request", "Duration of requests", durations)
+    }
+
+    fn write_server(&self, writer: &mut MetricWriter<'_>) -> fmt::Result {
+        let server = &self.node.metrics().server;
+        let help = "Open connections for gRPC and JSON";
+        writer.gauge("server_connections", help, None, server.connections.value())?;
+        let help = "Open watches over gRPC and JSON";
+        writer.gauge("server_watches", help, None, server.watches.value())?;
+        let tokens = [("missing", &server.missing_tokens), ("unknown", &server.unknown_tokens)];
+        let tokens = tokens.map(|(reason, counter)| ([("reason", reason)], counter.value()));
+        writer.counters("server_tokens_rejected", "Calls without a valid token", None, tokens)?;
+
+        let methods = server.methods();
+        let calls = methods.iter().flat_map(|(call, metrics)| {
+            metrics.results.iter().map(|(result, count)| {
+                ([("api", call.api), ("method", call.method), ("result", result.as_str())], *count)
+            })
+        });
+        writer.counters("server_calls", "Finished calls over gRPC and JSON", None, calls)?;
+        let times = methods
+            .iter()
+            .map(|(call, metrics)| ([("api", call.api), ("method", call.method)], &metrics.times));
+        writer.duration_histograms("server_call", "Time until a response starts", times)
     }
 
     fn write_raft_activity(&self, writer: &mut MetricWriter<'_>) -> fmt::Result {

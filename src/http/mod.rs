@@ -29,6 +29,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use crate::error::{Error, Result};
+use crate::fork::Marked;
 use crate::node::NodeHandle;
 use readiness::Readiness;
 use serve::Service;
@@ -37,7 +38,7 @@ use serve::Service;
 /// in use is an early error.
 #[derive(Debug)]
 pub struct HttpListener {
-    listener: TcpListener,
+    listener: Marked<TcpListener>,
     address: SocketAddr,
 }
 
@@ -60,7 +61,7 @@ impl HttpListener {
                 .with_detail("address", address.to_string())
                 .with_detail("field", "cluster.http")
         };
-        let listener = TcpListener::bind(address).await.map_err(failed)?;
+        let listener = Marked::bind(TcpListener::bind(address)).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
         Ok(Self { listener, address })
     }

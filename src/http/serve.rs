@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use super::exposition::{self, NodeMetrics};
 use super::readiness::Readiness;
+use crate::fork::Marked;
 use crate::limits::{
     HTTP_CONNECTION_MS_MAX, HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_PROBE_MS_MAX,
 };
@@ -53,7 +54,7 @@ pub(super) struct Service {
 
 impl Service {
     /// Accepts connections. They all end when the future is dropped.
-    pub async fn run(self, listener: TcpListener) {
+    pub async fn run(self, listener: Marked<TcpListener>) {
         let permits = Arc::new(Semaphore::new(HTTP_CONNECTIONS_MAX));
         let mut connections = JoinSet::new();
         loop {

@@ -106,7 +106,7 @@ fn is_stored_exactly(number: &str) -> bool {
 }
 
 /// Returns true if printing `float` gives the same significant digits as the text `number`.
-#[cfg(any(feature = "lua", test))]
+#[cfg(any(feature = "lua-api", test))]
 pub(crate) fn float_round_trips(number: &str, float: f64) -> bool {
     significant_digits(&format!("{float:e}")) == significant_digits(number)
 }

@@ -271,6 +271,12 @@ pub enum RejectionReason {
 }
 
 impl Rejection {
+    /// Rejection of a command whose sequence number was used for other writes.
+    ///
+    /// Older clients decode it too, as a number that is used up. No write has the position 0.
+    pub(crate) const NUMBER_OF_OTHER_WRITES: Self =
+        Self { reason: RejectionReason::SequenceTooLow, index: Some(0) };
+
     /// Creates a rejection that blames no particular write, for example for an expired session.
     pub(super) const fn for_whole_command(reason: RejectionReason) -> Self {
         Self { reason, index: None }
@@ -282,6 +288,10 @@ impl Rejection {
     /// have succeeded. The caller must add that information.
     #[must_use]
     pub fn to_error(&self, key: &str) -> Error {
+        if *self == Self::NUMBER_OF_OTHER_WRITES {
+            return Error::invalid("the request id belongs to another write; use a new number")
+                .with_detail("reason", "reused");
+        }
         let error = match self.reason {
             RejectionReason::Exists(version) => {
                 Error::already_exists(format!("the key {key:?} exists"))

@@ -82,7 +82,12 @@ impl StateMachine {
         check_last_use(id, session)?;
 
         // A session caches the results of its commands, in case the client retries them.
-        for (seq, CachedResult { execution, result }) in &session.results {
+        for (seq, CachedResult { execution, result, writes_hash }) in &session.results {
+            require(
+                writes_hash.is_none() || self.switched_at.is_some(),
+                InvalidSnapshot::should_have("a cached result of this format version"),
+            )?;
+
             // The window is the range of sequence numbers that the client may still retry.
             require(
                 session.is_in_window(*seq),

@@ -18,20 +18,22 @@
 //!
 //! The timestamp has a fixed position, so [`LogEntry::peek_stamp`] can read it without decoding the command.
 //! A command has exactly one encoding: decoding and encoding again returns the same bytes.
+//!
+//! Commands have the format version 1. The version 2 marks the entry that [switches](super::format) the
+//! cluster. Its command only advances log time, and an older node stops at it.
 
 use bytes::Bytes;
 
 use super::command::{Action, Command, SessionStamp, Write};
 use super::wire::{
-    decode_key, decode_session_id, decode_value, decode_version, encode_key, encode_session_id,
-    encode_version,
+    FIRST_FORMAT, NEWEST_FORMAT, decode_key, decode_session_id, decode_value, decode_version,
+    encode_key, encode_session_id, encode_version,
 };
 use crate::clock::UnixMillis;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::entry::{Condition, Ttl, Version};
 use crate::limits::TRANSACTION_OPERATIONS_MAX;
 
-const FORMAT_VERSION: u8 = 1;
 /// Size of a log entry's header (format version and timestamp), in bytes.
 const HEADER_BYTES: usize = 9;
 
@@ -74,10 +76,25 @@ impl LogEntry {
     #[must_use]
     pub fn prepend_stamp(stamp: UnixMillis, command: &[u8]) -> Bytes {
         let mut writer = Writer::with_capacity(HEADER_BYTES + command.len());
-        writer.byte(FORMAT_VERSION);
+        writer.byte(FIRST_FORMAT);
         writer.fixed(stamp.0);
         writer.raw(command);
         writer.finish()
+    }
+
+    /// Returns the encoded entry that switches a cluster to format version 2.
+    #[cfg(feature = "raft")]
+    pub(crate) fn format_switch(stamp: UnixMillis) -> Vec<u8> {
+        let mut bytes = Self { stamp, command: Command::new(Action::Advance) }.encode().to_vec();
+        bytes[0] = NEWEST_FORMAT;
+        bytes
+    }
+
+    /// Returns true if an encoded entry switches the cluster to format version 2.
+    pub(crate) fn is_format_switch(bytes: &[u8]) -> bool {
+        const NO_SESSION: u8 = 0;
+        bytes.first() == Some(&NEWEST_FORMAT)
+            && bytes.get(HEADER_BYTES..) == Some(&[NO_SESSION, ACTION_ADVANCE_TIME])
     }
 
     /// Decodes a log entry.
@@ -85,8 +102,9 @@ impl LogEntry {
     /// # Errors
     /// If the bytes are damaged or have another format version.
     pub fn decode(bytes: Bytes) -> Decoded<Self> {
+        let is_switch = Self::is_format_switch(&bytes);
         let mut reader = Reader::new(bytes);
-        if reader.byte("a format version")? != FORMAT_VERSION {
+        if reader.byte("a format version")? != FIRST_FORMAT && !is_switch {
             return Err(reader.expected("a log entry of this format version"));
         }
         let stamp = UnixMillis(reader.fixed("a stamp")?);
@@ -99,7 +117,7 @@ impl LogEntry {
     #[must_use]
     pub fn peek_stamp(bytes: &[u8]) -> Option<UnixMillis> {
         let (version, rest) = bytes.split_first()?;
-        if *version != FORMAT_VERSION {
+        if *version != FIRST_FORMAT && !Self::is_format_switch(bytes) {
             return None;
         }
         let stamp = rest.first_chunk::<8>()?;
@@ -190,7 +208,7 @@ fn decode_writes(reader: &mut Reader) -> Decoded<Vec<Write>> {
     (0..count).map(|_| decode_write(reader)).collect()
 }
 
-fn encode_write(writer: &mut Writer, write: &Write) {
+pub(super) fn encode_write(writer: &mut Writer, write: &Write) {
     match write {
         Write::Put { key, value, ttl, condition } => {
             writer.byte(WRITE_PUT);

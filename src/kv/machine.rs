@@ -2,7 +2,8 @@
 //!
 //! [`StateMachine::apply`] takes these steps:
 //! 1. It advances log time to the command's timestamp.
-//! 2. It asks the client's session whether the command is new. A retry gets the cached result.
+//! 2. It asks the client's session whether the command is new. A retry gets the cached result, and
+//!    other writes with the same number are rejected.
 //! 3. It checks all conditions, and rejects the command if one of them fails.
 //! 4. It executes the writes. Each change of a key produces an event for watchers.
 //! 5. It records the events in the history, as one new revision.
@@ -21,6 +22,7 @@ use super::history::{History, KeyEvent, RevisionChange};
 use super::key::QualifiedKey;
 use super::record::Record;
 use super::session::{Admission, CachedResult, Sessions};
+use super::writes_hash::WritesHash;
 use crate::clock::UnixMillis;
 use crate::codec::Writer;
 use crate::entry::{Condition, EventKind, Version};
@@ -32,6 +34,8 @@ pub struct StateMachine {
     pub(super) epoch: u64,
     pub(super) revision: u64,
     pub(super) log_time: UnixMillis,
+    /// Log index of the switch to format version 2, or None in version 1.
+    pub(super) switched_at: Option<u64>,
     pub(super) entries: Entries,
     pub(super) sessions: Sessions,
     pub(super) history: History,
@@ -70,6 +74,7 @@ impl StateMachine {
             epoch,
             revision: 0,
             log_time,
+            switched_at: None,
             entries: Entries::default(),
             sessions: Sessions::default(),
             history: History::default(),
@@ -94,15 +99,27 @@ impl StateMachine {
     ///
     /// Rejects the action if its session or sequence number is invalid.
     fn execute_once(&mut self, index: u64, session: SessionStamp, action: &Action) -> ApplyResult {
+        // Before the switch, nodes remove shapes, so two copies of a write may differ in them.
+        let writes_hash = self.switched_at.map(|switched_at| {
+            let compares_shapes = session.session.opened_at_index() > switched_at;
+            WritesHash::new(action.writes(), compares_shapes)
+        });
         match self.sessions.admit(index, session) {
             Admission::Execute => {
                 let applied = self.execute(index, action);
 
                 // Cache the result, in case the client retries the command.
                 let execution = Execution { index, log_time: self.log_time };
-                let cached = CachedResult { execution, result: applied.reply.clone() };
+                let cached = CachedResult { execution, result: applied.reply.clone(), writes_hash };
                 self.sessions.cache_result(session, cached);
                 applied
+            }
+            Admission::Duplicate(cached)
+                if writes_hash
+                    .zip(cached.writes_hash)
+                    .is_some_and(|(it, first)| !it.repeats(first)) =>
+            {
+                ApplyResult::rejected(Rejection::NUMBER_OF_OTHER_WRITES)
             }
             Admission::Duplicate(cached) => ApplyResult::duplicate(cached),
             Admission::Reject(reason) => {
@@ -279,6 +296,12 @@ impl StateMachine {
         self.revision
     }
 
+    /// Returns the version of the last change. A watch after it continues from this state.
+    #[cfg(any(feature = "node", feature = "store"))]
+    pub(crate) const fn position(&self) -> Version {
+        Version::Numbered { epoch: self.epoch, revision: self.revision }
+    }
+
     /// Returns the state machine's clock: the greatest timestamp of all applied commands.
     #[must_use]
     pub const fn log_time(&self) -> UnixMillis {
@@ -318,6 +341,9 @@ impl StateMachine {
         header.fixed(self.revision);
         header.fixed(self.log_time.0);
         header.fixed(self.history.compacted_revision());
+        if let Some(index) = self.switched_at {
+            header.fixed(index);
+        }
 
         let mut digest = Digest::for_element(ElementKind::MachineHeader, header.as_slice());
         digest.add_hash(self.entries.digest());

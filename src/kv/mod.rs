@@ -30,14 +30,16 @@
 //! |---|---|
 //! | `reads.rs`, `page.rs` | reads and listings |
 //! | `entries.rs`, `session.rs`, `history.rs` | the three parts of the state |
+//! | `writes_hash.rs` | tells a retry from another write with its number |
 //! | `key.rs`, `record.rs` | the two halves of an entry |
-//! | `log_entry.rs`, `snapshot.rs`, `wire.rs` | encodings |
+//! | `log_entry.rs`, `snapshot.rs`, `wire.rs`, `format.rs` | encodings and their versions |
 //! | `digest.rs`, `invariants.rs` | detection of diverged replicas and invalid snapshots |
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
 mod command;
 mod digest;
 mod entries;
+mod format;
 mod history;
 mod invariants;
 mod key;
@@ -49,6 +51,7 @@ mod record;
 mod session;
 mod snapshot;
 pub mod wire;
+mod writes_hash;
 
 pub use command::{
     Action, Command, CommandResult, Execution, Rejection, RejectionReason, SessionId, SessionStamp,
@@ -63,5 +66,8 @@ pub use page::{KeyPage, PageQuery};
 pub use reads::{FreeSpace, MachinePage};
 pub use record::Record;
 pub use snapshot::SnapshotParts;
+#[cfg(feature = "raft")]
+pub(crate) use wire::FIRST_FORMAT;
+pub use wire::NEWEST_FORMAT;
 
 pub use crate::old_names::kv::*;

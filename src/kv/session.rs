@@ -3,7 +3,7 @@
 //! A client numbers its commands, and sends with each one the lowest sequence number that it may still
 //! retry. The session's *window* starts at that number and spans [`SESSION_REPLIES_MAX`] numbers. The
 //! session caches the results of the executed commands in its window:
-//! - A retried command gets the cached result.
+//! - A retried command gets the cached result. A hash tells a retry from other writes with its number.
 //! - A command below the window is rejected, because its result may have been dropped.
 //! - A command above the window is rejected, which limits the size of the cache.
 //! - A command of an unknown session is rejected: it may have been executed before the session was evicted.
@@ -19,9 +19,13 @@ use imbl::{OrdMap, OrdSet};
 use super::command::{CommandResult, Execution, RejectionReason, SessionId, SessionStamp};
 use super::digest::{Digest, ElementKind};
 use super::wire::{decode_result, encode_result, encode_session_id};
+use super::writes_hash::WritesHash;
 use crate::clock::UnixMillis;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::limits::{CLIENT_SESSIONS_MAX, SESSION_REPLIES_MAX};
+
+/// Byte that announces the hash of a cached result. No encoded result starts with it.
+const HASH_FOLLOWS: u8 = 0xff;
 
 /// Client session: remembers the results of a client's commands, so that retries are not executed twice.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,6 +43,8 @@ pub(super) struct ClientSession {
 pub(super) struct CachedResult {
     pub execution: Execution,
     pub result: CommandResult,
+    /// Hash of the command's writes. None if the command was executed in format version 1.
+    pub writes_hash: Option<WritesHash>,
 }
 
 /// Decision whether to execute a client's command.
@@ -201,6 +207,10 @@ impl CachedResult {
     pub fn encode(&self, writer: &mut Writer) {
         writer.unsigned(self.execution.index);
         writer.unsigned(self.execution.log_time.0);
+        if let Some(WritesHash(hash)) = self.writes_hash {
+            writer.byte(HASH_FOLLOWS);
+            writer.fixed(hash);
+        }
         encode_result(writer, &self.result);
     }
 
@@ -208,7 +218,10 @@ impl CachedResult {
         let index = reader.unsigned("where a command was executed")?;
         let log_time = UnixMillis(reader.unsigned("when a command was executed")?);
         let execution = Execution { index, log_time };
-        Ok(Self { execution, result: decode_result(reader)? })
+        let has_hash = reader.skip(HASH_FOLLOWS);
+        let writes_hash =
+            has_hash.then(|| reader.fixed("the hash of a command").map(WritesHash)).transpose()?;
+        Ok(Self { execution, result: decode_result(reader)?, writes_hash })
     }
 }
 

@@ -1,13 +1,14 @@
 //! Snapshots: the whole state of the state machine as bytes. Equal states have equal snapshots.
 //!
-//! Format version 1, with the primitives of [`crate::codec`]:
+//! Format, with the primitives of [`crate::codec`]. Only version 2 has the fields in angle brackets:
 //!
 //! ```text
 //! "PLIMKV"  format version: byte
-//! epoch: fixed  revision  log time (ms)
+//! epoch: fixed  revision  log time (ms)  <log index of the switch to version 2>
 //! entries: count, each: key, value, epoch: fixed, revision, deadline: optional     in key order
 //! sessions: count, each: epoch: fixed, index, min retry seq, last used index,      in id order
-//!           results: count, each: seq, index, log time (ms), result                in seq order
+//!           results: count, each: seq, index, log time (ms),                       in seq order
+//!           <if it has a hash of its writes: the byte 255, hash: fixed>, result
 //! compacted revision, changes: count, each: events: count, each: kind: byte, key, [record]
 //! digest of the state: 16 bytes
 //! ```
@@ -31,8 +32,8 @@ use super::key::{KeyRef, QualifiedKey};
 use super::machine::StateMachine;
 use super::session::{CachedResult, ClientSession, Sessions};
 use super::wire::{
-    decode_events_with, decode_key, decode_record, decode_session_id, encode_events, encode_key,
-    encode_record, encode_session_id,
+    FIRST_FORMAT, NEWEST_FORMAT, decode_events_with, decode_key, decode_record, decode_session_id,
+    encode_events, encode_key, encode_record, encode_session_id,
 };
 use crate::clock::UnixMillis;
 use crate::codec::{DecodeError, Reader, Writer};
@@ -42,7 +43,6 @@ use crate::limits::{CLIENT_SESSIONS_MAX, REVISION_MAX};
 mod tests;
 
 const MAGIC: &[u8] = b"PLIMKV";
-const FORMAT_VERSION: u8 = 1;
 const DIGEST_BYTES: usize = 16;
 /// Target size of the chunks in which a snapshot is encoded, in bytes.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -95,10 +95,13 @@ impl StateMachine {
     /// Encodes the part of the snapshot before the entries.
     fn encode_header(&self, writer: &mut Writer) {
         writer.raw(MAGIC);
-        writer.byte(FORMAT_VERSION);
+        writer.byte(self.format());
         writer.fixed(self.epoch);
         writer.unsigned(self.revision);
         writer.unsigned(self.log_time.0);
+        if let Some(index) = self.switched_at {
+            writer.unsigned(index);
+        }
         writer.count(self.entries.len());
     }
 
@@ -116,9 +119,9 @@ impl StateMachine {
     pub fn from_snapshot(bytes: Bytes) -> Decoded<Self> {
         // Each string names what we expect to read, for the error message.
         let mut reader = Reader::new(bytes);
-        if reader.raw(MAGIC.len(), "a snapshot of the machine")? != MAGIC
-            || reader.byte("a format version")? != FORMAT_VERSION
-        {
+        let has_magic = reader.raw(MAGIC.len(), "a snapshot of the machine")? == MAGIC;
+        let format = reader.byte("a format version")?;
+        if !has_magic || !(FIRST_FORMAT..=NEWEST_FORMAT).contains(&format) {
             return Err(reader.expected("a snapshot of this format version"));
         }
 
@@ -128,10 +131,13 @@ impl StateMachine {
             return Err(reader.expected("a revision within the limit"));
         }
         let log_time = UnixMillis(reader.unsigned("the log time")?);
+        let switched_at = (format > FIRST_FORMAT)
+            .then(|| reader.unsigned("the index of the switch"))
+            .transpose()?;
         let entries = decode_entries(&mut reader)?;
         let sessions = decode_sessions(&mut reader)?;
         let history = decode_history(&mut reader, revision, &entries)?;
-        let machine = Self { epoch, revision, log_time, entries, sessions, history };
+        let machine = Self { epoch, revision, log_time, switched_at, entries, sessions, history };
 
         // The digest detects damaged bytes, and the invariants detect impossible states.
         if reader.raw(DIGEST_BYTES, "the digest")? != machine.digest().0.to_be_bytes()[..] {
@@ -155,7 +161,9 @@ impl StateMachine {
     /// # Errors
     /// See [`StateMachine::from_snapshot`].
     pub fn restore(bytes: Bytes, epoch: u64) -> Decoded<Self> {
-        let machine = Self::from_snapshot(bytes)?;
+        let mut machine = Self::from_snapshot(bytes)?;
+        // The new log may start at any index.
+        machine.switched_at = machine.switched_at.and(Some(0));
         let history = History::starting_after(machine.revision);
         Ok(Self { epoch, sessions: Sessions::default(), history, ..machine })
     }

@@ -31,6 +31,11 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::entry::{EventKind, Version};
 use crate::value::Encoded;
 
+/// First format version, which every release knows.
+pub(crate) const FIRST_FORMAT: u8 = 1;
+/// Newest format version that this release knows.
+pub const NEWEST_FORMAT: u8 = 2;
+
 pub use crate::old_names::kv::wire_functions::*;
 
 const RESULT_WRITTEN: u8 = 0;

@@ -8,6 +8,7 @@
 use mlua::{Either, LuaString, UserDataRef, Value as LuaValue};
 
 use super::call_error::CallError;
+use super::home::{Home, Owned};
 use super::value::{self, ReadLimits, type_of};
 use crate::entry::{Condition, Key, ListQuery, Operation, PutOptions, Ttl, Version};
 use crate::error::{Error, Result};
@@ -16,36 +17,48 @@ use crate::store::{StoreHandle, WatchQuery};
 use crate::value::Value;
 
 /// The `self` argument of a Lua method: an object of type `T`, or another value by mistake.
-pub(super) type SelfArgument<T> = Either<UserDataRef<T>, LuaValue>;
+pub(super) type SelfArgument<T> = Either<UserDataRef<Owned<T>>, LuaValue>;
 
-/// The `self` argument of a store's Lua method.
-pub(super) type StoreArgument = SelfArgument<StoreHandle>;
+/// The `self` argument of a store's Lua method. A handle with the default home is a plain
+/// `StoreHandle`, which a host can borrow.
+pub(super) type StoreArgument = Either<UserDataRef<StoreHandle>, SelfArgument<StoreHandle>>;
 
 /// Returns the object in the `self` argument of a Lua method, or an error if it has another type.
-pub(super) fn self_argument<T: Clone + 'static>(
-    this: &SelfArgument<T>,
+pub(super) fn self_argument<'a, T: Clone + 'static>(
+    this: &'a SelfArgument<T>,
     type_name: &str,
-) -> Result<T, CallError> {
+) -> Result<(T, &'a Home), CallError> {
     match this {
-        Either::Left(object) => Ok(T::clone(object)),
-        Either::Right(other) => Err(CallError::Malformed(Error::invalid(format!(
+        Either::Left(owned) => {
+            let (object, home) = owned.get()?;
+            Ok((object.clone(), home))
+        }
+        Either::Right(other) => Err(CallError::Raised(Error::invalid(format!(
             "this is a method of a {type_name}, but was called on {}: call it as {type_name}:method(...)",
             type_of(other)
         )))),
     }
 }
 
+/// Returns the store handle on which a script called a method, even if it is released.
+pub(super) fn any_store_handle(this: &StoreArgument) -> Result<(StoreHandle, &Home), CallError> {
+    match this {
+        Either::Left(handle) => Ok((StoreHandle::clone(handle), Home::DEFAULT)),
+        Either::Right(this) => self_argument(this, "store"),
+    }
+}
+
 /// Returns the store handle on which a script called a method, or an error if it is released.
-pub(super) fn store_handle(this: &StoreArgument) -> Result<StoreHandle, CallError> {
-    let handle = self_argument(this, "store")?;
+pub(super) fn store_handle(this: &StoreArgument) -> Result<(StoreHandle, &Home), CallError> {
+    let (handle, home) = any_store_handle(this)?;
     handle.check_released()?;
-    Ok(handle)
+    Ok((handle, home))
 }
 
 /// Parses a key or an ID as UTF-8. `name` identifies the argument in error messages.
 pub(super) fn string(name: &str, argument: &LuaValue) -> Result<String, CallError> {
     let LuaValue::String(string) = argument else {
-        return Err(CallError::Malformed(Error::invalid(format!(
+        return Err(CallError::Raised(Error::invalid(format!(
             "the {name} must be a string, not {}",
             type_of(argument)
         ))));
@@ -129,7 +142,7 @@ pub(super) fn operations(argument: &LuaValue) -> Result<Vec<Operation>, CallErro
         let item: LuaValue = list.raw_get(index)?;
         operations.push(operation(&item).map_err(|error| match error {
             CallError::Failed(error) => CallError::Failed(at_operation(error, index)),
-            CallError::Malformed(error) => CallError::Malformed(at_operation(error, index)),
+            CallError::Raised(error) => CallError::Raised(at_operation(error, index)),
             lua @ CallError::Lua(_) => lua,
         })?);
     }

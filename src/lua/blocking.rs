@@ -4,11 +4,14 @@
 //!
 //! Blocking suits a program that runs only this script. It is wrong for a server: other tasks that
 //! use the same Lua state would wait for its lock, and could keep the runtime from ever completing
-//! the call. So the host decides, with [`allow_blocking`].
+//! the call. So the host decides, with [`allow_blocking`]. A thread outside of tokio has no tasks, so
+//! the calls of [`modules`](super::modules) always block there.
 
 use std::future::Future;
 
 use mlua::Lua;
+
+use super::home::Home;
 
 /// Allows the calls of a Lua state to block their thread when Lua can't suspend the script, for
 /// example inside `table.sort`.
@@ -22,30 +25,36 @@ pub fn allow_blocking(lua: &Lua) {
 
 /// Blocks the thread until an operation completes. Returns None if blocking is not allowed or not
 /// possible, or if the script is stopped first.
+///
+/// # Errors
+/// Returns the message of a debug hook that has ended the wait.
 #[cfg(not(target_family = "wasm"))]
-pub(super) fn wait_on_this_thread<T>(lua: &Lua, operation: impl Future<Output = T>) -> Option<T> {
+pub(super) fn wait_on_this_thread<T>(
+    lua: &Lua,
+    home: &Home,
+    operation: impl Future<Output = T> + Unpin,
+) -> Result<Option<T>, String> {
     use tokio::runtime::{Handle, RuntimeFlavor};
-    use tokio::task::block_in_place;
 
-    use super::interrupt::Interrupt;
-
-    let is_blocking_allowed = lua.app_data_ref::<BlockingAllowed>().is_some();
-    if !is_blocking_allowed {
-        return None;
-    }
     // Blocking the only thread of a runtime would keep the operation from ever completing.
-    let runtime = Handle::try_current().ok()?;
-    if runtime.runtime_flavor() != RuntimeFlavor::MultiThread {
-        return None;
+    let has_workers = |runtime: &Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
+    let Ok(runtime) = Handle::try_current() else {
+        let runtime = home.runtime().filter(|runtime| has_workers(runtime));
+        return runtime.map(|runtime| wait_outside_of_tokio(lua, runtime, operation)).transpose();
+    };
+    if lua.app_data_ref::<BlockingAllowed>().is_none() || !has_workers(&runtime) {
+        return Ok(None);
     }
 
     // Wait until the operation completes, or until the script has to stop.
-    let interrupt = lua.app_data_ref::<Interrupt>().map(|interrupt| interrupt.clone());
+    #[cfg(feature = "lua")]
+    let interrupt = lua.app_data_ref::<super::Interrupt>().map(|interrupt| interrupt.clone());
     let stopped = async {
-        match interrupt {
-            Some(interrupt) => interrupt.wait_until_stopped().await,
-            None => std::future::pending().await,
+        #[cfg(feature = "lua")]
+        if let Some(interrupt) = interrupt {
+            return interrupt.wait_until_stopped().await;
         }
+        std::future::pending::<()>().await;
     };
     let wait = async {
         tokio::select! {
@@ -54,13 +63,39 @@ pub(super) fn wait_on_this_thread<T>(lua: &Lua, operation: impl Future<Output = 
             () = stopped => None,
         }
     };
-    block_in_place(|| runtime.block_on(wait))
+    Ok(tokio::task::block_in_place(|| runtime.block_on(wait)))
+}
+
+/// Waits for an operation, and lets Lua run its debug hook in between. The standalone interpreter
+/// handles Ctrl-C with a hook that raises an error.
+#[cfg(not(target_family = "wasm"))]
+fn wait_outside_of_tokio<T>(
+    lua: &Lua,
+    runtime: &tokio::runtime::Handle,
+    mut operation: impl Future<Output = T> + Unpin,
+) -> Result<T, String> {
+    const HOOK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(50);
+    loop {
+        let wait = async { tokio::time::timeout(HOOK_INTERVAL, &mut operation).await };
+        if let Ok(output) = runtime.block_on(wait) {
+            return Ok(output);
+        }
+        lua.load("").set_name("=[plimsoll]").exec().map_err(|error| match error {
+            // Without the stack, which the error object captures itself.
+            mlua::Error::RuntimeError(text) => text.lines().next().unwrap_or_default().to_owned(),
+            error => error.to_string(),
+        })?;
+    }
 }
 
 /// Returns None, because WebAssembly has only one thread.
 #[cfg(target_family = "wasm")]
-pub(super) fn wait_on_this_thread<T>(_: &Lua, _: impl Future<Output = T>) -> Option<T> {
-    None
+pub(super) fn wait_on_this_thread<T>(
+    _: &Lua,
+    _: &Home,
+    _: impl Future<Output = T>,
+) -> Result<Option<T>, String> {
+    Ok(None)
 }
 
 /// Marker that [`allow_blocking`] stores in a Lua state.

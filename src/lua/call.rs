@@ -11,8 +11,8 @@
 //! in the second step, so a script that never has to wait still yields to other tasks.
 //!
 //! Lua can't suspend a script that runs without an async caller, or inside a C function such as
-//! `table.sort` or `require`. There, a call that has to wait blocks its thread if the host allows
-//! it (module `blocking`), or else fails with `CANCELED`.
+//! `table.sort` or `require`. There, a call that has to wait blocks its thread if that is safe
+//! (module `blocking`), or else fails with `CANCELED`.
 
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -25,6 +25,7 @@ use tokio::task::coop;
 use super::blocking::wait_on_this_thread;
 use super::call_error::CallError;
 use super::error_object::error_value;
+use super::home::{Home, Owned};
 use crate::error::{Error, ErrorKind, Outcome, Result};
 
 /// Result of a Rust callback that a script has called.
@@ -40,7 +41,7 @@ pub(super) enum CallState {
 
 /// Future of an unfinished operation. It has no access to Lua, so it yields a closure that converts
 /// the result later.
-type PendingOperation = Pin<Box<dyn Future<Output = ResultToLua> + Send>>;
+type PendingOperation = Owned<Pin<Box<dyn Future<Output = ResultToLua> + Send>>>;
 
 /// Closure that owns the result of an operation and converts it into a Lua value.
 type ResultToLua = Box<dyn FnOnce(&Lua) -> Result<LuaValue, CallError> + Send>;
@@ -70,13 +71,15 @@ pub(super) fn done(value: LuaValue) -> CallResult {
 /// Starts an operation. `into_lua` converts its result into a Lua value.
 pub(super) fn run_operation<T: Send + 'static>(
     lua: &Lua,
+    home: &Home,
     operation: impl Future<Output = Result<T>> + Send + 'static,
     into_lua: fn(&Lua, T) -> mlua::Result<LuaValue>,
 ) -> CallResult {
     // Fast path: most operations complete at the first poll, so they need no waker.
     let mut operation = Box::pin(operation);
     let mut context = Context::from_waker(Waker::noop());
-    if let Poll::Ready(result) = poll_cooperatively(operation.as_mut(), &mut context) {
+    if let Poll::Ready(result) = home.enter(|| poll_cooperatively(operation.as_mut(), &mut context))
+    {
         return done(into_lua(lua, result?)?);
     }
 
@@ -87,7 +90,7 @@ pub(super) fn run_operation<T: Send + 'static>(
         let result_to_lua: ResultToLua = Box::new(move |lua| Ok(into_lua(lua, result?)?));
         result_to_lua
     };
-    Ok(CallState::Pending(Box::pin(pending_operation)))
+    Ok(CallState::Pending(home.own(Box::pin(pending_operation))))
 }
 
 /// Polls a future, unless the current tokio task has run for so long that it has to yield.
@@ -138,7 +141,7 @@ impl OnError {
         let (mut error, action) = match result {
             Ok(value) => return Ok((value, LuaValue::Nil)),
             Err(CallError::Lua(error)) => return Err(error),
-            Err(CallError::Malformed(error)) => (error, ErrorAction::Raise),
+            Err(CallError::Raised(error)) => (error, ErrorAction::Raise),
             Err(CallError::Failed(error)) => (error, self.action),
         };
         // Unless the error reports otherwise, a failed write has changed nothing.
@@ -189,7 +192,7 @@ impl PendingCall {
         lua: &Lua,
         context: &mut Context<'_>,
     ) -> Poll<Result<LuaValue, CallError>> {
-        let result_to_lua = ready!(poll_cooperatively(self.operation.as_mut(), context));
+        let result_to_lua = ready!(poll_cooperatively(Pin::new(&mut self.operation), context));
         Poll::Ready(result_to_lua(lua))
     }
 
@@ -199,26 +202,26 @@ impl PendingCall {
     pub(super) fn finish_without_suspending(&mut self, lua: &Lua) -> Result<LuaValue, CallError> {
         // Poll once more, even if tokio wants the task to yield.
         let mut context = Context::from_waker(Waker::noop());
-        let operation = pin!(coop::unconstrained(self.operation.as_mut()));
+        let operation = pin!(coop::unconstrained(&mut self.operation));
         if let Poll::Ready(result_to_lua) = operation.poll(&mut context) {
             return result_to_lua(lua);
         }
 
         // Block the thread, if the host allows blocking.
-        if let Some(result_to_lua) = wait_on_this_thread(lua, self.operation.as_mut()) {
-            return result_to_lua(lua);
+        let home = self.operation.get()?.1.clone();
+        let abandoned = |message: &str| {
+            let error = Error::new(ErrorKind::Canceled, message);
+            // An abandoned write may still take effect.
+            if self.on_error.is_write { error.with_outcome(Outcome::Unknown) } else { error }
+        };
+        match wait_on_this_thread(lua, &home, &mut self.operation) {
+            Ok(Some(result_to_lua)) => result_to_lua(lua),
+            Ok(None) => Err(CallError::Failed(abandoned(
+                "the call has to wait, and the script can't be suspended here: run it with exec_async, \
+                 eval_async or call_async, and make the call outside of C functions such as table.sort, \
+                 string.gsub and require, or let the host use allow_blocking",
+            ))),
+            Err(hook_error) => Err(CallError::Raised(abandoned(&hook_error))),
         }
-
-        let mut error = Error::new(
-            ErrorKind::Canceled,
-            "the call has to wait, and the script can't be suspended here: run it with exec_async, \
-             eval_async or call_async, and make the call outside of C functions such as table.sort, \
-             string.gsub and require, or let the host use allow_blocking",
-        );
-        // An abandoned write may still take effect.
-        if self.on_error.is_write {
-            error = error.with_outcome(Outcome::Unknown);
-        }
-        Err(error.into())
     }
 }

@@ -7,9 +7,9 @@ pub(super) enum CallError {
     /// The operation failed or has invalid options. The function's `OnError` setting decides whether
     /// the script gets the error as a result or as a raised Lua error.
     Failed(Error),
-    /// The script misused the function, for example with a key that is not a string. This error is
-    /// always raised as a Lua error, never returned.
-    Malformed(Error),
+    /// The script misused the function, for example with a key that is not a string, or the host has
+    /// interrupted a wait. This error is always raised as a Lua error, never returned.
+    Raised(Error),
     /// Error of Lua itself, such as out of memory.
     Lua(mlua::Error),
 }

@@ -47,6 +47,7 @@ struct Context {
 
 impl ErrorObject {
     fn into_userdata(self, lua: &Lua) -> mlua::Result<AnyUserData> {
+        register(lua)?;
         let bytes = self.bytes();
         let userdata = lua.create_any_userdata(self)?;
         memory::count_towards_limit(lua, &userdata, bytes)?;
@@ -175,6 +176,7 @@ pub fn describe(value: &LuaValue) -> String {
 }
 
 /// Like [`describe`], but calls no metamethod.
+#[cfg(feature = "lua")]
 pub(super) fn describe_without_metamethods(value: &LuaValue) -> String {
     match value {
         LuaValue::Table(_) => "the error is a table".to_owned(),
@@ -192,8 +194,13 @@ fn borrow(value: &LuaValue) -> Option<mlua::UserDataRef<ErrorObject>> {
     value.as_userdata()?.borrow::<ErrorObject>().ok()
 }
 
-/// Registers the userdata type of error objects in a Lua state.
+/// Registers the userdata type of error objects, once for each Lua state. A host may need an error
+/// object before it has any modules, for an engine that does not open.
 pub(super) fn register(lua: &Lua) -> mlua::Result<()> {
+    struct Registered;
+    if lua.app_data_ref::<Registered>().is_some() {
+        return Ok(());
+    }
     lua.register_userdata_type::<ErrorObject>(|registry| {
         registry.add_meta_field(MetaMethod::Type, "error");
         registry.add_meta_field_with(MetaMethod::Index, methods);
@@ -207,7 +214,9 @@ pub(super) fn register(lua: &Lua) -> mlua::Result<()> {
                 lua.create_string(joined)
             })
         });
-    })
+    })?;
+    lua.set_app_data(Registered);
+    Ok(())
 }
 
 fn methods(lua: &Lua) -> mlua::Result<Table> {

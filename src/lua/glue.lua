@@ -1,27 +1,31 @@
--- The part of glue.rs that only Lua can do: it suspends a script, raises error objects, and hides
--- calls that wait from the script's own coroutines.
-local UNSETTLED, PENDING, is_pending_call, await, finish_now, set_last_poll, take_last_poll = ...
+-- The part of glue.rs that only Lua can do: it suspends a script and raises error objects. It changes
+-- no global.
+local UNSETTLED, is_pending_call, finish_now, is_polled, create_await = ...
 
-local error, next, select, setmetatable = error, next, select, setmetatable
-local tostring, type = tostring, type
-local create, resume, yield = coroutine.create, coroutine.resume, coroutine.yield
-local status, close, isyieldable = coroutine.status, coroutine.close, coroutine.isyieldable
-local running = coroutine.running
+local error, next, pairs, setmetatable = error, next, pairs, setmetatable
+local rawset, select, tostring, type = rawset, select, tostring, type
+local library = coroutine or {}
+local isyieldable, running = library.isyieldable, library.running
+local await
 
--- Every error object has a finalizer. With its default pause (200), the collector does not keep up
--- with such garbage: a script that misses a million keys would keep a third of the errors. The mode
--- of the collector does not change, nor does a shorter pause that the host has set.
-local PAUSE_MAX = 160
-if collectgarbage then
-  local before = collectgarbage("setpause", PAUSE_MAX)
-  if before < PAUSE_MAX then collectgarbage("setpause", before) end
+-- A wait may suspend only the coroutine that the host polls: other code that resumes a coroutine would
+-- take the wait for a yield. Lua 5.1 and 5.2 can't tell whether a coroutine can be suspended.
+local function can_suspend()
+  return isyieldable and isyieldable() and is_polled((running()))
+end
+
+-- Lets waits suspend more coroutines. See take_over.lua.
+local function suspend_with(new_await, new_can_suspend)
+  await, can_suspend = new_await, new_can_suspend
 end
 
 -- Awaits `left` if it is a pending call. Otherwise `left` is an error, which is raised.
 local function settle(left)
   if is_pending_call(left) then
     local result, err
-    if isyieldable() then
+    if can_suspend() then
+      -- This is not created earlier, because mlua sets the global `coroutine` for an async function.
+      await = await or create_await()
       result, err = await(left)
     else
       result, err = finish_now(left)
@@ -46,7 +50,7 @@ local function wrap(call)
   end
 end
 
--- The next three functions change the results of a function that wrap has returned.
+-- The next four functions change the results of a function that wrap has returned.
 
 -- Returns the two items of the table that `get` returns.
 local function pair(get)
@@ -74,73 +78,20 @@ local function stream(open)
   end
 end
 
--- A coroutine of the script may have to wait for the engine. The code that resumed it must not see
--- this. So pass_up passes the wait on to the host's runtime, and later resumes the coroutine. If no
--- caller can be suspended, the call gets one last poll, and fails if it is still pending.
-local pass_up
-
-local function last_poll_done(co, ...)
-  -- If the flag is still set, another async function of the host is waiting, not an engine call.
-  if take_last_poll() then return ... end
-  return pass_up(co, ...)
-end
-
-function pass_up(co, ok, ...)
-  if not ok or ... ~= PENDING or select("#", ...) ~= 1 then return ok, ... end
-  if isyieldable() then
-    yield(PENDING)
-    return pass_up(co, resume(co))
+-- Returns the position of a read as a third result, but only on request: a script may pass all
+-- results of `get` on to another function.
+local function positioned(get, entry)
+  return function(store, key, options)
+    if type(options) ~= "table" or not options.position then return get(store, key) end
+    local found, err = entry(store, key)
+    if found then return found.value, nil, found.position end
+    return nil, err, err:details().position
   end
-  set_last_poll()
-  return last_poll_done(co, resume(co))
-end
-
-function coroutine.resume(co, ...)
-  return pass_up(co, resume(co, ...))
-end
-
-local function unwrap(co, ok, ...)
-  if ok then return ... end
-  local err = ...
-  if status(co) == "dead" then
-    local is_clean, closing_err = close(co)
-    if not is_clean then err = closing_err end
-  end
-  error(err, type(err) == "string" and 2 or 0)
-end
-
--- Coroutines that scripts have created. The host has created all others, and a script sees them as
--- the main thread.
-local made = setmetatable({}, {__mode = "k"})
-
-local function make(f)
-  local co = create(f)
-  made[co] = true
-  return co
-end
-
-function coroutine.create(f)
-  if type(f) ~= "function" then error("bad argument #1 to 'create' (function expected)", 2) end
-  return make(f)
-end
-
-function coroutine.running()
-  local co = running()
-  return co, not made[co]
-end
-
-function coroutine.isyieldable(...)
-  return made[... or running()] == true and isyieldable(...)
-end
-
-function coroutine.wrap(f)
-  local co = make(f)
-  return function(...) return unwrap(co, pass_up(co, resume(co, ...))) end
 end
 
 -- Returns a view of a table that rejects writes. Error messages call it `name`.
 local function read_only(name, values)
-  return setmetatable({}, {
+  local view = setmetatable({}, {
     __index = values,
     __newindex = function(_, key)
       error(name .. " is read-only: " .. tostring(key) .. " can't be set", 2)
@@ -148,6 +99,11 @@ local function read_only(name, values)
     __pairs = function() return next, values, nil end,
     __metatable = name,
   })
+  -- Where `pairs` ignores the metatable, the view has the values itself and rejects only new keys.
+  if select(2, pairs(view)) == view then
+    for key, value in next, values do rawset(view, key, value) end
+  end
+  return view
 end
 
 return {
@@ -155,5 +111,7 @@ return {
   pair = pair,
   silent = silent,
   stream = stream,
+  positioned = positioned,
   read_only = read_only,
+  suspend_with = suspend_with,
 }

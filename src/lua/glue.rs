@@ -5,8 +5,8 @@
 //! a closure from `glue.lua`, which calls the Rust callback and acts on its [`CallbackResults`]: the
 //! closure returns a value, raises an error object, or awaits a pending call.
 //!
-//! `glue.lua` also hides waiting calls from the script's own coroutines, by suspending every coroutine
-//! up to the host. If one of them can't be suspended, `glue.lua` sets the [`SuspensionFailed`] flag and
+//! `take_over.lua` hides waiting calls from the script's own coroutines, by suspending every coroutine
+//! up to the host. If one of them can't be suspended, it sets the [`SuspensionFailed`] flag and
 //! resumes the waiting call at once. The call clears the flag and finishes without suspending.
 
 use std::future::poll_fn;
@@ -14,7 +14,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
-use mlua::{AnyUserData, FromLuaMulti, Function, Lua, ObjectLike, Table, WeakLua};
+use mlua::{
+    AnyUserData, FromLuaMulti, Function, Lua, MaybeSend, ObjectLike, Table, Thread, WeakLua,
+};
 
 use super::call::{
     CallResult, CallState, CallbackResults, OnError, PendingCall, pending_or_raise_marker,
@@ -22,6 +24,9 @@ use super::call::{
 
 /// Key under which Lua's registry stores the table that `glue.lua` returns.
 const GLUE_REGISTRY_KEY: &str = "plimsoll.calls";
+
+/// Name of both Lua files in a stack. Error objects omit their frames.
+const CHUNK_NAME: &str = "=[plimsoll]";
 
 /// Turns Rust callbacks into functions that the scripts of one Lua state can call.
 pub(super) struct FunctionFactory {
@@ -46,6 +51,24 @@ impl FunctionFactory {
         Ok(factory)
     }
 
+    /// Replaces the functions of `coroutine` and tunes the collector, once for each Lua state.
+    pub(super) fn take_over_state(&self, lua: &Lua) -> mlua::Result<()> {
+        if self.glue.raw_get("is_taken_over")? {
+            return Ok(());
+        }
+        let suspension_failed = SuspensionFailed::default();
+        // The order of the arguments must match the first statement of `take_over.lua`.
+        let arguments = (
+            Lua::poll_pending(),
+            await_function(lua, suspension_failed.clone())?,
+            self.glue.raw_get::<Function>("suspend_with")?,
+            suspension_failed.setter(lua, true)?,
+            suspension_failed.setter(lua, false)?,
+        );
+        lua.load(include_str!("take_over.lua")).set_name(CHUNK_NAME).call::<()>(arguments)?;
+        self.glue.raw_set("is_taken_over", true)
+    }
+
     /// Wraps a Rust callback in a Lua function that suspends the script while the call is pending.
     pub(super) fn create<A, F>(
         &self,
@@ -55,7 +78,7 @@ impl FunctionFactory {
     ) -> mlua::Result<Function>
     where
         A: FromLuaMulti,
-        F: Fn(&Lua, A) -> CallResult + Send + 'static,
+        F: Fn(&Lua, A) -> CallResult + MaybeSend + 'static,
     {
         let start_call =
             lua.create_function(move |lua, arguments| match callback(lua, arguments) {
@@ -85,13 +108,22 @@ impl FunctionFactory {
         self.glue.call_function("stream", function)
     }
 
+    /// Wraps a store's `get` so that the option `position` adds the position as a third result.
+    pub(super) fn with_optional_position(
+        &self,
+        get: Function,
+        entry: &Function,
+    ) -> mlua::Result<Function> {
+        self.glue.call_function("positioned", (get, entry))
+    }
+
     /// Returns a read-only view of a table. A write raises an error that mentions `table_name`.
     pub(super) fn read_only_view(&self, table_name: &str, table: Table) -> mlua::Result<Table> {
         self.glue.call_function("read_only", (table_name, table))
     }
 }
 
-/// Flag that `glue.lua` sets when a call has to wait but Lua can't suspend the script.
+/// Flag that `take_over.lua` sets when a call has to wait but Lua can't suspend the script.
 #[derive(Clone, Default)]
 struct SuspensionFailed(Arc<AtomicBool>);
 
@@ -114,25 +146,22 @@ fn load_glue(lua: &Lua) -> mlua::Result<Table> {
     let is_pending_call =
         lua.create_function(|_, userdata: AnyUserData| Ok(PendingCall::is_in(&userdata)))?;
     let finish_now = lua.create_function(finish_call_without_suspending)?;
-
-    let suspension_failed = SuspensionFailed::default();
-    let set_suspension_failed = suspension_failed.setter(lua, true)?;
-    let clear_suspension_failed = suspension_failed.setter(lua, false)?;
-    let await_function = lua.create_async_function(move |lua, userdata| {
-        await_call(lua.weak(), userdata, suspension_failed.clone())
+    // In the coroutine that mlua creates for an async call, mlua reports the thread that made the call.
+    let is_polled = lua.create_function(|lua, running: Option<Thread>| {
+        Ok(running.is_some_and(|running| running.to_pointer() != lua.current_thread().to_pointer()))
     })?;
+    let create_await =
+        lua.create_function(|lua, ()| await_function(lua, SuspensionFailed::default()))?;
 
     // The order of the arguments must match the first statement of `glue.lua`.
-    let chunk = lua.load(include_str!("glue.lua")).set_name("=[plimsoll]");
-    chunk.call((
-        pending_or_raise_marker(),
-        Lua::poll_pending(),
-        is_pending_call,
-        await_function,
-        finish_now,
-        set_suspension_failed,
-        clear_suspension_failed,
-    ))
+    let chunk = lua.load(include_str!("glue.lua")).set_name(CHUNK_NAME);
+    chunk.call((pending_or_raise_marker(), is_pending_call, finish_now, is_polled, create_await))
+}
+
+fn await_function(lua: &Lua, suspension_failed: SuspensionFailed) -> mlua::Result<Function> {
+    lua.create_async_function(move |lua, userdata| {
+        await_call(lua.weak(), userdata, suspension_failed.clone())
+    })
 }
 
 /// Suspends the script until its pending call is complete.

@@ -15,8 +15,8 @@ use mlua::{Lua, Table, Value as LuaValue};
 
 use super::call::{CallResult, OnError, done};
 use super::glue::FunctionFactory;
-use super::memory;
 use super::value::type_of;
+use super::{integers, memory};
 use crate::error::Error;
 use crate::json;
 
@@ -52,7 +52,9 @@ fn decode(lua: &Lua, text: LuaValue) -> CallResult {
         let message = format!("the text has {} bytes, the limit here is {bytes_max}", text.len());
         return Err(Error::invalid(message).with_detail("limit", bytes_max).into());
     }
-    done(to_lua(lua, json::check(&text)?)?)
+    let text = json::check(&text)?;
+    integers::check_json(text)?;
+    done(to_lua(lua, text)?)
 }
 
 /// Returns the original JSON texts of a decoded table's nulls and rounded numbers, by key. Returns

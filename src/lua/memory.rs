@@ -9,7 +9,7 @@
 //! Memory that is held during a single call is not counted, such as copies of arguments and results
 //! or the tree of a JSON text. Each of these has its own limit.
 
-use mlua::{AnyUserData, Lua, Value as LuaValue};
+use mlua::{AnyUserData, Lua};
 
 /// Memory limit of a Lua state.
 #[derive(Clone, Copy)]
@@ -19,6 +19,7 @@ struct MemoryLimit {
 
 /// Sets the memory limit of a Lua state in bytes. The limit also covers the memory that Rust
 /// allocates for error objects, handles and watches created afterwards.
+#[cfg(feature = "lua")]
 pub(super) fn set_limit(lua: &Lua, bytes: usize) -> mlua::Result<()> {
     lua.set_app_data(MemoryLimit { bytes });
     lua.set_memory_limit(bytes)?;
@@ -49,15 +50,17 @@ pub(super) fn count_towards_limit(
 }
 
 /// Returns true if a thrown value means that Lua is out of memory.
-pub(super) fn is_memory_error(thrown: &LuaValue) -> bool {
+#[cfg(feature = "lua")]
+pub(super) fn is_memory_error(thrown: &mlua::Value) -> bool {
     match thrown {
-        LuaValue::String(message) => message.as_bytes() == NOT_ENOUGH_MEMORY.as_bytes(),
-        LuaValue::Error(error) => is_mlua_memory_error(error),
+        mlua::Value::String(message) => message.as_bytes() == NOT_ENOUGH_MEMORY.as_bytes(),
+        mlua::Value::Error(error) => is_mlua_memory_error(error),
         _ => false,
     }
 }
 
 /// Returns true if an mlua error means that Lua is out of memory.
+#[cfg(feature = "lua")]
 pub(super) fn is_mlua_memory_error(error: &mlua::Error) -> bool {
     match error {
         mlua::Error::MemoryError(_) => true,
@@ -69,6 +72,7 @@ pub(super) fn is_mlua_memory_error(error: &mlua::Error) -> bool {
 }
 
 /// Lua's error message when it is out of memory.
+#[cfg(feature = "lua")]
 pub(super) const NOT_ENOUGH_MEMORY: &str = "not enough memory";
 
 /// Slot of a Lua userdata for the filler string that represents its Rust memory. Error objects use

@@ -8,6 +8,11 @@
 //! - They limit the garbage collector's pause to 160. With Lua's default, the error objects of
 //!   missing keys accumulate.
 //!
+//! [`modules`] returns the same modules as a table, and changes nothing in the state.
+//!
+//! The feature `lua` brings Lua 5.4 along. With only `lua-api`, the host selects any Lua through the
+//! features of mlua, and there is no sandbox and no function that runs or stops a script.
+//!
 //! A call passes through three layers:
 //! 1. The function that the script sees is a Lua closure from `glue.lua` around a Rust callback
 //!    (modules `glue` and `call`).
@@ -20,7 +25,7 @@
 //! that the host polls. So run scripts with an async function of mlua, such as `exec_async`. Lua
 //! can't suspend a script that runs in a plain `exec`, or inside a C function such as `table.sort`
 //! or `require`. There, a call works if it completes immediately, as all calls of `store.memory`
-//! except `watch` do. A call that has to wait fails with `CANCELED`, unless the host has called
+//! except `watch` and `lock` do. A call that has to wait fails with `CANCELED`, unless the host has called
 //! [`allow_blocking`].
 //!
 //! **Errors are returned or raised.** The functions of the module `store` return `nil, err` (`has`
@@ -67,12 +72,18 @@ mod error_object;
 mod errors;
 mod glue;
 mod handle;
+mod home;
 mod host;
+mod integers;
+#[cfg(feature = "lua")]
 mod interrupt;
 mod json;
+mod lock;
 mod memory;
 mod namespaces;
+#[cfg(feature = "lua")]
 mod sandbox;
+#[cfg(feature = "lua")]
 mod script;
 mod source;
 mod stack;
@@ -85,7 +96,7 @@ pub use mlua;
 
 use std::sync::Arc;
 
-use mlua::{Lua, Value};
+use mlua::{Lua, Table, Value};
 
 use crate::engine::Plimsoll;
 use crate::kv_api::Namespaces;
@@ -94,9 +105,13 @@ use crate::store::StoreHandle;
 pub use blocking::allow_blocking;
 pub use error_object::{describe, engine_error, error_value, is_error};
 use glue::FunctionFactory;
+use home::Home;
 pub use host::{Host, HostFuture};
+#[cfg(feature = "lua")]
 pub use interrupt::Interrupt;
+#[cfg(feature = "lua")]
 pub use sandbox::{Sandbox, SandboxOptions};
+#[cfg(feature = "lua")]
 pub use script::{call_stoppable, run_script};
 pub use source::source_text;
 
@@ -121,9 +136,10 @@ pub fn install(lua: &Lua, engine: &Plimsoll) -> mlua::Result<()> {
 pub fn install_with_host(lua: &Lua, host: Arc<dyn Host>) -> mlua::Result<()> {
     lua.set_app_data(Arc::clone(&host));
     let functions = prepare_state(lua)?;
+    functions.take_over_state(lua)?;
     let errors = errors::create_module(lua, &functions)?;
     let json = json::create_module(lua, &functions)?;
-    let time = time::create_module(lua, &functions, Arc::clone(&host))?;
+    let time = time::create_module(lua, &functions, Home::DEFAULT.own(Arc::clone(&host)))?;
 
     // Scripts use these modules as globals, or load them with `require`. For `store`, they need `require`.
     lua.globals().raw_set("errors", &errors)?;
@@ -132,7 +148,7 @@ pub fn install_with_host(lua: &Lua, host: Arc<dyn Host>) -> mlua::Result<()> {
     lua.register_module("errors", errors)?;
     lua.register_module("json", json)?;
     lua.register_module("time", time)?;
-    lua.register_module("store", store::create_module(lua, &functions, host)?)
+    lua.register_module("store", store::create_module(lua, &functions, Home::DEFAULT.own(host))?)
 }
 
 /// Adds the global `KV` for the given namespaces, and the globals `errors` and `json` if the state
@@ -162,6 +178,7 @@ pub fn install_with_host(lua: &Lua, host: Arc<dyn Host>) -> mlua::Result<()> {
 /// Returns an error if Lua is out of memory.
 pub fn install_kv(lua: &Lua, namespaces: &Namespaces) -> mlua::Result<()> {
     let functions = prepare_state(lua)?;
+    functions.take_over_state(lua)?;
     let globals = lua.globals();
     if !globals.contains_key("errors")? {
         globals.raw_set("errors", errors::create_module(lua, &functions)?)?;
@@ -169,29 +186,63 @@ pub fn install_kv(lua: &Lua, namespaces: &Namespaces) -> mlua::Result<()> {
     if !globals.contains_key("json")? {
         globals.raw_set("json", json::create_module(lua, &functions)?)?;
     }
+    let namespaces = Home::DEFAULT.own(namespaces.clone());
     globals.raw_set("KV", namespaces::create_module(lua, &functions, namespaces)?)
+}
+
+/// Returns a table with the modules `store`, `errors`, `json` and `time`, and with `KV` if there are
+/// namespaces. Changes no global, no function of `coroutine` and no setting of the collector.
+///
+/// Call it within the tokio runtime of the engine. The modules use that runtime from any thread, so
+/// it must outlive them. One Lua state can have the modules of several engines.
+///
+/// | the script runs | a call that has to wait |
+/// |---|---|
+/// | outside of tokio | blocks the thread, until it completes or a debug hook raises an error. The runtime must be multi-threaded |
+/// | in an async function of mlua, such as `exec_async` | suspends the script, except in the script's own coroutines and in Lua 5.1 and 5.2 |
+/// | elsewhere | fails with `CANCELED`, unless the host has called [`allow_blocking`] |
+///
+/// After a `fork`, the child gets `INVALID` from these modules and their objects.
+///
+/// # Errors
+/// Returns an error if Lua is out of memory.
+pub fn modules(
+    lua: &Lua,
+    host: Arc<dyn Host>,
+    namespaces: Option<Namespaces>,
+) -> mlua::Result<Table> {
+    let functions = prepare_state(lua)?;
+    let home = Home::here(lua, Arc::clone(&host));
+    let modules = lua.create_table_from([
+        ("errors", errors::create_module(lua, &functions)?),
+        ("json", json::create_module(lua, &functions)?),
+        ("time", time::create_module(lua, &functions, home.own(Arc::clone(&host)))?),
+        ("store", store::create_module(lua, &functions, home.own(host))?),
+    ])?;
+    if let Some(namespaces) = namespaces {
+        modules.raw_set("KV", namespaces::create_module(lua, &functions, home.own(namespaces))?)?;
+    }
+    Ok(modules)
 }
 
 /// Registers the engine's userdata types once per Lua state, and returns its function factory.
 fn prepare_state(lua: &Lua) -> mlua::Result<FunctionFactory> {
+    #[cfg(feature = "lua")]
     script::save_original_xpcall(lua)?;
     FunctionFactory::get_or_create(lua, |functions| {
+        integers::detect(lua)?;
         error_object::register(lua)?;
         handle::register(lua, functions)?;
+        lock::register(lua, functions)?;
         watch::register(lua, functions)
     })
 }
 
 /// Converts a store handle of the host into a Lua value, to pass it to a script. Call [`install`]
-/// on the state first.
+/// or [`modules`] on the state first.
 ///
 /// # Errors
 /// Returns an error if Lua is out of memory.
 pub fn handle_value(lua: &Lua, handle: StoreHandle) -> mlua::Result<Value> {
-    let userdata = lua.create_any_userdata(handle)?;
-    memory::count_towards_limit(lua, &userdata, STORE_HANDLE_BYTES)?;
-    Ok(Value::UserData(userdata))
+    handle::to_lua(lua, (handle, Home::latest(lua)))
 }
-
-/// Approximate Rust memory of a store handle in bytes.
-const STORE_HANDLE_BYTES: usize = 512;

@@ -14,9 +14,10 @@ use super::args::{self, OptionName};
 use super::call::{CallResult, OnError, run_operation};
 use super::call_error::CallError;
 use super::glue::FunctionFactory;
+use super::home::{Home, Owned};
 use super::json::{to_lua, to_text};
-use super::memory;
 use super::value::type_of;
+use super::{integers, memory};
 use crate::error::{Error, Result};
 use crate::json;
 use crate::kv_api::{Cursor, Expiry, Namespace, Namespaces, Page, PutOptions, Query, Record};
@@ -26,23 +27,23 @@ use crate::value::Value;
 pub(super) fn create_module(
     lua: &Lua,
     functions: &FunctionFactory,
-    namespaces: &Namespaces,
+    namespaces: Owned<Namespaces>,
 ) -> mlua::Result<Table> {
-    let namespaces = namespaces.clone();
-    let methods = create_methods(lua, functions)?;
-    let open = move |lua: &Lua, name: LuaValue| open(lua, &name, &namespaces, &methods);
+    // Without mlua's feature `send`, an operation can't take a table along.
+    lua.set_named_registry_value(METHODS_REGISTRY_KEY, create_methods(lua, functions)?)?;
+    let open = move |lua: &Lua, name: LuaValue| open(lua, &name, &namespaces);
     let module = lua.create_table()?;
     module.raw_set("namespace", functions.create(lua, OnError::RAISE, open)?)?;
     Ok(module)
 }
 
 /// Returns the namespace for a call of `KV.namespace(name)`.
-fn open(lua: &Lua, name: &LuaValue, namespaces: &Namespaces, methods: &Table) -> CallResult {
+fn open(lua: &Lua, name: &LuaValue, namespaces: &Owned<Namespaces>) -> CallResult {
     let name = args::bytes("namespace", name)?;
-    let namespaces = namespaces.clone();
-    let methods = methods.clone();
-    let operation = async move { Ok((namespaces.namespace(&name).await?, methods)) };
-    run_operation(lua, operation, namespace_to_lua)
+    let (namespaces, home) = namespaces.get()?;
+    let (namespaces, owner) = (namespaces.clone(), home.clone());
+    let operation = async move { Ok((namespaces.namespace(&name).await?, owner)) };
+    run_operation(lua, home, operation, namespace_to_lua)
 }
 
 fn create_methods(lua: &Lua, functions: &FunctionFactory) -> mlua::Result<Table> {
@@ -61,7 +62,8 @@ fn create_methods(lua: &Lua, functions: &FunctionFactory) -> mlua::Result<Table>
     Ok(methods)
 }
 
-fn namespace_to_lua(lua: &Lua, (kv, methods): (Namespace, Table)) -> mlua::Result<LuaValue> {
+fn namespace_to_lua(lua: &Lua, (kv, home): (Namespace, Home)) -> mlua::Result<LuaValue> {
+    let methods: Table = lua.named_registry_value(METHODS_REGISTRY_KEY)?;
     // Scripts get an empty table, whose hidden metatable holds the methods and the namespace.
     let display_text = format!("KV.namespace({:?})", Value::from(kv.name()));
     let metatable = lua.create_table()?;
@@ -74,7 +76,7 @@ fn namespace_to_lua(lua: &Lua, (kv, methods): (Namespace, Table)) -> mlua::Resul
 
     // The name is in memory twice: in `kv` and in `display_text`.
     let bytes = 2 * kv.name().len();
-    let userdata = lua.create_any_userdata(kv)?;
+    let userdata = lua.create_any_userdata(home.own(kv))?;
     memory::count_towards_limit(lua, &userdata, bytes)?;
     metatable.raw_set(NAMESPACE_FIELD, userdata)?;
 
@@ -84,12 +86,16 @@ fn namespace_to_lua(lua: &Lua, (kv, methods): (Namespace, Table)) -> mlua::Resul
 }
 
 /// Extracts the KV namespace from the `self` argument of a Lua method call.
-fn namespace_of(value: &LuaValue) -> Result<Namespace, CallError> {
+fn namespace_of(value: &LuaValue) -> Result<(Namespace, Home), CallError> {
     let metatable = value.as_table().and_then(Table::metatable);
-    let namespace = metatable
-        .and_then(|metatable| metatable.raw_get::<UserDataRef<Namespace>>(NAMESPACE_FIELD).ok());
+    let namespace = metatable.and_then(|metatable| {
+        metatable.raw_get::<UserDataRef<Owned<Namespace>>>(NAMESPACE_FIELD).ok()
+    });
     match namespace {
-        Some(namespace) => Ok(Namespace::clone(&namespace)),
+        Some(owned) => {
+            let (namespace, home) = owned.get()?;
+            Ok((namespace.clone(), home.clone()))
+        }
         None => Err(Error::invalid(format!(
             "this is a method of a namespace, but was called on {}: call it as kv:method(...)",
             type_of(value)
@@ -99,16 +105,23 @@ fn namespace_of(value: &LuaValue) -> Result<Namespace, CallError> {
 }
 
 fn get(lua: &Lua, arguments: (LuaValue, LuaValue, LuaValue)) -> CallResult {
-    let (kv, key, format) = read_arguments(arguments)?;
-    run_operation(lua, read(kv, key, format), |lua, found| match found {
+    let (kv, home, key, format) = read_arguments(arguments)?;
+    run_operation(lua, &home, read(kv, key, format), |lua, found| match found {
         Some((record, format)) => format.to_lua(lua, &record.value),
         None => Ok(LuaValue::Nil),
     })
 }
 
 fn get_with_metadata(lua: &Lua, arguments: (LuaValue, LuaValue, LuaValue)) -> CallResult {
-    let (kv, key, format) = read_arguments(arguments)?;
-    run_operation(lua, read(kv, key, format), |lua, found| {
+    let (kv, home, key, format) = read_arguments(arguments)?;
+    let operation = async move {
+        let found = read(kv, key.clone(), format).await?;
+        if let Some((record, _)) = &found {
+            check_integers(&key, record.expiration, record.metadata.as_deref())?;
+        }
+        Ok(found)
+    };
+    run_operation(lua, &home, operation, |lua, found| {
         let Some((record, format)) = found else {
             return Ok(LuaValue::Nil);
         };
@@ -123,8 +136,9 @@ fn get_with_metadata(lua: &Lua, arguments: (LuaValue, LuaValue, LuaValue)) -> Ca
 
 fn read_arguments(
     (kv, key, format): (LuaValue, LuaValue, LuaValue),
-) -> Result<(Namespace, Vec<u8>, Format), CallError> {
-    Ok((namespace_of(&kv)?, args::bytes("key", &key)?, Format::parse(&format)?))
+) -> Result<(Namespace, Home, Vec<u8>, Format), CallError> {
+    let (kv, home) = namespace_of(&kv)?;
+    Ok((kv, home, args::bytes("key", &key)?, Format::parse(&format)?))
 }
 
 /// Reads an entry, and checks that its value has the format that the script asks for.
@@ -133,7 +147,7 @@ async fn read(kv: Namespace, key: Vec<u8>, format: Format) -> Result<Option<(Rec
         return Ok(None);
     };
     if matches!(format, Format::Json)
-        && let Err(error) = json::check(&record.value)
+        && let Err(error) = json::check(&record.value).and_then(integers::check_json)
     {
         return Err(error.context(format_args!("the value of {:?}", Value::from(key))));
     }
@@ -144,24 +158,42 @@ fn put(
     lua: &Lua,
     (kv, key, value, options): (LuaValue, LuaValue, LuaValue, LuaValue),
 ) -> CallResult {
-    let kv = namespace_of(&kv)?;
+    let (kv, home) = namespace_of(&kv)?;
     let key = args::bytes("key", &key)?;
     let value = value_bytes(lua, &value)?;
     let options = put_options(lua, &options)?;
     let operation = async move { kv.put(&key, value, options).await };
-    run_operation(lua, operation, nothing_to_lua)
+    run_operation(lua, &home, operation, nothing_to_lua)
 }
 
 fn delete(lua: &Lua, (kv, key): (LuaValue, LuaValue)) -> CallResult {
-    let kv = namespace_of(&kv)?;
+    let (kv, home) = namespace_of(&kv)?;
     let key = args::bytes("key", &key)?;
-    run_operation(lua, async move { kv.delete(&key).await }, nothing_to_lua)
+    run_operation(lua, &home, async move { kv.delete(&key).await }, nothing_to_lua)
 }
 
 fn list(lua: &Lua, (kv, options): (LuaValue, LuaValue)) -> CallResult {
-    let kv = namespace_of(&kv)?;
+    let (kv, home) = namespace_of(&kv)?;
     let query = query(&options)?;
-    run_operation(lua, async move { kv.list(&query).await }, page_to_lua)
+    let operation = async move {
+        let page = kv.list(&query).await?;
+        for row in &page.keys {
+            check_integers(&row.name, row.expiration, row.metadata.as_deref())?;
+        }
+        Ok(page)
+    };
+    run_operation(lua, &home, operation, page_to_lua)
+}
+
+/// Returns `INVALID` if Lua would round the expiration of an entry, or an integer in its metadata.
+fn check_integers(key: &[u8], expiration: Option<i64>, metadata: Option<&[u8]>) -> Result<()> {
+    if !integers::has_only_floats() {
+        return Ok(());
+    }
+    let metadata = metadata.and_then(|text| json::check(text).ok()).unwrap_or_default();
+    integers::check("expiration", expiration.unwrap_or_default())
+        .and_then(|()| integers::check_json(metadata))
+        .map_err(|error| error.context(format_args!("the metadata of {:?}", Value::from(key))))
 }
 
 /// Format in which a script reads a value.
@@ -278,6 +310,8 @@ fn nothing_to_lua(_: &Lua, (): ()) -> mlua::Result<LuaValue> {
     Ok(LuaValue::Nil)
 }
 
+/// Key under which Lua's registry stores the methods of namespaces.
+const METHODS_REGISTRY_KEY: &str = "plimsoll.kv.methods";
 const TYPE_NAME: &str = "KV.namespace";
 /// Metatable field that holds the [`Namespace`] behind the table that scripts see.
 const NAMESPACE_FIELD: &str = "namespace";

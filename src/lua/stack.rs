@@ -104,8 +104,9 @@ fn push_frame(frames: &mut Vec<Frame>, debug: &Debug<'_>) {
     let source = debug.source();
     let file = source.short_src.unwrap_or_default();
 
-    // Skip the engine's own functions, so that the stack starts at the script's call.
-    let is_engine_wrapper = matches!(&*file, "[plimsoll]" | "__mlua_async_poll");
+    // Skip the engine's own functions, so that the stack starts at the script's call. Lua 5.1 has a
+    // frame without content for each tail call.
+    let is_engine_wrapper = matches!(&*file, "[plimsoll]" | "__mlua_async_poll" | "(tail call)");
     let is_leading_native_function = frames.is_empty() && file == "[C]";
     if is_engine_wrapper || is_leading_native_function {
         return;

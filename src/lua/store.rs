@@ -6,17 +6,18 @@ use mlua::{Lua, Table, Value as LuaValue};
 
 use super::call::{CallResult, OnError, run_operation};
 use super::glue::FunctionFactory;
-use super::{Host, args, handle_value};
+use super::home::Owned;
+use super::{Host, args, handle};
 use crate::store::{Backend, Consistency};
 
 /// Creates the Lua module `store`.
 pub(super) fn create_module(
     lua: &Lua,
     functions: &FunctionFactory,
-    host: Arc<dyn Host>,
+    host: Owned<Arc<dyn Host>>,
 ) -> mlua::Result<Table> {
     let module = lua.create_table()?;
-    let get = move |lua: &Lua, id: LuaValue| get_store(lua, &*host, &id);
+    let get = move |lua: &Lua, id: LuaValue| get_store(lua, &host, &id);
     module.raw_set("get", functions.create(lua, OnError::RETURN_NIL, get)?)?;
 
     let backends = lua.create_table_from([
@@ -38,7 +39,9 @@ pub(super) fn create_module(
     Ok(module)
 }
 
-fn get_store(lua: &Lua, host: &dyn Host, id: &LuaValue) -> CallResult {
+fn get_store(lua: &Lua, host: &Owned<Arc<dyn Host>>, id: &LuaValue) -> CallResult {
     let id = args::string("id", id)?;
-    run_operation(lua, host.open_store(id.to_string()), handle_value)
+    let (host, home) = host.get()?;
+    let (opening, owner) = (home.enter(|| host.open_store(id)), home.clone());
+    run_operation(lua, home, async move { Ok((opening.await?, owner)) }, handle::to_lua)
 }

@@ -10,7 +10,8 @@ use mlua::{Lua, Table, Value as LuaValue};
 use super::args;
 use super::call::{CallResult, OnError, done, run_operation};
 use super::glue::FunctionFactory;
-use super::host::{self, Host};
+use super::home::{Home, Owned};
+use super::host::Host;
 use crate::config::parse_duration;
 use crate::error::Result;
 
@@ -18,23 +19,28 @@ use crate::error::Result;
 pub(super) fn create_module(
     lua: &Lua,
     functions: &FunctionFactory,
-    host: Arc<dyn Host>,
+    host: Owned<Arc<dyn Host>>,
 ) -> mlua::Result<Table> {
+    let host = Arc::new(host);
+    let sleep = {
+        let host = Arc::clone(&host);
+        move |lua: &Lua, length: LuaValue| sleep(lua, host.get()?.1, &length)
+    };
     // `time.now` returns seconds, with a fraction.
-    let now = move |_: &Lua, ()| done(LuaValue::Number(host.now().as_secs_f64()));
+    let now = move |_: &Lua, ()| done(LuaValue::Number(host.get()?.0.now().as_secs_f64()));
     let module = lua.create_table()?;
     module.raw_set("sleep", functions.create(lua, OnError::RAISE, sleep)?)?;
     module.raw_set("now", functions.create(lua, OnError::RAISE, now)?)?;
     Ok(module)
 }
 
-fn sleep(lua: &Lua, length: LuaValue) -> CallResult {
-    let timer = host::start_timer(lua, duration(&length)?)?;
+fn sleep(lua: &Lua, home: &Home, length: &LuaValue) -> CallResult {
+    let timer = home.start_timer(lua, duration(length)?)?;
     let sleep = async move {
         timer.await;
         Ok(())
     };
-    run_operation(lua, sleep, |_, ()| Ok(LuaValue::Nil))
+    run_operation(lua, home, sleep, |_, ()| Ok(LuaValue::Nil))
 }
 
 fn duration(length: &LuaValue) -> Result<Duration> {

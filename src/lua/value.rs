@@ -69,7 +69,7 @@ impl IntoLua for ValueRef<'_> {
     fn into_lua(self, lua: &Lua) -> mlua::Result<LuaValue> {
         Ok(match self.0 {
             Value::Boolean(boolean) => LuaValue::Boolean(*boolean),
-            Value::Integer(integer) => LuaValue::Integer(*integer),
+            Value::Integer(integer) => integer.into_lua(lua)?,
             Value::Float(float) => LuaValue::Number(*float),
             Value::String(bytes) => LuaValue::String(lua.create_string(bytes)?),
             Value::Table(table) => LuaValue::Table(table_to_lua(lua, table)?),
@@ -128,7 +128,7 @@ impl IntoLua for KeyRef<'_> {
     fn into_lua(self, lua: &Lua) -> mlua::Result<LuaValue> {
         Ok(match self.0 {
             TableKey::Boolean(boolean) => LuaValue::Boolean(*boolean),
-            TableKey::Integer(integer) => LuaValue::Integer(*integer),
+            TableKey::Integer(integer) => integer.into_lua(lua)?,
             TableKey::Float(float) => LuaValue::Number(*float),
             TableKey::String(bytes) => LuaValue::String(lua.create_string(bytes)?),
         })
@@ -187,6 +187,13 @@ pub(super) fn for_each_member(
     }
 }
 
+/// Returns the member of a table that an iteration has seen under `key`.
+///
+/// An iteration can't keep its inner tables: in Lua 5.1, LuaJIT and Luau, Rust can hold only about 8,000.
+pub(super) fn member_of(table: &LuaTable, key: &TableKey) -> Result<LuaValue, ValueError> {
+    table.raw_get(as_lua_key(key)).map_err(ValueError::Lua)
+}
+
 /// Reads values out of Lua, and checks their types, size, depth and cycles.
 pub(super) struct LuaReader {
     limits: ReadLimits,
@@ -211,7 +218,7 @@ impl LuaReader {
     pub(super) fn read_scalar(&mut self, value: &LuaValue) -> Result<Value, ValueError> {
         let (scalar, encoded_bytes) = match value {
             LuaValue::Boolean(boolean) => (Value::Boolean(*boolean), BOOLEAN_BYTES),
-            LuaValue::Integer(integer) => (Value::Integer(*integer), INTEGER_BYTES_MIN),
+            LuaValue::Integer(integer) => (Value::Integer(widen(*integer)), INTEGER_BYTES_MIN),
             LuaValue::Number(float) => (Value::Float(*float), FLOAT_BYTES),
             LuaValue::String(string) => {
                 let bytes = string.as_bytes();
@@ -257,11 +264,11 @@ impl LuaReader {
     fn read_table(&mut self, source: &LuaTable) -> Result<Value, ValueError> {
         self.enter_table(source)?;
         let mut table = Table::new();
-        let mut inner_tables = Vec::new();
+        let mut keys_of_tables = Vec::new();
         for_each_member(source, |key, value| {
             let key = self.read_key(&key)?;
             match value {
-                LuaValue::Table(inner) => inner_tables.push((key, inner)),
+                LuaValue::Table(_) => keys_of_tables.push(key),
                 value => {
                     let value = self.read_scalar(&value).map_err(|error| error.at(&key))?;
                     table.insert(key, value);
@@ -272,8 +279,9 @@ impl LuaReader {
 
         // Inner tables are copied after the Lua call that iterates has ended, because nested calls
         // would use up Lua's stack.
-        for (key, inner) in inner_tables {
-            let value = self.read_table(&inner).map_err(|error| error.at(&key))?;
+        for key in keys_of_tables {
+            let value =
+                self.read_value(&member_of(source, &key)?).map_err(|error| error.at(&key))?;
             table.insert(key, value);
         }
 
@@ -284,7 +292,7 @@ impl LuaReader {
     pub(super) fn read_key(&mut self, key: &LuaValue) -> Result<TableKey, ValueError> {
         match key {
             // A positive integer may be an array position, which takes no space, so do not count it.
-            LuaValue::Integer(position @ 1..) => Ok(TableKey::Integer(*position)),
+            LuaValue::Integer(position @ 1..) => Ok(TableKey::Integer(widen(*position))),
             LuaValue::Boolean(_)
             | LuaValue::Integer(_)
             | LuaValue::Number(_)
@@ -307,12 +315,19 @@ impl LuaReader {
     }
 }
 
+/// On 32-bit machines, mlua has 32-bit integers for a Lua with only floats.
+fn widen(integer: impl Into<i64>) -> i64 {
+    integer.into()
+}
+
 /// Returns the type of a value for error messages, such as `a number` or `nil`.
 pub(super) fn type_of(value: &LuaValue) -> String {
     match value {
         LuaValue::Nil => "nil".to_owned(),
         LuaValue::Integer(_) => "an integer".to_owned(),
         LuaValue::Error(_) => "an error".to_owned(),
+        // Such as the cdata of LuaJIT.
+        LuaValue::Other(_) => "a value of this type".to_owned(),
         value => format!("a {}", value.type_name()),
     }
 }

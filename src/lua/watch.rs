@@ -13,15 +13,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mlua::Value as LuaValue;
-use mlua::{AnyUserData, Function, Lua, MetaMethod, Table, UserDataFields};
+use mlua::{Function, Lua, MetaMethod, Table, UserDataFields};
 use tokio::sync::{Mutex, watch};
 
 use super::args::{self, SelfArgument, StoreArgument};
 use super::call::{CallResult, OnError, done, run_operation};
 use super::glue::FunctionFactory;
-use super::host::{self, HostFuture};
-use super::memory;
+use super::home::{Home, Owned};
+use super::host::HostFuture;
 use super::value::entry_to_lua;
+use super::{integers, memory};
 use crate::entry::Change;
 use crate::error::{Error, Result};
 use crate::store::Watch;
@@ -67,7 +68,15 @@ impl Stream {
         if let Some(error) = &changes.ended_by {
             return Err(error.clone());
         }
-        let next = changes.watch.next_without_timeout().await;
+        let next = changes.watch.next_without_timeout().await.and_then(|change| {
+            // A script must not miss a change, so one that Lua can't hold ends the watch.
+            if let Some(Change { events, revision }) = &change {
+                let mut entries = events.iter().filter_map(|event| event.entry.as_ref());
+                let checked = entries.try_for_each(integers::check_entry);
+                checked.map_err(|error| error.with_detail("revision", revision.to_string()))?;
+            }
+            Ok(change)
+        });
         if let Err(error) = &next {
             changes.ended_by = Some(error.clone());
         }
@@ -79,7 +88,8 @@ impl Stream {
 pub(super) fn register(lua: &Lua, functions: &FunctionFactory) -> mlua::Result<()> {
     let methods = lua.create_table()?;
     methods.raw_set("next", functions.create(lua, OnError::RETURN_NIL, next)?)?;
-    methods.raw_set("close", functions.create(lua, OnError::RETURN_NIL, close)?)?;
+    let close = functions.create(lua, OnError::RETURN_NIL, close)?;
+    methods.raw_set("close", &close)?;
 
     // A `for` loop calls the watch itself as its iterator function, which waits for the next change.
     let iterate =
@@ -87,20 +97,16 @@ pub(super) fn register(lua: &Lua, functions: &FunctionFactory) -> mlua::Result<(
             let no_timeout = LuaValue::Nil;
             next(lua, (this, no_timeout))
         })?;
-    lua.register_userdata_type::<Stream>(|registry| {
+    lua.register_userdata_type::<Owned<Stream>>(|registry| {
         registry.add_meta_field(MetaMethod::Type, "store.Watch");
         registry.add_meta_field(MetaMethod::Index, methods);
         registry.add_meta_field(MetaMethod::Call, iterate);
-        registry.add_meta_field_with(MetaMethod::Close, |lua| {
-            lua.create_function(|_, this: AnyUserData| {
-                this.borrow::<Stream>()?.close();
-                Ok(())
-            })
-        });
+        registry.add_meta_field("__close", close);
         registry.add_meta_field_with(MetaMethod::ToString, |lua| {
-            lua.create_function(|_, this: AnyUserData| {
-                let is_closed = *this.borrow::<Stream>()?.0.is_closed.borrow();
-                Ok(if is_closed { "store.Watch{closed}" } else { "store.Watch{}" })
+            lua.create_function(|_, this: SelfArgument<Stream>| {
+                let stream = args::self_argument(&this, "watch");
+                let is_open = stream.is_ok_and(|(stream, _)| !*stream.0.is_closed.borrow());
+                Ok(if is_open { "store.Watch{}" } else { "store.Watch{closed}" })
             })
         });
     })
@@ -116,28 +122,35 @@ pub(super) fn create_watch_method(
 }
 
 fn open(lua: &Lua, (this, options): (StoreArgument, LuaValue)) -> CallResult {
-    let handle = args::store_handle(&this)?;
+    let (handle, home) = args::store_handle(&this)?;
     let query = args::watch_query(&options)?;
-    run_operation(lua, async move { handle.watch(&query).await }, |lua, watch| {
-        let userdata = lua.create_any_userdata(Stream::new(watch))?;
+    let owner = home.clone();
+    let operation = async move { Ok(owner.own(Stream::new(handle.watch(&query).await?))) };
+    run_operation(lua, home, operation, |lua, stream| {
+        let userdata = lua.create_any_userdata(stream)?;
         memory::count_towards_limit(lua, &userdata, WATCH_BYTES)?;
         Ok(LuaValue::UserData(userdata))
     })
 }
 
 fn next(lua: &Lua, (this, timeout): (SelfArgument<Stream>, LuaValue)) -> CallResult {
-    let stream = args::self_argument(&this, "watch")?;
-    let timeout = start_timeout(lua, args::timeout(&timeout)?)?;
-    run_operation(lua, async move { stream.next(timeout).await }, |lua, change| match change {
-        Some(change) => Ok(LuaValue::Table(change_to_lua(lua, change)?)),
-        None => Ok(LuaValue::Nil),
-    })
+    let (stream, home) = args::self_argument(&this, "watch")?;
+    let timeout = start_timeout(lua, home, args::timeout(&timeout)?)?;
+    run_operation(
+        lua,
+        home,
+        async move { stream.next(timeout).await },
+        |lua, change| match change {
+            Some(change) => Ok(LuaValue::Table(change_to_lua(lua, change)?)),
+            None => Ok(LuaValue::Nil),
+        },
+    )
 }
 
 /// Returns a future that yields an error after `limit`, or never if there is no limit.
-fn start_timeout(lua: &Lua, limit: Option<Duration>) -> Result<HostFuture<Error>> {
+fn start_timeout(lua: &Lua, home: &Home, limit: Option<Duration>) -> Result<HostFuture<Error>> {
     let Some(limit) = limit else { return Ok(Box::pin(pending())) };
-    let timer = host::start_timer(lua, limit)?;
+    let timer = home.start_timer(lua, limit)?;
     Ok(Box::pin(async move {
         timer.await;
         Watch::timeout_error(limit)
@@ -145,7 +158,7 @@ fn start_timeout(lua: &Lua, limit: Option<Duration>) -> Result<HostFuture<Error>
 }
 
 fn close(_: &Lua, this: SelfArgument<Stream>) -> CallResult {
-    args::self_argument(&this, "watch")?.close();
+    args::self_argument(&this, "watch")?.0.close();
     done(LuaValue::Boolean(true))
 }
 

@@ -22,8 +22,14 @@ pub(super) enum Input {
     JoinRequest(JoinRequest),
     /// The leader has rejected the request of this node to join the cluster.
     JoinRejected(JoinRejection),
-    /// Another node has connected to this one. Contains that node's id and its advertised address.
-    Connected(RaftId, String),
+    /// Another node has connected to this one. `format` is the newest format version that it knows.
+    Connected {
+        id: RaftId,
+        address: String,
+        format: u8,
+    },
+    /// A node of an older release was refused. Contains its advertised address.
+    RefusedOlderNode(String),
     /// Messages to this member could not be sent.
     Unreachable(RaftId),
     /// Request of a client, or of the program that runs the node.

@@ -16,6 +16,7 @@ use crate::protocol::{AppliedWrite, NodeStatus};
 use crate::raft::{Failure, FailureReason, Request, Success};
 
 use super::driver_inbox::{DetailedStatus, Input, PendingRequest};
+use super::format::FormatPhase;
 use super::metrics::Metrics;
 use super::replica_driver::CrdtHandle;
 
@@ -25,6 +26,7 @@ pub struct NodeHandle {
     pub(super) inbox: mpsc::Sender<Input>,
     pub(super) crdt: CrdtHandle,
     pub(super) published: watch::Receiver<PublishedState>,
+    pub(super) format_phase: watch::Receiver<FormatPhase>,
     /// Monotonic clock of the node.
     pub(super) monotonic: Arc<dyn Clock>,
     pub(super) metrics: Arc<Metrics>,

@@ -3,8 +3,9 @@
 //! The other side must first prove that it has the secret of the cluster. Messages of other nodes
 //! go to the driver, the task that runs the Raft node; while it is busy, their connections wait.
 //! [`serve`] handles the requests of clients. A connection is closed if the other side belongs to
-//! another cluster, sends an invalid frame, or sends nothing for some time.
+//! another cluster, is a node of a release that is too old, sends an invalid frame, or sends nothing for some time.
 
+use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -24,10 +25,12 @@ use super::links::KEEPALIVE_INTERVAL;
 use super::metrics::{ConnectionKind, ConnectionRejection};
 use super::owned_task::OwnedTask;
 use super::replica_driver::ClusterMembers;
+use crate::fork::Marked;
+use crate::kv::NEWEST_FORMAT;
 use crate::limits::{CONNECTIONS_MAX, HANDSHAKE_MS_MAX};
 use crate::transport::{FrameReceiver, Greeting, Role, Secret, accept, turn_away};
 
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(HANDSHAKE_MS_MAX);
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(HANDSHAKE_MS_MAX);
 /// This node closes an incoming connection from a peer if nothing arrives for this long.
 const SILENCE_TIMEOUT: Duration = KEEPALIVE_INTERVAL.saturating_mul(4);
 /// Maximum number of rejected connections to which the node is sending a "busy" notice at one time.
@@ -43,7 +46,7 @@ const RESERVED_FILES: usize = 256;
 /// Minimum time between two warnings about rejected connections.
 const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 /// Time to wait before trying again when accepting a connection has failed.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Accepts and serves the incoming connections of a node.
 #[derive(Clone)]
@@ -77,7 +80,7 @@ impl WarningLimiter {
 
 impl Acceptor {
     /// Accepts and serves connections in an endless loop. Dropping the future closes all of them.
-    pub async fn run(self, listener: TcpListener) {
+    pub async fn run(self, listener: Marked<TcpListener>) {
         let connections_max = max_connections(max_open_files());
         let connection_permits = Arc::new(Semaphore::new(connections_max));
         let busy_notice_permits = Arc::new(Semaphore::new(BUSY_NOTICES_MAX));
@@ -137,8 +140,10 @@ impl Acceptor {
         let (name, role) = (&remote.name, remote.role);
         debug!(target: NET, node = own_name, %from, name, ?role, "has accepted a connection");
         match role {
-            Role::Peer => self.receive_from_peer(connection.receiver, remote).await,
-            Role::Client => serve(self.node, connection.sender, connection.receiver).await,
+            Role::Peer => self.receive_from_peer(connection.receiver, remote, from).await,
+            Role::Client => {
+                serve(self.node, connection.sender, connection.receiver, pending()).await
+            }
         }
     }
 
@@ -154,21 +159,47 @@ impl Acceptor {
         }
     }
 
+    /// Rejects a node that does not know the cluster's format version.
+    async fn refuse_older_node(&self, peer: Greeting, from: SocketAddr) {
+        let why = format!(
+            "{} runs an older release of Plimsoll, and the cluster has format version \
+             {NEWEST_FORMAT}; upgrade that node",
+            peer.name
+        );
+        self.report_rejection(ConnectionRejection::Handshake, from, &why);
+        _ = self.node.inbox.send(Input::RefusedOlderNode(peer.address)).await;
+    }
+
     /// Receives the frames of another node until the connection ends.
-    async fn receive_from_peer(&self, mut receiver: FrameReceiver, peer: Greeting) {
+    async fn receive_from_peer(
+        &self,
+        mut receiver: FrameReceiver,
+        peer: Greeting,
+        from: SocketAddr,
+    ) {
         // The metrics count this connection as open until we return.
         let metrics = &self.node.metrics;
         let _open_connection = metrics.track_open_connection(ConnectionKind::FromMember);
 
+        let format = receiver.format;
+        let is_outdated =
+            || format < NEWEST_FORMAT && format < self.node.format_phase.borrow().format();
+        if is_outdated() {
+            return self.refuse_older_node(peer, from).await;
+        }
+
         // Notify our Raft task that this peer has connected, and pass on the peer's address.
         if let Some(id) = peer.id {
-            let connected = Input::Connected(id, peer.address);
+            let connected = Input::Connected { id, address: peer.address.clone(), format };
             if self.node.inbox.send(connected).await.is_err() {
                 return;
             }
         }
 
         while let Some(bytes) = next_frame(&mut receiver).await {
+            if is_outdated() {
+                return self.refuse_older_node(peer, from).await;
+            }
             metrics.received(ConnectionKind::FromMember).add(bytes.len() as u64);
             let Ok(frame) = Frame::decode(bytes) else { return };
             let input = match frame {

@@ -1,10 +1,11 @@
 //! Metrics of a node: counters, gauges and histograms.
 //!
-//! All of them are atomics with relaxed ordering, so recording never waits, and related metrics may
-//! be read at slightly different times. `src/http/exposition.rs` exports them. Values that are part
-//! of the node's status are not repeated here.
+//! Except for the calls of the server, they are atomics with relaxed ordering, so recording never
+//! waits, and related metrics may be read at slightly different times. `src/http/exposition.rs`
+//! exports them. Values that are part of the node's status are not repeated here.
 
 mod labels;
+mod server;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -12,6 +13,9 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use tokio::time::Instant;
 
 pub use labels::{ConnectionKind, ConnectionRejection, RequestKind, RequestResult};
+#[cfg(feature = "grpc")]
+pub(crate) use server::CallLabels;
+pub(crate) use server::ServerMetrics;
 
 use crate::raft::{Failure, Request, Success};
 
@@ -48,7 +52,7 @@ impl Counter {
         self.0.load(Ordering::Relaxed)
     }
 
-    pub(super) fn add(&self, amount: u64) {
+    pub(crate) fn add(&self, amount: u64) {
         self.0.fetch_add(amount, Ordering::Relaxed);
     }
 }
@@ -138,6 +142,8 @@ pub struct Metrics {
     bytes_sent: [Counter; ConnectionKind::ALL.len()],
     bytes_received: [Counter; ConnectionKind::ALL.len()],
     rejections: [Counter; ConnectionRejection::ALL.len()],
+    #[cfg_attr(not(any(feature = "grpc", feature = "http")), allow(dead_code))]
+    pub(crate) server: Arc<ServerMetrics>,
     /// Failed attempts to connect to a member.
     pub connects_failed: Counter,
     /// Number of open watches (subscriptions to key changes), whether remote or in this process.
@@ -174,6 +180,7 @@ impl Default for Metrics {
             bytes_sent: Default::default(),
             bytes_received: Default::default(),
             rejections: Default::default(),
+            server: Arc::default(),
             connects_failed: Counter::default(),
             watches: Gauge::default(),
             applied: Counter::default(), // Applied commands.

@@ -8,6 +8,7 @@
 //! Each module is built only on modules that come before it in this list:
 //!
 //! - `options`, `metrics` and `events`: the settings of a node, and records of what happens.
+//! - `format`: the format version of the cluster.
 //! - `metadata`: what nodes publish about themselves, for example whether they may vote.
 //! - `membership`: rules by which the leader adds, promotes and demotes members.
 //! - `driver_inbox` and `frames`: messages to the driver, and messages to other nodes.
@@ -39,10 +40,13 @@ mod backup;
 mod client_connections;
 mod driver_inbox;
 mod events;
+mod format;
 mod frames;
 mod handle;
 mod links;
 mod listen;
+#[cfg(feature = "store")]
+mod local_server;
 mod membership;
 mod metadata;
 mod metrics;
@@ -55,6 +59,7 @@ pub(crate) mod replica_requests;
 mod saved;
 mod unanswered;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::net::TcpListener;
@@ -64,6 +69,7 @@ use tracing::info;
 
 use crate::crdt::MemberId;
 use crate::error::{Error, ErrorKind, Result};
+use crate::fork::Marked;
 use crate::limits::{CLIENT_BACKUPS_MAX, NODE_INBOX_MAX};
 use crate::raft::{ClusterId, Identity, RaftId};
 use crate::storage::{DiskErrorKind, Recovered, SharedDisk, Storage, StorageError, StorageOptions};
@@ -73,12 +79,17 @@ pub use backup::{BACKUP_HEAD, read_backup, recover_alone, restore_to};
 pub use driver_inbox::DetailedStatus;
 use driver_inbox::Input;
 use events::NODE;
+use format::FormatPhase;
 pub use handle::{NodeHandle, PublishedState};
 use links::Links;
 use listen::Acceptor;
 #[cfg(feature = "grpc")]
 pub(crate) use listen::spare_files;
+#[cfg(feature = "store")]
+pub(crate) use local_server::LocalServer;
 use metadata::PublishedMetadata;
+#[cfg(feature = "grpc")]
+pub(crate) use metrics::{CallLabels, ServerMetrics};
 pub use metrics::{
     ConnectionKind, ConnectionRejection, Counter, Gauge, GaugeGuard, Histogram, HistogramSnapshot,
     Metrics, RequestKind, RequestResult,
@@ -187,11 +198,14 @@ impl ClusterNode {
         // Requests wait in these channels until the tasks of the node run.
         let (inbox, inputs) = mpsc::channel(NODE_INBOX_MAX);
         let published = watch::Sender::new(PublishedState::empty());
-        let (crdt, channels) = replica_driver::channels(&options, replica_disk.is_some());
+        let format_phase = watch::Sender::new(FormatPhase::at_start(recovered.identity.as_deref()));
+        let (crdt, channels) =
+            replica_driver::channels(&options, replica_disk.is_some(), format_phase.subscribe());
         let handle = NodeHandle {
             inbox,
             crdt,
             published: published.subscribe(),
+            format_phase: format_phase.subscribe(),
             monotonic: Arc::clone(&options.monotonic),
             metrics: Arc::default(),
             backup_permits: Arc::new(Semaphore::new(CLIENT_BACKUPS_MAX)),
@@ -222,6 +236,8 @@ impl ClusterNode {
             metrics: Arc::clone(&handle.metrics),
             inbox: inputs,
             state_sender: published,
+            format_phase,
+            known_formats: BTreeMap::new(),
             random,
             gossip,
             members,
@@ -318,7 +334,10 @@ async fn open_storage<D: SharedDisk + Send + 'static>(
         // responses to requests that we sent before a restart.
         let mut identity = saved_identity(&recovered)?.unwrap_or_else(|| Identity::new(new_id));
         identity.increment_start_count();
-        storage.save_identity(&identity.encode()).map_err(|error| storage_error(&error))?;
+        let format = FormatPhase::at_start(recovered.identity.as_deref()).format();
+        storage
+            .save_identity(&identity.encode_for_format(format))
+            .map_err(|error| storage_error(&error))?;
         Ok((storage, recovered, identity))
     };
     match spawn_blocking(open).await {
@@ -356,7 +375,13 @@ pub fn storage_error(error: &StorageError) -> Error {
 /// Raft and gossip each get their own set, so that neither can fill the other's send queues.
 fn new_links(options: &NodeOptions, identity: &Identity, node: &NodeHandle) -> Links {
     let greeting = greeting(options, identity);
-    Links::new(options, greeting, node.inbox.downgrade(), Arc::clone(&node.metrics))
+    Links::new(
+        options,
+        greeting,
+        node.inbox.downgrade(),
+        Arc::clone(&node.metrics),
+        node.format_phase.clone(),
+    )
 }
 
 /// Returns the handshake message with which this node introduces itself to another node.
@@ -382,7 +407,7 @@ async fn start_listeners(
     // Bind every address first, so that no task is left running if a bind fails.
     let mut listeners = Vec::new();
     for address in network.listen_addresses() {
-        let listener = TcpListener::bind(address).await.map_err(|error| {
+        let listener = Marked::bind(TcpListener::bind(address)).await.map_err(|error| {
             Error::unavailable(format!("cannot listen on {address}: {error}"))
                 .with_detail("address", address.to_owned())
         })?;

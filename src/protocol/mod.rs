@@ -7,6 +7,7 @@
 //! [transport](crate::transport) adds encryption, checksums and the protocol version.
 //! Values are slices of the received frame, not copies.
 
+mod first_format;
 mod replica;
 mod replica_status;
 mod request;
@@ -40,6 +41,10 @@ pub(crate) type Decoded<T> = Result<T, DecodeError>;
 
 /// Approximate encoded size of a message without its keys and values, in bytes.
 const OVERHEAD_BYTES: usize = 48;
+/// Request id of the response with which a node says that it closes, and executes nothing more.
+///
+/// The node has answered each write that it has read. No request has this id.
+pub(crate) const GOODBYE_ID: u64 = 0;
 /// Frame type of a keepalive, in both directions.
 const KEEPALIVE: u8 = 0;
 

@@ -11,10 +11,11 @@ use super::{
 use crate::clock::UnixMillis;
 use crate::codec::{Reader, Writer};
 use crate::crdt::VisibleValue;
+use crate::entry::Version;
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::kv::wire::{
-    decode_events, decode_key, decode_record, decode_result, encode_events, encode_key,
-    encode_record, encode_result,
+    decode_events, decode_key, decode_record, decode_result, decode_version, encode_events,
+    encode_key, encode_record, encode_result, encode_version,
 };
 use crate::kv::{CommandResult, KeyPage, MachinePage, QualifiedKey, Record, RevisionChange};
 use crate::raft::{Failure, FailureReason};
@@ -41,6 +42,7 @@ const READ_WITH_POSITION: u8 = 13;
 const REPLICA_ENTRY: u8 = 14;
 const REPLICA_PAGE: u8 = 15;
 const REPLICA_WRITTEN: u8 = 16;
+const READ_AT_VERSION: u8 = 17;
 
 // Reasons of a failure.
 const REASON_TIMEOUT: u8 = 0;
@@ -110,6 +112,11 @@ pub enum ClientResponse {
     /// applied.
     ReadWithPosition {
         position: ReadPosition,
+        response: Box<ClientResponse>,
+    },
+    /// Response to a read, together with the version of the last change that the read has seen.
+    ReadAtVersion {
+        version: Version,
         response: Box<ClientResponse>,
     },
     /// Value of a key in a CRDT replica, or None if the key is absent.
@@ -197,7 +204,9 @@ impl ClientResponse {
             }
             Self::Chunk(bytes) => bytes.len(),
             Self::Status(_) => STATUS_BYTES,
-            Self::ReadWithPosition { response, .. } => response.approximate_bytes(),
+            Self::ReadWithPosition { response, .. } | Self::ReadAtVersion { response, .. } => {
+                response.approximate_bytes()
+            }
             Self::ReplicaEntry(Some(value)) => replica::value_bytes(value),
             Self::ReplicaPage(page) => {
                 let items = page.items.iter();
@@ -230,12 +239,7 @@ impl ClientResponse {
                 writer.fixed(*epoch);
                 writer.unsigned(*revision);
             }
-            Self::Revision { epoch, change } => {
-                writer.byte(WATCH_CHANGE);
-                writer.fixed(*epoch);
-                writer.unsigned(change.revision);
-                encode_events(writer, &change.events);
-            }
+            Self::Revision { epoch, change } => write_change(writer, *epoch, change),
             Self::Status(node) => {
                 writer.byte(STATUS);
                 status::encode_into(writer, node);
@@ -260,6 +264,11 @@ impl ClientResponse {
             }
             Self::ReadWithPosition { position, response } => {
                 write_response_with_position(writer, *position, response);
+            }
+            Self::ReadAtVersion { version, response } => {
+                writer.byte(READ_AT_VERSION);
+                encode_version(writer, *version);
+                response.encode_into(writer);
             }
             Self::ReplicaEntry(entry) => {
                 writer.byte(REPLICA_ENTRY);
@@ -289,12 +298,14 @@ impl ClientResponse {
                 let applied = AppliedWrite { index, log_time, reply: decode_result(reader)? };
                 Self::Applied { applied, was_repeated }
             }
-            type_byte @ (RECORD | HAS_KEY | PAGE) => Self::decode_query_result(type_byte, reader)?,
-            READ_WITH_POSITION => {
-                let position = decode_position(reader)?;
-                let type_byte = reader.byte("a response type")?;
-                let response = Box::new(Self::decode_query_result(type_byte, reader)?);
-                Self::ReadWithPosition { position, response }
+            type_byte @ (RECORD | HAS_KEY | PAGE | READ_WITH_POSITION) => {
+                Self::decode_read(type_byte, reader)?
+            }
+            READ_AT_VERSION => {
+                let version = decode_version(reader)?;
+                let response =
+                    Box::new(Self::decode_read(reader.byte("a response type")?, reader)?);
+                Self::ReadAtVersion { version, response }
             }
             WATCH_STARTED => Self::Watching {
                 epoch: reader.fixed("an epoch")?,
@@ -327,6 +338,17 @@ impl ClientResponse {
         })
     }
 
+    /// Decodes the response to a read, with or without its log position.
+    fn decode_read(type_byte: u8, reader: &mut Reader) -> Decoded<Self> {
+        if type_byte != READ_WITH_POSITION {
+            return Self::decode_query_result(type_byte, reader);
+        }
+        let position = decode_position(reader)?;
+        let response =
+            Box::new(Self::decode_query_result(reader.byte("a response type")?, reader)?);
+        Ok(Self::ReadWithPosition { position, response })
+    }
+
     /// Decodes the response to a query for a key or a page. The caller has already consumed its
     /// first byte, `type_byte`.
     fn decode_query_result(type_byte: u8, reader: &mut Reader) -> Decoded<Self> {
@@ -343,6 +365,13 @@ impl ClientResponse {
 fn entry_bytes(key: &QualifiedKey, record: Option<&Record>) -> usize {
     let value_bytes = record.map_or(0, |record| record.value.len());
     OVERHEAD_BYTES + key.as_bytes().len() + value_bytes
+}
+
+fn write_change(writer: &mut Writer, epoch: u64, change: &RevisionChange) {
+    writer.byte(WATCH_CHANGE);
+    writer.fixed(epoch);
+    writer.unsigned(change.revision);
+    encode_events(writer, &change.events);
 }
 
 fn write_applied(writer: &mut Writer, applied: &AppliedWrite, was_repeated: bool) {

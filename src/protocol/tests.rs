@@ -302,6 +302,13 @@ fn node_frames() -> Vec<(&'static str, NodeFrame)> {
         ),
         ("changed", response(ClientResponse::Changed(13))),
         ("transfer started", response(ClientResponse::TransferStarted)),
+        (
+            "has at version",
+            response(ClientResponse::ReadAtVersion {
+                version: Version::Numbered { epoch: EPOCH, revision: 8 },
+                response: Box::new(ClientResponse::Has(true)),
+            }),
+        ),
         ("chunk", response(ClientResponse::Chunk(Bytes::from_static(&[1, 2, 3])))),
         ("backup end", response(ClientResponse::BackupEnd { bytes: 3, digest: 0xd1 })),
         ("failed", failed(FailureReason::Refused("no".into()), Outcome::Unknown)),

@@ -6,7 +6,8 @@
 //!
 //! During bootstrap, the identity also stores the node's [`BootstrapAgreement`].
 //!
-//! Format version 1 (primitives of [`crate::codec`]):
+//! The first byte is the format version of the whole directory, so that an older release refuses a
+//! directory that it cannot read. The fields are the same in all versions ([`crate::codec`]):
 //!
 //! ```text
 //! version: byte   id: fixed   incarnation
@@ -22,6 +23,7 @@ use super::state::{MEMBER_BYTES_MIN, first_snapshot, read_member, write_member};
 use super::{ClusterId, Member, RaftId};
 use crate::clock::UnixMillis;
 use crate::codec::{DecodeError, Reader, Writer};
+use crate::kv::{FIRST_FORMAT, NEWEST_FORMAT};
 use crate::limits::RAFT_FOUNDERS_MAX;
 use crate::storage::SnapshotMeta;
 
@@ -88,8 +90,13 @@ impl Identity {
     /// Encodes this node identity for storage on disk. The encoding is deterministic.
     #[must_use]
     pub fn encode(&self) -> Bytes {
+        self.encode_for_format(FIRST_FORMAT)
+    }
+
+    /// Encodes the identity of a directory that has this format version.
+    pub(crate) fn encode_for_format(&self, format: u8) -> Bytes {
         let mut writer = Writer::with_capacity(64);
-        writer.byte(FORMAT_VERSION);
+        writer.byte(format);
         writer.fixed(self.id.0);
         writer.unsigned(self.start);
         writer.optional_with(self.cluster, |writer, cluster| writer.fixed(cluster.0));
@@ -111,7 +118,7 @@ impl Identity {
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         // The string in each read describes the expected item, for the error message.
         let mut reader = Reader::new(bytes);
-        if reader.byte("a format version")? != FORMAT_VERSION {
+        if !(FIRST_FORMAT..=NEWEST_FORMAT).contains(&reader.byte("a format version")?) {
             return Err(reader.expected("an identity of this format version"));
         }
 
@@ -163,8 +170,6 @@ impl BootstrapAgreement {
         Ok(Self { cluster, epoch, at: start_time, founders })
     }
 }
-
-const FORMAT_VERSION: u8 = 1;
 
 #[cfg(test)]
 mod tests {

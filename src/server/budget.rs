@@ -32,6 +32,8 @@ pub(super) struct Budget {
     /// Reserved bytes of all connections of the server.
     server_bytes: Arc<AtomicUsize>,
     connection_bytes: AtomicUsize,
+    /// Number of calls that wait for a store.
+    executing: AtomicUsize,
     last_activity: Mutex<Instant>,
 }
 
@@ -40,6 +42,9 @@ pub(super) struct Reservation {
     budget: Arc<Budget>,
     bytes: usize,
 }
+
+/// Keeps a connection from being idle until this value is dropped.
+pub(super) struct Execution<'a>(&'a Budget);
 
 /// Part of a response, which hyper drops after it has written the part to the socket.
 struct ReservedBytes {
@@ -50,7 +55,8 @@ struct ReservedBytes {
 impl Budget {
     pub fn new(server_bytes: Arc<AtomicUsize>) -> Arc<Self> {
         let last_activity = Mutex::new(Instant::now());
-        Arc::new(Self { server_bytes, connection_bytes: AtomicUsize::new(0), last_activity })
+        let [connection_bytes, executing] = Default::default();
+        Arc::new(Self { server_bytes, connection_bytes, executing, last_activity })
     }
 
     pub fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Reservation> {
@@ -81,8 +87,17 @@ impl Budget {
         }
     }
 
-    /// Returns when a reservation was last made for a request, or was last released.
+    /// Marks a call as waiting for a store. Closing its connection would lose the answer to a write.
+    pub fn start_execution(&self) -> Execution<'_> {
+        self.executing.fetch_add(1, Relaxed);
+        Execution(self)
+    }
+
+    /// Returns when a call last waited for a store, or a reservation was last made or released.
     pub fn last_activity(&self) -> Instant {
+        if self.executing.load(Relaxed) > 0 {
+            return Instant::now();
+        }
         *self.last_activity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -112,6 +127,13 @@ impl Drop for Reservation {
         self.budget.connection_bytes.fetch_sub(self.bytes, Relaxed);
         self.budget.server_bytes.fetch_sub(self.bytes, Relaxed);
         self.budget.record_activity();
+    }
+}
+
+impl Drop for Execution<'_> {
+    fn drop(&mut self) {
+        self.0.record_activity();
+        self.0.executing.fetch_sub(1, Relaxed);
     }
 }
 

@@ -8,11 +8,15 @@ use futures_util::FutureExt as _;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
+use super::key_queues::KeyQueues;
 use super::request_ids::{SessionOwner, SessionSigner};
 use super::stores::Stores;
-use crate::entry::{Change, Condition, Key, Operation, OperationResult, PutOptions, Ttl, Version};
+use crate::entry::{
+    Change, Condition, Key, Operation, OperationResult, PutOptions, Shapes, Ttl, Version,
+};
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::limits::{SERVER_IDLE_MS_MAX, SERVER_WATCHES_MAX};
+use crate::node::{GaugeGuard, ServerMetrics};
 use crate::policy::Actor;
 use crate::store::{Backend, StoreHandle, Watch, WatchQuery};
 use crate::transport::Secret;
@@ -21,10 +25,17 @@ use crate::value::Value;
 /// Time after which a quiet watch reports its position. This keeps its connection open.
 const PROGRESS_PERIOD: Duration = Duration::from_millis(SERVER_IDLE_MS_MAX / 3);
 
+/// Time in which the running writes of a stopping server may finish.
+pub(super) const GRACE_TIME: Duration = Duration::from_secs(2);
+
+/// Name of the header, and of the gRPC metadata, with the position of a read.
+pub(super) const POSITION: &str = "plimsoll-position";
+
 /// State that all callers of a server share.
 pub(super) struct Shared {
     signer: SessionSigner,
     watch_permits: Arc<Semaphore>,
+    metrics: Arc<ServerMetrics>,
     /// Channel that closes when the server stops.
     stopped: watch::Receiver<()>,
 }
@@ -32,6 +43,7 @@ pub(super) struct Shared {
 /// An actor with its access to the stores.
 pub(super) struct Caller {
     pub stores: Stores,
+    pub key_queues: KeyQueues,
     /// Stores that the actor has opened, by id.
     handles: RwLock<HashMap<String, StoreHandle>>,
     actor_id: String,
@@ -62,19 +74,47 @@ struct OpenWatch {
     cluster: Option<Stores>,
     stopped: watch::Receiver<()>,
     _permit: OwnedSemaphorePermit,
+    _counted: GaugeGuard,
 }
 
 impl Shared {
-    pub fn new(cluster_secret: Option<&Secret>, stopped: watch::Receiver<()>) -> Result<Self> {
+    pub fn new(
+        cluster_secret: Option<&Secret>,
+        metrics: Arc<ServerMetrics>,
+        stopped: watch::Receiver<()>,
+    ) -> Result<Self> {
         let watch_permits = Arc::new(Semaphore::new(SERVER_WATCHES_MAX));
-        Ok(Self { signer: SessionSigner::new(cluster_secret)?, watch_permits, stopped })
+        Ok(Self { signer: SessionSigner::new(cluster_secret)?, watch_permits, metrics, stopped })
+    }
+
+    /// Executes a write without a request id, and answers it before a stopping server disconnects.
+    ///
+    /// To a client, a closed connection looks like an invitation to repeat the write.
+    async fn answer_before_stop<T>(&self, write: impl Future<Output = Result<T>>) -> Result<T> {
+        if self.stopped.has_changed().is_err() {
+            let error = Error::unavailable("the server is stopping; use another node");
+            return Err(error.with_outcome(Outcome::None));
+        }
+        let grace_time_ends = async {
+            _ = self.stopped.clone().changed().await;
+            tokio::time::sleep(GRACE_TIME).await;
+        };
+        tokio::select! {
+            biased;
+            result = write => result,
+            () = grace_time_ends => {
+                let message = "the server has stopped during the write; read the key on another node";
+                Err(Error::unavailable(message).with_outcome(Outcome::Unknown))
+            }
+        }
     }
 }
 
 impl Caller {
     pub fn new(stores: &Stores, actor: Actor, shared: Arc<Shared>) -> Self {
         let actor_id = actor.id().to_owned();
-        Self { stores: stores.as_actor(actor), handles: RwLock::default(), actor_id, shared }
+        let (stores, key_queues) = (stores.as_actor(actor), KeyQueues::default());
+        Self { stores, key_queues, handles: RwLock::default(), actor_id, shared }
     }
 
     /// Returns a store with the permissions of the actor.
@@ -99,18 +139,23 @@ impl Caller {
         &self,
         store: &str,
         operation: Operation,
+        shapes: &Shapes,
         request_id: Option<&str>,
     ) -> Result<OperationResult, CallError> {
         Ok(match (operation, request_id) {
             (Operation::Put { key, value, options }, None) => {
                 let store = self.store(store).await?;
-                OperationResult::Put(store.put(key.as_str(), value, options).await?)
+                let put = store.put_shaped(key.as_str(), value, shapes.get(&key), options);
+                OperationResult::Put(self.shared.answer_before_stop(put).await?)
             }
             (Operation::Delete { key, if_version }, None) => {
                 let store = self.store(store).await?;
-                OperationResult::Deleted(store.delete(key.as_str(), if_version).await?)
+                let delete = store.delete(key.as_str(), if_version);
+                OperationResult::Deleted(self.shared.answer_before_stop(delete).await?)
             }
-            (operation, _) => self.transact(store, &[operation], request_id).await?.remove(0),
+            (operation, _) => {
+                self.transact(store, &[operation], shapes, request_id).await?.remove(0)
+            }
         })
     }
 
@@ -119,18 +164,20 @@ impl Caller {
         &self,
         store: &str,
         operations: &[Operation],
+        shapes: &Shapes,
         request_id: Option<&str>,
     ) -> Result<Vec<OperationResult>, CallError> {
         let handle = self.store(store).await?;
         let owner = SessionOwner { actor: &self.actor_id, store };
         let stamp = request_id.map(|id| self.shared.signer.stamp(id, owner)).transpose()?;
-        handle.transact_in_session(stamp, operations).await.map_err(|error| match stamp {
-            // A retry cannot apply this write twice, so its outcome does not matter.
-            Some(_) => {
-                let is_retryable = error.clone().with_outcome(Outcome::None).retryable();
-                CallError { error, is_retryable }
-            }
-            None => error.into(),
+        let transaction = handle.transact_in_session(stamp, operations, shapes);
+        if stamp.is_none() {
+            return Ok(self.shared.answer_before_stop(transaction).await?);
+        }
+        // A retry cannot apply this write twice, so its outcome does not matter.
+        transaction.await.map_err(|error| {
+            let is_retryable = error.clone().with_outcome(Outcome::None).retryable();
+            CallError { error, is_retryable }
         })
     }
 
@@ -143,7 +190,7 @@ impl Caller {
         store: &str,
         prefix: Vec<u8>,
         after: Option<&str>,
-    ) -> Result<BoxStream<'static, Result<Change>>> {
+    ) -> Result<BoxStream<'static, Result<(Change, Shapes)>>> {
         let query = WatchQuery { prefix, after: after.map(Version::parse).transpose()? };
         let permit = Arc::clone(&self.shared.watch_permits).try_acquire_owned().map_err(|_| {
             let message = format!("the server has {SERVER_WATCHES_MAX} open watches; close some");
@@ -155,11 +202,12 @@ impl Caller {
             cluster: (store.backend() == Backend::KvRaft).then(|| self.stores.clone()),
             stopped: self.shared.stopped.clone(),
             _permit: permit,
+            _counted: self.shared.metrics.watches.hold(),
         };
 
-        let start = stream::iter([Ok(open.progress())]);
+        let start = stream::iter([Ok((open.progress(), Shapes::default()))]);
         let changes = stream::try_unfold(open, |mut open| async {
-            Ok(open.next().await?.map(|change| (change, open)))
+            Ok(open.next().await?.map(|change| ((change, open.watch.shapes()), open)))
         });
         Ok(start.chain(changes).boxed())
     }

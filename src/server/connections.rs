@@ -17,9 +17,11 @@ use tokio::time::{sleep, sleep_until, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::budget::Budget;
-use super::executor::Calls;
-use super::router::{self, Router};
+use super::caller::GRACE_TIME;
+use super::executor::{Calls, TURN_BYTES};
+use super::router::{Peer, Router};
 use crate::error::{Error, ErrorKind};
+use crate::fork::Marked;
 use crate::limits::{
     CLIENT_REQUESTS_MAX, CONNECTIONS_MAX, HANDSHAKE_MS_MAX, HTTP_HEAD_BYTES_MAX, SERVER_IDLE_MS_MAX,
 };
@@ -31,8 +33,8 @@ const CONNECTIONS_MIN: usize = 64;
 const REJECTIONS_MAX: usize = 16;
 /// Time for which a connection over the limit stays open.
 const REJECTION_TIME: Duration = Duration::from_millis(500);
-/// Time in which the running calls of a closing connection may finish.
-const GRACE_TIME: Duration = Duration::from_secs(2);
+/// Time in which a stopping server sends its last answers, after the [`GRACE_TIME`].
+const FLUSH_TIME: Duration = Duration::from_millis(500);
 /// Pause after the operating system could not accept a connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Size of the unsent data of an HTTP/2 stream at which hyper stops polling the response.
@@ -41,15 +43,13 @@ const SEND_BUFFER_BYTES: usize = 64 << 10;
 /// Accepted connection.
 struct Connection {
     router: Arc<Router>,
-    budget: Arc<Budget>,
-    /// Error for all requests, if the server had too many connections when this one arrived.
-    rejection: Option<Error>,
+    peer: Arc<Peer>,
     stopped: watch::Receiver<()>,
 }
 
 /// Serves connections until the channel `stopped` closes, and then waits until they have ended.
 pub(super) async fn serve(
-    listener: TcpListener,
+    listener: Marked<TcpListener>,
     tls: Option<TlsAcceptor>,
     router: Router,
     mut stopped: watch::Receiver<()>,
@@ -62,56 +62,50 @@ pub(super) async fn serve(
             accepted = listener.accept() => accepted,
             _ = stopped.changed() => break,
         };
-        let Ok((stream, _)) = accepted else {
+        let Ok((stream, address)) = accepted else {
             // For example, the process has too many open files.
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
         while served.try_join_next().is_some() || rejected.try_join_next().is_some() {}
 
-        let connection = Connection {
-            router: Arc::clone(&router),
+        let peer = Arc::new(Peer {
+            address,
             budget: Budget::new(Arc::clone(&server_bytes)),
             rejection: (served.len() >= limit).then(|| too_many_connections(limit)),
-            stopped: stopped.clone(),
-        };
-        if connection.rejection.is_none() {
+        });
+        let connection = Connection { router: Arc::clone(&router), peer, stopped: stopped.clone() };
+        if connection.peer.rejection.is_none() {
             served.spawn(connection.run(stream, tls.clone()));
         } else if rejected.len() < REJECTIONS_MAX {
             rejected.spawn(timeout(REJECTION_TIME, connection.run(stream, tls.clone())));
         }
     }
     drop(listener);
-    _ = timeout(GRACE_TIME, async { while served.join_next().await.is_some() {} }).await;
+    let all_ended = async { while served.join_next().await.is_some() {} };
+    _ = timeout(GRACE_TIME + FLUSH_TIME, all_ended).await;
     served.shutdown().await;
 }
 
 impl Connection {
     async fn run(self, stream: TcpStream, tls: Option<TlsAcceptor>) {
+        let _counted = self.router.reporter.metrics.connections.hold();
         // Without this option, a response can wait for the acknowledgement of the previous one.
         _ = stream.set_nodelay(true);
         let Some(tls) = tls else { return self.serve_requests(stream).await };
         match timeout(Duration::from_millis(HANDSHAKE_MS_MAX), tls.accept(stream)).await {
             Ok(Ok(encrypted)) => self.serve_requests(encrypted).await,
-            Ok(Err(error)) => {
-                tracing::debug!(target: "plimsoll::net", %error, "TLS handshake failed");
-            }
+            Ok(Err(error)) => self.router.reporter.failed_handshake(self.peer.address, &error),
             Err(_timed_out) => {}
         }
     }
 
     async fn serve_requests(self, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
-        let Self { router, budget, rejection, mut stopped } = self;
+        let Self { router, peer, mut stopped } = self;
         let service = service_fn(|request| {
-            let (router, budget) = (Arc::clone(&router), Arc::clone(&budget));
-            let rejection = rejection.clone();
+            let (router, peer) = (Arc::clone(&router), Arc::clone(&peer));
             // hyper and tokio move the future several times, which is cheaper with a box.
-            Box::pin(async move {
-                Ok::<_, Infallible>(match rejection {
-                    Some(error) => router::reject(&request, error),
-                    None => router.respond(request, budget).await,
-                })
-            })
+            Box::pin(async move { Ok::<_, Infallible>(router.respond(request, &peer).await) })
         });
 
         let (mut calls, executor) = Calls::new();
@@ -122,24 +116,36 @@ impl Connection {
             .auto_date_header(false)
             .max_header_list_size(HTTP_HEAD_BYTES_MAX as u32)
             .max_concurrent_streams(CLIENT_REQUESTS_MAX as u32)
+            // h2 ends a connection that has more canceled calls waiting to start. One turn can't
+            // bring that many, because each takes several bytes.
+            .max_pending_accept_reset_streams(TURN_BYTES)
             .max_send_buf_size(SEND_BUFFER_BYTES);
-        let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+        let stream = TokioIo::new(calls.read_in_turns(stream));
+        let mut connection = pin!(builder.serve_connection(stream, service));
 
         tokio::select! {
             () = calls.run(&mut connection) => return,
             _ = stopped.changed() => {}
-            () = wait_until_idle(&budget) => {}
+            () = wait_until_idle(&peer.budget, Duration::from_millis(SERVER_IDLE_MS_MAX)) => {}
         }
+        // GOAWAY names the last call that started, so the client repeats only those that did not.
         connection.as_mut().graceful_shutdown();
-        _ = timeout(GRACE_TIME, calls.run(connection)).await;
+        let last_calls_end = async {
+            sleep(GRACE_TIME).await;
+            wait_until_idle(&peer.budget, GRACE_TIME).await;
+        };
+        tokio::select! {
+            () = calls.run(connection) => {}
+            () = last_calls_end => {}
+        }
     }
 }
 
-/// Waits until the client has neither started a call nor read a response for some time.
-async fn wait_until_idle(budget: &Budget) {
+/// Waits until, for some time, no store has executed a call and the client has read no response.
+async fn wait_until_idle(budget: &Budget, time: Duration) {
     loop {
         let last_activity = budget.last_activity();
-        sleep_until(last_activity + Duration::from_millis(SERVER_IDLE_MS_MAX)).await;
+        sleep_until(last_activity + time).await;
         if budget.last_activity() == last_activity {
             return;
         }

@@ -19,17 +19,22 @@
 //!
 //! One port serves both APIs. A request passes these modules:
 //! 1. `connections` accepts the connection, and closes it when it is idle. `executor` runs its calls.
-//! 2. `router` finds the actor through `tokens`, and reads the body within the `budget` of memory.
+//! 2. `router` checks the origin with `cors`, finds the actor through `tokens`, and reads the body
+//!    within the `budget` of memory.
 //! 3. `grpc` or `json` decodes the request, and later encodes the response.
 //! 4. `caller` executes the request on a [`StoreHandle`], which checks the permissions. It uses
 //!    `request_ids` for a write that the client may repeat.
+//! 5. `report` counts the call, and logs it.
 
 mod budget;
 mod caller;
 mod connections;
+mod cors;
 mod executor;
 mod grpc;
 mod json;
+mod key_queues;
+mod report;
 mod request_ids;
 mod router;
 mod stores;
@@ -57,14 +62,18 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::cluster::ClusterAccess;
 use crate::config::GrpcOptions;
 use crate::engine::Plimsoll;
 use crate::error::{Error, Result};
+use crate::fork::Marked;
 use crate::store::StoreHandle;
 use caller::Shared;
+use cors::Origins;
+use report::Reporter;
 use router::Router;
 use stores::Stores;
-use tokens::Callers;
+use tokens::Tokens;
 
 /// Running server. Dropping it starts to close it.
 #[derive(Debug)]
@@ -82,7 +91,8 @@ impl Server {
     /// server before the engine: it keeps using the stores that it has opened.
     ///
     /// # Errors
-    /// - `INVALID` if a certificate or token can't be read, or the address needs TLS or tokens.
+    /// - `INVALID` if a certificate or token can't be used, an origin is invalid, or the address
+    ///   needs TLS or tokens.
     /// - `UNAVAILABLE` if the address is in use.
     /// - Any error from opening the node.
     pub async fn start(engine: &Plimsoll, options: &GrpcOptions) -> Result<Self> {
@@ -99,24 +109,31 @@ impl Server {
 
     async fn serve(stores: Stores, options: &GrpcOptions) -> Result<Self> {
         options.check()?;
-        let tls = options.tls.as_ref().map(tls::acceptor).transpose()?;
+        let origins = Origins(options.origins()?);
+        let node = stores.node_name();
+        let tls = options.tls.as_ref().map(|files| tls::acceptor(files, &node)).transpose()?;
         let (running, stopped) = watch::channel(());
         let cluster_secret = stores.cluster_secret()?;
-        let shared = Arc::new(Shared::new(cluster_secret.as_ref(), stopped.clone())?);
-        let callers = Callers::new(&stores, &shared, &options.tokens, cluster_secret.as_ref())?;
+        let tokens = Tokens::read(&options.tokens, cluster_secret.as_ref())?;
 
         let cannot_listen = |error: std::io::Error| {
             Error::unavailable(format!("cannot listen on {} for gRPC: {error}", options.address))
                 .with_detail("address", options.address.to_string())
                 .with_detail("field", "cluster.grpc")
         };
-        let listener = TcpListener::bind(options.address).await.map_err(cannot_listen)?;
+        let listener =
+            Marked::bind(TcpListener::bind(options.address)).await.map_err(cannot_listen)?;
         let address = listener.local_addr().map_err(cannot_listen)?;
 
         // Start the node first. Otherwise a replicated store would read from disk instead.
-        stores.cluster().await?;
+        let metrics = match stores.cluster().await? {
+            Some(ClusterAccess::Node(node)) => Arc::clone(&node.metrics().server),
+            _ => Arc::default(),
+        };
+        let shared = Shared::new(cluster_secret.as_ref(), Arc::clone(&metrics), stopped.clone())?;
+        let callers = tokens.into_callers(&stores, &Arc::new(shared));
         let (services, report_health) = grpc::Services::new(stores).await;
-        let router = Router::new(callers, services);
+        let router = Router::new(callers, origins, services, Reporter::new(node, metrics));
         let task = tokio::spawn(async move {
             tokio::select! {
                 () = connections::serve(listener, tls, router, stopped) => {}
@@ -133,6 +150,8 @@ impl Server {
     }
 
     /// Ends all watches, gives running calls two seconds to finish, and closes all connections.
+    ///
+    /// A write without a request id that takes longer is answered as one of unknown outcome.
     pub async fn close(self) {
         drop(self.running);
         // The task fails only if the runtime shuts down, which also closes the connections.

@@ -1,6 +1,6 @@
 //! Admits a request, reads its body, and passes it to the gRPC service or the JSON API.
 
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,13 +8,14 @@ use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
-use hyper::header::{CONTENT_TYPE, HOST, ORIGIN};
-use hyper::http::uri::Authority;
-use hyper::{Method, Request, Response, Version};
+use hyper::{HeaderMap, Method, Request, Response};
 use tonic::body::Body;
 
 use super::budget::{Budget, Reservation};
-use super::tokens::Callers;
+use super::caller::Caller;
+use super::cors::{self, Origins};
+use super::report::Reporter;
+use super::tokens::{Callers, bearer_token};
 use super::{grpc, json};
 use crate::error::{Error, Result};
 use crate::limits::{SERVER_REQUEST_BYTES_MAX, SERVER_REQUEST_MS_MAX};
@@ -25,70 +26,98 @@ const CALL_BYTES: usize = 16 << 10;
 /// Handler for all requests of a server.
 pub(super) struct Router {
     callers: Callers,
+    origins: Origins,
     grpc: grpc::Services,
+    pub reporter: Arc<Reporter>,
     /// Budget for health checks and reflection. They need no token, so they must neither use up the
     /// memory for other calls nor keep a connection open.
     public_budget: Arc<Budget>,
 }
 
+/// The other end of a connection.
+pub(super) struct Peer {
+    pub address: SocketAddr,
+    pub budget: Arc<Budget>,
+    /// Error for all calls, if the server had too many connections when this one arrived.
+    pub rejection: Option<Error>,
+}
+
 impl Router {
-    pub fn new(callers: Callers, grpc: grpc::Services) -> Self {
-        Self { callers, grpc, public_budget: Budget::new(Arc::default()) }
+    pub fn new(
+        callers: Callers,
+        origins: Origins,
+        grpc: grpc::Services,
+        reporter: Arc<Reporter>,
+    ) -> Self {
+        Self { callers, origins, grpc, reporter, public_budget: Budget::new(Arc::default()) }
     }
 
-    /// Responds to a request. `budget` is that of its connection.
-    pub async fn respond(&self, request: Request<Incoming>, budget: Arc<Budget>) -> Response<Body> {
-        let (is_grpc, is_head) = (is_grpc(&request), request.method() == Method::HEAD);
-        let response = match is_grpc {
-            true => {
-                self.respond_to_grpc(request, budget).await.unwrap_or_else(grpc::error_response)
-            }
-            false => {
-                // This future is large. Without the box, every gRPC call would copy it.
-                let response = self.respond_to_json(request, budget).boxed().await;
-                response.unwrap_or_else(|error| json::error_response(&error.into()))
-            }
+    pub async fn respond(&self, request: Request<Incoming>, peer: &Peer) -> Response<Body> {
+        let call = self.reporter.start(&request, peer.address);
+        let is_head = request.method() == Method::HEAD;
+        let response = if grpc::is_call(&request) {
+            let response = self.respond_to_grpc(request, peer).await;
+            grpc::name_accepted_encodings(response.unwrap_or_else(grpc::error_response))
+        } else {
+            let errors = json::ErrorFormat::of(&request);
+            let origin = self.origins.find(request.headers());
+            // This future is large. Without the box, every gRPC call would copy it.
+            let response = self.respond_to_json(request, peer).boxed().await;
+            let mut response = response.unwrap_or_else(|error| errors.response(error));
+            self.origins.add_headers(origin, response.headers_mut());
+            response
         };
         // hyper omits the body of a `HEAD` only in HTTP/1.
-        if is_head { response.map(|_| Body::empty()) } else { response }
+        call.finish(if is_head { response.map(|_| Body::empty()) } else { response })
     }
 
     async fn respond_to_grpc(
         &self,
         request: Request<Incoming>,
-        budget: Arc<Budget>,
+        peer: &Peer,
     ) -> Result<Response<Body>> {
+        peer.rejection.clone().map_or(Ok(()), Err)?;
         if !grpc::is_for_stores(request.uri().path()) {
-            let call = self.public_budget.reserve(CALL_BYTES)?;
-            let response = self.grpc.respond_to_standard_service(request).await;
-            let response = grpc::within_budget(response, Arc::clone(&self.public_budget));
-            return Ok(keep_until_sent(call, response));
+            let budget = &self.public_budget;
+            let call = budget.reserve(CALL_BYTES)?;
+            let response = self.grpc.respond_to_standard_service(request, budget).await?;
+            return Ok(keep_until_sent(call, grpc::within_budget(response, Arc::clone(budget))));
         }
-        let caller = self.callers.find(request.headers())?;
+        let (caller, budget) = (self.find_caller(request.headers(), peer)?, &peer.budget);
         let call = budget.reserve(CALL_BYTES)?;
-        let (request, _body) = read_body(request, &budget).await?;
-        let response = self.grpc.respond(caller, request, &budget).await?;
-        Ok(keep_until_sent(call, grpc::within_budget(response, budget)))
+        let (request, _body) = read_body(request, budget).await?;
+        let _execution = budget.start_execution();
+        let response = self.grpc.respond(caller, request, budget).await?;
+        Ok(keep_until_sent(call, grpc::within_budget(response, Arc::clone(budget))))
     }
 
     async fn respond_to_json(
         &self,
         request: Request<Incoming>,
-        budget: Arc<Budget>,
+        peer: &Peer,
     ) -> Result<Response<Body>> {
-        if let Some(page) = json::documentation(request.uri().path()) {
+        // A page can read an error only after its preflight has succeeded.
+        if cors::is_preflight(&request) {
+            return self.origins.respond_to_preflight(&request);
+        }
+        peer.rejection.clone().map_or(Ok(()), Err)?;
+        if let Some(page) = json::documentation(&request) {
             return Ok(page);
         }
-        if matches!(self.callers, Callers::Anonymous(_)) && may_come_from_web_page(&request) {
-            return Err(Error::permission_denied(
-                "a server without tokens rejects requests of web pages; use localhost or an IP \
-                 address as the host, and send no Origin",
-            ));
+        if matches!(self.callers, Callers::Anonymous(_)) {
+            self.origins.reject_foreign_page(request.headers())?;
         }
-        let caller = self.callers.find(request.headers())?;
+        let (caller, budget) = (self.find_caller(request.headers(), peer)?, &peer.budget);
         let call = budget.reserve(CALL_BYTES)?;
-        let (request, _body) = read_body(request, &budget).await?;
-        Ok(keep_until_sent(call, json::respond(&caller, &request, &budget).await))
+        let (request, _body) = read_body(request, budget).await?;
+        let _execution = budget.start_execution();
+        Ok(keep_until_sent(call, json::respond(&caller, &request, budget).await))
+    }
+
+    fn find_caller(&self, headers: &HeaderMap, peer: &Peer) -> Result<Arc<Caller>> {
+        let report =
+            |_: &_| self.reporter.rejected_token(peer.address, bearer_token(headers).is_none());
+        self.callers.find(headers).inspect_err(report)
     }
 }
 
@@ -100,32 +129,6 @@ fn keep_until_sent(call: Reservation, response: Response<Body>) -> Response<Body
         error
     };
     response.map(|body| Body::new(body.map_err(own_call)))
-}
-
-/// Returns an error response in the protocol of the request.
-pub(super) fn reject(request: &Request<Incoming>, error: Error) -> Response<Body> {
-    if is_grpc(request) { grpc::error_response(error) } else { json::error_response(&error.into()) }
-}
-
-fn is_grpc(request: &Request<Incoming>) -> bool {
-    let content_type = request.headers().get(CONTENT_TYPE);
-    request.version() == Version::HTTP_2
-        && content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
-}
-
-/// Returns true if a foreign web page may have made a browser send this request to loopback.
-///
-/// A browser names the page in `Origin`. If the page's own domain resolves to loopback (DNS
-/// rebinding), the browser sends that domain as the host.
-fn may_come_from_web_page(request: &Request<Incoming>) -> bool {
-    let is_local = |host: &str| {
-        host.eq_ignore_ascii_case("localhost")
-            || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
-    };
-    let has_local_host = request.headers().get(HOST).is_none_or(|host| {
-        Authority::try_from(host.as_bytes()).is_ok_and(|authority| is_local(authority.host()))
-    });
-    request.headers().contains_key(ORIGIN) || !has_local_host
 }
 
 /// Reads the whole body of a request, within the limits on its size and time.

@@ -77,6 +77,12 @@ impl Stores {
         }
     }
 
+    /// Returns the name of the node, which is empty without a cluster.
+    pub fn node_name(&self) -> String {
+        let Self::Engine(engine) = self else { return String::new() };
+        engine.config().cluster().map(|cluster| cluster.name.clone()).unwrap_or_default()
+    }
+
     /// Reads the secret that all nodes of the cluster share, if they have one.
     pub fn cluster_secret(&self) -> Result<Option<Secret>> {
         let Self::Engine(engine) = self else { return Ok(None) };

@@ -22,26 +22,19 @@ pub(super) enum Callers {
     ByToken(HashMap<Vec<u8>, Arc<Caller>>),
 }
 
-impl Callers {
-    /// Reads the token files. Fails if a file is invalid, or its token is not unique.
-    pub fn new(
-        stores: &Stores,
-        shared: &Arc<Shared>,
-        tokens: &[TokenFile],
-        cluster_secret: Option<&Secret>,
-    ) -> Result<Self> {
-        let caller = |actor: Actor| Arc::new(Caller::new(stores, actor, Arc::clone(shared)));
-        if tokens.is_empty() {
-            return Ok(Self::Anonymous(caller(Actor::anonymous())));
-        }
+/// Actors by the hash of their token.
+pub(super) struct Tokens(HashMap<Vec<u8>, Actor>);
 
+impl Tokens {
+    /// Reads the token files. Fails if a file is invalid, or its token is not unique.
+    pub fn read(tokens: &[TokenFile], cluster_secret: Option<&Secret>) -> Result<Self> {
         let invalid = |message| Error::invalid(message).with_detail("field", "cluster.grpc.tokens");
         let mut by_token = HashMap::new();
         for TokenFile { actor, file } in tokens {
             let token = Secret::from_file(file).map_err(|error| invalid(error.to_string()))?;
             // The secret of the cluster would let the actor bypass all policies.
             let is_cluster_secret = cluster_secret.map(hash) == Some(hash(&token));
-            if is_cluster_secret || by_token.insert(hash(&token), caller(actor.clone())).is_some() {
+            if is_cluster_secret || by_token.insert(hash(&token), actor.clone()).is_some() {
                 return Err(invalid(format!(
                     "the token in {} is also another token or the cluster's secret; create a new \
                      one with: openssl rand -hex 32",
@@ -49,9 +42,19 @@ impl Callers {
                 )));
             }
         }
-        Ok(Self::ByToken(by_token))
+        Ok(Self(by_token))
     }
 
+    pub fn into_callers(self, stores: &Stores, shared: &Arc<Shared>) -> Callers {
+        let caller = |actor: Actor| Arc::new(Caller::new(stores, actor, Arc::clone(shared)));
+        if self.0.is_empty() {
+            return Callers::Anonymous(caller(Actor::anonymous()));
+        }
+        Callers::ByToken(self.0.into_iter().map(|(hash, actor)| (hash, caller(actor))).collect())
+    }
+}
+
+impl Callers {
     /// Returns the caller that has sent a request with these headers.
     pub fn find(&self, headers: &HeaderMap) -> Result<Arc<Caller>> {
         let by_token = match self {
@@ -68,7 +71,7 @@ impl Callers {
     }
 }
 
-fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+pub(super) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let header = str::from_utf8(headers.get(AUTHORIZATION)?.as_bytes()).ok()?;
     let (scheme, token) = header.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then_some(token)

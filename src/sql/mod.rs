@@ -44,11 +44,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::{Clock, UnixMillis};
-use crate::entry::{Entry, Key, ListQuery, Page, Ttl};
+use crate::entry::{Entry, Key, ListQuery, Page, Read, Ttl};
 use crate::error::Result;
 pub use crate::json::payload;
 use crate::policy::Rights;
-use crate::value::Value;
+use crate::value::{Shape, Value};
 
 pub use identifier::Identifier;
 #[cfg(feature = "postgres")]
@@ -244,6 +244,10 @@ impl Table {
     /// # Errors
     /// `INVALID` if the key is too long for its column; `INTERNAL` if the payload is not a valid value.
     pub async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
+        Ok(self.shaped_entry(key).await?.map(|(entry, _)| entry))
+    }
+
+    pub(crate) async fn shaped_entry(&self, key: &Key) -> Result<Option<(Entry, Shape)>> {
         match self {
             Self::Sqlite(table) => table.entry(key).await,
             #[cfg(feature = "postgres")]
@@ -273,10 +277,20 @@ impl Table {
         value: &Value,
         ttl: Option<Ttl>,
     ) -> Result<Option<UnixMillis>> {
+        self.upsert_shaped(key, value, &Shape::Implied, ttl).await
+    }
+
+    pub(crate) async fn upsert_shaped(
+        &self,
+        key: &Key,
+        value: &Value,
+        shape: &Shape,
+        ttl: Option<Ttl>,
+    ) -> Result<Option<UnixMillis>> {
         match self {
-            Self::Sqlite(table) => table.upsert(key, value, ttl).await,
+            Self::Sqlite(table) => table.upsert(key, value, shape, ttl).await,
             #[cfg(feature = "postgres")]
-            Self::Postgres(table) => table.upsert(key, value, ttl).await,
+            Self::Postgres(table) => table.upsert(key, value, shape, ttl).await,
         }
     }
 
@@ -297,6 +311,10 @@ impl Table {
     /// # Errors
     /// `INTERNAL`, with the key in `details.key`, if a payload is not a valid value.
     pub async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
+        Ok(self.read_page(query, rights).await?.found)
+    }
+
+    pub(crate) async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
         match self {
             Self::Sqlite(table) => table.list(query, rights).await,
             #[cfg(feature = "postgres")]

@@ -1,37 +1,48 @@
 //! Conversion of a database row to an entry, shared by SQLite and PostgreSQL.
 
 use crate::clock::UnixMillis;
-use crate::entry::{Entry, Key, Version};
+use crate::codec::Writer;
+use crate::entry::{Entry, Key, Page, Read, Version};
 use crate::error::{Error, Result};
 use crate::sql::TableNames;
-use crate::value::{Encoded, Value};
+use crate::value::encoding::encode_shape;
+use crate::value::{Encoded, Shape, Value};
 
-/// Builds an entry from the decoded columns of its row.
+/// Builds an entry and its shape from the decoded columns of its row.
 ///
 /// # Errors
 /// If `value` or `deadline` is an error. The error then names the key, the column and the table.
 pub(super) fn to_entry(
     names: &TableNames,
     key: Key,
-    value: Result<Value>,
+    value: Result<(Value, Shape)>,
     deadline: Result<Option<UnixMillis>>,
-) -> Result<Entry> {
-    let value = value.map_err(|error| with_location(error, &key, names, names.payload.as_str()))?;
+) -> Result<(Entry, Shape)> {
+    let (value, shape) =
+        value.map_err(|error| with_location(error, &key, names, names.payload.as_str()))?;
     let expires_at =
         deadline.map_err(|error| with_location(error, &key, names, names.expire.as_str()))?;
-    Ok(Entry { key, value, version: Version::Unversioned, expires_at })
+    Ok((Entry { key, value, version: Version::Unversioned, expires_at }, shape))
 }
 
-/// Returns the size of an entry's value in the binary encoding, which counts towards a page's size.
+/// Adds an entry to a page. Returns its size in the binary encoding, which counts towards the page's size.
 ///
 /// # Errors
 /// `INTERNAL` if another program has written a value that is over a limit.
-pub(super) fn encoded_length(names: &TableNames, entry: &Entry) -> Result<usize> {
+pub(super) fn add_to_page(
+    names: &TableNames,
+    page: &mut Read<Page>,
+    (entry, shape): (Entry, Shape),
+) -> Result<usize> {
     let encoded = Encoded::new(&entry.value).map_err(|error| {
         let error = Error::internal(error.message());
         with_location(error, &entry.key, names, names.payload.as_str())
     })?;
-    Ok(encoded.len())
+    let mut encoded_shape = Writer::new();
+    encode_shape(&mut encoded_shape, &shape);
+    let bytes = entry.key.as_str().len() + encoded.len() + encoded_shape.len();
+    page.push(entry, shape);
+    Ok(bytes)
 }
 
 /// Adds the key, column and table of an unreadable value to an error.

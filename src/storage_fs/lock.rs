@@ -11,6 +11,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use super::disk_error;
+use crate::fork::{self, Marked};
 use crate::private_files::file_options;
 use crate::storage::{DiskError, DiskErrorKind};
 
@@ -26,10 +27,10 @@ pub struct Patience {
 
 /// Reference to the lock of an open folder. It does not keep the folder locked.
 #[derive(Clone, Debug)]
-pub struct FolderLock(Weak<File>);
+pub struct FolderLock(Weak<Marked<File>>);
 
 impl FolderLock {
-    pub(super) fn new(file: &Arc<File>) -> Self {
+    pub(super) fn new(file: &Arc<Marked<File>>) -> Self {
         Self(Arc::downgrade(file))
     }
 
@@ -51,14 +52,24 @@ pub fn is_held_by_node(error: &DiskError) -> bool {
     error.what.ends_with(RUNS_A_NODE)
 }
 
-/// Locks a folder and records this process in the lock file.
-pub(super) fn acquire(folder: &Path, patience: &Patience) -> Result<File, DiskError> {
+/// Returns true if the process that has the folder open, or had it open last, runs a node.
+#[cfg(all(feature = "node", feature = "store"))]
+pub(crate) fn was_last_held_by_node(folder: &Path) -> bool {
+    File::open(folder.join(LOCK_FILE)).is_ok_and(|file| read_holder(&file).ends_with(RUNS_A_NODE))
+}
+
+/// Locks a folder and records this process in the lock file. Waits no longer once `gives_up` is true.
+pub(super) fn acquire(
+    folder: &Path,
+    patience: &Patience,
+    gives_up: &dyn Fn() -> bool,
+) -> Result<Marked<File>, DiskError> {
     let path = folder.join(LOCK_FILE);
     let failed = |error| disk_error("locking", &path, &error);
     let mut options = file_options();
-    let file =
-        options.read(true).write(true).create(true).truncate(false).open(&path).map_err(failed)?;
-    wait_for_lock(&path, &file, patience)?;
+    options.read(true).write(true).create(true).truncate(false);
+    let file = Marked::open(|| options.open(&path)).map_err(failed)?;
+    wait_for_lock(&path, &file, patience, gives_up)?;
     write_holder(&file, "").map_err(failed)?;
     Ok(file)
 }
@@ -66,12 +77,24 @@ pub(super) fn acquire(folder: &Path, patience: &Patience) -> Result<File, DiskEr
 /// Returns true if a process has the folder open for writing.
 #[must_use]
 pub fn is_locked(folder: &Path) -> bool {
-    let file = File::open(folder.join(LOCK_FILE));
+    is_file_locked(&folder.join(LOCK_FILE))
+}
+
+/// Returns true if a process has an exclusive lock on a file.
+pub(crate) fn is_file_locked(path: &Path) -> bool {
+    // A child would keep the shared lock of this test.
+    let _delay = fork::delay();
+    let file = File::open(path);
     file.is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
 /// Locks `file`. Waits for other processes to release it, as long as `patience` allows.
-fn wait_for_lock(path: &Path, file: &File, patience: &Patience) -> Result<(), DiskError> {
+fn wait_for_lock(
+    path: &Path,
+    file: &File,
+    patience: &Patience,
+    gives_up: &dyn Fn() -> bool,
+) -> Result<(), DiskError> {
     let started = Instant::now();
     let mut holder = String::new();
     let mut holder_since = started;
@@ -95,7 +118,7 @@ fn wait_for_lock(path: &Path, file: &File, patience: &Patience) -> Result<(), Di
         // The lock file can briefly name the previous holder, so don't trust it at once.
         let is_held_by_node = holder.ends_with(RUNS_A_NODE) && waited >= NODE_CONFIRMATION_TIME;
 
-        if has_timed_out || (is_held_by_node && !patience.waits_for_nodes) {
+        if has_timed_out || (is_held_by_node && !patience.waits_for_nodes) || gives_up() {
             let what = format!("{} is held by {holder}", path.display());
             return Err(DiskError::new(DiskErrorKind::Locked, what));
         }

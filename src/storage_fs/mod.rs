@@ -21,12 +21,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::fork::Marked;
 use crate::private_files::{copy_owner_and_mode, file_options, folder_builder};
 use crate::storage::{Disk, DiskError, DiskErrorKind, SharedDisk};
 
 pub use copy::{FolderCopy, LogEnd, read_folder};
 use lock::LOCK_FILE;
 pub use lock::{FolderLock, Patience, is_held_by_node, is_locked};
+#[cfg(all(feature = "node", feature = "store"))]
+pub(crate) use lock::{is_file_locked, was_last_held_by_node};
 
 /// Folder of real files, open for writing.
 #[derive(Debug)]
@@ -35,7 +38,7 @@ pub struct FsDisk {
     /// Open files, by name.
     files: BTreeMap<String, File>,
     /// Lock file. The lock ends when all handles on the folder are closed.
-    lock: Arc<File>,
+    lock: Arc<Marked<File>>,
 }
 
 /// Behavior when a file to open does not exist.
@@ -60,8 +63,17 @@ impl FsDisk {
     /// # Errors
     /// As for [`FsDisk::open`].
     pub fn open_within(folder: &Path, patience: &Patience) -> Result<Self, DiskError> {
+        Self::open_unless(folder, patience, &|| false)
+    }
+
+    /// Opens a folder as [`FsDisk::open_within`] does, but waits no longer once `gives_up` is true.
+    pub(crate) fn open_unless(
+        folder: &Path,
+        patience: &Patience,
+        gives_up: &dyn Fn() -> bool,
+    ) -> Result<Self, DiskError> {
         create_folder(folder)?;
-        let lock = lock::acquire(folder, patience)?;
+        let lock = lock::acquire(folder, patience, gives_up)?;
         Ok(Self { folder: folder.to_owned(), files: BTreeMap::new(), lock: Arc::new(lock) })
     }
 

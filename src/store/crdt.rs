@@ -16,14 +16,14 @@ use super::paging::{list_remotely, page_from};
 use super::{Backend, Consistency, Info, Store};
 use crate::cluster::{ClusterAccess, Replicas};
 use crate::crdt::VisibleValue;
-use crate::entry::{Entry, Key, ListQuery, Page, PutOptions, Version};
+use crate::entry::{Entry, Key, ListQuery, Page, PutOptions, Read, Version};
 use crate::error::Result;
 use crate::gossip::ReplicaKind;
 use crate::keyspace::Keyspace;
 use crate::kv::{KeyPage, QualifiedKey};
 use crate::policy::Rights;
 use crate::protocol::ReplicaWriteResult;
-use crate::value::{Encoded, Value};
+use crate::value::{Encoded, Shape, Value};
 
 /// Time limit of each operation on the store, for example of a read or a write.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,7 +73,7 @@ impl CrdtStore {
     ///
     /// Only a replica in this process filters the keys by `rights`. If the replica is on a remote
     /// node, the caller must filter the page.
-    async fn fetch_page(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
+    async fn fetch_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
         let rights = rights.clone();
         let filter = rights.are_restricted().then_some(move |key: &str| rights.may_read(key));
         Ok(to_page(self.replicas.page(query, filter, TIMEOUT).await?))
@@ -87,8 +87,12 @@ impl Store for CrdtStore {
     }
 
     async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
+        Ok(self.read(key).await?.found)
+    }
+
+    async fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
         let stored = self.replicas.get(self.qualified_key(key), TIMEOUT).await?;
-        Ok(stored.map(|stored| replica_value_to_entry(key.clone(), &stored)))
+        Ok(Read::of_entry(stored.map(|stored| replica_value_to_entry(key.clone(), &stored)), None))
     }
 
     async fn has(&self, key: &Key) -> Result<bool> {
@@ -96,7 +100,17 @@ impl Store for CrdtStore {
     }
 
     async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {
-        let encoded = Encoded::new(&value)?;
+        self.put_shaped(key, value, &Shape::Implied, options).await
+    }
+
+    async fn put_shaped(
+        &self,
+        key: Key,
+        value: Value,
+        shape: &Shape,
+        options: PutOptions,
+    ) -> Result<Entry> {
+        let encoded = Encoded::with_shape(&value, shape)?;
         let written =
             self.replicas.put(self.qualified_key(&key), encoded, options.ttl, TIMEOUT).await?;
         Ok(Entry { key, value, version: written.stamp.into(), expires_at: written.deadline })
@@ -109,6 +123,10 @@ impl Store for CrdtStore {
     }
 
     async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
+        Ok(self.read_page(query, rights).await?.found)
+    }
+
+    async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
         // A local node filters by rights itself. Pages from a remote node are filtered here.
         if !self.replicas.is_client() {
             return self.fetch_page(query, rights).await;
@@ -120,21 +138,13 @@ impl Store for CrdtStore {
     }
 }
 
-/// Converts a value from a CRDT replica to an [`Entry`].
-pub(super) fn replica_value_to_entry(key: Key, stored: &VisibleValue) -> Entry {
-    Entry {
-        key,
-        value: stored.value.decode(),
-        version: stored.stamp.into(),
-        expires_at: stored.deadline,
-    }
+/// Converts a value from a CRDT replica to an [`Entry`] and its shape.
+pub(super) fn replica_value_to_entry(key: Key, stored: &VisibleValue) -> (Entry, Shape) {
+    let (value, version) = (stored.value.decode(), stored.stamp.into());
+    (Entry { key, value, version, expires_at: stored.deadline }, stored.value.shape())
 }
 
-pub(super) fn to_page(page: KeyPage<VisibleValue>) -> Page {
-    let items = page
-        .items
-        .iter()
-        .map(|(key, stored)| replica_value_to_entry(key.to_key(), stored))
-        .collect();
-    page_from(items, page.has_more)
+pub(super) fn to_page(page: KeyPage<VisibleValue>) -> Read<Page> {
+    let entries = page.items.iter().map(|(key, it)| replica_value_to_entry(key.to_key(), it));
+    page_from(entries, page.has_more, None)
 }

@@ -12,13 +12,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{Backend, Info, ResolvedWrite, Store, Watch, WatchQuery};
 use crate::entry::{
-    Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Ttl, Version,
+    Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes,
+    Ttl, Version,
 };
 use crate::error::{Error, Outcome, Result};
 use crate::kv::SessionStamp;
 use crate::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::policy::{Permission, Rights, Subject};
-use crate::value::{Encoded, Value};
+use crate::value::{Encoded, Shape, Value};
 
 /// Name of the error detail that identifies a write operation whose outcome is unknown.
 const WRITE_ID_DETAIL: &str = "operation";
@@ -67,6 +68,7 @@ const SET_SUFFIX: &str = "/set";
 #[derive(Clone)]
 pub struct StoreHandle {
     shared: Arc<SharedState>,
+    pub(crate) lock_context: Arc<super::LockContext>,
 }
 
 struct SharedState {
@@ -89,7 +91,7 @@ impl StoreHandle {
     pub fn with_rights(id: &str, store: Arc<dyn Store>, rights: Rights) -> Self {
         let info = Info { id: id.to_owned(), ..store.info() };
         let shared = SharedState { store, info, rights, released: AtomicBool::new(false) };
-        Self { shared: Arc::new(shared) }
+        Self { shared: Arc::new(shared), lock_context: Arc::default() }
     }
 
     /// Returns the id of the store, for example `app:cache`.
@@ -164,6 +166,32 @@ impl StoreHandle {
         store.entry(&key).await
     }
 
+    /// Returns the entry of a key like [`entry`](Self::entry), with its shape and the position of the
+    /// read. An absent key has a position too.
+    ///
+    /// ```
+    /// # use plimsoll::store::{MemoryOptions, MemoryStore, StoreHandle, WatchQuery};
+    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
+    /// # let jobs = StoreHandle::new("app:jobs", MemoryStore::open(MemoryOptions::default()));
+    /// let read = jobs.read("result").await?;
+    /// assert_eq!(read.found, None);
+    /// jobs.set("result", 42, None).await?;
+    ///
+    /// // The watch starts after the write, and still reports it.
+    /// let mut watch = jobs.watch(&WatchQuery { prefix: "result".into(), after: read.position }).await?;
+    /// assert_eq!(watch.next(None).await?.unwrap().events[0].key.as_str(), "result");
+    /// # Ok::<(), plimsoll::error::Error>(()) }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// As [`entry`](Self::entry).
+    pub async fn read(&self, key: &str) -> Result<Read<Option<Entry>>> {
+        let store = self.store()?;
+        let key = Key::new(key)?;
+        self.check_key_permission(Permission::KeyGet, &key)?;
+        store.read(&key).await
+    }
+
     /// Returns true if the key is present.
     ///
     /// # Errors
@@ -200,14 +228,29 @@ impl StoreHandle {
         value: impl Into<Value>,
         options: PutOptions,
     ) -> Result<Entry> {
-        let value = value.into();
+        self.put_shaped(key, value.into(), &Shape::Implied, options).await
+    }
+
+    /// Writes a value like [`put`](Self::put), and keeps its shape for [`read`](Self::read).
+    ///
+    /// A cluster drops the shape until all of its members know format version 2.
+    ///
+    /// # Errors
+    /// Those of [`put`](Self::put), and `INVALID` if the shape does not fit the value.
+    pub async fn put_shaped(
+        &self,
+        key: &str,
+        value: Value,
+        shape: &Shape,
+        options: PutOptions,
+    ) -> Result<Entry> {
         let attempt = async {
             let store = self.store()?;
             let key = Key::new(key)?;
             // Check permissions first: later errors could reveal something about the store.
             self.check_write_permissions(Permission::KeySet, &key, options.condition)?;
             self.check_condition_supported(options.condition)?;
-            store.put(key, value, options).await
+            store.put_shaped(key, value, shape, options).await
         };
 
         // A failed write had no effect, unless the store is in doubt, as after a timeout.
@@ -265,9 +308,20 @@ impl StoreHandle {
     /// # Errors
     /// `PERMISSION_DENIED` without `store.key.list` for the prefix.
     pub async fn list(&self, query: &ListQuery) -> Result<Page> {
+        Ok(self.read_page(query).await?.found)
+    }
+
+    /// Returns one page like [`list`](Self::list), with its shapes and the position of the read.
+    ///
+    /// To miss no change of a list of several pages, watch after the position of the *first* page.
+    /// Later pages may already contain some of the changes that the watch then reports.
+    ///
+    /// # Errors
+    /// As [`list`](Self::list).
+    pub async fn read_page(&self, query: &ListQuery) -> Result<Read<Page>> {
         let store = self.store()?;
         self.shared.rights.check(Permission::KeyList, Subject::Prefix(&query.prefix))?;
-        store.list(query, &self.shared.rights).await
+        store.read_page(query, &self.shared.rights).await
     }
 
     /// Executes operations on distinct keys as one transaction: either all take effect, or none.
@@ -280,7 +334,19 @@ impl StoreHandle {
     /// - `INVALID` if the store has no transactions, a key occurs twice, or the transaction is too
     ///   large.
     pub async fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
-        self.transact_in_session(None, operations).await
+        self.transact_shaped(operations, &Shapes::default()).await
+    }
+
+    /// Executes a transaction like [`transact`](Self::transact), and keeps the shapes of its values.
+    ///
+    /// # Errors
+    /// Those of [`transact`](Self::transact) and [`put_shaped`](Self::put_shaped).
+    pub async fn transact_shaped(
+        &self,
+        operations: &[Operation],
+        shapes: &Shapes,
+    ) -> Result<Vec<OperationResult>> {
+        self.transact_in_session(None, operations, shapes).await
     }
 
     /// Executes a transaction like [`transact`](Self::transact), and at most once for each `stamp`.
@@ -290,6 +356,7 @@ impl StoreHandle {
         &self,
         stamp: Option<SessionStamp>,
         operations: &[Operation],
+        shapes: &Shapes,
     ) -> Result<Vec<OperationResult>> {
         let attempt = async {
             let store = self.store()?;
@@ -298,14 +365,11 @@ impl StoreHandle {
 
             let supports_transactions = self.shared.info.transact;
             self.require_feature(supports_transactions, "transactions")?;
-            validate_transaction(operations)?;
+            validate_transaction(operations, shapes)?;
             check_each(operations, |operation| {
                 self.check_condition_supported(operation.condition())
             })?;
-            match stamp {
-                Some(stamp) => store.transact_once(stamp, operations).await,
-                None => store.transact(operations).await,
-            }
+            store.transact_shaped(stamp, operations, shapes).await
         };
 
         // A failed write had no effect, unless the store is in doubt, as after a timeout.
@@ -374,6 +438,26 @@ impl StoreHandle {
             )));
         }
         Ok(())
+    }
+
+    /// Checks all that a lock needs, so that it takes no key that it could not release.
+    ///
+    /// Returns a handle of its own for the lock, which like a watch outlasts the release of this one.
+    pub(super) fn for_lock(&self, key: &str) -> Result<(Self, Key)> {
+        self.check_released()?;
+        let key = Key::new(key)?;
+        for permission in [Permission::KeySet, Permission::KeyGet, Permission::KeyDelete] {
+            self.check_key_permission(permission, &key)?;
+        }
+        let info = &self.shared.info;
+        self.require_feature(info.conditional_put && info.ttl && info.watch, "locks")?;
+        Ok((self.with_store(Arc::clone(&self.shared.store)), key))
+    }
+
+    /// Returns a separate handle with the id, the rights and the engine of this one.
+    pub(crate) fn with_store(&self, store: Arc<dyn Store>) -> Self {
+        let handle = Self::with_rights(self.id(), store, self.shared.rights.clone());
+        Self { lock_context: Arc::clone(&self.lock_context), ..handle }
     }
 
     /// Returns the store, or an error if the handle was released.
@@ -511,7 +595,7 @@ fn check_each(operations: &[Operation], check: impl Fn(&Operation) -> Result<()>
 }
 
 /// Checks the limits of a transaction, and that every key occurs only once.
-fn validate_transaction(operations: &[Operation]) -> Result<()> {
+fn validate_transaction(operations: &[Operation], shapes: &Shapes) -> Result<()> {
     if operations.len() > TRANSACTION_OPERATIONS_MAX {
         return Err(Error::invalid(format!(
             "the transaction has {} operations, the limit is {TRANSACTION_OPERATIONS_MAX}",
@@ -534,7 +618,8 @@ fn validate_transaction(operations: &[Operation]) -> Result<()> {
 
         bytes += key.as_str().len();
         if let Operation::Put { value, .. } = operation {
-            let encoded = Encoded::new(value).map_err(|error| error.with_detail("index", index))?;
+            let encoded = Encoded::with_shape(value, shapes.get(key))
+                .map_err(|error| error.with_detail("index", index))?;
             bytes += encoded.len();
         }
     }

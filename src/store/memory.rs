@@ -16,15 +16,16 @@ use tokio::sync::watch;
 
 use super::state_machine::{
     entry_from_put_reply, list_readable, opened_session, record_to_entry, rejection_error,
-    repeatable_transaction_results, to_put_write, to_transaction, transaction_results,
-    unexpected_reply, was_deleted,
+    repeatable_transaction_results, to_put_write, to_read, to_transaction, unexpected_reply,
+    was_deleted,
 };
 use super::watch::{ChangeSource, NextChange};
 use super::watch_cursor::{WatchCursor, closed_error};
 use super::{Backend, Consistency, Info, Store, SystemClock, Watch, WatchQuery};
 use crate::clock::{Clock, UnixMillis};
 use crate::entry::{
-    Change, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Version,
+    Change, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes,
+    Version,
 };
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
@@ -34,7 +35,7 @@ use crate::kv::{
 };
 use crate::limits::MEMORY_ENTRIES_DEFAULT;
 use crate::policy::Rights;
-use crate::value::Value;
+use crate::value::{Shape, Value};
 
 /// Options of a [`MemoryStore`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,6 +125,11 @@ impl MemoryStore {
     /// If it is called outside a tokio runtime and `cleanup_interval` is set.
     #[must_use]
     pub fn with_clock(options: MemoryOptions, epoch: u64, clock: Arc<dyn Clock>) -> Arc<Self> {
+        // The epoch identifies this store. It is part of every entry's version, so that versions
+        // from different stores never match.
+        let mut machine = StateMachine::new(epoch);
+        machine.switch_format(0);
+
         // The store keeps a weak reference to itself. When a caller later watches for changes, the
         // watch uses that reference to read the store without keeping it alive.
         let store = Arc::new_cyclic(|weak_self| Self {
@@ -131,9 +137,7 @@ impl MemoryStore {
             keyspace: Keyspace::new("memory").expect("a valid name"),
             entries_max: options.entries_max(),
             clock,
-            // The epoch identifies this store. It is part of every entry's version, so that
-            // versions from different stores never match.
-            machine: RwLock::new(StateMachine::new(epoch)),
+            machine: RwLock::new(machine),
             next_log_index: AtomicU64::new(1),
             notifications: watch::Sender::new(Notification::default()),
         });
@@ -269,6 +273,15 @@ impl Store for MemoryStore {
         Ok(record.map(|record| record_to_entry(key.clone(), &record)))
     }
 
+    async fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
+        let (record, position) = {
+            let machine = self.read_lock()?;
+            let now = self.clock.now();
+            (machine.get(KeyRef::new(&self.keyspace, key), now).cloned(), machine.position())
+        };
+        Ok(to_read(key, record.as_deref(), Some(position)))
+    }
+
     async fn has(&self, key: &Key) -> Result<bool> {
         let machine = self.read_lock()?;
         let now = self.clock.now();
@@ -276,7 +289,17 @@ impl Store for MemoryStore {
     }
 
     async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {
-        let write = to_put_write(&self.keyspace, &key, &value, options)?;
+        self.put_shaped(key, value, &Shape::Implied, options).await
+    }
+
+    async fn put_shaped(
+        &self,
+        key: Key,
+        value: Value,
+        shape: &Shape,
+        options: PutOptions,
+    ) -> Result<Entry> {
+        let write = to_put_write(&self.keyspace, &key, &value, shape, options)?;
         let reply = self.execute(Action::Write { write, make_room: false })?;
         entry_from_put_reply(key, value, reply)
     }
@@ -287,6 +310,10 @@ impl Store for MemoryStore {
     }
 
     async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
+        Ok(self.read_page(query, rights).await?.found)
+    }
+
+    async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
         // The listing uses a snapshot, so that it does not delay writes.
         let (machine, now) = {
             let machine = self.read_lock()?;
@@ -296,9 +323,7 @@ impl Store for MemoryStore {
     }
 
     async fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
-        let action = to_transaction(&self.keyspace, operations)?;
-        let reply = self.execute(action.clone())?;
-        transaction_results(action.writes(), reply)
+        self.transact_shaped(None, operations, &Shapes::default()).await
     }
 
     async fn watch(&self, query: &WatchQuery, rights: &Rights) -> Result<Watch> {
@@ -317,8 +342,17 @@ impl Store for MemoryStore {
         stamp: SessionStamp,
         operations: &[Operation],
     ) -> Result<Vec<OperationResult>> {
-        let action = to_transaction(&self.keyspace, operations)?;
-        let (action, reply) = self.apply_unless_full(Command { session: Some(stamp), action })?;
+        self.transact_shaped(Some(stamp), operations, &Shapes::default()).await
+    }
+
+    async fn transact_shaped(
+        &self,
+        stamp: Option<SessionStamp>,
+        operations: &[Operation],
+        shapes: &Shapes,
+    ) -> Result<Vec<OperationResult>> {
+        let action = to_transaction(&self.keyspace, operations, shapes)?;
+        let (action, reply) = self.apply_unless_full(Command { session: stamp, action })?;
         repeatable_transaction_results(&action, reply)
     }
 
@@ -367,6 +401,10 @@ impl ChangeSource for MemoryChangeSource {
 
     fn position(&self) -> Option<Version> {
         Some(self.cursor.last_scanned_version())
+    }
+
+    fn shapes(&self) -> Shapes {
+        self.cursor.shapes()
     }
 }
 

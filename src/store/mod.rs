@@ -30,6 +30,8 @@ mod crdt;
 mod handle;
 mod info;
 mod kv_backend;
+mod lock;
+mod lock_context;
 mod memory;
 mod paging;
 #[cfg(feature = "node")]
@@ -46,11 +48,13 @@ mod watch_cursor;
 
 use async_trait::async_trait;
 
-use crate::entry::{Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Version};
+use crate::entry::{
+    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes, Version,
+};
 use crate::error::{Error, Result};
 use crate::kv::{SessionId, SessionStamp};
 use crate::policy::Rights;
-use crate::value::Value;
+use crate::value::{Shape, Value};
 
 pub use clock::{RawWallClock, SystemClock, WallClock};
 #[cfg(feature = "node")]
@@ -58,6 +62,8 @@ pub use crdt::CrdtStore;
 pub use handle::StoreHandle;
 pub use info::{Backend, Consistency, Info};
 pub use kv_backend::{HandleFuture, StoreBackend};
+pub use lock::{Lock, LockOptions};
+pub(crate) use lock_context::LockContext;
 pub use memory::{MemoryOptions, MemoryStore};
 #[cfg(feature = "node")]
 pub use raft::RaftStore;
@@ -172,6 +178,53 @@ pub trait Store: Send + Sync {
     ) -> Result<Vec<OperationResult>> {
         let _ = (stamp, operations);
         Err(unsupported(self.info().backend, "sessions"))
+    }
+
+    /// Returns the entry of a key like [`Store::entry`], with its shape and the position of the read.
+    async fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
+        self.entry(key).await.map(Read::new)
+    }
+
+    /// Returns one page like [`Store::list`], with its shapes and the position of the read.
+    async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
+        self.list(query, rights).await.map(Read::new)
+    }
+
+    /// Writes an entry like [`Store::put`], and keeps the shape of its value.
+    ///
+    /// # Errors
+    /// Those of [`Store::put`]. `INVALID` if the store cannot keep the shape.
+    async fn put_shaped(
+        &self,
+        key: Key,
+        value: Value,
+        shape: &Shape,
+        options: PutOptions,
+    ) -> Result<Entry> {
+        if shape.checked(&value)? != Shape::Implied {
+            return Err(unsupported(self.info().backend, "nulls, empty lists or marked bytes"));
+        }
+        self.put(key, value, options).await
+    }
+
+    /// Executes a transaction and keeps the shapes of its values: like [`Store::transact_once`] with
+    /// a stamp, otherwise like [`Store::transact`].
+    ///
+    /// # Errors
+    /// Those of these methods. `INVALID` if the store cannot keep the shapes.
+    async fn transact_shaped(
+        &self,
+        stamp: Option<SessionStamp>,
+        operations: &[Operation],
+        shapes: &Shapes,
+    ) -> Result<Vec<OperationResult>> {
+        if !shapes.is_empty() {
+            return Err(unsupported(self.info().backend, "nulls, empty lists or marked bytes"));
+        }
+        match stamp {
+            Some(stamp) => self.transact_once(stamp, operations).await,
+            None => self.transact(operations).await,
+        }
     }
 
     /// Stops the store's background tasks. The engine calls this once, when it shuts down.

@@ -2,28 +2,35 @@
 
 #[cfg(feature = "node")]
 use crate::entry::ListQuery;
-use crate::entry::{Entry, Page};
+use crate::entry::{Entry, Page, Read, Version};
 #[cfg(feature = "node")]
 use crate::error::Result;
 #[cfg(feature = "node")]
 use crate::policy::Rights;
+use crate::value::Shape;
 
 /// Creates one page of a key listing. The last key becomes the cursor for fetching the next page.
-pub(super) fn page_from(items: Vec<Entry>, has_more: bool) -> Page {
-    let cursor = items.last().map_or_else(String::new, |last| last.key.to_string());
-    Page { items, cursor, has_more }
+pub(super) fn page_from(
+    entries: impl ExactSizeIterator<Item = (Entry, Shape)>,
+    has_more: bool,
+    position: Option<Version>,
+) -> Read<Page> {
+    let page = Page { items: Vec::with_capacity(entries.len()), cursor: String::new(), has_more };
+    let mut read = Read { position, ..Read::new(page) };
+    entries.for_each(|(entry, shape)| read.push(entry, shape));
+    read
 }
 
 /// Lists one page from a remote node, omitting the entries that the caller may not read.
 ///
 /// Omitted entries leave the page short, so filling it may take several fetches. The store can
-/// change between these fetches.
+/// change between these fetches, so the page has the position of the first.
 #[cfg(feature = "node")]
-pub(super) async fn list_remotely<P: Future<Output = Result<Page>>>(
+pub(super) async fn list_remotely<P: Future<Output = Result<Read<Page>>>>(
     query: &ListQuery,
     rights: &Rights,
     fetch_page: impl Fn(ListQuery) -> P,
-) -> Result<Page> {
+) -> Result<Read<Page>> {
     // The remote node doesn't know the caller's rights, so we have to filter its entries here. If
     // the caller may read everything, we can return the remote page as it is.
     let mut query = query.clone();
@@ -35,10 +42,15 @@ pub(super) async fn list_remotely<P: Future<Output = Result<Page>>>(
     // entries than the limit, since an extra entry proves that the caller has another page to get.
     let limit = query.items_max();
     let mut readable = Vec::new();
+    let mut first_position = None;
     while readable.len() <= limit {
-        let page = fetch_page(query.clone()).await?;
+        let Read { found: page, position, shapes } = fetch_page(query.clone()).await?;
+        first_position.get_or_insert(position);
         let is_last_page = !page.has_more || page.items.is_empty();
-        readable.extend(page.items.into_iter().filter(|entry| rights.may_read(entry.key.as_str())));
+        for entry in page.items.into_iter().filter(|entry| rights.may_read(entry.key.as_str())) {
+            let shape = shapes.get(&entry.key).clone();
+            readable.push((entry, shape));
+        }
         if is_last_page {
             break;
         }
@@ -49,5 +61,5 @@ pub(super) async fn list_remotely<P: Future<Output = Result<Page>>>(
 
     let has_more_readable = readable.len() > limit;
     readable.truncate(limit);
-    Ok(page_from(readable, has_more_readable))
+    Ok(page_from(readable.into_iter(), has_more_readable, first_position.flatten()))
 }

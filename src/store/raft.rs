@@ -15,9 +15,9 @@ use tokio::sync::watch;
 
 use super::paging::list_remotely;
 use super::state_machine::{
-    entry_from_put_reply, list_readable, opened_session, record_to_entry, rejection_error,
-    repeatable_transaction_results, to_operation_result, to_page, to_put_write, to_transaction,
-    transaction_results, unexpected_reply, was_deleted,
+    entry_from_put_reply, list_readable, opened_session, rejection_error,
+    repeatable_transaction_results, to_operation_result, to_page, to_put_write, to_read,
+    to_transaction, transaction_results, unexpected_reply, was_deleted,
 };
 use super::watch::{ChangeSource, NextChange};
 use super::watch_cursor::{WatchCursor, WatchFilter, closed_error};
@@ -25,7 +25,8 @@ use super::{Backend, Consistency, Info, ResolvedWrite, Store, Watch, WatchQuery}
 use crate::client::{Client, ClientWatch};
 use crate::cluster::{ClusterAccess, ClusterSession};
 use crate::entry::{
-    Change, Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Version,
+    Change, Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read,
+    Shapes, Version,
 };
 use crate::error::{Error, Outcome, Result};
 use crate::keyspace::Keyspace;
@@ -36,7 +37,7 @@ use crate::kv::{
 use crate::node::{GaugeGuard, NodeHandle, PublishedState};
 use crate::policy::{Permission, Rights, Subject};
 use crate::raft::Failure;
-use crate::value::Value;
+use crate::value::{Shape, Value};
 
 /// Time limit of each operation on the store, for example of a read or a write.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -72,29 +73,6 @@ impl RaftStore {
         }
     }
 
-    /// Returns a watch that starts with the first change in the history of the cluster.
-    ///
-    /// # Errors
-    /// Returns the errors of [`Store::watch`], and `INVALID` if this process is only a client of
-    /// the cluster.
-    pub(crate) async fn watch_from_beginning(
-        &self,
-        query: &WatchQuery,
-        rights: &Rights,
-    ) -> Result<Watch> {
-        let ClusterAccess::Node(node) = self.session.access() else {
-            return Err(Error::invalid(
-                "only a member of the cluster can watch from the beginning",
-            ));
-        };
-
-        // Revisions start at 1, so start after revision 0.
-        let machine = read_current_state_machine(node).await?;
-        let beginning = Version::Numbered { epoch: machine.epoch(), revision: 0 };
-        let query = WatchQuery { after: Some(beginning), ..query.clone() };
-        self.watch(&query, rights).await
-    }
-
     fn qualified_key(&self, key: &Key) -> QualifiedKey {
         QualifiedKey::new(&self.keyspace, key)
     }
@@ -124,9 +102,9 @@ impl RaftStore {
 
     /// Fetches one page of entries from a remote node, without filtering them by the caller's
     /// permissions.
-    async fn fetch_remote_page(&self, client: &Client, query: ListQuery) -> Result<Page> {
-        let page = client.page(&self.keyspace, &query, TIMEOUT).await?;
-        Ok(to_page(&page))
+    async fn fetch_remote_page(&self, client: &Client, query: ListQuery) -> Result<Read<Page>> {
+        let (page, position) = client.page_with_position(&self.keyspace, &query, TIMEOUT).await?;
+        Ok(to_page(&page, position))
     }
 
     /// Starts a stream of key changes, read directly from the Raft node that runs in this process.
@@ -171,8 +149,14 @@ impl Store for RaftStore {
     }
 
     async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
-        let record = self.session.access().record(self.qualified_key(key), TIMEOUT).await?;
-        Ok(record.map(|record| record_to_entry(key.clone(), &record)))
+        Ok(self.read(key).await?.found)
+    }
+
+    async fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
+        let access = self.session.access();
+        let (record, position) =
+            access.record_with_position(self.qualified_key(key), TIMEOUT).await?;
+        Ok(to_read(key, record.as_deref(), position))
     }
 
     async fn has(&self, key: &Key) -> Result<bool> {
@@ -180,7 +164,17 @@ impl Store for RaftStore {
     }
 
     async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {
-        let write = to_put_write(&self.keyspace, &key, &value, options)?;
+        self.put_shaped(key, value, &Shape::Implied, options).await
+    }
+
+    async fn put_shaped(
+        &self,
+        key: Key,
+        value: Value,
+        shape: &Shape,
+        options: PutOptions,
+    ) -> Result<Entry> {
+        let write = to_put_write(&self.keyspace, &key, &value, shape, options)?;
         let reply = self.execute(&Action::Write { write, make_room: false }).await?;
         entry_from_put_reply(key, value, reply)
     }
@@ -191,6 +185,10 @@ impl Store for RaftStore {
     }
 
     async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
+        Ok(self.read_page(query, rights).await?.found)
+    }
+
+    async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
         match self.session.access() {
             // This process runs a node, so we can list the entries of its state machine. They
             // expire by the time in the Raft log, which all nodes share, not by the local clock.
@@ -208,9 +206,7 @@ impl Store for RaftStore {
     }
 
     async fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
-        let action = to_transaction(&self.keyspace, operations)?;
-        let reply = self.execute(&action).await?;
-        transaction_results(action.writes(), reply)
+        self.transact_shaped(None, operations, &Shapes::default()).await
     }
 
     async fn watch(&self, query: &WatchQuery, rights: &Rights) -> Result<Watch> {
@@ -244,8 +240,20 @@ impl Store for RaftStore {
         stamp: SessionStamp,
         operations: &[Operation],
     ) -> Result<Vec<OperationResult>> {
-        let action = to_transaction(&self.keyspace, operations)?;
-        let command = Command { session: Some(stamp), action: action.clone() };
+        self.transact_shaped(Some(stamp), operations, &Shapes::default()).await
+    }
+
+    async fn transact_shaped(
+        &self,
+        stamp: Option<SessionStamp>,
+        operations: &[Operation],
+        shapes: &Shapes,
+    ) -> Result<Vec<OperationResult>> {
+        let action = to_transaction(&self.keyspace, operations, shapes)?;
+        if stamp.is_none() {
+            return transaction_results(action.writes(), self.execute(&action).await?);
+        }
+        let command = Command { session: stamp, action: action.clone() };
         match self.session.access().write(command, TIMEOUT).await.answer {
             Ok(applied) => repeatable_transaction_results(&action, applied.reply),
             // Even if this copy was not sent, another node may have executed an earlier one.
@@ -355,6 +363,10 @@ impl ChangeSource for LocalChangeSource {
     fn position(&self) -> Option<Version> {
         Some(self.cursor.last_scanned_version())
     }
+
+    fn shapes(&self) -> Shapes {
+        self.cursor.shapes()
+    }
 }
 
 /// Receives key changes from a remote node, on behalf of one watcher.
@@ -381,5 +393,9 @@ impl ChangeSource for RemoteChangeSource {
 
     fn position(&self) -> Option<Version> {
         Some(self.watch.position())
+    }
+
+    fn shapes(&self) -> Shapes {
+        self.filter.shapes()
     }
 }

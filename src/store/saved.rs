@@ -4,10 +4,10 @@
 //! expire by the clock of the reader.
 
 use super::crdt::{self, replica_value_to_entry};
-use super::state_machine::{list_on_blocking_thread, list_readable, record_to_entry};
+use super::state_machine::{list_on_blocking_thread, list_readable, to_read};
 use crate::clock::UnixMillis;
 use crate::crdt::Replica;
-use crate::entry::{Entry, Key, ListQuery, Page};
+use crate::entry::{Entry, Key, ListQuery, Page, Read};
 use crate::error::Result;
 use crate::keyspace::Keyspace;
 use crate::kv::{KeyRef, PageQuery, QualifiedKey, StateMachine};
@@ -24,18 +24,19 @@ pub(crate) enum SavedStore {
 
 impl SavedStore {
     /// Returns the entry of a key, or None if the key is absent or has expired at `now`.
-    pub(crate) fn entry(&self, key: &Key, now: UnixMillis) -> Result<Option<Entry>> {
+    pub(crate) fn read(&self, key: &Key, now: UnixMillis) -> Result<Read<Option<Entry>>> {
         match self {
             Self::Raft(machine, keyspace) => {
                 let record = machine.get(KeyRef::new(keyspace, key), now);
-                Ok(record.map(|record| record_to_entry(key.clone(), record)))
+                Ok(to_read(key, record.map(AsRef::as_ref), Some(machine.position())))
             }
             Self::Crdt(replica, keyspace) => {
                 let qualified_key = QualifiedKey::new(keyspace, key);
                 // A replica may reject reads, for example before it has joined the cluster.
                 let live_value =
                     replica.visible_value(&qualified_key, now).map_err(rejection_error)?;
-                Ok(live_value.map(|value| replica_value_to_entry(key.clone(), &value)))
+                let entry = live_value.map(|value| replica_value_to_entry(key.clone(), &value));
+                Ok(Read::of_entry(entry, None))
             }
         }
     }
@@ -46,7 +47,7 @@ impl SavedStore {
         query: &ListQuery,
         rights: &Rights,
         now: UnixMillis,
-    ) -> Result<Page> {
+    ) -> Result<Read<Page>> {
         // We list the keys of one keyspace, from data that was loaded from a node's files. That
         // data is either a Raft state machine or a CRDT replica.
         match self {
@@ -67,7 +68,7 @@ async fn list_readable_in_replica(
     query: &ListQuery,
     now: UnixMillis,
     rights: &Rights,
-) -> Result<Page> {
+) -> Result<Read<Page>> {
     // Scanning a large replica would stall other async tasks, so the scan runs on a thread for
     // blocking work, with its own copies of the arguments.
     let query = query.clone();

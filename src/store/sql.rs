@@ -14,11 +14,11 @@ use async_trait::async_trait;
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::{Backend, Consistency, Info, Store, unsupported};
-use crate::entry::{Condition, Entry, Key, ListQuery, Page, PutOptions, Version};
+use crate::entry::{Condition, Entry, Key, ListQuery, Page, PutOptions, Read, Version};
 use crate::error::{Error, ErrorKind, Result};
 use crate::policy::Rights;
 use crate::sql::{Database, Identifier, SqlClock, Table, TableNames, TableOptions};
-use crate::value::Value;
+use crate::value::{Encoded, Shape, Value};
 
 /// Options of an [`SqlStore`].
 #[derive(Clone, Debug)]
@@ -224,9 +224,13 @@ impl Store for SqlStore {
     }
 
     async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
+        Ok(self.read(key).await?.found)
+    }
+
+    async fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
         match self.existing_table().await? {
-            Some(table) => table.entry(key).await,
-            None => Ok(None),
+            Some(table) => Ok(Read::of_entry(table.shaped_entry(key).await?, None)),
+            None => Ok(Read::default()),
         }
     }
 
@@ -238,10 +242,25 @@ impl Store for SqlStore {
     }
 
     async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {
+        self.put_shaped(key, value, &Shape::Implied, options).await
+    }
+
+    async fn put_shaped(
+        &self,
+        key: Key,
+        value: Value,
+        shape: &Shape,
+        options: PutOptions,
+    ) -> Result<Entry> {
         if options.condition != Condition::None {
             return Err(unsupported(Backend::Sql, "conditional writes"));
         }
-        let expires_at = self.table_for_write().await?.upsert(&key, &value, options.ttl).await?;
+        if *shape != Shape::Implied {
+            // The shape counts towards the limit for values, as in the other stores.
+            Encoded::with_shape(&value, shape)?;
+        }
+        let table = self.table_for_write().await?;
+        let expires_at = table.upsert_shaped(&key, &value, shape, options.ttl).await?;
         Ok(Entry { key, value, version: Version::Unversioned, expires_at })
     }
 
@@ -256,9 +275,13 @@ impl Store for SqlStore {
     }
 
     async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
+        Ok(self.read_page(query, rights).await?.found)
+    }
+
+    async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
         match self.existing_table().await? {
-            Some(table) => table.list(query, rights).await,
-            None => Ok(Page::default()),
+            Some(table) => table.read_page(query, rights).await,
+            None => Ok(Read::default()),
         }
     }
 

@@ -4,7 +4,9 @@
 
 use super::paging::page_from;
 use crate::clock::UnixMillis;
-use crate::entry::{Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions};
+use crate::entry::{
+    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes, Version,
+};
 use crate::error::{Error, Outcome, Result};
 use crate::keyspace::Keyspace;
 use crate::kv::{
@@ -12,17 +14,19 @@ use crate::kv::{
     Write, WriteResult,
 };
 use crate::policy::Rights;
-use crate::value::{Encoded, Value};
+use crate::value::{Encoded, Shape, Value};
 
 /// Maximum number of entries that a listing scans on the calling thread, which takes about a
 /// millisecond. A longer scan would delay other tasks, so it gets a thread of its own.
 const QUICK_SCAN_ENTRIES_MAX: usize = 1_000;
 
 /// Converts an operation of a transaction to a write that the state machine can execute.
-fn to_write(keyspace: &Keyspace, operation: &Operation) -> Result<Write> {
+fn to_write(keyspace: &Keyspace, operation: &Operation, shapes: &Shapes) -> Result<Write> {
     let key = QualifiedKey::new(keyspace, operation.key());
     Ok(match operation {
-        Operation::Put { key, value, options } => to_put_write(keyspace, key, value, *options)?,
+        Operation::Put { key, value, options } => {
+            to_put_write(keyspace, key, value, shapes.get(key), *options)?
+        }
         Operation::Delete { if_version, .. } => Write::Delete { key, if_version: *if_version },
         Operation::Check { condition, .. } => Write::Check { key, condition: *condition },
     })
@@ -33,18 +37,23 @@ pub(super) fn to_put_write(
     keyspace: &Keyspace,
     key: &Key,
     value: &Value,
+    shape: &Shape,
     options: PutOptions,
 ) -> Result<Write> {
     let key = QualifiedKey::new(keyspace, key);
-    let value = Encoded::new(value)?;
+    let value = Encoded::with_shape(value, shape)?;
     Ok(Write::Put { key, value, ttl: options.ttl, condition: options.condition })
 }
 
 /// Converts a caller's transaction to an `Action::Transact`, which the state machine can execute.
 ///
 /// Fails if a value cannot be encoded.
-pub(super) fn to_transaction(keyspace: &Keyspace, operations: &[Operation]) -> Result<Action> {
-    let writes = operations.iter().map(|operation| to_write(keyspace, operation));
+pub(super) fn to_transaction(
+    keyspace: &Keyspace,
+    operations: &[Operation],
+    shapes: &Shapes,
+) -> Result<Action> {
+    let writes = operations.iter().map(|operation| to_write(keyspace, operation, shapes));
     let writes = writes.collect::<Result<Vec<_>>>()?;
     Ok(Action::Transact { writes, make_room: false })
 }
@@ -84,6 +93,15 @@ pub(super) fn repeatable_transaction_results(
     action: &Action,
     reply: CommandResult,
 ) -> Result<Vec<OperationResult>> {
+    // A result from format version 1 has no hash of its writes. It shows only some kinds of misuse.
+    let other_writes = Rejection::NUMBER_OF_OTHER_WRITES;
+    let is_number_reused = match &reply {
+        CommandResult::Transacted(results) => !results_fit(action.writes(), results),
+        reply => *reply == CommandResult::Refused(other_writes),
+    };
+    if is_number_reused {
+        return Err(other_writes.to_error(""));
+    }
     if reply.is_session_rejection() {
         let message = "the store no longer knows whether it has executed this request id; read \
                        the key, and open a new session";
@@ -92,10 +110,6 @@ pub(super) fn repeatable_transaction_results(
     }
     match reply {
         CommandResult::Refused(rejection) => Err(rejection_error(&rejection, action)),
-        // The store keeps only the result of a stamp, so it notices only some kinds of misuse.
-        CommandResult::Transacted(results) if !results_fit(action.writes(), &results) => {
-            Err(Error::invalid("the request id belongs to another write; use a new number"))
-        }
         reply => transaction_results(action.writes(), reply),
     }
 }
@@ -146,9 +160,19 @@ pub(super) fn record_to_entry(key: Key, record: &Record) -> Entry {
     }
 }
 
-pub(super) fn to_page(page: &MachinePage) -> Page {
-    let entries = page.items.iter().map(|(key, record)| record_to_entry(key.to_key(), record));
-    page_from(entries.collect(), page.has_more)
+pub(super) fn to_read(
+    key: &Key,
+    record: Option<&Record>,
+    position: Option<Version>,
+) -> Read<Option<Entry>> {
+    let entry = record.map(|record| (record_to_entry(key.clone(), record), record.value.shape()));
+    Read::of_entry(entry, position)
+}
+
+pub(super) fn to_page(page: &MachinePage, position: Option<Version>) -> Read<Page> {
+    let entries =
+        page.items.iter().map(|(key, it)| (record_to_entry(key.to_key(), it), it.value.shape()));
+    page_from(entries, page.has_more, position)
 }
 
 /// Returns one page of the entries that the caller may read.
@@ -158,7 +182,9 @@ pub(super) async fn list_readable(
     query: &ListQuery,
     now: UnixMillis,
     rights: &Rights,
-) -> Result<Page> {
+) -> Result<Read<Page>> {
+    let position = Some(machine.position());
+
     // We skip keys that the caller may not read, so filling one page can take a long scan.
     let may_be_slow = rights.are_restricted() && machine.len() > QUICK_SCAN_ENTRIES_MAX;
 
@@ -167,13 +193,17 @@ pub(super) async fn list_readable(
     let scan =
         move || machine.list_where(keyspace.as_str(), &query, now, |key| rights.may_read(key));
     let records = if may_be_slow { list_on_blocking_thread(scan).await? } else { scan() };
-    Ok(to_page(&records))
+    Ok(to_page(&records, position))
 }
 
 /// Runs a slow listing on a thread for blocking work, or directly if there is no tokio runtime.
 pub(super) async fn list_on_blocking_thread<T: Send + 'static>(
     run_listing: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T> {
+    // A browser has no threads, and its module is smaller without the code that starts them.
+    if cfg!(all(target_family = "wasm", target_os = "unknown")) {
+        return Ok(run_listing());
+    }
     let Ok(runtime) = tokio::runtime::Handle::try_current() else {
         // Without a tokio runtime, there are no other tasks that we could stall.
         return Ok(run_listing());
@@ -212,7 +242,8 @@ mod tests {
     #[test]
     fn rejection_of_a_write_that_the_command_lacks_is_an_internal_error() {
         let delete = Operation::Delete { key: Key::new("a").unwrap(), if_version: None };
-        let action = to_transaction(&Keyspace::new("test").unwrap(), &[delete]).unwrap();
+        let action =
+            to_transaction(&Keyspace::new("test").unwrap(), &[delete], &Shapes::default()).unwrap();
         let kinds = [0, 1, 2].map(|index| {
             let rejection = Rejection { reason: RejectionReason::Absent, index: Some(index) };
             rejection_error(&rejection, &action).kind()

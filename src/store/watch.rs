@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use crate::entry::{Change, Version};
+use crate::entry::{Change, Shapes, Version};
 use crate::error::{Error, Result};
 
 /// Selects the changes that a watch reports. The default is all future changes of all keys.
@@ -11,7 +11,8 @@ use crate::error::{Error, Result};
 pub struct WatchQuery {
     /// Prefix of the keys to watch. Empty for all keys.
     pub prefix: Vec<u8>,
-    /// Version after which the watch starts. None to start with the next change.
+    /// Position of a read, or revision of a change, after which the watch starts. None to start with
+    /// the next change.
     pub after: Option<Version>,
 }
 
@@ -31,6 +32,11 @@ pub trait ChangeSource: Send {
     /// Returns the version up to which the source has returned all changes, if it knows one.
     fn position(&self) -> Option<Version> {
         None
+    }
+
+    /// Returns the shapes of the values in the last change that the source has returned.
+    fn shapes(&self) -> Shapes {
+        Shapes::default()
     }
 }
 
@@ -94,6 +100,12 @@ impl Watch {
     #[must_use]
     pub fn position(&self) -> Option<Version> {
         self.source.as_ref()?.position()
+    }
+
+    /// Returns the shapes of the values in the last change that [`next`](Self::next) has returned.
+    #[must_use]
+    pub fn shapes(&self) -> Shapes {
+        self.source.as_ref().map(|source| source.shapes()).unwrap_or_default()
     }
 
     pub(crate) fn timeout_error(limit: Duration) -> Error {

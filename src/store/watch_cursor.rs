@@ -7,11 +7,12 @@
 //! the state machine has *compacted* (dropped) a revision that the cursor needs, the watch fails.
 
 use super::WatchQuery;
-use crate::entry::{Change, Version};
+use crate::entry::{Change, Key, Shapes, Version};
 use crate::error::{Error, ErrorKind, Result};
 use crate::keyspace::Keyspace;
-use crate::kv::{KeyEvent, QualifiedKey, RevisionChange, StateMachine};
+use crate::kv::{QualifiedKey, RevisionChange, StateMachine};
 use crate::policy::Rights;
+use crate::value::Encoded;
 
 /// Position of a watch in the history of a state machine.
 pub(crate) struct WatchCursor {
@@ -58,6 +59,11 @@ impl WatchCursor {
     #[cfg(feature = "node")]
     pub fn query(&self) -> WatchQuery {
         WatchQuery { prefix: self.filter.prefix.clone(), after: Some(self.last_scanned_version()) }
+    }
+
+    /// Returns the shapes of the values in the last change that [`Self::next`] has returned.
+    pub fn shapes(&self) -> Shapes {
+        self.filter.shapes()
     }
 
     pub const fn last_scanned_version(&self) -> Version {
@@ -107,24 +113,44 @@ pub(super) struct WatchFilter {
     keyspace: Keyspace,
     prefix: Vec<u8>,
     rights: Rights,
+    /// Values with a shape in the last change that has passed the filter.
+    shaped_values: Vec<(Key, Encoded)>,
 }
 
 impl WatchFilter {
     pub fn new(keyspace: &Keyspace, query: &WatchQuery, rights: &Rights) -> Self {
-        Self { keyspace: keyspace.clone(), prefix: query.prefix.clone(), rights: rights.clone() }
+        Self {
+            keyspace: keyspace.clone(),
+            prefix: query.prefix.clone(),
+            rights: rights.clone(),
+            shaped_values: Vec::new(),
+        }
     }
 
     /// Filters the key changes of one command, and converts them for the watcher. Returns None if
     /// none remain.
     ///
     /// `epoch` is the state machine's random id, which becomes part of the change's version.
-    pub fn apply(&self, change: &RevisionChange, epoch: u64) -> Option<Change> {
-        let matching = change.events.iter().filter(|event| self.matches(&event.key));
-        let events: Vec<_> = matching.map(KeyEvent::to_event).collect();
+    pub fn apply(&mut self, change: &RevisionChange, epoch: u64) -> Option<Change> {
+        let (mut events, mut shaped_values) = (Vec::new(), Vec::new());
+        for event in change.events.iter().filter(|event| self.matches(&event.key)) {
+            events.push(event.to_event());
+            if let Some(record) = event.record.as_ref().filter(|record| record.value.has_shape()) {
+                shaped_values.push((event.key.to_key(), record.value.clone()));
+            }
+        }
         if events.is_empty() {
             return None;
         }
+        self.shaped_values = shaped_values;
         Some(Change { revision: Version::Numbered { epoch, revision: change.revision }, events })
+    }
+
+    /// Returns the shapes of the values in the last change that has passed the filter.
+    pub fn shapes(&self) -> Shapes {
+        let mut shapes = Shapes::default();
+        self.shaped_values.iter().for_each(|(key, value)| shapes.insert(key, value.shape()));
+        shapes
     }
 
     fn matches(&self, qualified_key: &QualifiedKey) -> bool {
@@ -150,7 +176,7 @@ fn revision_to_resume_after(machine: &StateMachine, after: Version) -> Result<u6
     };
 
     // Restoring a backup starts a new epoch and discards all earlier changes.
-    if epoch != machine.epoch() {
+    if epoch != machine.epoch() && after != Version::BEGINNING {
         return Err(changes_gone_error());
     }
 
@@ -174,7 +200,8 @@ fn future_version_error(version: Version) -> Error {
 /// Returns the error for a watch that starts too far back: the store has discarded those changes.
 fn changes_gone_error() -> Error {
     Error::invalid(
-        "the changes after this version are no longer kept: list the keys and watch from now",
+        "the changes after this version are no longer kept: read or list the keys again, and watch \
+         after the position of that read",
     )
     .with_detail("reason", "compacted")
 }

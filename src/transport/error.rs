@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use super::PROTOCOL_VERSION;
 use crate::codec::DecodeError;
+use crate::kv::NEWEST_FORMAT;
 use crate::limits::{FRAME_BYTES_MAX, GREETING_TEXT_BYTES_MAX};
 
 /// Reason why a connection could not be opened, or has failed.
@@ -109,7 +109,7 @@ impl fmt::Display for TransportError {
             Self::Version { peer } => write!(
                 f,
                 "the peer uses version {peer} of the protocol, and this program version \
-                 {PROTOCOL_VERSION}: install the same release of Plimsoll"
+                 {NEWEST_FORMAT}: install the same release of Plimsoll"
             ),
             Self::Secret => f.write_str(
                 "the peer does not hold the cluster's secret: use one secret for all nodes and clients",

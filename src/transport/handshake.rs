@@ -9,9 +9,10 @@
 //! ```
 //!
 //! The Noise protocol is `NNpsk0`, revision 34. The preamble is its prologue, so the handshake
-//! fails if somebody has changed the preamble. A responder answers another protocol version with
-//! its own preamble, so that both sides can report the versions. It does not answer data without a
-//! preamble.
+//! fails if somebody has changed the preamble. The version is the newest format version that frames
+//! on the connection may have. A responder repeats a version that it knows. It answers any other
+//! with its newest, so that the initiator can try again with that. It does not answer data without
+//! a preamble.
 //!
 //! Invariant: each side decrypts a greeting of the other before its handshake ends. The keys depend
 //! on new random numbers of both sides, so a recorded handshake cannot be used again.
@@ -21,17 +22,18 @@ use std::time::Duration;
 use snow::{Builder, HandshakeState, StatelessTransportState};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
+use super::Connection;
 use super::error::TransportError;
 use super::greeting::{GREETING_BYTES_MAX, Greeting};
 use super::receiver::FrameReceiver;
 use super::record::new_pair;
 use super::secret::Secret;
 use super::sender::FrameSender;
-use super::{Connection, PROTOCOL_VERSION};
+use crate::kv::{FIRST_FORMAT, NEWEST_FORMAT};
 use crate::limits::HANDSHAKE_MS_MAX;
 
-const PREAMBLE: [u8; PREAMBLE_BYTES] = *b"PLIMSOLL\x01";
-const PREAMBLE_BYTES: usize = 9;
+const MAGIC: &[u8] = b"PLIMSOLL";
+const PREAMBLE_BYTES: usize = MAGIC.len() + 1;
 const RESPONSE_HEADER_BYTES: usize = PREAMBLE_BYTES + 1;
 const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
 
@@ -45,8 +47,8 @@ const RESULT_TOO_MANY_CONNECTIONS: u8 = 2;
 /// Maximum number of bytes to discard while waiting for a rejected peer to close the connection.
 const DISCARDED_BYTES_MAX: usize = 16 << 10;
 
-/// Performs the handshake of the side that has opened the connection. [`connect`](super::connect)
-/// does the same for a TCP connection.
+/// Performs the handshake of the side that has opened the connection, for frames of format version 1.
+/// [`connect`](super::connect) does the same for a TCP connection.
 ///
 /// # Errors
 /// If the peer does not know the secret or uses another protocol, if the connection breaks, or if
@@ -62,11 +64,26 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
+    initiate_for_format(FIRST_FORMAT, reader, writer, secret, greeting, timeout).await
+}
+
+pub(super) async fn initiate_for_format<R, W>(
+    format: u8,
+    reader: R,
+    writer: W,
+    secret: &Secret,
+    greeting: &Greeting,
+    timeout: Duration,
+) -> Result<Connection<R, W>, TransportError>
+where
+    R: AsyncRead + Unpin,
+    W: AsyncWrite + Unpin,
+{
     with_handshake_timeout(timeout, async {
         let greeting = greeting.encode()?;
         let mut streams = Streams { reader, writer };
-        let keys = streams.initiate(secret).await?;
-        streams.exchange_greetings(keys, &greeting).await
+        let keys = streams.initiate(format, secret).await?;
+        streams.exchange_greetings(keys, format, &greeting).await
     })
     .await
 }
@@ -90,8 +107,8 @@ where
     with_handshake_timeout(timeout, async {
         let greeting = greeting.encode()?;
         let mut streams = Streams { reader, writer };
-        let keys = streams.respond(secret).await?;
-        streams.exchange_greetings(keys, &greeting).await
+        let (keys, format) = streams.respond(secret).await?;
+        streams.exchange_greetings(keys, format, &greeting).await
     })
     .await
 }
@@ -102,7 +119,9 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    Streams { reader, writer }.reject(&response_header(RESULT_TOO_MANY_CONNECTIONS)).await;
+    // Every initiator understands the first version.
+    let header = response_header(FIRST_FORMAT, RESULT_TOO_MANY_CONNECTIONS);
+    Streams { reader, writer }.reject(&header).await;
 }
 
 /// Runs a handshake, and fails after `timeout` or [`HANDSHAKE_MS_MAX`], whichever is shorter.
@@ -124,18 +143,31 @@ struct Streams<R, W> {
 impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Streams<R, W> {
     async fn initiate(
         &mut self,
+        format: u8,
         secret: &Secret,
     ) -> Result<StatelessTransportState, TransportError> {
         // Send the preamble (protocol name and version) and the first key exchange message.
-        let mut noise =
-            noise_builder(secret).build_initiator().map_err(|_| TransportError::Random)?;
+        let preamble = preamble(format);
+        let mut noise = noise_builder(&preamble, secret)
+            .build_initiator()
+            .map_err(|_| TransportError::Random)?;
         let mut hello = [0; PREAMBLE_BYTES + KEY_EXCHANGE_BYTES];
-        hello[..PREAMBLE_BYTES].copy_from_slice(&PREAMBLE);
+        hello[..PREAMBLE_BYTES].copy_from_slice(&preamble);
         write_message(&mut noise, &mut hello[PREAMBLE_BYTES..])?;
         self.write(&hello).await?;
 
         // Read the peer's preamble, its result, and the second key exchange message.
-        check_preamble(&self.read().await?)?;
+        let peer = version_in(&self.read().await?)?;
+        if peer != format {
+            // A full responder names the first version without reading ours, and adds its result.
+            let is_full =
+                peer == FIRST_FORMAT && self.read().await == Ok([RESULT_TOO_MANY_CONNECTIONS]);
+            return Err(if is_full {
+                TransportError::Full
+            } else {
+                TransportError::Version { peer }
+            });
+        }
         match self.read().await? {
             [RESULT_ACCEPTED] => {}
             [RESULT_WRONG_SECRET] => return Err(TransportError::Secret),
@@ -150,31 +182,36 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Streams<R, W> {
     async fn respond(
         &mut self,
         secret: &Secret,
-    ) -> Result<StatelessTransportState, TransportError> {
+    ) -> Result<(StatelessTransportState, u8), TransportError> {
         // Check the peer's protocol name and version. On a version mismatch, send the local version
         // so that the peer can report both.
-        let preamble = check_preamble(&self.read().await?);
-        if matches!(preamble, Err(TransportError::Version { .. })) {
-            self.reject(&PREAMBLE).await;
+        let received = self.read().await?;
+        let format = version_in(&received)?;
+        if !(FIRST_FORMAT..=NEWEST_FORMAT).contains(&format) {
+            self.reject(&preamble(NEWEST_FORMAT)).await;
+            return Err(TransportError::Version { peer: format });
         }
-        preamble?;
 
         // Read the first key exchange message. Only the same secret can authenticate it.
-        let mut noise =
-            noise_builder(secret).build_responder().map_err(|_| TransportError::Random)?;
+        let mut noise = noise_builder(&received, secret)
+            .build_responder()
+            .map_err(|_| TransportError::Random)?;
         let hello: [u8; KEY_EXCHANGE_BYTES] = self.read().await?;
         if noise.read_message(&hello, &mut []).is_err() {
-            self.reject(&response_header(RESULT_WRONG_SECRET)).await;
+            self.reject(&response_header(format, RESULT_WRONG_SECRET)).await;
             return Err(TransportError::Secret);
         }
 
         // Accept the peer, and send the second key exchange message.
         let mut response = [0; RESPONSE_HEADER_BYTES + KEY_EXCHANGE_BYTES];
         let (header, message) = response.split_at_mut(RESPONSE_HEADER_BYTES);
-        header.copy_from_slice(&response_header(RESULT_ACCEPTED));
+        header.copy_from_slice(&response_header(format, RESULT_ACCEPTED));
         write_message(&mut noise, message)?;
         self.write(&response).await?;
-        Ok(noise.into_stateless_transport_mode().expect("two messages make the handshake"))
+        Ok((
+            noise.into_stateless_transport_mode().expect("two messages make the handshake"),
+            format,
+        ))
     }
 
     /// Exchanges encrypted greetings, which proves that the peer has derived the same session keys.
@@ -184,11 +221,12 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Streams<R, W> {
     async fn exchange_greetings(
         self,
         keys: StatelessTransportState,
+        format: u8,
         greeting: &[u8],
     ) -> Result<Connection<R, W>, TransportError> {
         let (encryptor, decryptor) = new_pair(keys);
         let mut sender = FrameSender::new(self.writer, encryptor);
-        let mut receiver = FrameReceiver::new(self.reader, decryptor);
+        let mut receiver = FrameReceiver::new(self.reader, decryptor, format);
         sender.push(greeting)?;
         let ((), received) =
             tokio::try_join!(sender.flush(), receiver.receive_at_most(GREETING_BYTES_MAX))?;
@@ -239,16 +277,22 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Streams<R, W> {
 }
 
 /// Returns the start of the responder's message: the preamble and the result byte.
-fn response_header(result: u8) -> [u8; RESPONSE_HEADER_BYTES] {
+fn response_header(format: u8, result: u8) -> [u8; RESPONSE_HEADER_BYTES] {
     let mut header = [result; RESPONSE_HEADER_BYTES];
-    header[..PREAMBLE_BYTES].copy_from_slice(&PREAMBLE);
+    header[..PREAMBLE_BYTES].copy_from_slice(&preamble(format));
     header
 }
 
-fn noise_builder(secret: &Secret) -> Builder<'_> {
+fn preamble(format: u8) -> [u8; PREAMBLE_BYTES] {
+    let mut preamble = [format; PREAMBLE_BYTES];
+    preamble[..MAGIC.len()].copy_from_slice(MAGIC);
+    preamble
+}
+
+fn noise_builder<'a>(preamble: &'a [u8; PREAMBLE_BYTES], secret: &'a Secret) -> Builder<'a> {
     let pattern = PATTERN.parse().expect("the pattern is well formed");
     Builder::new(pattern)
-        .prologue(&PREAMBLE)
+        .prologue(preamble)
         .and_then(|builder| builder.psk(0, secret.as_bytes()))
         .expect("prologue and secret are given once")
 }
@@ -259,10 +303,7 @@ fn write_message(noise: &mut HandshakeState, message: &mut [u8]) -> Result<(), T
     Ok(())
 }
 
-fn check_preamble(preamble: &[u8; PREAMBLE_BYTES]) -> Result<(), TransportError> {
-    match preamble {
-        [magic @ .., _] if *magic != PREAMBLE[..PREAMBLE_BYTES - 1] => Err(TransportError::Foreign),
-        [.., PROTOCOL_VERSION] => Ok(()),
-        [.., peer] => Err(TransportError::Version { peer: *peer }),
-    }
+fn version_in(preamble: &[u8; PREAMBLE_BYTES]) -> Result<u8, TransportError> {
+    let [magic @ .., version] = preamble;
+    if magic == MAGIC { Ok(*version) } else { Err(TransportError::Foreign) }
 }

@@ -39,6 +39,7 @@ mod decode;
 mod error;
 mod greeting;
 mod handshake;
+pub(crate) mod local;
 mod receiver;
 mod record;
 mod secret;
@@ -50,15 +51,15 @@ use std::time::Duration;
 use tokio::io::{ReadHalf, WriteHalf, split};
 use tokio::net::TcpStream;
 
+use crate::fork::{AsRawFd as _, Mark};
+use crate::kv::{FIRST_FORMAT, NEWEST_FORMAT};
+
 pub use error::TransportError;
 pub use greeting::{Greeting, Role};
 pub use handshake::{initiate, respond};
 pub use receiver::FrameReceiver;
 pub use secret::{Secret, SecretError};
 pub use sender::FrameSender;
-
-/// Version of the handshake, the records and the frames.
-const PROTOCOL_VERSION: u8 = 1;
 
 /// Connection to a peer that knows the secret. It closes when both halves are dropped.
 #[derive(Debug)]
@@ -70,6 +71,20 @@ pub struct Connection<R = ReadHalf<TcpStream>, W = WriteHalf<TcpStream>> {
     /// Receives frames from the peer.
     pub receiver: FrameReceiver<R>,
 }
+
+impl Connection {
+    /// Makes a forked child close the socket, so that the peer notices the end of this process.
+    fn marked(mut self, socket: i32) -> Self {
+        self.receiver.mark = Some(Mark::new(socket));
+        self
+    }
+}
+
+/// Format versions that the side that opens a connection offers, from the oldest to the newest.
+pub(crate) type Formats = std::ops::RangeInclusive<u8>;
+
+/// Every format version that this release knows.
+pub(crate) const ALL_FORMATS: Formats = FIRST_FORMAT..=NEWEST_FORMAT;
 
 /// Time limits of a connection to a peer.
 #[derive(Clone, Copy, Debug)]
@@ -84,8 +99,15 @@ pub(crate) struct TimeLimits {
     pub unacknowledged: Option<Duration>,
 }
 
+impl TimeLimits {
+    /// Returns limits with one timeout for the whole attempt.
+    pub const fn overall(timeout: Duration) -> Self {
+        Self { attempt: timeout, dial: timeout, unacknowledged: None }
+    }
+}
+
 /// Connects to `host:port` and sends `greeting`. If the host has several IP addresses, tries one
-/// after the other.
+/// after the other. A client gets frames of format version 1, and a peer the newest that both know.
 ///
 /// # Errors
 /// If no address accepts the connection, the peer does not know the secret, or `timeout` has
@@ -96,29 +118,45 @@ pub async fn connect(
     greeting: &Greeting,
     timeout: Duration,
 ) -> Result<Connection, TransportError> {
-    let limits = TimeLimits { attempt: timeout, dial: timeout, unacknowledged: None };
-    connect_within(limits, address, secret, greeting).await
+    let formats = match greeting.role {
+        Role::Peer => ALL_FORMATS,
+        // A program that matches the frames for clients must not get a kind that it doesn't expect.
+        Role::Client => FIRST_FORMAT..=FIRST_FORMAT,
+    };
+    connect_within(TimeLimits::overall(timeout), formats, address, secret, greeting).await
 }
 
-/// Connects like [`connect`], with separate timeouts for dialing and for unacknowledged data.
+/// Connects like [`connect`], with separate timeouts, and in the newest format that the peer knows.
 ///
 /// # Errors
 /// As [`connect`].
 pub(crate) async fn connect_within(
     limits: TimeLimits,
+    formats: Formats,
     address: &str,
     secret: &Secret,
     greeting: &Greeting,
 ) -> Result<Connection, TransportError> {
     let timeout = limits.attempt;
-    let connection = async {
+    let connect_in = |format| async move {
         let stream = dial(address, limits).await?;
         if let Some(limit) = limits.unacknowledged {
             // Systems without this option only take longer to detect a dead connection.
             _ = socket::limit_unacknowledged(&stream, limit);
         }
+        let socket = stream.as_raw_fd();
         let (reader, writer) = split_without_delay(stream)?;
-        initiate(reader, writer, secret, greeting, timeout).await
+        let connection =
+            handshake::initiate_for_format(format, reader, writer, secret, greeting, timeout);
+        Ok(connection.await?.marked(socket))
+    };
+    let connection = async {
+        match connect_in(*formats.end()).await {
+            Err(TransportError::Version { peer }) if formats.contains(&peer) => {
+                connect_in(peer).await
+            }
+            result => result,
+        }
     };
     let after_ms = timeout.as_millis() as u64;
     let timed_out = TransportError::Timeout { doing: "connecting to the peer", after_ms };
@@ -135,8 +173,9 @@ pub async fn accept(
     greeting: &Greeting,
     timeout: Duration,
 ) -> Result<Connection, TransportError> {
+    let socket = stream.as_raw_fd();
     let (reader, writer) = split_without_delay(stream)?;
-    respond(reader, writer, secret, greeting, timeout).await
+    Ok(respond(reader, writer, secret, greeting, timeout).await?.marked(socket))
 }
 
 /// Rejects a connection because there are too many, and tells the peer the reason. Waits until the

@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use super::decode::FrameDecoder;
 use super::error::TransportError;
 use super::record::Decryptor;
+use crate::fork::Mark;
 use crate::limits::FRAME_BYTES_MAX;
 
 const READ_BYTES_MIN: usize = 16 << 10;
@@ -22,8 +23,12 @@ const READ_BYTES_MAX: usize = 256 << 10;
 /// Receives frames from the peer of a [`Connection`](super::Connection).
 #[derive(Debug)]
 pub struct FrameReceiver<R = ReadHalf<TcpStream>> {
+    /// Mark of the socket. It comes first, so that it is dropped while the socket is open.
+    pub(super) mark: Option<Mark>,
     reader: R,
     decryptor: Decryptor,
+    /// Newest format version that both sides of the connection know.
+    pub(crate) format: u8,
     /// Records that have arrived and are not decrypted yet.
     input: BytesMut,
     /// Size of the next read from the socket.
@@ -43,10 +48,12 @@ enum CloseReason {
 }
 
 impl<R: AsyncRead + Unpin> FrameReceiver<R> {
-    pub(super) fn new(reader: R, decryptor: Decryptor) -> Self {
+    pub(super) fn new(reader: R, decryptor: Decryptor, format: u8) -> Self {
         Self {
+            mark: None,
             reader,
             decryptor,
+            format,
             input: BytesMut::new(),
             next_read_size: READ_BYTES_MIN,
             decoder: FrameDecoder::default(),

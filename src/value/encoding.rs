@@ -10,12 +10,23 @@
 //! | 5 | string | length, bytes |
 //! | 6 | table | length of the array part, its values; number of other keys, each key with its value, sorted by key |
 //!
+//! Since format version 2, a value can have a [`Shape`]. It is then the tag 7, the length of the
+//! value's encoding, that encoding, and the shape:
+//!
+//! | tag | shape | content |
+//! |---|---|---|
+//! | 1, 2 | null, bytes | |
+//! | 3, 4 | list, map | number of parts, each key with its shape, sorted by key |
+//!
 //! A table key is encoded like a value of the same type. The decoder rejects all other forms, for
 //! example unsorted keys or a padded varint, so valid bytes are always canonical. Both directions
 //! enforce [`VALUE_DEPTH_MAX`] and [`VALUE_BYTES_MAX`].
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
+use super::Shape;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::error::{Error, Result};
 use crate::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
@@ -27,6 +38,12 @@ const TAG_INTEGER: u8 = 3;
 const TAG_FLOAT: u8 = 4;
 const TAG_STRING: u8 = 5;
 const TAG_TABLE: u8 = 6;
+const TAG_SHAPED: u8 = 7;
+
+const SHAPE_NULL: u8 = 1;
+const SHAPE_BYTES: u8 = 2;
+const SHAPE_LIST: u8 = 3;
+const SHAPE_MAP: u8 = 4;
 
 /// Smallest size of an encoded value or key in bytes: a tag without content.
 const VALUE_BYTES_MIN: usize = 1;
@@ -53,12 +70,37 @@ impl Encoded {
         Ok(Self(writer.finish()))
     }
 
+    /// Encodes a value together with its shape.
+    ///
+    /// # Errors
+    /// As [`Encoded::new`]; the shape counts towards the size. `INVALID` if the shape does not fit
+    /// the value.
+    pub fn with_shape(value: &Value, shape: &Shape) -> Result<Self> {
+        let plain = Self::new(value)?;
+        let shape = shape.checked(value)?;
+        if shape == Shape::Implied {
+            return Ok(plain);
+        }
+        let mut writer = Writer::with_capacity(plain.len() + 32);
+        writer.byte(TAG_SHAPED);
+        writer.bytes(&plain.0);
+        encode_shape(&mut writer, &shape);
+        if writer.len() > VALUE_BYTES_MAX {
+            return Err(too_large(writer.len()));
+        }
+        Ok(Self(writer.finish()))
+    }
+
     /// Creates an `Encoded` from bytes, after checking that they encode a value in canonical form.
     ///
     /// # Errors
     /// If the bytes are not canonical, or exceed a limit.
     pub fn from_bytes(bytes: Bytes) -> Result<Self, DecodeError> {
-        decode_value(bytes.clone())?;
+        if bytes.first() == Some(&TAG_SHAPED) {
+            check_shaped(bytes.clone())?;
+        } else {
+            decode_value(bytes.clone())?;
+        }
         Ok(Self(bytes))
     }
 
@@ -83,7 +125,29 @@ impl Encoded {
     /// Returns the value. Its strings share the bytes of the encoding.
     #[must_use]
     pub fn decode(&self) -> Value {
-        decode_value(self.0.clone()).expect("an Encoded is always valid")
+        decode_value(self.without_shape().0).expect("an Encoded is always valid")
+    }
+
+    /// Returns the shape of the value.
+    #[must_use]
+    pub fn shape(&self) -> Shape {
+        if !self.has_shape() {
+            return Shape::Implied;
+        }
+        let shape = split(self.0.clone()).and_then(|(_, mut rest)| decode_shape(&mut rest, 0));
+        shape.expect("an Encoded is always valid")
+    }
+
+    pub(crate) fn has_shape(&self) -> bool {
+        self.0[0] == TAG_SHAPED
+    }
+
+    /// Returns the encoding of the value alone, which is all that format version 1 has.
+    pub(crate) fn without_shape(&self) -> Self {
+        if !self.has_shape() {
+            return self.clone();
+        }
+        Self(split(self.0.clone()).expect("an Encoded is always valid").0)
     }
 
     /// Returns the bytes.
@@ -169,16 +233,75 @@ fn encode_table(writer: &mut Writer, table: &Table, depth: usize) -> Result<()> 
     }
     writer.count(table.non_array_pairs().len());
     for (key, value) in table.non_array_pairs() {
-        match key {
-            TableKey::Boolean(false) => writer.byte(TAG_FALSE),
-            TableKey::Boolean(true) => writer.byte(TAG_TRUE),
-            TableKey::Integer(i) => encode_integer(writer, *i),
-            TableKey::Float(x) => encode_float(writer, *x),
-            TableKey::String(s) => encode_string(writer, s),
-        }
+        encode_key(writer, key);
         encode(writer, value, depth)?;
     }
     Ok(())
+}
+
+fn encode_key(writer: &mut Writer, key: &TableKey) {
+    match key {
+        TableKey::Boolean(false) => writer.byte(TAG_FALSE),
+        TableKey::Boolean(true) => writer.byte(TAG_TRUE),
+        TableKey::Integer(i) => encode_integer(writer, *i),
+        TableKey::Float(x) => encode_float(writer, *x),
+        TableKey::String(s) => encode_string(writer, s),
+    }
+}
+
+/// Encodes a canonical shape. An implied shape has no bytes.
+pub(crate) fn encode_shape(writer: &mut Writer, shape: &Shape) {
+    let (tag, parts) = match shape {
+        Shape::Implied => return,
+        Shape::Null => return writer.byte(SHAPE_NULL),
+        Shape::Bytes => return writer.byte(SHAPE_BYTES),
+        Shape::List(parts) => (SHAPE_LIST, parts),
+        Shape::Map(parts) => (SHAPE_MAP, parts),
+    };
+    writer.byte(tag);
+    writer.count(parts.len());
+    for (key, shape) in parts {
+        encode_key(writer, key);
+        encode_shape(writer, shape);
+    }
+}
+
+/// Splits a value with a shape into the encoding of the value and a reader for the shape.
+fn split(bytes: Bytes) -> Result<(Bytes, Reader), DecodeError> {
+    let mut reader = Reader::new(bytes);
+    reader.byte("a tag")?;
+    Ok((reader.bytes("a value")?, reader))
+}
+
+fn check_shaped(bytes: Bytes) -> Result<(), DecodeError> {
+    if bytes.len() > VALUE_BYTES_MAX {
+        return Err(Reader::new(bytes).expected("a value over the limit"));
+    }
+    let (value, mut reader) = split(bytes)?;
+    let shape = decode_shape(&mut reader, 0)?;
+    if shape.canonical(&decode_value(value)?).as_ref() != Some(&shape) {
+        return Err(reader.expected("the shape of this value"));
+    }
+    reader.finish("the end of the shape")
+}
+
+fn decode_shape(reader: &mut Reader, depth: usize) -> Result<Shape, DecodeError> {
+    let with_parts = match reader.byte("a shape")? {
+        SHAPE_NULL => return Ok(Shape::Null),
+        SHAPE_BYTES => return Ok(Shape::Bytes),
+        SHAPE_LIST if depth < VALUE_DEPTH_MAX => Shape::List,
+        SHAPE_MAP if depth < VALUE_DEPTH_MAX => Shape::Map,
+        _ => return Err(reader.expected("a shape")),
+    };
+    let mut parts = BTreeMap::new();
+    for _ in 0..reader.count(PAIR_BYTES_MIN, "the number of parts")? {
+        let key = decode_key(reader)?;
+        if parts.last_key_value().is_some_and(|(previous, _)| *previous >= key) {
+            return Err(reader.expected("parts in order"));
+        }
+        parts.insert(key, decode_shape(reader, depth + 1)?);
+    }
+    Ok(with_parts(parts))
 }
 
 fn decode_value(bytes: Bytes) -> Result<Value, DecodeError> {
@@ -319,6 +442,23 @@ mod tests {
     }
 
     #[test]
+    fn shape_follows_the_unchanged_bytes_of_its_value() {
+        let value = Value::from(Table::from_iter([("a", Value::table()), ("b", "x".into())]));
+        let parts = [("a", Shape::List([].into())), ("b", Shape::Bytes), ("c", Shape::Null)];
+        let shape = Shape::Map(parts.map(|(name, shape)| (name.into(), shape)).into());
+        let encoded = Encoded::with_shape(&value, &shape).unwrap();
+
+        let plain = Encoded::new(&value).unwrap();
+        let shape_bytes = b"\x04\x03\x05\x01a\x03\x00\x05\x01b\x02\x05\x01c\x01";
+        assert_eq!(encoded.0, [&[7, 15], &plain.0[..], shape_bytes].concat());
+        assert_eq!(Encoded::from_bytes(encoded.0.clone()).as_ref(), Ok(&encoded));
+        assert_eq!((encoded.decode(), encoded.shape()), (value.clone(), shape));
+        assert_eq!(encoded.without_shape(), plain);
+        assert_eq!(Encoded::with_shape(&value, &Shape::Map([].into())), Ok(plain));
+        assert!(Encoded::with_shape(&value, &Shape::List([].into())).is_err());
+    }
+
+    #[test]
     fn bytes_that_are_not_canonical_are_rejected() {
         // A table is: tag, array length, array items, pair count, pairs. Integers are zigzag varints.
         const ONE: u8 = 2;
@@ -326,7 +466,23 @@ mod tests {
         let cases: &[(&str, &[u8])] = &[
             ("no tag", &[]),
             ("unknown tag 0", &[0]),
-            ("unknown tag 7", &[7]),
+            ("unknown tag 8", &[8]),
+            ("no shape after the value", &[TAG_SHAPED, 1, TAG_FALSE]),
+            ("null as the whole document", &[TAG_SHAPED, 1, TAG_FALSE, SHAPE_NULL]),
+            ("implied bytes", &[TAG_SHAPED, 3, TAG_STRING, 1, 0xff, SHAPE_BYTES]),
+            ("implied map", &[TAG_SHAPED, 3, TAG_TABLE, 0, 0, SHAPE_MAP, 0]),
+            (
+                "two shapes",
+                &[TAG_SHAPED, 5, TAG_SHAPED, 2, TAG_STRING, 0, SHAPE_BYTES, SHAPE_BYTES],
+            ),
+            (
+                "list with a gap",
+                &[TAG_SHAPED, 3, TAG_TABLE, 0, 0, SHAPE_LIST, 1, TAG_INTEGER, TWO, SHAPE_NULL],
+            ),
+            (
+                "null for a present key",
+                &[TAG_SHAPED, 4, TAG_TABLE, 1, 1, 0, SHAPE_LIST, 1, TAG_INTEGER, ONE, SHAPE_NULL],
+            ),
             ("byte after the value", &[TAG_FALSE, TAG_FALSE]),
             ("padded varint", &[TAG_INTEGER, 0x80, 0]),
             ("NaN with other bits", &[TAG_FLOAT, 0x7f, 0xf8, 0, 0, 0, 0, 0, 1]),

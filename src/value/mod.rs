@@ -6,18 +6,21 @@
 //! Each value has one canonical [encoding]. Two values are equal exactly if their encodings are
 //! equal. This means that all NaNs are equal, and that `-0.0` does not equal `0.0`.
 //!
-//! [`Encoded::new`] checks the limits for size and depth.
+//! [`Encoded::new`] checks the limits for size and depth. A [`Shape`] keeps what JSON and other
+//! languages have beyond a value: nulls, empty lists, and bytes that look like text.
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
-#[cfg(any(feature = "lua", feature = "serde"))]
+#[cfg(any(feature = "lua-api", feature = "serde"))]
 mod conversion_error;
 pub mod encoding;
+pub(crate) mod shape;
 #[cfg(feature = "serde")]
 mod typed;
 
 pub use crate::value_types::{Table, TableKey, Value};
-#[cfg(any(feature = "lua", feature = "serde"))]
+#[cfg(any(feature = "lua-api", feature = "serde"))]
 pub(crate) use conversion_error::ConversionError;
 pub use encoding::Encoded;
+pub use shape::Shape;
 #[cfg(feature = "serde")]
 pub use typed::{from_value, to_value};

@@ -44,7 +44,7 @@ impl TableKey {
     }
 
     /// Converts a value to a key. Returns None for NaN and for a table, which cannot be keys.
-    #[cfg(any(feature = "grpc", feature = "lua", feature = "serde"))]
+    #[cfg(any(feature = "grpc", feature = "lua-api", feature = "serde"))]
     pub(crate) fn from_value(value: Value) -> Option<Self> {
         match value {
             Value::Boolean(boolean) => Some(Self::Boolean(boolean)),

@@ -379,6 +379,7 @@ const FIELDS: &[(&str, &str)] = &[
         "5:28: cluster.crdt.eviction_horizon: 1us is too short: write 1ms or longer, or 0 to turn it off",
     ),
     ("grpc: {tls: {cert: c.pem}}", "5:15: cluster.grpc.tls.key: the field is missing"),
+    ("grpc: {cors_origins: ['*']}", "5:25: cluster.grpc.cors_origins[0]: \"*\" is not an origin"),
     ("grpc: {tokens: [{file: t}]}", "5:19: cluster.grpc.tokens[0].actor: the field is missing"),
     ("crdt: {durable: true}", "5:10: cluster.crdt.durable: the field is unknown"),
     (

@@ -22,10 +22,12 @@ const LAYERS: &[(&str, u32)] = &[
     ("kv", 1),
     ("policy", 1),
     ("kv_api", 1),
+    ("lock", 1),
     ("storage", 1),
     ("crdt", 2),
     ("gossip", 2),
     ("raft", 2),
+    ("fork", 3),
     ("json", 3),
     ("private_files", 3),
     ("sql", 3),
@@ -54,9 +56,12 @@ const SIDEWAYS: &[u32] = &[0];
 /// Further uses in the same layer, as pairs of the user and the used module.
 const BESIDE: &[(&str, &str)] = &[
     ("gossip", "crdt"),
+    ("sql", "fork"),
     ("sql", "json"),
     ("sql", "private_files"),
+    ("storage_fs", "fork"),
     ("storage_fs", "private_files"),
+    ("transport", "fork"),
 ];
 
 /// Layers 0 to 2 are the core: no clock, no random number, no IO, no thread, no hash order.

@@ -31,8 +31,10 @@ fn constants_of_the_server() -> BTreeMap<&'static str, u128> {
         SERVER_REQUEST_MS_MAX,
         SERVER_IDLE_MS_MAX,
         SERVER_BUFFER_BYTES_MAX,
+        SERVER_CONDITION_MS_MAX,
         SERVER_WATCHES_MAX,
         SERVER_REQUEST_IDS_MAX,
+        SERVER_WARNING_PAUSE_MS,
     ]
 }
 
@@ -57,6 +59,9 @@ fn constants_of_stores() -> BTreeMap<&'static str, u128> {
         PAGE_BYTES_MAX,
         TRANSACTION_OPERATIONS_MAX,
         TRANSACTION_BYTES_MAX,
+        LOCK_TTL_MS_DEFAULT,
+        LOCK_TTL_MS_MIN,
+        LOCK_RELEASE_MS_MAX,
         REMOVALS_MAX,
         CLIENT_SESSIONS_MAX,
         SESSION_REPLIES_MAX,

@@ -9,6 +9,8 @@ mod bad_input;
 mod client;
 mod client_attacks;
 mod crdt_client;
+#[cfg(target_os = "linux")]
+mod forks;
 mod http;
 mod lifecycle;
 mod logs;
@@ -18,6 +20,7 @@ mod ports;
 mod processes;
 mod processes_bad_input;
 mod processes_crdt;
+mod processes_lock;
 #[cfg(deliberate_bugs)]
 mod replica_mutants;
 mod replicas;
@@ -26,3 +29,6 @@ mod transport;
 mod transport_attacks;
 mod transport_idle;
 mod unknown_outcomes;
+mod upgrade;
+#[cfg(unix)]
+mod workers;

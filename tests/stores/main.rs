@@ -15,6 +15,7 @@ mod kv_file;
 mod kv_mutants;
 mod kv_properties;
 mod leaks;
+mod locks;
 mod memory_watch;
 mod opening;
 mod permissions;

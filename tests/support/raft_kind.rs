@@ -7,16 +7,17 @@ use async_trait::async_trait;
 use plimsoll::clock::{Clock as _, ManualClock};
 use plimsoll::cluster::ClusterSession;
 use plimsoll::entry::{
-    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Version,
+    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes, Version,
 };
 use plimsoll::error::Result;
 use plimsoll::keyspace::Keyspace;
+use plimsoll::kv::SessionStamp;
 use plimsoll::node::{ClusterNode, NodeHandle, NodeOptions, RandomNumbers};
 use plimsoll::policy::Rights;
 use plimsoll::raft::{ClusterId, Options, RaftId};
 use plimsoll::storage_fs::FsDisk;
 use plimsoll::store::{Info, RaftStore, ResolvedWrite, Store, Watch, WatchQuery};
-use plimsoll::value::Value;
+use plimsoll::value::{Shape, Value};
 
 use super::reach::Reach;
 
@@ -115,6 +116,33 @@ impl Store for Settled {
 
     async fn watch(&self, query: &WatchQuery, rights: &Rights) -> Result<Watch> {
         self.settled().await.watch(query, rights).await
+    }
+
+    async fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
+        self.settled().await.read(key).await
+    }
+
+    async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
+        self.settled().await.read_page(query, rights).await
+    }
+
+    async fn put_shaped(
+        &self,
+        key: Key,
+        value: Value,
+        shape: &Shape,
+        options: PutOptions,
+    ) -> Result<Entry> {
+        self.store.put_shaped(key, value, shape, options).await
+    }
+
+    async fn transact_shaped(
+        &self,
+        stamp: Option<SessionStamp>,
+        operations: &[Operation],
+        shapes: &Shapes,
+    ) -> Result<Vec<OperationResult>> {
+        self.store.transact_shaped(stamp, operations, shapes).await
     }
 
     async fn resolve(&self, operation: &str, rights: &Rights) -> Result<ResolvedWrite> {

@@ -50,6 +50,56 @@ fn script(folder: &TempDir, source: &str, arguments: &[&str]) -> Ran {
 }
 
 #[test]
+fn json_document_comes_back_from_every_command_and_its_copies() {
+    const DOCUMENT: &str = r#"{"list":[1,null],"owner":null,"tags":[]}"#;
+    for store in ["app:records", "app:deployments", "app:sessions"] {
+        let folder = folder();
+        let other = if store == "app:records" { "app:deployments" } else { "app:records" };
+        assert!(run(&folder, &["put", "--json", store, "k", DOCUMENT]).stdout.contains(DOCUMENT));
+        run(&folder, &["copy", store, other]);
+        run(&folder, &["copy", store, "kv:copy"]);
+        for arguments in [
+            &["get", "--json", store, "k"][..],
+            &["get", "--raw", store, "k"],
+            &["entry", store, "k"],
+            &["entry", "--json", store, "k"],
+            &["list", store],
+            &["list", "--json", store],
+            &["get", other, "k"],
+            &["get", "kv:copy", "k"],
+        ] {
+            let ran = run(&folder, arguments);
+            assert!(ran.stdout.contains(DOCUMENT), "{arguments:?}: {ran:?}");
+        }
+        let ran = run(&folder, &["set", "--json", store, "k", "null"]);
+        assert!(ran.code == 2 && ran.stderr.contains("null"), "{ran:?}");
+    }
+}
+
+#[test]
+fn watch_continues_after_the_position_of_a_read() {
+    let folder = folder();
+    let store = "app:deployments";
+    // The first read finds a store that has no files yet.
+    for read in
+        [&["list", store][..], &["get", store, "absent"], &["entry", store, "k"], &["list", store]]
+    {
+        let stdout = run(&folder, &[read, &["--position"]].concat()).stdout;
+        let position = stdout.lines().next().unwrap();
+        let written = run(&folder, &["put", "--json", store, "k", "[]"]).stdout;
+        let change = run(&folder, &["watch", store, "--json", "--after", position, "--count", "1"]);
+        assert!(change.stdout.contains(written.trim_end()), "{read:?}: {change:?}");
+    }
+
+    let position = run(&folder, &["get", store, "absent", "--position"]).stdout;
+    for read in [&["list", "--json", store][..], &["entry", "--json", store, "k"]] {
+        let member = format!(r#""position":"{}""#, position.trim_end());
+        assert!(run(&folder, read).stdout.contains(&member), "{read:?}");
+    }
+    assert_eq!(run(&folder, &["list", "app:records", "--position"]).code, 2);
+}
+
+#[test]
 fn values_written_by_one_process_are_read_by_the_next() {
     let folder = folder();
     for (arguments, code, stdout) in [

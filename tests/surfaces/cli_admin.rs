@@ -353,7 +353,7 @@ fn external_commands_run_the_installed_programs() {
     let ran = run(&["sim", "--seed", "1"]);
     assert_eq!(ran.status.code(), Some(2));
     let error = text(&ran.stderr);
-    assert!(error.contains("cargo install --git URL plimsoll-sim plimsoll-models"), "{error}");
+    assert!(error.contains("cargo install --locked --path sim"), "{error}");
 
     fs::create_dir(folder.path().join("bin")).unwrap();
     for (name, says) in [("bin/plimsoll-sim", "path"), ("bin/plimsoll-models", "path")] {

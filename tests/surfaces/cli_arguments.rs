@@ -179,3 +179,34 @@ fn scripts_and_sessions_warn_that_they_ignore_the_cluster() {
     let ran = finish(plimsoll(&folder).args(["run", "s.lua"]).env("PLIMSOLL_CLUSTER", "\"\""));
     assert_eq!((ran.code, &*ran.stderr), (0, ""));
 }
+
+#[test]
+fn empty_ttl_or_condition_is_an_error_in_commands_and_in_lua() {
+    let folder = TempDir::new().unwrap();
+    assert_eq!(typed(&folder, "plimsoll set app:deployments k old").code, 0);
+    for (line, problem) in [
+        ("put app:deployments k new --ttl ''", "write seconds"),
+        ("set app:deployments k new --ttl=", "write seconds"),
+        ("put app:deployments k new --ttl --if-absent", "write seconds"),
+        ("put kv:n k new --ttl ' '", "write seconds"),
+        ("put kv:n k new --expiration ''", "empty"),
+        ("put app:deployments k new --if-version ''", "not a version"),
+        ("delete app:deployments k --if-version=", "not a version"),
+    ] {
+        let ran = typed(&folder, &format!("plimsoll {line}"));
+        assert!(ran.code != 0 && ran.stderr.contains(problem), "{line}: {ran:?}");
+    }
+
+    let script = "local store = require('store').get('app:deployments')
+        local function rejects(_, err) assert(err:kind() == errors.INVALID) end
+        rejects(store:set('k', 'new', ''))
+        rejects(store:delete('k', { if_version = '' }))
+        for _, option in ipairs({ 'ttl', 'if_version', 'only_if_absent' }) do
+            rejects(store:put('k', 'new', { [option] = '' }))
+            rejects(store:transact({ { op = 'put', key = 'k', value = 'new', [option] = '' } }))
+        end
+        print((store:get('k')))";
+    fs::write(folder.path().join("s.lua"), script).unwrap();
+    let ran = run(&folder, &["run", "s.lua"]);
+    assert_eq!(ran.stdout, "old\n", "{ran:?}");
+}

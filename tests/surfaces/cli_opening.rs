@@ -168,6 +168,10 @@ fn reading_beside_a_process_that_writes_does_not_wait() {
         succeed(here(&["info", store]));
         assert!(succeed(here(&["copy", store, "app:cache"])).starts_with("copied 1 entry"));
     }
+    succeed(here(&["set", "app:deployments", "k", "through the script"]));
+
+    // An older release has no socket, and another user may not use it.
+    _ = fs::remove_file(folder.path().join(".plimsoll/_sys/socket"));
     let refused = run(here(&["set", "app:deployments", "k", "w"]));
     assert_eq!(refused.0, 3, "{}", refused.2);
     assert!(refused.2.contains(&format!("process {}", holder.0.id())), "{}", refused.2);
@@ -232,7 +236,7 @@ fn folder_has_one_writer_and_any_number_of_readers() {
 }
 
 #[test]
-fn folder_of_a_running_node_is_readable_and_rejects_writes_at_once() {
+fn folder_of_a_node_without_a_socket_is_readable_and_rejects_writes_at_once() {
     let folder = TempDir::new().unwrap();
     let config = "version: \"1.0\"\nnamespace: app\nentries:\n  - {name: d, kind: store.kv.raft, namespace: d}\n\
                   cluster:\n  enabled: true\n  raft: {data_dir: data}\n";
@@ -245,6 +249,8 @@ fn folder_of_a_running_node_is_readable_and_rejects_writes_at_once() {
     let node = Holder::start(with_config(&["node"]));
     assert_eq!(succeed(with_config(&["get", "app:d", "k"])), "v\n");
     succeed(with_config(&["info", "app:d"]));
+    // An older release has no socket, and another user may not use it.
+    _ = fs::remove_file(folder.path().join("data/_sys/socket"));
     let time_rejection = || {
         let since = Instant::now();
         let ran = run(with_config(&["set", "app:d", "k", "w"]));

@@ -163,8 +163,11 @@ fn tab_completes_stores_and_methods() {
     terminal.press("cache:s\t");
     terminal.ask("\"k\", {n = 7})", "\r\ntrue\r\n");
     terminal.press("cache:\t\t");
-    for method in ["delete", "get", "transact", "watch"] {
-        terminal.expect(method);
+    // The list is sorted down its columns, so only its first entry has a fixed place in the output.
+    terminal.expect("delete");
+    let methods = terminal.expect("> cache:");
+    for method in ["get", "lock", "transact", "watch"] {
+        assert!(methods.contains(method), "{methods:?}");
     }
     terminal.enter("get('k')");
     terminal.expect("{n = 7}\r\n");
@@ -308,3 +311,16 @@ const UP: &str = "\x1b[A";
 const A_MOMENT: Duration = Duration::from_millis(500);
 /// Longer than anything here takes on a machine that is busy.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+#[test]
+fn ctrl_c_ends_the_locks_of_a_chunk_and_its_wait_for_one() {
+    let (_folder, home) = home();
+    let mut terminal = Terminal::start(&home);
+    terminal.ask("c = store.get('app:cache') held = c:lock('a') return 6 * 7", "42");
+    terminal.enter("do local b <close> = c:lock('b') print(7 * 7) c:lock('a') end");
+    terminal.expect("49\r\n");
+    terminal.press(CTRL_C);
+    terminal.expect("interrupted");
+    terminal.expect("> ");
+    terminal.ask("held:release() time.sleep(1) return #c:list().items + 999 + 1", "1000");
+}

@@ -35,7 +35,7 @@ pub fn run(data: &[u8]) {
 fn value(bytes: &[u8]) {
     let Ok(encoded) = Encoded::from_bytes(Bytes::copy_from_slice(bytes)) else { return };
     let value = encoded.decode();
-    assert_eq!(Encoded::new(&value).unwrap(), encoded);
+    assert_eq!(Encoded::with_shape(&value, &encoded.shape()).unwrap(), encoded);
     assert_eq!(encoded.decode(), value);
     let payload = payload::encode(&value).unwrap();
     assert_eq!(payload::decode(&payload).unwrap(), value);

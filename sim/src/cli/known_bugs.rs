@@ -9,8 +9,10 @@ const FASTEST_SCENARIOS: &[(&str, &str)] = &[
     ("configuration missing in the snapshot", "membership"),
     ("damaged batch is dropped as incomplete", "disks"),
     ("dropped read is not issued again", "calm"),
+    ("format switches without the learners", "upgrade"),
     ("leader forgets the last log time", "clocks"),
     ("membership change sent before it is durable", "membership"),
+    ("new leader forgets the format", "upgrade"),
     ("new leader trusts its own clock", "clocks"),
     ("node pledges twice", "founding"),
     ("pledge sent before it is durable", "founding"),
@@ -22,6 +24,7 @@ const FASTEST_SCENARIOS: &[(&str, &str)] = &[
     ("replicated deadline is rounded up", "crdt"),
     ("restore keeps the epoch", "lost-majority"),
     ("restore keeps the sessions", "lost-majority"),
+    ("shape is forwarded to an older leader", "upgrade"),
     ("stamps follow the wall clock", "clocks"),
     ("torn tail is accepted", "restarts"),
     ("unknown session is opened silently", "lost-majority"),
@@ -129,6 +132,10 @@ pub(super) fn scenario_that_finds_bug_fastest(bug: &str) -> Option<&'static str>
     if is_crdt_bug(bug) {
         return Some(CRDT_SCENARIO);
     }
+    #[cfg(deliberate_bugs)]
+    if plimsoll::mutant::LOCK.contains(&bug) {
+        return Some(crate::clients::locks::SCENARIO);
+    }
     let (_, scenario) = FASTEST_SCENARIOS.iter().find(|(name, _)| *name == bug)?;
     Some(scenario)
 }
@@ -136,8 +143,8 @@ pub(super) fn scenario_that_finds_bug_fastest(bug: &str) -> Option<&'static str>
 /// Returns the names of the deliberate bugs in the code that `cargo sim` runs.
 #[cfg(deliberate_bugs)]
 pub(super) fn all_bugs() -> Vec<&'static str> {
-    use plimsoll::mutant::{BOOTSTRAP, CLUSTER, CRDT, GOSSIP, MACHINE, RAFT, STORAGE};
-    [RAFT, BOOTSTRAP, STORAGE, MACHINE, CLUSTER, CRDT, GOSSIP].concat()
+    use plimsoll::mutant::{BOOTSTRAP, CLUSTER, CRDT, GOSSIP, LOCK, MACHINE, RAFT, STORAGE};
+    [RAFT, BOOTSTRAP, STORAGE, MACHINE, CLUSTER, CRDT, GOSSIP, LOCK].concat()
 }
 
 #[cfg(not(deliberate_bugs))]

@@ -22,6 +22,7 @@
 //! `replicas` is the separate workload of the CRDT replicas, and `scripted` that of a script.
 
 mod attempts;
+pub(crate) mod locks;
 mod operation;
 #[cfg(madsim)]
 pub(crate) mod outside;

@@ -14,6 +14,7 @@
 //! - `node`: panics, stops and unanswered requests.
 //! - `healing`: the recovery of Raft after all faults are repaired.
 //! - `replicas`: CRDT replicas.
+//! - `locks`: the holders of a lock.
 //! - `linearizable`, `repeatable`: the run as a whole.
 //! - `production`: promises that only `cargo madsim` checks. [`PROMISES`] omits them.
 //!
@@ -31,6 +32,7 @@ mod expiry;
 mod first_seen;
 mod healing;
 mod linearizable;
+mod locks;
 mod machine;
 mod membership;
 mod node;
@@ -63,6 +65,7 @@ pub(crate) use healing::resolved_after_healing::{
     RESOLVED_AFTER_HEALING, check_operations_resolved,
 };
 pub(crate) use linearizable::LINEARIZABLE;
+pub(crate) use locks::{HolderId, LockChecker};
 pub(crate) use machine::equal_digests::SAME_STATE_ON_ALL_NODES;
 pub(crate) use machine::recomputed_digests::check_recomputed;
 pub(crate) use node::no_panic::NO_PANIC;
@@ -73,6 +76,7 @@ pub(crate) use node::reads_are_answered::READS_SERVED;
 pub(crate) use production::*;
 pub(crate) use raft::LastCheck;
 pub(crate) use raft::elections_have_a_cause::{CampaignMonitor, ELECTIONS_HAVE_A_CAUSE};
+pub(crate) use raft::known_format::{check_readable_by_older_node, check_switched};
 pub(crate) use raft::log_matching::EntryFingerprint;
 pub(crate) use repeatable::REPEATABLE;
 pub(crate) use replicas::clocks_reject_for_a_reason::REJECTION_IS_JUSTIFIED;
@@ -164,6 +168,7 @@ pub const PROMISES: &[Promise] = &[
     raft::term_grows::TERM_AND_COMMIT_NEVER_DECREASE,
     ELECTIONS_HAVE_A_CAUSE,
     raft::allowed_steps::ALLOWED_STEPS,
+    raft::known_format::KNOWN_FORMAT,
     durability::nothing_forgotten::NOTHING_FORGOTTEN,
     durability::nothing_invented::NOTHING_INVENTED,
     durability::durable_before_sent::DURABLE_BEFORE_SENT,
@@ -194,6 +199,9 @@ pub const PROMISES: &[Promise] = &[
     RESOLVED_AFTER_HEALING,
     CONVERGED_AFTER_HEALING,
     LINEARIZABLE,
+    locks::ONE_LOCK_HOLDER,
+    locks::TOKENS_GROW,
+    locks::NO_LOCK_ENTRY_IS_LEFT,
     replicas::stamps_grow::WRITES_ARE_UNIQUE_AND_ORDERED,
     replicas::covered_write_is_kept::REPLICA_MATCHES_RECEIVED_WRITES,
     replicas::nothing_comes_back::OLD_VALUES_NEVER_RETURN,

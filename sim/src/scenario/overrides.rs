@@ -30,6 +30,11 @@ pub(super) fn frequent_ttls(plan: &mut Plan, rng: &mut Rng) {
     plan.nodes = plan.nodes.max(3);
 }
 
+/// Rules out a single node, which has to trust its own clock.
+pub(super) fn several_nodes(plan: &mut Plan, _: &mut Rng) {
+    plan.nodes = plan.nodes.max(3);
+}
+
 pub(super) fn small_segments(plan: &mut Plan, rng: &mut Rng) {
     plan.segment_bytes = rng.pick(&[4 * KIB, 16 * KIB]);
     plan.snapshot_threshold = rng.pick(&[32, 128]);

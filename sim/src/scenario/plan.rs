@@ -193,6 +193,11 @@ impl Plan {
         self.crdt != Parts::Raft as u64
     }
 
+    /// Returns true if the hosts begin with an older release, and are upgraded during the run.
+    pub(crate) fn is_upgrade(&self) -> bool {
+        self.scenario == "upgrade"
+    }
+
     pub(crate) const fn set_parts(&mut self, parts: Parts) {
         self.crdt = parts as u64;
     }

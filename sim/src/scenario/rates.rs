@@ -71,6 +71,20 @@ pub(super) const MEMBERSHIP: &[(FaultKind, RatePerMillion)] = &[
     (F::Drop, 10_000),
 ];
 
+/// Faults of the scenario `upgrade`. Each crash may upgrade a node, while leaders and members change.
+pub(super) const UPGRADE: &[(FaultKind, RatePerMillion)] = &[
+    (F::Crash, 50_000),
+    (F::CrashInWrite, 1_500),
+    (F::Add, 8_000),
+    (F::Remove, 8_000),
+    (F::Transfer, 15_000),
+    (F::Pause, 8_000),
+    (F::Partition, 6_000),
+    (F::Drop, 10_000),
+    (F::Duplicate, 10_000),
+    (F::Reorder, 10_000),
+];
+
 /// Faults of the scenario `laggards`, in which a follower misses many log entries.
 pub(super) const LAGGARDS: &[(FaultKind, RatePerMillion)] = &[
     (F::Pause, 12_000),
@@ -91,6 +105,20 @@ pub(super) const TTL: &[(FaultKind, RatePerMillion)] = &[
     (F::Partition, 8_000),
     (F::ClockStep, 10_000),
     (F::ClockDrift, 8_000),
+];
+
+/// Faults of the scenario `locks`: nodes pause and are cut off, and leaders with other clocks follow.
+pub(super) const LOCKS: &[(FaultKind, RatePerMillion)] = &[
+    (F::Pause, 12_000),
+    (F::Partition, 15_000),
+    (F::OneWay, 5_000),
+    (F::Drop, 20_000),
+    (F::Reorder, 20_000),
+    (F::Crash, 8_000),
+    (F::Transfer, 15_000),
+    // These are rare, because holders are not compared after an election with `clock unresolved`.
+    (F::ClockStep, 1_500),
+    (F::ClockDrift, 1_000),
 ];
 
 /// Faults of the scenario `restarts`: nodes crash again soon after each start.

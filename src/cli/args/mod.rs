@@ -31,10 +31,10 @@ use fuzz::FUZZ_EXAMPLES;
 pub use fuzz::{FaultList, FuzzArgs};
 use scripts::{REPL_EXAMPLES, RUN_EXAMPLES};
 pub use scripts::{ReplArgs, RunArgs};
-use stores::{COPY_EXAMPLES, DELETE_EXAMPLES, DELETE_USAGE, LIST_EXAMPLES};
+use stores::{COPY_EXAMPLES, DELETE_EXAMPLES, DELETE_USAGE, LIST_EXAMPLES, LOCK_EXAMPLES};
 pub use stores::{
-    CopyArgs, DeleteArgs, GetArgs, InfoArgs, KeyArgs, ListArgs, PutArgs, SetArgs, ValueArgs,
-    WatchArgs,
+    CopyArgs, DeleteArgs, EntryArgs, GetArgs, InfoArgs, KeyArgs, ListArgs, LockArgs, PositionArgs,
+    PutArgs, SetArgs, ValueArgs, WatchArgs,
 };
 pub use values::Target;
 use values::{parse_addresses, parse_path, split_list};
@@ -109,7 +109,7 @@ pub enum Command {
     /// Print the value of a key
     Get(GetArgs),
     /// Print an entry: key, value, version, expiry
-    Entry(KeyArgs),
+    Entry(EntryArgs),
     /// Write a value
     Set(SetArgs),
     /// Write a value under a condition, and print the new entry
@@ -124,6 +124,9 @@ pub enum Command {
     List(ListArgs),
     /// Print every change of a store as it happens
     Watch(WatchArgs),
+    /// Run a command while holding a lock
+    #[command(after_help = LOCK_EXAMPLES)]
+    Lock(LockArgs),
     /// Copy the entries of a store or a namespace to another
     #[command(after_help = COPY_EXAMPLES)]
     Copy(CopyArgs),
@@ -360,14 +363,17 @@ pub struct CheckHistoryArgs {
     /// The history, in the format of Plimsoll, Jepsen or Porcupine; `-` reads it from standard input
     #[arg(value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
+    /// The value with which every register of a Jepsen history starts, in EDN or JSON [default: nil]
+    #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
+    pub initial: Option<String>,
     /// Print the verdict as JSON
     #[arg(long)]
     pub json: bool,
 }
 
 const CHECK_HISTORY_CODES: &str = "\
-Exit codes: 0 linearizable, 1 not linearizable (prints a counterexample), 2 unreadable, nothing to
-check, or undecided because the search reached a limit";
+Exit codes: 0 linearizable, 1 not linearizable (prints a counterexample for each key), 2 unreadable,
+not a history of registers, nothing to check, or undecided because the search reached a limit";
 
 const EXAMPLES: &str = "\
 Examples:

@@ -1,12 +1,14 @@
 //! Arguments of the commands on one store or one namespace of `KV`.
 
 use std::ffi::OsString;
+use std::time::Duration;
 
-use clap::{Arg, Args, Command};
+use clap::{Arg, Args, Command, ValueHint};
 
 use super::values::{parse_number, parse_seconds};
 use super::{FormatArgs, LocationArgs, Target};
 use crate::error::{Error, Result};
+use crate::limits::LOCK_TTL_MS_DEFAULT;
 
 /// Arguments of a command on one key.
 #[derive(Debug, Args)]
@@ -59,6 +61,23 @@ impl HexArgs {
     }
 }
 
+/// The `--position` flag of the commands that read.
+#[derive(Debug, Args)]
+pub struct PositionArgs {
+    /// First print a line with the position of the read, also for an absent key. `watch --after` continues there
+    #[arg(long = "position")]
+    pub is_wanted: bool,
+}
+
+/// Arguments of `plimsoll entry`.
+#[derive(Debug, Args)]
+pub struct EntryArgs {
+    #[command(flatten)]
+    pub common: KeyArgs,
+    #[command(flatten)]
+    pub position: PositionArgs,
+}
+
 /// Arguments of `plimsoll get`.
 #[derive(Debug, Args)]
 pub struct GetArgs {
@@ -67,6 +86,8 @@ pub struct GetArgs {
     /// Print exactly the bytes of the value: no newline after it, nothing escaped on a terminal
     #[arg(long, conflicts_with = "json")]
     pub raw: bool,
+    #[command(flatten)]
+    pub position: PositionArgs,
 }
 
 /// Value to write, with its expiry and metadata.
@@ -191,6 +212,8 @@ pub struct ListArgs {
     #[arg(long, conflicts_with = "limit")]
     pub all: bool,
     #[command(flatten)]
+    pub position: PositionArgs,
+    #[command(flatten)]
     hex: HexArgs,
 }
 
@@ -226,12 +249,56 @@ pub struct WatchArgs {
     /// Only keys that start with this, taken literally
     #[arg(long, default_value = "", allow_hyphen_values = true)]
     pub prefix: OsString,
-    /// Only changes after this version. Without it, only new changes
+    /// Only changes after this position of a read, or this revision of a change. Without it, only new changes
     #[arg(long, value_name = "VERSION")]
     pub after: Option<String>,
     /// End after this number of revisions
     #[arg(long, value_name = "N", value_parser = parse_number::<u64>)]
     pub count: Option<u64>,
+}
+
+/// Arguments of `plimsoll lock`.
+#[derive(Debug, Args)]
+pub struct LockArgs {
+    #[command(flatten)]
+    pub location: LocationArgs,
+    /// The id of a Raft store, such as app:deployments
+    #[arg(value_parser = Target::parser())]
+    pub store: Target,
+    /// The key of the lock; write one that starts with a dash with --key-hex
+    key: OsString,
+    #[command(flatten)]
+    hex: HexArgs,
+    /// Seconds for which the lock counts as held without a renewal, or a duration such as 1m
+    #[arg(long, value_name = "SECONDS", allow_hyphen_values = true, value_parser = parse_length, default_value = (LOCK_TTL_MS_DEFAULT / 1_000).to_string())]
+    pub ttl: Duration,
+    /// Seconds to wait for the lock; 0 means one attempt. Without it, there is no limit
+    #[arg(long, value_name = "SECONDS", allow_hyphen_values = true, value_parser = parse_length)]
+    pub wait: Option<Duration>,
+    /// The exit code if someone else holds the lock at the end of --wait
+    #[arg(long, value_name = "CODE", default_value_t = 1, value_parser = parse_number::<u8>)]
+    pub conflict_exit_code: u8,
+    /// The raft.clock_bound of the cluster. Without it, that of the configuration, or 10 seconds
+    #[arg(long, value_name = "SECONDS", allow_hyphen_values = true, value_parser = parse_length)]
+    pub clock_bound: Option<Duration>,
+    /// The program and its arguments. It gets the fencing token in PLIMSOLL_FENCING_TOKEN
+    #[arg(last = true, required = true, value_hint = ValueHint::CommandName)]
+    pub command: Vec<OsString>,
+}
+
+impl LockArgs {
+    /// Returns the bytes of the key.
+    ///
+    /// # Errors
+    /// `INVALID` if `--key-hex` is set and the key is not hexadecimal.
+    pub fn key(&self) -> Result<Vec<u8>> {
+        self.hex.decode(&self.key)
+    }
+}
+
+fn parse_length(argument: &str) -> Result<Duration, &'static str> {
+    Duration::try_from_secs_f64(parse_seconds(argument)?)
+        .map_err(|_| "write 0 or a positive number of seconds")
 }
 
 /// Arguments of `plimsoll copy`.
@@ -286,6 +353,15 @@ Examples:
   plimsoll list app:records --prefix user:
   plimsoll list app:records --all | wc -l
   plimsoll list kv:sessions --all | cut -f 1";
+
+pub(super) const LOCK_EXAMPLES: &str = "\
+Examples:
+  plimsoll lock app:deployments nightly-job -- ./job.sh
+  plimsoll lock app:deployments backup --wait 0 -- sh -c 'echo $PLIMSOLL_FENCING_TOKEN'
+
+Exit codes: that of the command, or 128 plus the signal that ended it; 1 someone else holds the
+lock, 2 wrong usage, 3 store unavailable, 75 the lock was lost and the command stopped,
+126 the program can't be started, 127 it was not found";
 
 pub(super) const COPY_EXAMPLES: &str = "\
 Examples:

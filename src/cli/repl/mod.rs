@@ -26,8 +26,8 @@ use std::io::{self, BufRead, BufReader, IsTerminal as _, Read as _, stdin};
 use tokio::task::block_in_place;
 
 use super::args::ReplArgs;
-use super::{Exit, namespaces, open, output, stdout};
-use crate::engine::Plimsoll;
+use super::{Exit, namespaces, open_for, output, stdout};
+use crate::engine::{Plimsoll, Purpose};
 use crate::error::Error;
 use crate::kv_api::Namespaces;
 use crate::limits::REPL_CHUNK_BYTES_MAX;
@@ -38,7 +38,7 @@ use session::Repl;
 
 /// Runs `plimsoll repl`.
 pub async fn repl(args: ReplArgs) -> Exit {
-    let engine = match open(&args.config).await {
+    let engine = match open_for(Purpose::Embedded, &args.config).await {
         Ok(engine) => engine,
         Err(error) => return error.into(),
     };

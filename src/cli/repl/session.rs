@@ -94,6 +94,8 @@ impl Repl {
                 report.failure.is_none()
             }
             Err(stopped) => {
+                // Until the stopped chunk is freed, it keeps its locks, and goes on waiting for one.
+                _ = self.lua.gc_collect();
                 // The terminal has shown ^C on the current line, so the message starts on a new one.
                 output::progress(&format!("\n{}", interruption_message(stopped)));
                 false

@@ -1,6 +1,6 @@
-//! The section `cluster.grpc`: address, certificate and tokens of the server for other languages.
+//! The section `cluster.grpc`: address, certificate, tokens and origins of the server for other languages.
 
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use super::network::read_listener;
@@ -20,9 +20,11 @@ pub struct GrpcOptions {
     pub tls: Option<TlsFiles>,
     /// Tokens with which clients identify themselves. Without any, every client is the anonymous actor.
     pub tokens: Vec<TokenFile>,
+    /// Origins whose web pages may use the JSON API, such as `https://app.example`.
+    pub cors_origins: Vec<String>,
 }
 
-/// Certificate of a server, in PEM files.
+/// Certificate of a server, in PEM or DER files. Both paths may name the same PEM file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
     /// The server's certificate, followed by any intermediate certificates.
@@ -44,7 +46,15 @@ impl GrpcOptions {
     /// Returns options without TLS and tokens. With port 0, the operating system chooses a port.
     #[must_use]
     pub const fn new(address: SocketAddr) -> Self {
-        Self { address, tls: None, tokens: Vec::new() }
+        Self { address, tls: None, tokens: Vec::new(), cors_origins: Vec::new() }
+    }
+
+    /// Returns the origins as browsers send them. Fails if one is invalid.
+    #[cfg(feature = "grpc")]
+    pub(crate) fn origins(&self) -> Result<Vec<String>> {
+        let origins = self.cors_origins.iter().map(|text| parse_origin(text));
+        let origins = origins.collect::<Result<_>>();
+        origins.map_err(|error| error.with_detail("field", "cluster.grpc.cors_origins"))
     }
 
     /// Rejects options with which other computers could read the traffic, or use the stores without a token.
@@ -69,7 +79,36 @@ pub(super) fn read(fields: &mut Fields<'_>) -> Option<GrpcOptions> {
     let tls = fields.mapping("tls").and_then(read_tls);
     let tokens = fields.mappings("tokens", Example("[{actor: ann, file: ann.token}]"));
     let tokens = tokens.into_iter().filter_map(read_token).collect();
-    Some(GrpcOptions { address: listener.socket_addr()?, tls, tokens })
+    let cors_origins = fields.list("cors_origins", |value| parse_origin(value.text()?));
+    let cors_origins = cors_origins.unwrap_or_default();
+    Some(GrpcOptions { address: listener.socket_addr()?, tls, tokens, cors_origins })
+}
+
+/// Returns an origin as browsers send it: in lower case, without a default port or a final slash.
+fn parse_origin(text: &str) -> Result<String> {
+    let origin = text.strip_suffix('/').unwrap_or(text).to_ascii_lowercase();
+    let (scheme, authority) = origin.split_once("://").unwrap_or_default();
+    let (host, port) = match authority.rsplit_once(':') {
+        Some((host, port)) if !port.ends_with(']') => (host, Some(port.parse::<u16>())),
+        _ => (authority, None),
+    };
+    let is_name = |name: &str| {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+        !name.is_empty() && name.bytes().all(is_allowed)
+    };
+    let ipv6 = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    let is_valid = is_name(scheme)
+        && (is_name(host) || ipv6.is_some_and(|address| address.parse::<Ipv6Addr>().is_ok()));
+    match (scheme, port) {
+        (_, None) | ("http", Some(Ok(80))) | ("https", Some(Ok(443))) if is_valid => {
+            Ok(format!("{scheme}://{host}"))
+        }
+        (_, Some(Ok(port))) if is_valid => Ok(format!("{scheme}://{host}:{port}")),
+        _ => Err(Error::invalid(format!(
+            "{text:?} is not an origin; write one such as https://app.example or \
+             http://localhost:3000, in ASCII and without a path or a wildcard"
+        ))),
+    }
 }
 
 fn read_tls(mut fields: Fields<'_>) -> Option<TlsFiles> {

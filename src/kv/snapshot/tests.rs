@@ -291,7 +291,7 @@ impl Parts {
     fn encode(&self) -> Bytes {
         let mut writer = Writer::new();
         writer.raw(MAGIC);
-        writer.byte(FORMAT_VERSION);
+        writer.byte(FIRST_FORMAT);
         writer.fixed(EPOCH);
         writer.unsigned(self.revision);
         writer.unsigned(self.log_time);
@@ -344,7 +344,15 @@ impl Parts {
             history.push(change);
         }
         let log_time = UnixMillis(self.log_time);
-        StateMachine { epoch: EPOCH, revision: self.revision, log_time, entries, sessions, history }
+        StateMachine {
+            epoch: EPOCH,
+            revision: self.revision,
+            log_time,
+            switched_at: None,
+            entries,
+            sessions,
+            history,
+        }
     }
 }
 
@@ -360,7 +368,7 @@ impl Session {
         writer.unsigned(self.min_retry_seq);
         writer.unsigned(self.last_used_index);
         writer.count(self.results.len());
-        for (seq, CachedResult { execution, result }) in &self.results {
+        for (seq, CachedResult { execution, result, .. }) in &self.results {
             writer.unsigned(*seq);
             writer.unsigned(execution.index);
             writer.unsigned(execution.log_time.0);
@@ -393,7 +401,11 @@ fn set_result(parts: &mut Parts, result: CommandResult) {
 
 /// Returns the cached result of a command that was executed at `index` of the log.
 fn cached_at(index: u64, result: CommandResult) -> CachedResult {
-    CachedResult { execution: Execution { index, log_time: UnixMillis(LOG_TIME) }, result }
+    CachedResult {
+        execution: Execution { index, log_time: UnixMillis(LOG_TIME) },
+        result,
+        writes_hash: None,
+    }
 }
 
 fn rejected(reason: RejectionReason, index: Option<usize>) -> CommandResult {

@@ -4,6 +4,7 @@ use mlua::{Function, IntoLua, Lua, Table, Value as LuaValue};
 
 use super::{ARRAY, OBJECT, ORIGINAL_TEXTS_FIELD, TYPE_FIELD, original_texts};
 use crate::json::{Tokens, float_round_trips};
+use crate::lua::integers::has_only_floats;
 
 /// Converts a JSON text to a Lua value. The text must have passed [`json::check`](crate::json::check).
 pub fn to_lua(lua: &Lua, text: &str) -> mlua::Result<LuaValue> {
@@ -47,7 +48,7 @@ impl<'a> Reader<'a> {
             b'f' => Decoded::lossless(LuaValue::Boolean(false)),
             // A Lua table drops nil, so remember the text `null` for encoding the table again.
             b'n' => Decoded { value: LuaValue::Nil, original_text: Some(token) },
-            _ => parse_number(token),
+            _ => parse_number(self.lua, token)?,
         })
     }
 
@@ -177,17 +178,18 @@ fn assign_absent_key(
     table.raw_set(key, value)
 }
 
-fn parse_number(token: &str) -> Decoded<'_> {
+fn parse_number<'a>(lua: &Lua, token: &'a str) -> mlua::Result<Decoded<'a>> {
     // As an integer, -0 would lose its sign.
     if token != "-0"
-        && let Ok(integer) = token.parse()
+        && let Ok(integer) = token.parse::<i64>()
     {
-        return Decoded::lossless(LuaValue::Integer(integer));
+        return Ok(Decoded::lossless(integer.into_lua(lua)?));
     }
     let float: f64 = token.parse().expect("every JSON number parses as a float");
-    // If the float has lost digits, keep the text so that `json.encode` can restore them.
-    let is_rounded = !float_round_trips(token, float);
-    Decoded { value: LuaValue::Number(float), original_text: is_rounded.then_some(token) }
+    // If the float has lost digits, keep the text so that `json.encode` can restore them. A Lua with
+    // only floats also loses the difference between `1.0` and `1`.
+    let is_lossy = !float_round_trips(token, float) || (has_only_floats() && float.fract() == 0.0);
+    Ok(Decoded { value: LuaValue::Number(float), original_text: is_lossy.then_some(token) })
 }
 
 /// Key under which Lua's registry caches the metatable of JSON arrays.

@@ -6,8 +6,9 @@ use super::{ARRAY, TYPE_FIELD, original_texts};
 use crate::json::{self, MIXED_KEYS, TOO_MANY_HOLES};
 use crate::limits::{JSON_BYTES_MAX, JSON_DEPTH_MAX};
 use crate::lua::call_error::CallError;
+use crate::lua::integers::has_only_floats;
 use crate::lua::memory;
-use crate::lua::value::{LuaReader, ReadLimits, ValueError, for_each_member};
+use crate::lua::value::{LuaReader, ReadLimits, ValueError, for_each_member, member_of};
 use crate::value::{TableKey, Value};
 
 /// Encodes a Lua value as JSON on one line. `name` identifies the value in error messages.
@@ -19,8 +20,7 @@ pub fn to_text(lua: &Lua, name: &str, value: &LuaValue) -> Result<String, CallEr
     let bytes_max = memory::json_bytes_max(lua, JSON_BYTES_MAX);
     let limits = ReadLimits { depth_max: JSON_DEPTH_MAX, bytes_max, action: "encoded as JSON" };
     let mut encoder = JsonEncoder { lua_reader: LuaReader::new(limits), text: String::new() };
-    let written = encoder.read_member(value).and_then(|member| encoder.write(member));
-    written.map_err(|error| error.into_call_error(name))?;
+    encoder.write_value(value).map_err(|error| error.into_call_error(name))?;
     Ok(encoder.text)
 }
 
@@ -35,7 +35,10 @@ enum Member {
     Text(String),
     /// A float, which may still be replaced by the digits from which it was decoded.
     Float(f64),
-    Table(Table),
+    /// A whole number of a Lua with only floats, which may be replaced like a float.
+    Whole(i64),
+    /// A table, which is looked up again when it is written.
+    Table,
 }
 
 impl JsonEncoder {
@@ -43,31 +46,52 @@ impl JsonEncoder {
         if value.is_null() {
             return Ok(Member::Text("null".to_owned()));
         }
-        if let LuaValue::Table(table) = value {
-            return Ok(Member::Table(table.clone()));
+        if value.is_table() {
+            return Ok(Member::Table);
         }
         Ok(match self.lua_reader.read_scalar(value)? {
             Value::Float(float) => Member::Float(float),
             Value::String(bytes) => Member::Text(quote(&bytes)?),
+            Value::Integer(integer) if has_only_floats() => Member::Whole(integer),
             Value::Integer(integer) => Member::Text(integer.to_string()),
             Value::Boolean(boolean) => Member::Text(boolean.to_string()),
             Value::Table(_) => unreachable!("a scalar is never a table"),
         })
     }
 
-    fn write(&mut self, member: Member) -> Result<(), ValueError> {
+    fn write_value(&mut self, value: &LuaValue) -> Result<(), ValueError> {
+        let LuaValue::Table(table) = value else {
+            return self.read_member(value).and_then(|scalar| self.write_scalar(scalar));
+        };
+        // Entering a table checks for cycles and for the limits on depth and size.
+        self.lua_reader.enter_table(table)?;
+        self.write_table(table)?;
+        self.lua_reader.leave_table();
+        Ok(())
+    }
+
+    fn write_member(
+        &mut self,
+        table: &Table,
+        key: &TableKey,
+        member: Member,
+    ) -> Result<(), ValueError> {
+        let written = match member {
+            Member::Table => self.write_value(&member_of(table, key)?),
+            scalar => self.write_scalar(scalar),
+        };
+        written.map_err(|error| error.at(key))
+    }
+
+    fn write_scalar(&mut self, member: Member) -> Result<(), ValueError> {
         match member {
             Member::Text(text) => self.text.push_str(&text),
+            Member::Whole(integer) => self.text.push_str(&integer.to_string()),
             Member::Float(float) => {
                 let number = json::number(float).map_err(ValueError::invalid)?;
                 self.text.push_str(&number.to_string());
             }
-            Member::Table(table) => {
-                // Entering a table checks for cycles and for the limits on depth and size.
-                self.lua_reader.enter_table(&table)?;
-                self.write_table(&table)?;
-                self.lua_reader.leave_table();
-            }
+            Member::Table => unreachable!("a scalar is never a table"),
         }
         Ok(())
     }
@@ -82,10 +106,10 @@ impl JsonEncoder {
 
         // String keys mean an object. An empty table is an object unless it was decoded from `[]`.
         match members.first() {
-            Some((TableKey::String(_), _)) => self.write_object(members),
-            Some(_) => self.write_array(members),
-            None if is_marked_as_array(table) => self.write_array(members),
-            None => self.write_object(members),
+            Some((TableKey::String(_), _)) => self.write_object(table, members),
+            Some(_) => self.write_array(table, members),
+            None if is_marked_as_array(table) => self.write_array(table, members),
+            None => self.write_object(table, members),
         }
     }
 
@@ -135,7 +159,7 @@ impl JsonEncoder {
         Ok(())
     }
 
-    fn write_array(&mut self, members: Members) -> Result<(), ValueError> {
+    fn write_array(&mut self, table: &Table, members: Members) -> Result<(), ValueError> {
         // Allow one hole per value, so that a single large key can't create a huge array.
         let position_max = 2 * members.len();
         let mut previous_position = 0;
@@ -149,7 +173,7 @@ impl JsonEncoder {
             for _hole in previous_position + 1..position {
                 self.text.push_str("null,");
             }
-            self.write(member).map_err(|error| error.at(&key))?;
+            self.write_member(table, &key, member)?;
             self.text.push(',');
             previous_position = position;
         }
@@ -157,13 +181,13 @@ impl JsonEncoder {
         Ok(())
     }
 
-    fn write_object(&mut self, members: Members) -> Result<(), ValueError> {
+    fn write_object(&mut self, table: &Table, members: Members) -> Result<(), ValueError> {
         self.text.push('{');
         for (key, member) in members {
             let TableKey::String(name) = &key else { return Err(ValueError::invalid(MIXED_KEYS)) };
             self.text.push_str(&quote(name).map_err(|error| error.at(&key))?);
             self.text.push(':');
-            self.write(member).map_err(|error| error.at(&key))?;
+            self.write_member(table, &key, member)?;
             self.text.push(',');
         }
         self.close_and_trim_comma('}');
@@ -195,9 +219,13 @@ fn sort(members: &mut [(TableKey, Member)]) {
 impl Member {
     /// Returns true if this member is a float, and `text` is a JSON number that parses to it.
     fn is_float_parsed_from(&self, text: &str) -> bool {
-        let Self::Float(float) = self else { return false };
+        let float = match *self {
+            Self::Float(float) => float,
+            Self::Whole(integer) => integer as f64,
+            Self::Text(_) | Self::Table => return false,
+        };
         // The text comes from a metatable, which a script can change, so check its syntax too.
-        text.parse() == Ok(*float) && json::check(text.as_bytes()).is_ok()
+        text.parse() == Ok(float) && json::check(text.as_bytes()).is_ok()
     }
 }
 

@@ -48,7 +48,7 @@ impl ScriptJob {
 
         let thrown = match script_result.map(convert) {
             Ok(Ok(converted)) => return Ok(converted),
-            Ok(Err(CallError::Failed(error) | CallError::Malformed(error))) => return Err(error),
+            Ok(Err(CallError::Failed(error) | CallError::Raised(error))) => return Err(error),
             Ok(Err(CallError::Lua(error))) => Thrown::Lua(error),
             Err(thrown) => thrown,
         };

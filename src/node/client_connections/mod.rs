@@ -20,11 +20,13 @@ mod responses;
 mod watching;
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -33,13 +35,14 @@ use super::metrics::ConnectionKind;
 use super::owned_task::OwnedTask;
 use super::replica_requests;
 use crate::error::{Error, ErrorKind};
-use crate::kv::{Command, KeyRef, QualifiedKey, Record, StateMachine};
+use crate::kv::{Command, FIRST_FORMAT, KeyRef, QualifiedKey, Record, StateMachine};
 use crate::limits::{
     BACKUP_CHUNK_BYTES, CLIENT_BACKUPS_MAX, CLIENT_REQUEST_BYTES_MAX, CLIENT_REQUESTS_MAX,
     CLIENT_TIMEOUT_MS_MAX, CLIENT_WATCHES_MAX,
 };
 use crate::protocol::{
-    ClientFrame, ClientRequest, ClientResponse, Read, ReadPosition, rejection_for, time_left,
+    ClientFrame, ClientRequest, ClientResponse, GOODBYE_ID, Read, ReadPosition, rejection_for,
+    time_left,
 };
 use crate::raft::{Failure, FailureReason, Request, Success};
 use crate::transport::{FrameReceiver, FrameSender};
@@ -49,21 +52,26 @@ use watching::watch;
 /// Time without a message from the client after which the connection is closed.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Serves a client until the connection ends.
-pub(super) async fn serve(node: NodeHandle, sender: FrameSender, receiver: FrameReceiver) {
+/// Serves a client until the connection ends. After `closing`, it starts no further request.
+pub(super) async fn serve(
+    node: NodeHandle,
+    sender: FrameSender,
+    receiver: FrameReceiver,
+    closing: impl Future<Output = ()>,
+) {
     // The metrics count this connection as open until we return.
     let metrics = Arc::clone(&node.metrics);
     let _gauge_guard = metrics.track_open_connection(ConnectionKind::FromClient);
 
     // We receive requests and send responses concurrently, with a queue of responses in between.
-    let (response_queue, queued_responses) = ResponseQueue::new();
+    let (response_queue, queued_responses) = ResponseQueue::new(receiver.format == FIRST_FORMAT);
     let connection = ClientConnection::new(node, response_queue);
 
     // As soon as either direction ends, we drop the other one. That closes the connection and
     // aborts all requests that are still running.
     tokio::select! {
         biased;
-        () = connection.receive_requests(receiver) => {}
+        () = connection.receive_requests(receiver, closing) => {}
         () = send_responses(sender, queued_responses, &metrics) => {}
     }
 }
@@ -129,7 +137,12 @@ impl ClientConnection {
     }
 
     /// Receives requests until the connection ends.
-    async fn receive_requests(mut self, mut receiver: FrameReceiver) {
+    async fn receive_requests(
+        mut self,
+        mut receiver: FrameReceiver,
+        closing: impl Future<Output = ()>,
+    ) {
+        let mut closing = pin!(closing);
         // Each request runs in its own task. We wait for one of three events: a task finishes, a
         // frame arrives, or the client stays silent for too long. Returning closes the connection.
         let mut last_received = Instant::now();
@@ -145,6 +158,7 @@ impl ClientConnection {
                     }
                     continue;
                 }
+                () = &mut closing => return self.say_goodbye(receiver).await,
                 received = receiver.receive() => received,
                 // Even an idle client sends keepalives, so a silent client is gone.
                 () = sleep_until(last_received + SILENCE_TIMEOUT) => return,
@@ -160,6 +174,15 @@ impl ClientConnection {
             // must not count as the client's silence, so we restart the timeout only now.
             last_received = Instant::now();
         }
+    }
+
+    /// Answers the running requests, and tells the client that it may send the others elsewhere.
+    async fn say_goodbye(&self, mut receiver: FrameReceiver) {
+        let _all_permits = self.request_permits.acquire_many(CLIENT_REQUESTS_MAX as u32).await;
+        let stopped = ClientResponse::Failed(Failure::without_effect(FailureReason::Stopped));
+        _ = self.responses.send(GOODBYE_ID, stopped).await;
+        // Let the client close. A failed write could make it give up before it has read this.
+        while let Ok(Some(_)) = receiver.receive().await {}
     }
 
     /// Handles a message from the client.
@@ -262,11 +285,11 @@ impl RunningRequest {
             ClientRequest::Write(command) => self.write(command).await,
             ClientRequest::Read(read) => {
                 let state = self.linearizable_state().await?;
-                Ok(execute_read(&state.machine, read))
+                Ok(at_version(&state.machine, execute_read(&state.machine, read)))
             }
             ClientRequest::ReadWithPosition(read) => {
                 let state = self.linearizable_state().await?;
-                Ok(execute_read_with_log_position(&state, read))
+                Ok(at_version(&state.machine, execute_read_with_log_position(&state, read)))
             }
             ClientRequest::Watch { keyspace, prefix, after } => {
                 Ok(watch(self, &keyspace, &prefix, after).await)
@@ -328,7 +351,12 @@ impl RunningRequest {
 
         // A backup is a snapshot of the state machine. We encode and send it part by part, so that
         // encoding never blocks the async runtime for long.
-        let state_machine = self.linearizable_state().await?.machine;
+        let mut state_machine = self.linearizable_state().await?.machine;
+        if self.responses.is_client_older && state_machine.format() != FIRST_FORMAT {
+            let converted = spawn_blocking(move || state_machine.in_first_format()).await;
+            state_machine =
+                converted.map_err(|_| Failure::without_effect(FailureReason::Stopped))?;
+        }
         let mut hasher = Xxh3::new();
         let mut total_bytes = 0;
         for part in state_machine.snapshot_parts() {
@@ -356,6 +384,11 @@ impl RunningRequest {
     async fn respond(&self, response: ClientResponse) -> Result<(), CloseConnection> {
         self.responses.send(self.id, response).await
     }
+}
+
+/// Adds the version from which a watch continues a read.
+fn at_version(machine: &StateMachine, response: ClientResponse) -> ClientResponse {
+    ClientResponse::ReadAtVersion { version: machine.position(), response: Box::new(response) }
 }
 
 /// Executes a read on a state machine.

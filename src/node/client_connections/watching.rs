@@ -208,6 +208,7 @@ impl<'a> Watch<'a> {
 fn start_revision(machine: &StateMachine, after: Option<Version>) -> Result<u64> {
     let (epoch, revision) = match after {
         None => return Ok(machine.revision()),
+        Some(Version::BEGINNING) => (machine.epoch(), 0),
         Some(Version::Numbered { epoch, revision }) => (epoch, revision),
         // This store creates only numbered versions.
         Some(Version::Unversioned | Version::Stamped { .. }) => {
@@ -241,7 +242,8 @@ fn filter_events(change: &RevisionChange, keyspace: &Keyspace, prefix: &[u8]) ->
 
 fn changes_unavailable_error() -> Error {
     Error::invalid(
-        "the changes after this version are no longer kept: list the keys and watch from now",
+        "the changes after this version are no longer kept: read or list the keys again, and watch \
+         after the position of that read",
     )
     .with_detail("reason", "compacted")
 }

@@ -135,7 +135,8 @@ impl Driver {
         match input {
             // Nodes find each other by exchanging hello messages.
             Input::Hello(hello) => bootstrap.handle_hello(hello, self.now()),
-            Input::Connected(id, announced_address) => {
+            Input::Connected { id, address: announced_address, format } => {
+                self.known_formats.insert(id, format);
                 // Without a cluster, there is no member list in which to look up the peer.
                 let member_list_address = None;
                 self.links.handle_peer_connected(id, announced_address, member_list_address);

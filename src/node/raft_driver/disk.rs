@@ -12,6 +12,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -31,6 +32,8 @@ pub(super) enum DiskWork {
     SaveSnapshot(Box<SnapshotJob>),
     /// Removes the log entries up to an index.
     Compact(u64),
+    /// Replaces the encoded identity of the node.
+    SaveIdentity(Bytes),
 }
 
 /// Notification that the disk-writing task sends to the task that runs Raft.
@@ -179,6 +182,9 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
             }
             DiskWork::Compact(index) => {
                 self.storage.run(move |storage| storage.compact(index)).await?;
+            }
+            DiskWork::SaveIdentity(identity) => {
+                self.storage.run(move |storage| storage.save_identity(&identity)).await?;
             }
         }
         Ok(())

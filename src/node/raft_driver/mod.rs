@@ -31,6 +31,8 @@ use tracing::{debug, error, info};
 use super::RandomNumbers;
 use super::driver_inbox::{Input, PendingRequest, ResponseSender};
 use super::events::{DISK, NET, NODE, RaftEvents, SNAPSHOT};
+use super::format::FormatPhase;
+use super::frames::Frame;
 use super::handle::PublishedState;
 use super::links::Links;
 use super::membership::MembershipController;
@@ -40,6 +42,7 @@ use super::options::NodeOptions;
 use super::replica_driver::ClusterMembers;
 use super::unanswered::DeadConnectionDetector;
 use crate::error::Outcome;
+use crate::kv::NEWEST_FORMAT;
 use crate::raft::{
     self, Envelope, Failure, FailureReason, Identity, Member, Now, RaftId, RequestId,
 };
@@ -60,6 +63,9 @@ pub(super) struct Driver {
     pub metrics: Arc<Metrics>,
     pub inbox: mpsc::Receiver<Input>,
     pub state_sender: watch::Sender<PublishedState>,
+    pub format_phase: watch::Sender<FormatPhase>,
+    /// Newest format version of each node that has connected during the bootstrap.
+    pub known_formats: BTreeMap<RaftId, u8>,
     pub random: RandomNumbers,
     /// Nodes that gossip has discovered. None until gossip has started.
     pub gossip: watch::Receiver<Option<GossipView>>,
@@ -158,6 +164,7 @@ impl Driver {
         let mut member = RunningMember::new(self, storage, recovered, join_address)?;
 
         // Make the recovered state visible to readers before the node applies anything new.
+        member.publish_format();
         member.publish_state();
         member.publish_members();
 
@@ -182,9 +189,13 @@ impl RunningMember {
         // Create the Raft node from the state that was recovered from disk. `driver` provides the
         // node's options, identity and clocks.
         let Driver { options, identity, random, metrics, .. } = &driver;
-        let node =
+        let mut node =
             raft::Node::new(identity, options.raft.clone(), recovered, random.seed, driver.now())
                 .map_err(|error| error.to_string())?;
+        node.handle_known_format(identity.id, NEWEST_FORMAT);
+        for (id, format) in &driver.known_formats {
+            node.handle_known_format(*id, *format);
+        }
 
         // We consider a connection dead if a member leaves our messages unanswered for too long. We
         // measure that time in Raft ticks, so convert the timeout.
@@ -328,7 +339,15 @@ impl RunningMember {
                 Input::Hello(hello) => self.handle_hello(hello, now),
                 Input::JoinRequest(request) => self.handle_join_request(request, now),
                 Input::JoinRejected(reason) => self.handle_join_rejection(reason, now),
-                Input::Connected(id, address) => self.handle_connected(id, address),
+                Input::Connected { id, address, format } => {
+                    self.node.handle_known_format(id, format);
+                    self.handle_connected(id, address);
+                }
+                // The older node reads nothing from its own connection. It rejects ours, and then
+                // logs that the versions differ.
+                Input::RefusedOlderNode(address) => {
+                    self.driver.links.send_frame(&address, Frame::Keepalive);
+                }
                 Input::Unreachable(id) => self.node.handle_unreachable(id, now),
 
                 // Requests of clients, and of the program that runs the node.

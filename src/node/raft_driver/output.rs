@@ -8,7 +8,8 @@ use tracing::info;
 use super::RunningMember;
 use super::disk::DiskWork;
 use crate::crdt::{MemberId, MemberList};
-use crate::node::events::SNAPSHOT;
+use crate::node::events::{NODE, SNAPSHOT};
+use crate::node::format::FormatPhase;
 use crate::node::frames::Frame;
 use crate::node::handle::PublishedState;
 use crate::node::replica_driver::ClusterMembers;
@@ -33,8 +34,25 @@ impl RunningMember {
         while let Some(change) = self.node.poll_state_change() {
             self.report_state_change(&change);
         }
+        self.publish_format();
         self.publish_changes();
         self.send_responses();
+    }
+
+    /// Notifies the node's other tasks if the cluster has come closer to the newest format.
+    pub(super) fn publish_format(&self) {
+        let before = *self.driver.format_phase.borrow();
+        let phase = before.after_step(&self.node);
+        if phase == before {
+            return;
+        }
+        self.driver.format_phase.send_replace(phase);
+        if phase == FormatPhase::Switched {
+            let (node, format) = (&self.driver.options.name, phase.format());
+            info!(target: NODE, node, format, "the cluster has switched to a new format version");
+            let identity = self.driver.identity.encode_for_format(format);
+            self.send_to_disk(DiskWork::SaveIdentity(identity));
+        }
     }
 
     pub(super) fn send_to_disk(&self, work: DiskWork) {

@@ -18,6 +18,7 @@ use crate::error::{Error, Outcome, Result};
 use crate::gossip::ReplicaKind;
 use crate::hlc::ClockRejection;
 use crate::kv::QualifiedKey;
+use crate::node::format::FormatPhase;
 use crate::protocol::{CrdtStatus, time_left};
 use crate::value::Encoded;
 
@@ -36,6 +37,7 @@ pub struct CrdtHandle {
     pub(super) clock: Arc<dyn Clock>,
     /// True if the node has a disk for CRDT replicas. Without one, it has no replicas.
     pub(super) has_disk: bool,
+    pub(super) format_phase: watch::Receiver<FormatPhase>,
 }
 
 /// Request to the background task that runs the CRDT replicas.
@@ -84,7 +86,17 @@ impl CrdtHandle {
         ttl: Option<Ttl>,
         timeout: Duration,
     ) -> Result<WriteResult> {
-        self.write(kind, key, WriteAction::Put(value, ttl), timeout).await
+        let deadline = Instant::now() + timeout;
+        let loses_shape = value.has_shape() && !self.has_switched_within(timeout / 2).await;
+        let value = if loses_shape { value.without_shape() } else { value };
+        self.write(kind, key, WriteAction::Put(value, ttl), time_left(deadline)).await
+    }
+
+    /// Returns true if the cluster has the newest format. Waits for a switch that is about to happen.
+    async fn has_switched_within(&self, time_limit: Duration) -> bool {
+        let mut phase = self.format_phase.clone();
+        _ = timeout(time_limit, phase.wait_for(|phase| *phase != FormatPhase::Expected)).await;
+        *self.format_phase.borrow() == FormatPhase::Switched
     }
 
     /// Deletes a key. The deletion is replicated even if this node's replica does not have the key.

@@ -60,6 +60,7 @@ pub(super) use replica_metadata::read_durable_replica;
 use task::ReplicaDriver;
 
 use super::driver_inbox;
+use super::format::FormatPhase;
 use super::links::Links;
 use super::metadata::GossipView;
 use super::options::NodeOptions;
@@ -120,7 +121,11 @@ pub(super) struct ReplicaDisk {
 }
 
 /// Creates the channels between a handle and the task that runs the CRDT replicas.
-pub(super) fn channels(options: &NodeOptions, has_disk: bool) -> (CrdtHandle, TaskChannels) {
+pub(super) fn channels(
+    options: &NodeOptions,
+    has_disk: bool,
+    format_phase: watch::Receiver<FormatPhase>,
+) -> (CrdtHandle, TaskChannels) {
     let (request_sender, request_receiver) = mpsc::channel(CRDT_INBOX_MAX);
     let (gossip_sender, gossip_receiver) = gossip_queue::channel();
     let close_signal = Arc::new(Notify::new());
@@ -134,6 +139,7 @@ pub(super) fn channels(options: &NodeOptions, has_disk: bool) -> (CrdtHandle, Ta
         published: replica_copies.subscribe(),
         clock: Arc::clone(&options.clock),
         has_disk,
+        format_phase,
     };
     let task_channels = TaskChannels {
         requests: request_receiver,

@@ -44,6 +44,12 @@ impl Node {
         self.are_clocks_close(member_time, agreed_time)
     }
 
+    /// Returns true if the wall clock of `member` is known to be far from the clocks of a majority.
+    pub(super) fn has_wrong_clock(&self, member: RaftId, now: Now) -> bool {
+        let times = self.clocks.estimate(member, now).zip(self.agreed_time(now));
+        times.is_some_and(|(member_time, agreed)| !self.are_clocks_close(member_time, agreed))
+    }
+
     /// Returns the current time according to a majority of the voters.
     ///
     /// Looks for a majority whose wall clocks are close to each other, and returns the median of

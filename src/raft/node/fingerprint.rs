@@ -36,6 +36,7 @@ impl Node {
             members,
             members_changed_at,
             is_removed,
+            upgraded,
             writes,
             reads,
             membership_change_request,
@@ -51,7 +52,7 @@ impl Node {
         (id, incarnation, cluster, stop_reason, clock_found_wrong_ms).hash(hasher);
         (machine.digest(), applied_index, members_changed_at, is_removed).hash(hasher);
         members.keys().for_each(|member| member.hash(hasher));
-        membership_change_request.hash(hasher);
+        (membership_change_request, upgraded).hash(hasher);
         format!("{leadership:?}{clocks:?}{writes:?}{reads:?}").hash(hasher);
         format!("{snapshots:?}{snapshot_sender:?}{snapshot_receiver:?}").hash(hasher);
         deferred_work.iter().for_each(|work| work.hash_content(hasher));

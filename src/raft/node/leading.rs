@@ -48,11 +48,13 @@ pub(super) struct Leadership {
     /// Monotonic time in milliseconds at which the leader last tried to hand over leadership
     /// because its wall clock was wrong.
     last_transfer_ms: Option<u64>,
+    /// True if the leader's log is in the newest format version from here on.
+    pub has_switched: bool,
 }
 
 impl Leadership {
     /// Returns the timestamp for a command that is proposed now.
-    fn timestamp(self, now: Now) -> UnixMillis {
+    pub fn timestamp(self, now: Now) -> UnixMillis {
         // Use the monotonic clock, because the wall clock can jump.
         let elapsed_ms = now.monotonic_ms - self.elected_ms;
         self.start_time.after(elapsed_ms)
@@ -97,6 +99,7 @@ impl Node {
             last_proposal_ms: now.monotonic_ms,
             is_time_update_pending: false,
             last_transfer_ms: None,
+            has_switched: self.has_switch_in_log(),
         });
     }
 
@@ -120,6 +123,7 @@ impl Node {
 
     /// Performs the leader's periodic work. Does nothing on other nodes.
     pub(super) fn tick_leader(&mut self, now: Now) {
+        self.propose_switch_if_due(now);
         self.propose_time_update_if_due(now);
         self.transfer_leadership_if_clock_is_wrong(now);
         self.leave_joint_consensus();

@@ -20,7 +20,7 @@ use crate::limits::{RAFT_MEMBERS_MAX, RAFT_PROMOTION_LAG_MAX};
 use crate::raft::message::ForwardRejection;
 use crate::raft::request::{MemberChange, RequestOrigin};
 use crate::raft::state::{MEMBER_BYTES_MIN, read_member, write_member};
-use crate::raft::{Member, RaftId};
+use crate::raft::{Member, Now, RaftId};
 
 /// Leader's view of another member: whether it responds and keeps up with the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +37,7 @@ impl Node {
         &mut self,
         origin: RequestOrigin,
         changes: &[MemberChange],
+        now: Now,
     ) -> Result<ProposedEntry, ForwardRejection> {
         if !self.is_leader() {
             return Err(ForwardRejection::NotLeader(self.leader_id()));
@@ -57,7 +58,13 @@ impl Node {
         let removes_leader = changes.contains(&MemberChange::Remove(self.id));
         let demotes_leader = changes.contains(&MemberChange::Demote(self.id));
         if removes_leader || demotes_leader {
-            self.transfer_leadership_to_most_up_to_date(self.current_voters());
+            // A successor with a wrong clock would hand leadership back at once, so it comes last.
+            let mut successors = self.current_voters();
+            successors.retain(|id| *id != self.id && self.is_recently_active(*id));
+            if !successors.iter().all(|id| self.has_wrong_clock(*id, now)) {
+                successors.retain(|id| !self.has_wrong_clock(*id, now));
+            }
+            self.transfer_leadership_to_most_up_to_date(successors);
             return Err(ForwardRejection::Busy);
         }
 

@@ -10,6 +10,7 @@
 //! - `clock_checks` compares the node's wall clock with the clocks of the other voters.
 //! - `snapshots` takes snapshots; `snapshot_sender` and `snapshot_receiver` transfer them.
 //! - `membership` changes the members.
+//! - `format` switches the cluster to a newer format version.
 //! - `fingerprint` hashes the state for a model checker.
 
 mod apply;
@@ -17,6 +18,7 @@ mod clock_checks;
 mod disk_write;
 mod elections;
 mod fingerprint;
+mod format;
 mod leading;
 mod membership;
 mod raft_rs;
@@ -28,7 +30,7 @@ mod snapshots;
 mod status;
 mod writes;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 
 use raft::RawNode;
@@ -93,6 +95,8 @@ pub struct Node {
     members_changed_at: u64,
     /// True if this node has learned that it was removed from the cluster.
     is_removed: bool,
+    /// Nodes that know the newest format version, as the driver has last reported.
+    upgraded: BTreeSet<RaftId>,
 
     writes: Writes,
     reads: Reads,
@@ -195,6 +199,7 @@ impl Node {
             members: snapshot.members,
             members_changed_at: snapshot.members_changed_at,
             is_removed: false,
+            upgraded: BTreeSet::new(),
             writes: Writes::default(),
             reads: Reads::default(),
             membership_change_request: None,

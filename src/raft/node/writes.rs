@@ -208,7 +208,9 @@ impl Node {
         // Otherwise, forward the write to the leader. If we know none, a later tick tries again.
         let Some(leader) = self.leader_id() else { return };
         let body = match proposal {
-            Proposal::Command(command) => Body::Forward { origin, command },
+            Proposal::Command(command) => {
+                Body::Forward { origin, command: self.in_format_of_leader(command, leader) }
+            }
             Proposal::MembershipChange(changes) => Body::ForwardChange { origin, changes },
         };
         self.transmit(leader, body, now);
@@ -280,8 +282,13 @@ impl Node {
         now: Now,
     ) -> Result<ProposedEntry, ForwardRejection> {
         match proposal {
-            Proposal::Command(command) => self.propose(Some(origin), command, now),
-            Proposal::MembershipChange(changes) => self.propose_membership_change(origin, changes),
+            Proposal::Command(command) => {
+                let command = self.in_format_of_log(command, now)?;
+                self.propose(Some(origin), &command, now)
+            }
+            Proposal::MembershipChange(changes) => {
+                self.propose_membership_change(origin, changes, now)
+            }
         }
     }
 

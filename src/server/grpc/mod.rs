@@ -1,5 +1,6 @@
 //! The gRPC services: `plimsoll.v1.Store`, and the standard ones for health and reflection.
 
+mod compression;
 mod convert;
 mod schema;
 mod service;
@@ -14,7 +15,8 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Frame, Incoming};
-use hyper::{Request, Response};
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::{Request, Response, Version};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -29,7 +31,11 @@ use super::proto::store_server::{SERVICE_NAME, StoreServer};
 use super::stores::Stores;
 use crate::error::{Error, Result};
 use crate::limits::{HTTP_HEAD_BYTES_MAX, SERVER_REQUEST_BYTES_MAX};
+use compression::Encoding;
 use schema::Schema;
+
+/// Size of the flag for compression and the length, which precede each message.
+const PREFIX_BYTES: usize = 5;
 
 /// Time between two updates of the health status.
 const HEALTH_PERIOD: Duration = Duration::from_millis(500);
@@ -39,7 +45,7 @@ const STANDARD_REQUEST_BYTES_MAX: usize = HTTP_HEAD_BYTES_MAX;
 
 /// Service of tonic, with its type erased.
 type StandardService =
-    Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
+    Box<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
 /// All gRPC services of a server.
 pub(super) struct Services {
@@ -64,11 +70,10 @@ impl Services {
         };
         let v1 = reflection().build_v1().expect("the descriptors are valid");
         let v1alpha = reflection().build_v1alpha().expect("the descriptors are valid");
-        let limit = STANDARD_REQUEST_BYTES_MAX;
         let standard = [
-            ("/grpc.health.v1.", erase(health.max_decoding_message_size(limit))),
-            ("/grpc.reflection.v1.", erase(v1.max_decoding_message_size(limit))),
-            ("/grpc.reflection.v1alpha.", erase(v1alpha.max_decoding_message_size(limit))),
+            ("/grpc.health.v1.", erase(health)),
+            ("/grpc.reflection.v1.", erase(v1)),
+            ("/grpc.reflection.v1alpha.", erase(v1alpha)),
         ];
 
         let keep_reporting = async move {
@@ -87,7 +92,12 @@ impl Services {
         request: Request<Bytes>,
         budget: &Arc<Budget>,
     ) -> Result<Response<Body>> {
-        let messages = self.schema.check_request(request.uri().path(), request.body())?;
+        let (mut head, body) = request.into_parts();
+        let encoding = Encoding::take_from(&mut head.headers)?;
+        let mut decompressed = budget.reserve(0)?;
+        let body = encoding.decompress(body, SERVER_REQUEST_BYTES_MAX, &mut decompressed)?;
+        let messages = self.schema.check_request(head.uri.path(), &body[PREFIX_BYTES..])?;
+        let request = Request::from_parts(head, body);
         let _decoded = budget.reserve_for_decoding(messages)?;
         if request.uri().path() == watch::PATH {
             return Ok(watch::respond(&caller, request.into_body()).await);
@@ -98,15 +108,35 @@ impl Services {
         Ok(response)
     }
 
-    pub async fn respond_to_standard_service(&self, request: Request<Incoming>) -> Response<Body> {
+    pub async fn respond_to_standard_service(
+        &self,
+        mut request: Request<Incoming>,
+        budget: &Arc<Budget>,
+    ) -> Result<Response<Body>> {
         let path = request.uri().path();
-        match self.standard.iter().find(|(prefix, _)| path.starts_with(prefix)) {
-            Some((_, service)) => service(request).await,
-            None => {
-                Status::unimplemented(format!("unknown service; use {SERVICE_NAME}")).into_http()
-            }
-        }
+        let Some((_, service)) = self.standard.iter().find(|(prefix, _)| path.starts_with(prefix))
+        else {
+            let status = Status::unimplemented(format!("unknown service; use {SERVICE_NAME}"));
+            return Ok(status.into_http());
+        };
+        let (encoding, budget) = (Encoding::take_from(request.headers_mut())?, Arc::clone(budget));
+        let read = |body| encoding.decompress_stream(body, STANDARD_REQUEST_BYTES_MAX, budget);
+        Ok(service(request.map(read)).await)
     }
+}
+
+/// Returns true if a request is a call of gRPC.
+pub(super) fn is_call<B>(request: &Request<B>) -> bool {
+    let content_type = request.headers().get(CONTENT_TYPE);
+    request.version() == Version::HTTP_2
+        && content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// Tells the client with which algorithms it may compress its requests.
+pub(super) fn name_accepted_encodings(mut response: Response<Body>) -> Response<Body> {
+    let accepted = HeaderValue::from_static(compression::ACCEPTED);
+    response.headers_mut().insert("grpc-accept-encoding", accepted);
+    response
 }
 
 /// Returns true if a path names a method of the service `Store`.
@@ -147,7 +177,7 @@ async fn report_health(
 
 fn erase<S>(service: S) -> StandardService
 where
-    S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible>,
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
     S: Clone + Send + Sync + 'static,
     S::Future: Send,
 {

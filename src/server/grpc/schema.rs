@@ -39,20 +39,11 @@ impl Schema {
         Self { requests: requests.collect(), messages: file.message_type, positions }
     }
 
-    /// Checks the body of a call, and returns its number of protobuf messages, including nested
+    /// Checks the request of a call, and returns its number of protobuf messages, including nested
     /// ones. An unknown method passes, so that tonic rejects it.
-    pub fn check_request(&self, path: &str, body: &[u8]) -> Result<usize> {
+    pub fn check_request(&self, path: &str, message: &[u8]) -> Result<usize> {
         let Some(&request) = self.requests.get(path) else { return Ok(0) };
-        // The frame of a message is a flag for compression, and the length in four bytes.
-        match body.split_first_chunk::<5>() {
-            Some(([1, ..], _)) => Err(Error::invalid("the request is compressed; switch that off")),
-            Some((&[0, a, b, c, d], message))
-                if u32::from_be_bytes([a, b, c, d]) as usize == message.len() =>
-            {
-                self.check_message(&self.messages[request], message, 1)
-            }
-            _ => Err(Error::invalid("the request is not exactly one gRPC message")),
-        }
+        self.check_message(&self.messages[request], message, 1)
     }
 
     /// Checks a message at nesting level `depth`. Returns the number of messages, including itself.

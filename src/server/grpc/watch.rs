@@ -15,14 +15,11 @@ use prost::Message as _;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::{Request, Status, body::Body};
 
-use super::status;
+use super::{PREFIX_BYTES, status};
 use crate::server::caller::Caller;
 use crate::server::proto::{self, store_server::Store};
 
 pub(super) const PATH: &str = "/plimsoll.v1.Store/Watch";
-
-/// Size of the flag for compression and the length, which precede each message.
-const PREFIX_BYTES: usize = 5;
 
 /// Responds to a call whose body has passed the check of the schema.
 pub(super) async fn respond(caller: &Caller, body: Bytes) -> Response<Body> {

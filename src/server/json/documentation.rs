@@ -1,15 +1,24 @@
 //! Serves the OpenAPI description of the JSON API, and a page that shows it in a browser.
 
-use http_body_util::Full;
-use hyper::{Response, StatusCode};
+use hyper::{Request, Response, StatusCode};
 use tonic::body::Body;
 
-/// Returns the page at a path, or None if the path belongs to the API itself.
-pub(in crate::server) fn documentation(path: &str) -> Option<Response<Body>> {
-    let (content_type, text) = match path {
+use super::conditions::Conditions;
+use super::{JSON, READ_METHODS, allowed_methods, error_response, is_read, whole_response};
+
+/// Answers a request for a page. Returns None if its path belongs to the API itself.
+pub(in crate::server) fn documentation<B>(request: &Request<B>) -> Option<Response<Body>> {
+    let (content_type, text) = match request.uri().path() {
         "/" | "/v1" | "/v1/" => ("text/html; charset=utf-8", include_str!("openapi.html")),
-        "/v1/openapi.json" => (super::JSON, include_str!("openapi.json")),
+        "/v1/openapi.json" => (JSON, include_str!("openapi.json")),
         _ => return None,
     };
-    Some(super::response(StatusCode::OK, content_type, Body::new(Full::from(text))))
+    if !is_read(request.method()) {
+        return Some(allowed_methods(request.method(), READ_METHODS));
+    }
+    let page = || whole_response(StatusCode::OK, content_type, text.into());
+    Some(match Conditions::of(request.headers()) {
+        Ok(conditions) => conditions.answer_read(None).unwrap_or_else(page),
+        Err(error) => error_response(&error.into()),
+    })
 }

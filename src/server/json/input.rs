@@ -6,19 +6,20 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hyper::Request;
+use hyper::header::{CONTENT_ENCODING, CONTENT_RANGE, HeaderName, TRANSFER_ENCODING};
+use hyper::{HeaderMap, Request};
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
 use crate::config::did_you_mean;
-use crate::entry::Operation;
+use crate::entry::{Operation, Shapes};
 use crate::error::{Error, Result};
 use crate::json::{self, Tokens, payload};
 use crate::limits::TRANSACTION_OPERATIONS_MAX;
 use crate::server::budget::{Budget, Reservation};
 use crate::server::caller::WriteFields;
-use crate::value::Value;
+use crate::value::{Shape, Value};
 
 /// Request with its whole body.
 pub(super) struct Input<'a>(pub &'a Request<Bytes>);
@@ -26,6 +27,7 @@ pub(super) struct Input<'a>(pub &'a Request<Bytes>);
 /// Parameter in the query of a URL. An absent one is empty.
 pub(super) struct Parameter {
     name: &'static str,
+    is_present: bool,
     pub bytes: Vec<u8>,
 }
 
@@ -35,14 +37,15 @@ struct Object<'a>(BTreeMap<String, &'a RawValue>);
 impl Input<'_> {
     /// Returns the parameters with these names. Fails if the query has others.
     pub fn parameters<const N: usize>(&self, names: [&'static str; N]) -> Result<[Parameter; N]> {
-        let mut parameters = names.map(|name| Parameter { name, bytes: Vec::new() });
+        let mut parameters =
+            names.map(|name| Parameter { name, is_present: false, bytes: Vec::new() });
         for pair in self.0.uri().query().unwrap_or_default().split('&').filter(|it| !it.is_empty())
         {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let Some(parameter) = parameters.iter_mut().find(|it| it.name == name) else {
                 return Err(unknown("parameter", name, &names));
             };
-            if !parameter.bytes.is_empty() {
+            if std::mem::replace(&mut parameter.is_present, true) {
                 return Err(Error::invalid(format!("the parameter {name} occurs twice")));
             }
             parameter.bytes = percent_decode_str(&value.replace('+', " ")).collect();
@@ -60,28 +63,23 @@ impl Input<'_> {
         }
     }
 
-    /// Returns whether the key must be absent, and which version it must have.
-    pub fn conditions(&self) -> Result<(bool, Option<&str>)> {
-        let only_if_absent = match self.header("if-none-match")? {
-            None => false,
-            Some("*") => true,
-            Some(_) => return Err(Error::invalid("a write accepts only If-None-Match: *")),
-        };
-        Ok((only_if_absent, self.header("if-match")?.map(|etag| etag.trim_matches('"'))))
-    }
-
     pub fn request_id(&self) -> Result<Option<&str>> {
-        Ok(self.header("idempotency-key")?.map(|id| id.trim_matches('"')))
+        match self.header("idempotency-key")?.map(|id| id.trim_matches('"')) {
+            Some("") => Err(empty("the header idempotency-key")),
+            id => Ok(id),
+        }
     }
 
     /// Returns the body as a value: a string if its type is `application/octet-stream`, else JSON.
-    pub fn value(&self, budget: &Arc<Budget>) -> Result<(Value, Reservation)> {
+    pub fn value(&self, budget: &Arc<Budget>) -> Result<((Value, Shape), Reservation)> {
         let content_type = self.header("content-type")?.unwrap_or_default();
         let media_type = content_type.split(';').next().unwrap_or_default().trim();
-        if media_type.eq_ignore_ascii_case("application/octet-stream") {
-            return Ok((Value::String(self.body()?.clone()), budget.reserve(0)?));
+        let body = self.body()?;
+        if media_type.eq_ignore_ascii_case(super::BYTES) {
+            return Ok(((Value::String(body.clone()), Shape::Implied), budget.reserve(0)?));
         }
-        let json = self.json().map_err(|error| {
+        // `text/plain` is JSON too, because `fetch` gives that type to the result of `JSON.stringify`.
+        let json = as_json(body).map_err(|error| {
             let remedy =
                 "a string needs quotes, and raw bytes need Content-Type: application/octet-stream";
             Error::invalid(format!("{}; {remedy}", error.message()))
@@ -91,8 +89,11 @@ impl Input<'_> {
     }
 
     /// Returns the operations of a transaction. They have the same fields as in Lua.
-    pub fn operations(&self, budget: &Arc<Budget>) -> Result<(Vec<Operation>, Reservation)> {
-        let json = self.json()?;
+    pub fn operations(
+        &self,
+        budget: &Arc<Budget>,
+    ) -> Result<(Vec<Operation>, Shapes, Reservation)> {
+        let json = as_json(self.body()?)?;
         let memory = budget.reserve_for_decoding(count_parts(json))?;
         let body = Object::parse(json)?;
         body.check_names(&["operations"])?;
@@ -102,22 +103,29 @@ impl Input<'_> {
 
         // One operation over the limit is enough for the store to reject the transaction.
         let operations = (1_usize..).zip(list).take(TRANSACTION_OPERATIONS_MAX + 1);
+        let mut shapes = Shapes::default();
         let decode = |(index, json): (usize, &RawValue)| {
-            decode_operation(json.get()).map_err(|error| error.with_detail("index", index))
+            decode_operation(json.get(), &mut shapes)
+                .map_err(|error| error.with_detail("index", index))
         };
-        Ok((operations.map(decode).collect::<Result<_>>()?, memory))
+        Ok((operations.map(decode).collect::<Result<_>>()?, shapes, memory))
     }
 
-    fn json(&self) -> Result<&str> {
-        let body = self.body()?;
-        json::check(body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body))
-    }
-
+    /// Returns the body. Fails if it is only a part of what the client means, or is compressed.
     fn body(&self) -> Result<&Bytes> {
-        match self.header("content-encoding")? {
-            None | Some("identity") => Ok(self.0.body()),
-            Some(_) => Err(Error::invalid("the body is compressed; send no Content-Encoding")),
+        let headers = self.0.headers();
+        if headers.contains_key(CONTENT_RANGE) {
+            return Err(Error::invalid(
+                "the body is only a part; send the whole value, and no Content-Range",
+            ));
         }
+        for (name, plain) in [(CONTENT_ENCODING, "identity"), (TRANSFER_ENCODING, "chunked")] {
+            if list(headers, &name).iter().any(|coding| !coding.eq_ignore_ascii_case(plain)) {
+                let message = format!("the body is compressed ({name}); send it uncompressed");
+                return Err(Error::invalid(message).with_detail("reason", "compressed"));
+            }
+        }
+        Ok(self.0.body())
     }
 }
 
@@ -127,7 +135,15 @@ impl Parameter {
             .map_err(|_| Error::invalid(format!("the parameter {} is not UTF-8", self.name)))
     }
 
-    /// Returns the parameter as a number, or 0 if it is absent.
+    /// Returns the parameter, unless it is present and empty.
+    pub fn not_empty(&self) -> Result<&Self> {
+        match self.is_present && self.bytes.is_empty() {
+            true => Err(empty(&format!("the parameter {}", self.name))),
+            false => Ok(self),
+        }
+    }
+
+    /// Returns the parameter as a number, or 0 if it is absent or empty.
     pub fn number<T: FromStr + Default>(&self) -> Result<T> {
         match self.text()? {
             "" => Ok(T::default()),
@@ -156,10 +172,37 @@ impl<'a> Object<'a> {
     }
 }
 
+/// Returns the items of a header that is a list, from all of its lines (RFC 9110, section 5.6.1).
+pub(super) fn list(headers: &HeaderMap, name: &HeaderName) -> Vec<String> {
+    let mut items = Vec::new();
+    for line in headers.get_all(name) {
+        let mut is_quoted = false;
+        let is_separator = |byte: &u8| {
+            is_quoted ^= *byte == b'"';
+            *byte == b',' && !is_quoted
+        };
+        let parts = line.as_bytes().split(is_separator).map(<[u8]>::trim_ascii);
+        items
+            .extend(parts.filter(|it| !it.is_empty()).map(|it| String::from_utf8_lossy(it).into()));
+    }
+    items
+}
+
+/// Returns the error for an empty condition, TTL or request id.
+pub(super) fn empty(what: &str) -> Error {
+    Error::invalid(format!(
+        "{what} is empty; is a variable unset? Give it a value, or leave it out"
+    ))
+}
+
 /// Decodes a segment of a path.
 pub(super) fn percent_decoded(segment: &str) -> Result<String> {
     let decoded = percent_decode_str(segment).decode_utf8();
     Ok(decoded.map_err(|_| Error::invalid("the path is not UTF-8"))?.into_owned())
+}
+
+fn as_json(body: &[u8]) -> Result<&str> {
+    json::check(body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body))
 }
 
 /// Returns the number of objects, arrays, names and scalars in valid JSON.
@@ -167,7 +210,7 @@ fn count_parts(json: &str) -> usize {
     Tokens(json).filter(|token| !matches!(*token, "}" | "]" | ":" | ",")).count()
 }
 
-fn decode_operation(json: &str) -> Result<Operation> {
+fn decode_operation(json: &str, shapes: &mut Shapes) -> Result<Operation> {
     let object = Object::parse(json)?;
     let kind: Option<String> = object.get("op", "a string")?;
     let (absent, names): (_, &[&str]) = match kind.as_deref() {
@@ -178,15 +221,19 @@ fn decode_operation(json: &str) -> Result<Operation> {
 
     let key: String = object.get("key", "a string")?.unwrap_or_default();
     let if_version: Option<String> = object.get("if_version", "a string")?;
+    let (value, shape) =
+        object.0.get("value").map(|json| decode_value(json.get())).transpose()?.unzip();
     let fields = WriteFields {
         key: &key,
-        value: object.0.get("value").map(|json| decode_value(json.get())).transpose()?,
+        value,
         ttl_seconds: object.get("ttl", "a number of seconds")?.unwrap_or_default(),
         only_if_absent: object.get(absent, "true or false")?.unwrap_or_default(),
         if_version: if_version.as_deref(),
     };
     match kind.as_deref() {
-        Some("put") => fields.into_put(),
+        Some("put") => {
+            fields.into_put().inspect(|put| shapes.insert(put.key(), shape.unwrap_or_default()))
+        }
         Some("delete") => fields.into_delete(),
         Some("check") => fields.into_check(),
         _ => Err(Error::invalid("the field op must be \"put\", \"delete\" or \"check\"")),
@@ -194,10 +241,10 @@ fn decode_operation(json: &str) -> Result<Operation> {
 }
 
 /// Converts valid JSON to a value. Fails rather than round a number.
-fn decode_value(json: &str) -> Result<Value> {
+fn decode_value(json: &str) -> Result<(Value, Shape)> {
     json::check_numbers(json)?;
     // The errors of payloads are `INTERNAL`, because they normally come from a database.
-    payload::decode(json.as_bytes()).map_err(|error| {
+    payload::decode_shaped(json.as_bytes()).map_err(|error| {
         let details = error.details().iter();
         details.fold(Error::invalid(error.message()), |invalid, (name, value)| {
             invalid.with_detail(name, value.clone())

@@ -1,33 +1,51 @@
-//! The stores as JSON over HTTP. `openapi.json` describes each route.
+//! The stores as JSON over HTTP, with the semantics of RFC 9110. `openapi.json` describes each route.
+//!
+//! This file has the routes and the statuses of errors. The router drops the body of the response to
+//! a `HEAD`, so each route answers it like a `GET`.
 
+mod accept;
+mod conditions;
 mod documentation;
+mod events;
 mod input;
 mod output;
+mod read;
+mod write;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::StreamExt as _;
-use http_body_util::{Full, StreamBody};
-use hyper::body::Frame;
+use http_body_util::Full;
+use hyper::ext::ReasonPhrase;
 use hyper::header::{
-    ALLOW, CACHE_CONTROL, CONTENT_TYPE, ETAG, HeaderName, HeaderValue, RETRY_AFTER,
-    WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
+    ACCEPT_ENCODING, ALLOW, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue,
+    RETRY_AFTER, VARY, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
 };
-use hyper::{Request, Response, StatusCode};
+use hyper::{Method, Request, Response, StatusCode};
 use serde_json::json;
 use tonic::body::Body;
 
 use super::budget::Budget;
-use super::caller::{CallError, Caller, WriteFields};
-use crate::entry::{ListQuery, OperationResult, Version};
-use crate::error::{Error, ErrorKind};
+use super::caller::{CallError, Caller, POSITION};
+use crate::entry::{ListQuery, Version};
+use crate::error::{Error, ErrorKind, Outcome};
+use conditions::Conditions;
 use input::{Input, percent_decoded};
 
 pub(super) use documentation::documentation;
+pub(super) use events::ErrorFormat;
 
 const JSON: &str = "application/json";
+const BYTES: &str = "application/octet-stream";
+
+/// Methods of a path that can only be read.
+const READ_METHODS: &str = "GET, HEAD, OPTIONS";
+
+/// Status for a write that may have happened, and that is not safe to repeat.
+///
+/// A 4xx would claim that nothing was written. curl, urllib3 and many proxies can repeat a `PUT`
+/// after 500, 502, 503 and 504, and the other registered codes mean something else.
+const OUTCOME_UNKNOWN: u16 = 520;
 
 type Reply = Result<Response<Body>, CallError>;
 
@@ -49,122 +67,43 @@ pub(super) async fn respond(
 
 impl Call<'_> {
     async fn route(&self) -> Reply {
-        let method = self.input.0.method().as_str();
+        let method = self.input.0.method();
         // A key may contain slashes, so it is the whole rest of the path.
         let segments: Vec<_> = self.input.0.uri().path().splitn(6, '/').skip(1).collect();
         let (store, resource) = match segments[..] {
-            ["v1", "status"] if method == "GET" => return self.status().await,
-            ["v1", "status"] => return Ok(method_not_allowed("GET")),
+            ["v1", "status"] if is_read(method) => return self.status().await,
+            ["v1", "status"] => return Ok(allowed_methods(method, READ_METHODS)),
             ["v1", "stores", store, ref resource @ ..] => (percent_decoded(store)?, resource),
+            // `OPTIONS *` asks about the whole server.
+            [] if method == Method::OPTIONS => {
+                return Ok(allowed_methods(method, "GET, HEAD, PUT, DELETE, POST, OPTIONS"));
+            }
             _ => return Err(unknown_path().into()),
         };
-        match (method, resource) {
-            ("GET", []) => self.info(&store).await,
-            ("GET", ["entries"]) => self.list(&store).await,
-            ("GET", ["entries", key]) => self.get(&store, &percent_decoded(key)?).await,
-            ("HEAD", ["entries", key]) => self.has(&store, &percent_decoded(key)?).await,
+        match (method.as_str(), resource) {
+            ("GET" | "HEAD", []) => self.info(&store).await,
+            ("GET" | "HEAD", ["entries"]) => self.list(&store).await,
+            ("GET" | "HEAD", ["entries", key]) => {
+                Ok(varying_by_accept(self.read(&store, &percent_decoded(key)?).await))
+            }
             ("PUT" | "DELETE", ["entries", key]) => {
                 self.write(&store, &percent_decoded(key)?).await
             }
-            ("GET", ["changes"]) => self.watch(&store).await,
+            ("GET" | "HEAD", ["changes"]) => Ok(varying_by_accept(self.watch(&store).await)),
             ("POST", ["transactions"]) => self.transact(&store).await,
             ("POST", ["sessions"]) => self.open_session(&store).await,
-            (_, [] | ["entries" | "changes"]) => Ok(method_not_allowed("GET")),
-            (_, ["entries", _]) => Ok(method_not_allowed("GET, HEAD, PUT, DELETE")),
-            (_, ["transactions" | "sessions"]) => Ok(method_not_allowed("POST")),
+            (_, [] | ["entries" | "changes"]) => Ok(allowed_methods(method, READ_METHODS)),
+            (_, ["entries", _]) => Ok(allowed_methods(method, "GET, HEAD, PUT, DELETE, OPTIONS")),
+            (_, ["transactions" | "sessions"]) => Ok(allowed_methods(method, "POST, OPTIONS")),
             _ => Err(unknown_path().into()),
         }
-    }
-
-    async fn get(&self, store: &str, key: &str) -> Reply {
-        let [] = self.input.parameters([])?;
-        let entry = self.caller.store(store).await?.entry(key).await?;
-        let entry = entry.ok_or_else(|| Error::absent(key))?;
-        Ok(with_etag(self.ok(output::entry(&entry)?)?, entry.version))
-    }
-
-    async fn has(&self, store: &str, key: &str) -> Reply {
-        let [] = self.input.parameters([])?;
-        if !self.caller.store(store).await?.has(key).await? {
-            return Err(Error::absent(key).into());
-        }
-        Ok(response(StatusCode::OK, JSON, Body::empty()))
-    }
-
-    /// Executes a `PUT` or a `DELETE`.
-    async fn write(&self, store: &str, key: &str) -> Reply {
-        let (only_if_absent, if_version) = self.input.conditions()?;
-        let mut fields = WriteFields { key, only_if_absent, if_version, ..WriteFields::default() };
-        let (operation, _decoded) = if self.input.0.method() == "PUT" {
-            let [ttl] = self.input.parameters(["ttl"])?;
-            fields.ttl_seconds = ttl.number()?;
-            let (value, memory) = self.input.value(self.budget)?;
-            fields.value = Some(value);
-            (fields.into_put()?, Some(memory))
-        } else {
-            let [] = self.input.parameters([])?;
-            (fields.into_delete()?, None)
-        };
-
-        let result = match self.caller.write(store, operation, self.input.request_id()?).await {
-            Ok(result) => result,
-            Err(failure) if is_failed_condition(&failure.error) => {
-                return Ok(failure_response(StatusCode::PRECONDITION_FAILED, &failure));
-            }
-            Err(failure) => return Err(failure),
-        };
-        let mut response = self.ok(output::result(&result).to_string())?;
-        if only_if_absent {
-            *response.status_mut() = StatusCode::CREATED;
-        }
-        Ok(match result {
-            OperationResult::Put(entry) => with_etag(response, entry.version),
-            _ => response,
-        })
     }
 
     async fn list(&self, store: &str) -> Reply {
         let [prefix, after, limit] = self.input.parameters(["prefix", "after", "limit"])?;
         let query = ListQuery::new().limit(limit.number()?).prefix(prefix.bytes).after(after.bytes);
-        self.ok(output::page(&self.caller.store(store).await?.list(&query).await?)?)
-    }
-
-    async fn transact(&self, store: &str) -> Reply {
-        let [] = self.input.parameters([])?;
-        if self.input.conditions()? != (false, None) {
-            return Err(Error::invalid("a transaction has its conditions in the body").into());
-        }
-        let (operations, _decoded) = self.input.operations(self.budget)?;
-        match self.caller.transact(store, &operations, self.input.request_id()?).await {
-            Ok(results) => {
-                let results: Vec<_> = results.iter().map(output::result).collect();
-                self.ok(json!({ "results": results }).to_string())
-            }
-            Err(failure) if is_failed_condition(&failure.error) => {
-                Ok(failure_response(StatusCode::CONFLICT, &failure))
-            }
-            Err(failure) => Err(failure),
-        }
-    }
-
-    /// Streams changes as server-sent events.
-    async fn watch(&self, store: &str) -> Reply {
-        let [prefix, after] = self.input.parameters(["prefix", "after"])?;
-        // A client that reconnects repeats its first URL, and adds this header.
-        let after = self.input.header("last-event-id")?.unwrap_or(after.text()?);
-        let after = Some(after).filter(|after| !after.is_empty());
-        let changes = self.caller.watch(store, prefix.bytes, after).await?;
-
-        let budget = Arc::clone(self.budget);
-        let events = changes.scan(false, move |has_failed, change| {
-            let event = (!*has_failed).then(|| {
-                let event = change.and_then(|change| budget.hold(output::event(&change)?.into()));
-                *has_failed = event.is_err();
-                event.unwrap_or_else(|error| output::error_event(&error.into()).into())
-            });
-            std::future::ready(event.map(|event| Ok::<_, Infallible>(Frame::data(event))))
-        });
-        Ok(response(StatusCode::OK, "text/event-stream", Body::new(StreamBody::new(events))))
+        let read = self.caller.store(store).await?.read_page(&query).await?;
+        Ok(with_position(self.view(output::page(&read)?)?, read.position))
     }
 
     async fn open_session(&self, store: &str) -> Reply {
@@ -174,27 +113,39 @@ impl Call<'_> {
 
     async fn info(&self, store: &str) -> Reply {
         let [] = self.input.parameters([])?;
-        self.ok(output::info(&self.caller.store(store).await?.info()?).to_string())
+        self.view(output::info(&self.caller.store(store).await?.info()?).to_string())
     }
 
     async fn status(&self) -> Reply {
         let [] = self.input.parameters([])?;
-        self.ok(output::status(&self.caller.stores.status().await?).to_string())
+        self.view(output::status(&self.caller.stores.status().await?).to_string())
+    }
+
+    /// Answers the read of a path that has no ETag.
+    fn view(&self, json: String) -> Reply {
+        self.conditions()?.answer_read(None).map_or_else(|| self.ok(json), Ok)
+    }
+
+    fn conditions(&self) -> Result<Conditions, Error> {
+        Conditions::of(self.input.0.headers())
     }
 
     fn ok(&self, json: String) -> Reply {
-        let line = self.budget.hold((json + "\n").into())?;
-        Ok(response(StatusCode::OK, JSON, Body::new(Full::new(line))))
+        Ok(whole_response(StatusCode::OK, JSON, self.budget.hold((json + "\n").into())?))
     }
 }
 
 /// Returns the response for an error other than a failed condition.
-pub(super) fn error_response(failure: &CallError) -> Response<Body> {
+fn error_response(failure: &CallError) -> Response<Body> {
+    let must_not_repeat =
+        failure.error.outcome() == Some(Outcome::Unknown) && !failure.is_retryable;
     let status = match (failure.reason(), failure.error.kind()) {
         (Some("unauthenticated"), _) => StatusCode::UNAUTHORIZED,
         (Some("too_slow"), _) => StatusCode::REQUEST_TIMEOUT,
         (Some("compacted" | "forgotten"), _) => StatusCode::GONE,
         (Some("too_large"), _) => StatusCode::PAYLOAD_TOO_LARGE,
+        (Some("compressed"), _) => StatusCode::UNSUPPORTED_MEDIA_TYPE,
+        _ if must_not_repeat => StatusCode::from_u16(OUTCOME_UNKNOWN).expect("it has three digits"),
         (_, ErrorKind::Invalid) => StatusCode::BAD_REQUEST,
         (_, ErrorKind::PermissionDenied) => StatusCode::FORBIDDEN,
         (_, ErrorKind::NotFound) => StatusCode::NOT_FOUND,
@@ -205,9 +156,13 @@ pub(super) fn error_response(failure: &CallError) -> Response<Body> {
         }
         (_, ErrorKind::Internal | ErrorKind::Unknown) => StatusCode::INTERNAL_SERVER_ERROR,
     };
-    let response = failure_response(status, failure);
+    let mut response = failure_response(status, failure);
+    if status == OUTCOME_UNKNOWN {
+        response.extensions_mut().insert(ReasonPhrase::from_static(b"Outcome Unknown"));
+    }
     match status {
         StatusCode::UNAUTHORIZED => with_header(response, WWW_AUTHENTICATE, "Bearer"),
+        StatusCode::UNSUPPORTED_MEDIA_TYPE => with_header(response, ACCEPT_ENCODING, "identity"),
         StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE if failure.is_retryable => {
             with_header(response, RETRY_AFTER, "1")
         }
@@ -215,45 +170,59 @@ pub(super) fn error_response(failure: &CallError) -> Response<Body> {
     }
 }
 
-/// Returns true for the error of a write whose key was not in the required state.
-fn is_failed_condition(error: &Error) -> bool {
-    use ErrorKind::{AlreadyExists, Conflict, NotFound};
-    matches!(error.kind(), AlreadyExists | Conflict | NotFound) && error.detail("store").is_none()
+fn is_read(method: &Method) -> bool {
+    method == Method::GET || method == Method::HEAD
 }
 
 fn unknown_path() -> Error {
     Error::not_found("unknown path; the page /v1 lists all paths")
 }
 
-fn method_not_allowed(allowed: &'static str) -> Response<Body> {
-    let error = Error::invalid(format!("this path accepts only {allowed}"));
-    with_header(failure_response(StatusCode::METHOD_NOT_ALLOWED, &error.into()), ALLOW, allowed)
+/// Answers `OPTIONS`, or a method that the path does not have.
+fn allowed_methods(method: &Method, allowed: &str) -> Response<Body> {
+    let answer = if method == Method::OPTIONS {
+        response(StatusCode::NO_CONTENT, Body::empty())
+    } else {
+        let error = Error::invalid(format!("this path accepts only {allowed}"));
+        failure_response(StatusCode::METHOD_NOT_ALLOWED, &error.into())
+    };
+    with_header(answer, ALLOW, allowed)
+}
+
+fn varying_by_accept(reply: Reply) -> Response<Body> {
+    with_header(reply.unwrap_or_else(|error| error_response(&error)), VARY, "Accept")
 }
 
 fn failure_response(status: StatusCode, failure: &CallError) -> Response<Body> {
-    response(status, JSON, Body::new(Full::from(format!("{}\n", output::error(failure)))))
+    whole_response(status, JSON, format!("{}\n", output::error(failure)).into())
 }
 
-fn response(status: StatusCode, content_type: &'static str, body: Body) -> Response<Body> {
-    let mut response = Response::new(body);
-    *response.status_mut() = status;
-    let response = with_header(response, CONTENT_TYPE, content_type);
-    with_header(with_header(response, CACHE_CONTROL, "no-store"), X_CONTENT_TYPE_OPTIONS, "nosniff")
-}
-
-fn with_etag(mut response: Response<Body>, version: Version) -> Response<Body> {
-    if version != Version::Unversioned {
-        let etag = format!("\"{version}\"").try_into().expect("a version is ASCII");
-        response.headers_mut().insert(ETAG, etag);
-    }
+/// Returns a response that states its length, so that the answer to a `HEAD` has it too.
+fn whole_response(status: StatusCode, content_type: &'static str, body: Bytes) -> Response<Body> {
+    let length = body.len();
+    let mut response = response(status, Body::new(Full::new(body)));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response.headers_mut().insert(CONTENT_LENGTH, length.into());
     response
 }
 
-fn with_header(
-    mut response: Response<Body>,
-    name: HeaderName,
-    value: &'static str,
-) -> Response<Body> {
-    response.headers_mut().insert(name, HeaderValue::from_static(value));
+fn response(status: StatusCode, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    // Without this header, a browser could run a stored value as a script, or show it as a page.
+    response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+/// Adds the position of a read, after which a watch can continue.
+fn with_position(response: Response<Body>, position: Option<Version>) -> Response<Body> {
+    let Some(position) = position else { return response };
+    with_header(response, HeaderName::from_static(POSITION), &position.to_string())
+}
+
+/// Adds a header. Its value must not come from a client.
+fn with_header(mut response: Response<Body>, name: HeaderName, value: &str) -> Response<Body> {
+    response.headers_mut().insert(name, value.try_into().expect("our headers are ASCII"));
     response
 }

@@ -2,16 +2,18 @@
 
 use serde_json::{Map, Value as Json, json};
 
-use crate::entry::{Change, Entry, Event, OperationResult, Page};
+use crate::entry::{Change, Entry, Event, OperationResult, Page, Read, Shapes};
 use crate::error::{Outcome, Result};
 use crate::json::payload;
 use crate::server::caller::{CallError, revision_of};
 use crate::server::proto::StatusResponse;
 use crate::store::Info;
+use crate::value::Shape;
 
-pub(super) fn entry(entry: &Entry) -> Result<String> {
+pub(super) fn entry(entry: &Entry, shape: &Shape) -> Result<String> {
     // The value is already text, so it is joined with the other members as text.
-    let value = String::from_utf8(payload::encode(&entry.value)?).expect("JSON is UTF-8");
+    let value =
+        String::from_utf8(payload::encode_shaped(&entry.value, shape)?).expect("JSON is UTF-8");
     let metadata = metadata(entry).to_string();
     Ok(format!(r#"{{"key":{},"value":{value},{}"#, json!(entry.key.as_str()), &metadata[1..]))
 }
@@ -33,17 +35,22 @@ pub(super) fn result(result: &OperationResult) -> Json {
     }
 }
 
-pub(super) fn page(page: &Page) -> Result<String> {
-    let items = page.items.iter().map(entry).collect::<Result<Vec<_>>>()?.join(",");
+pub(super) fn page(Read { found: page, position, shapes }: &Read<Page>) -> Result<String> {
+    let items = page.items.iter().map(|item| entry(item, shapes.get(&item.key)));
+    let items = items.collect::<Result<Vec<_>>>()?.join(",");
+    let position = position.map(|it| format!(r#","position":"{it}""#)).unwrap_or_default();
     let (cursor, has_more) = (json!(page.cursor), page.has_more);
-    Ok(format!(r#"{{"items":[{items}],"cursor":{cursor},"has_more":{has_more}}}"#))
+    Ok(format!(r#"{{"items":[{items}],"cursor":{cursor},"has_more":{has_more}{position}}}"#))
 }
 
 /// Returns a change as a server-sent event.
-pub(super) fn event(change: &Change) -> Result<String> {
+pub(super) fn event(change: &Change, shapes: &Shapes) -> Result<String> {
     let key_event = |event: &Event| {
         let (kind, key) = (event.kind.as_str(), json!(event.key.as_str()));
-        let entry = event.entry.as_ref().map_or(Ok("null".to_owned()), entry)?;
+        let entry = event
+            .entry
+            .as_ref()
+            .map_or(Ok("null".to_owned()), |it| entry(it, shapes.get(&it.key)))?;
         Ok(format!(r#"{{"kind":"{kind}","key":{key},"entry":{entry}}}"#))
     };
     let events = change.events.iter().map(key_event).collect::<Result<Vec<_>>>()?.join(",");

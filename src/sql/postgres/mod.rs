@@ -55,11 +55,11 @@ use super::range::KeyRange;
 use super::schema::{Dialect, TableNames, is_schema_mismatch};
 use super::{Identifier, TableOptions, payload};
 use crate::clock::UnixMillis;
-use crate::entry::{Entry, Key, ListQuery, Page, Ttl};
+use crate::entry::{Entry, Key, ListQuery, Page, Read, Ttl};
 use crate::error::{Error, Outcome, Result};
 use crate::limits::{POSTGRES_ACCESSES_MAX, REMOVALS_MAX};
 use crate::policy::Rights;
-use crate::value::Value;
+use crate::value::{Shape, Value};
 
 pub use options::{Password, PoolOptions, PostgresOptions, RootCertificates, SslMode, TIMEOUT_MAX};
 
@@ -255,7 +255,7 @@ impl PostgresTable {
         self.info().is_durable
     }
 
-    pub(super) async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
+    pub(super) async fn entry(&self, key: &Key) -> Result<Option<(Entry, Shape)>> {
         let build_query = |table: &TableInfo| {
             Ok(Query::read(table.statements.entry.clone(), key_and_clock(table, key)?))
         };
@@ -275,11 +275,12 @@ impl PostgresTable {
         &self,
         key: &Key,
         value: &Value,
+        shape: &Shape,
         ttl: Option<Ttl>,
     ) -> Result<Option<UnixMillis>> {
         let build_query = |table: &TableInfo| {
             table.check_key(key)?;
-            let payload = to_parameter(value, table.payload_type)?;
+            let payload = to_parameter(value, shape, table.payload_type)?;
             let mut parameters: Vec<Parameter> = vec![Box::new(key.to_string()), payload];
             let Some(ttl) = ttl else {
                 return Ok(Query::write(table.statements.upsert.clone(), parameters));
@@ -312,9 +313,9 @@ impl PostgresTable {
         Ok(answer.affected > 0)
     }
 
-    pub(super) async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
+    pub(super) async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
         let Some(range) = KeyRange::for_query(query) else {
-            return Ok(Page::default());
+            return Ok(Read::default());
         };
         let build_query =
             |table: &TableInfo| Ok(rows::list(table, &range, query.items_max(), rights));
@@ -405,11 +406,11 @@ fn key_and_clock(table: &TableInfo, key: &Key) -> Result<Vec<Parameter>> {
 }
 
 /// Converts a value to a statement parameter of the type that the payload column needs.
-fn to_parameter(value: &Value, payload_type: PayloadType) -> Result<Parameter> {
+fn to_parameter(value: &Value, shape: &Shape, payload_type: PayloadType) -> Result<Parameter> {
     let json = match payload_type {
-        PayloadType::Bytes => return Ok(Box::new(payload::encode(value)?)),
-        PayloadType::Text | PayloadType::Json => payload::encode(value)?,
-        PayloadType::Jsonb => payload::encode_jsonb(value)?,
+        PayloadType::Bytes => return Ok(Box::new(payload::encode_shaped(value, shape)?)),
+        PayloadType::Text | PayloadType::Json => payload::encode_shaped(value, shape)?,
+        PayloadType::Jsonb => payload::encode_shaped_jsonb(value, shape)?,
     };
     Ok(Box::new(String::from_utf8(json).expect("JSON is UTF-8")))
 }

@@ -12,15 +12,21 @@ use super::describe::TableInfo;
 use super::scan::Scan;
 use super::statements::{PAGE_PAYLOADS_BYTES_MAX, PayloadType};
 use crate::clock::UnixMillis;
-use crate::entry::{Entry, Key, ListQuery, Page};
+use crate::entry::{Entry, Key, ListQuery, Page, Read};
 use crate::error::{Error, Result};
 use crate::limits::{PAGE_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use crate::policy::Rights;
+use crate::sql::payload::{self, JsonColumn};
 use crate::sql::range::KeyRange;
-use crate::sql::{payload, row};
+use crate::sql::row;
+use crate::value::Shape;
 
 /// Returns the entry of a key, or None if there is no row.
-pub(super) fn to_entry(table: &TableInfo, key: &Key, rows: &[Row]) -> Result<Option<Entry>> {
+pub(super) fn to_entry(
+    table: &TableInfo,
+    key: &Key,
+    rows: &[Row],
+) -> Result<Option<(Entry, Shape)>> {
     rows.first().map(|row| entry_at(table, key.clone(), row, 0)).transpose()
 }
 
@@ -54,27 +60,26 @@ pub(super) fn list(table: &TableInfo, range: &KeyRange, limit: usize, rights: &R
 }
 
 /// Builds a page from the rows of a listing.
-pub(super) fn to_page(table: &TableInfo, query: &ListQuery, rows: &[Row]) -> Result<Page> {
+pub(super) fn to_page(table: &TableInfo, query: &ListQuery, rows: &[Row]) -> Result<Read<Page>> {
     const KEY_COLUMN: usize = 0;
     const PAYLOAD_COLUMN: usize = 1;
     const MATCH_COUNT_COLUMN: usize = 4;
 
-    let mut page = Page::default();
+    let mut page = Read::<Page>::default();
     let mut page_bytes = 0;
     let mut match_count = 0_i64;
     for row in rows {
         // Every row carries the number of matches, including those cut off by the size limit.
         match_count = column(row, MATCH_COUNT_COLUMN)?;
-        if page.items.len() >= query.items_max() || page_bytes >= PAGE_BYTES_MAX {
+        if page.found.items.len() >= query.items_max() || page_bytes >= PAGE_BYTES_MAX {
             break;
         }
         let key = Key::new(column(row, KEY_COLUMN)?)?;
         let entry = entry_at(table, key, row, PAYLOAD_COLUMN)?;
-        page_bytes += entry.key.as_str().len() + row::encoded_length(&table.names, &entry)?;
-        page.items.push(entry);
+        page_bytes += row::add_to_page(&table.names, &mut page, entry)?;
     }
-    page.has_more = usize::try_from(match_count).is_ok_and(|count| count > page.items.len());
-    page.cursor = page.items.last().map_or_else(String::new, |last| last.key.to_string());
+    page.found.has_more =
+        usize::try_from(match_count).is_ok_and(|count| count > page.found.items.len());
     Ok(page)
 }
 
@@ -85,9 +90,11 @@ pub(super) fn to_deadline(ms: Option<i64>) -> Option<UnixMillis> {
 
 /// Builds an entry from three columns of a row: payload, payload length and deadline. `index` is the
 /// index of the first of them.
-fn entry_at(table: &TableInfo, key: Key, row: &Row, index: usize) -> Result<Entry> {
+fn entry_at(table: &TableInfo, key: Key, row: &Row, index: usize) -> Result<(Entry, Shape)> {
+    let is_jsonb = matches!(table.payload_type, PayloadType::Jsonb);
+    let kind = if is_jsonb { JsonColumn::Jsonb } else { JsonColumn::Text };
     let value = match read_payload(table.payload_type, row, index)? {
-        Some(payload) => payload::decode(payload),
+        Some(payload) => payload::decode_column(payload, kind),
         None => Err(missing_payload_error(column(row, index + 1)?)),
     };
     let deadline = to_deadline(column(row, index + 2)?);

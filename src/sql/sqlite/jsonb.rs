@@ -14,7 +14,7 @@ use rusqlite::Connection;
 use crate::error::Result;
 use crate::limits::PAYLOAD_BYTES_MAX;
 use crate::sql::payload;
-use crate::value::Value;
+use crate::value::{Shape, Value};
 
 /// Appends a space to JSON text if SQLite would otherwise mistake the text for binary JSONB.
 pub(super) fn pad_if_ambiguous(mut text: Vec<u8>) -> Vec<u8> {
@@ -32,9 +32,9 @@ pub(super) fn pad_if_ambiguous(mut text: Vec<u8>) -> Vec<u8> {
 ///
 /// # Errors
 /// `INTERNAL` if the payload is neither JSON text nor JSONB, or is not a valid value.
-pub(super) fn decode(connection: &Connection, payload: &[u8]) -> Result<Value> {
-    payload::decode(payload).or_else(|error| match jsonb_to_text(connection, payload) {
-        Some(text) => payload::decode(text.as_bytes()),
+pub(super) fn decode(connection: &Connection, payload: &[u8]) -> Result<(Value, Shape)> {
+    payload::decode_shaped(payload).or_else(|error| match jsonb_to_text(connection, payload) {
+        Some(text) => payload::decode_shaped(text.as_bytes()),
         None => Err(error),
     })
 }

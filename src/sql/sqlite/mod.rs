@@ -40,11 +40,11 @@ use self::writer::{CleanupGuard, Job, Request, Write, Written};
 use super::schema::{Dialect, KeyLimit, TableNames, is_schema_mismatch};
 use super::{TableOptions, payload};
 use crate::clock::UnixMillis;
-use crate::entry::{Entry, Key, ListQuery, Page, Ttl};
+use crate::entry::{Entry, Key, ListQuery, Page, Read, Ttl};
 use crate::error::{Error, Outcome, Result};
 use crate::limits::SQLITE_WRITES_MAX;
 use crate::policy::Rights;
-use crate::value::Value;
+use crate::value::{Shape, Value};
 
 pub use self::namespaces::SqliteNamespaces;
 
@@ -279,7 +279,7 @@ impl SqliteTable {
         self.database.is_durable()
     }
 
-    pub(super) async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
+    pub(super) async fn entry(&self, key: &Key) -> Result<Option<(Entry, Shape)>> {
         self.read(key, reader::entry).await
     }
 
@@ -291,11 +291,12 @@ impl SqliteTable {
         &self,
         key: &Key,
         value: &Value,
+        shape: &Shape,
         ttl: Option<Ttl>,
     ) -> Result<Option<UnixMillis>> {
         self.check_key(key)?;
         let table = Arc::clone(&self.info);
-        let write = writer::upsert(table, key.clone(), payload::encode(value)?, ttl);
+        let write = writer::upsert(table, key.clone(), payload::encode_shaped(value, shape)?, ttl);
         let written = self.database.write(write).await;
         Ok(self.explain_schema_change(written).await?.deadline)
     }
@@ -307,7 +308,7 @@ impl SqliteTable {
         Ok(self.explain_schema_change(written).await?.was_deleted)
     }
 
-    pub(super) async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
+    pub(super) async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
         let table = Arc::clone(&self.info);
         let query = query.clone();
         let rights = rights.clone();

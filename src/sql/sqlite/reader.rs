@@ -10,20 +10,20 @@ use super::failure::Failure;
 use super::jsonb;
 use super::statements::TableInfo;
 use crate::clock::UnixMillis;
-use crate::entry::{Entry, Key, ListQuery, Page};
+use crate::entry::{Entry, Key, ListQuery, Page, Read};
 use crate::error::{Error, Result};
 use crate::limits::PAGE_BYTES_MAX;
 use crate::policy::Rights;
 use crate::sql::range::KeyRange;
 use crate::sql::{payload, row};
-use crate::value::Value;
+use crate::value::{Shape, Value};
 
 /// Returns the entry of a key, or None if the key is absent or expired.
 pub(super) fn entry(
     connection: &Connection,
     table: &TableInfo,
     key: &Key,
-) -> Result<Option<Entry>, Failure> {
+) -> Result<Option<(Entry, Shape)>, Failure> {
     let mut statement = connection.prepare_cached(&table.statements.entry)?;
     let mut rows = statement.query((key.as_str(), table.clock.time_override_ms()))?;
     let Some(row) = rows.next()? else {
@@ -46,8 +46,8 @@ pub(super) fn list(
     table: &TableInfo,
     query: &ListQuery,
     rights: &Rights,
-) -> Result<Page, Failure> {
-    let mut page = Page::default();
+) -> Result<Read<Page>, Failure> {
+    let mut page = Read::<Page>::default();
     let Some(range) = KeyRange::for_query(query) else {
         return Ok(page);
     };
@@ -62,17 +62,15 @@ pub(super) fn list(
         let Some(key) = key else {
             continue;
         };
-        if page.items.len() >= query.items_max() || bytes >= PAGE_BYTES_MAX {
-            page.has_more = true;
+        if page.found.items.len() >= query.items_max() || bytes >= PAGE_BYTES_MAX {
+            page.found.has_more = true;
             break;
         }
         let value = to_value(connection, row.get_ref(1)?);
         let deadline = to_deadline(row.get_ref(2)?);
         let entry = row::to_entry(&table.names, key, value, deadline)?;
-        bytes += entry.key.as_str().len() + row::encoded_length(&table.names, &entry)?;
-        page.items.push(entry);
+        bytes += row::add_to_page(&table.names, &mut page, entry)?;
     }
-    page.cursor = page.items.last().map_or_else(String::new, |last| last.key.to_string());
     Ok(page)
 }
 
@@ -84,12 +82,12 @@ fn to_key(table: &TableInfo, key: ValueRef<'_>) -> Option<Key> {
     Key::from_bytes(bytes).ok().filter(|key| table.key_limit.admits(key.as_str()))
 }
 
-fn to_value(connection: &Connection, payload: ValueRef<'_>) -> Result<Value> {
+fn to_value(connection: &Connection, payload: ValueRef<'_>) -> Result<(Value, Shape)> {
     match payload {
         ValueRef::Blob(bytes) => jsonb::decode(connection, bytes),
-        ValueRef::Text(bytes) => payload::decode(bytes),
-        ValueRef::Integer(integer) => Ok(Value::Integer(integer)),
-        ValueRef::Real(float) => Ok(Value::Float(float)),
+        ValueRef::Text(bytes) => payload::decode_shaped(bytes),
+        ValueRef::Integer(integer) => Ok((Value::Integer(integer), Shape::Implied)),
+        ValueRef::Real(float) => Ok((Value::Float(float), Shape::Implied)),
         ValueRef::Null => Err(Error::internal("the payload is NULL, which is no value")),
     }
 }

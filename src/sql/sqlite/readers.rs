@@ -12,6 +12,7 @@
 //! 2. After the writer opens a new connection, readers stop using older ones, because the path may now
 //!    lead to another file.
 //! 3. A panic while a mutex is locked does not make later calls fail.
+//! 4. No connection to a file exists while the process forks (module `fork`).
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
@@ -23,6 +24,7 @@ use tokio::sync::Semaphore;
 use super::connection::{FileFingerprint, Opener, Purpose};
 use super::failure::Failure;
 use crate::error::{Error, Result};
+use crate::fork::{self, Slot};
 use crate::limits::SQLITE_BLOCKING_READS_MAX;
 
 /// Time that a read waits for a lock.
@@ -41,7 +43,7 @@ pub(super) struct Readers {
     /// Slots for idle connections.
     ///
     /// Each thread prefers one slot, so that it reuses a connection that is warm in its CPU cache.
-    idle: [Mutex<Option<Reader>>; SQLITE_BLOCKING_READS_MAX],
+    idle: [Slot<Reader>; SQLITE_BLOCKING_READS_MAX],
     /// Only connection of an in-memory database.
     memory: Mutex<Option<Connection>>,
     /// Counter that grows whenever the writer opens the file, which may have been replaced.
@@ -124,9 +126,8 @@ impl Readers {
     /// Closes the idle connections and makes every later read fail.
     pub(super) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
-        for slot in &self.idle {
-            lock(slot).take();
-        }
+        let _delay = fork::delay();
+        self.idle.iter().for_each(Slot::clear);
         lock(&self.memory).take();
     }
 
@@ -148,6 +149,7 @@ impl Readers {
         if self.is_closed.load(Ordering::Acquire) {
             return Err(self.closed_error().into());
         }
+        let _delay = fork::delay();
         if self.opener.is_in_memory() {
             self.read_memory(wait, read)
         } else {
@@ -215,7 +217,7 @@ impl Readers {
     /// Takes an idle connection of the current generation, or opens a new one.
     fn take_reader(&self) -> Result<Reader, Failure> {
         let generation = self.generation.load(Ordering::Acquire);
-        let mut idle = self.slots().filter_map(|slot| lock(slot).take());
+        let mut idle = self.slots().filter_map(|slot| slot.lock().take());
         if let Some(reader) = idle.find(|reader| reader.generation == generation) {
             return Ok(reader);
         }
@@ -231,7 +233,7 @@ impl Readers {
             return;
         }
         for slot in self.slots() {
-            let mut slot = lock(slot);
+            let mut slot = slot.lock();
             if slot.is_none() {
                 *slot = Some(reader);
                 return;
@@ -240,7 +242,7 @@ impl Readers {
     }
 
     /// Returns the slots for idle connections, starting with the slot of the current thread.
-    fn slots(&self) -> impl Iterator<Item = &Mutex<Option<Reader>>> {
+    fn slots(&self) -> impl Iterator<Item = &Slot<Reader>> {
         static THREADS: AtomicUsize = AtomicUsize::new(0);
         thread_local! {
             static OWN: usize = THREADS.fetch_add(1, Ordering::Relaxed);

@@ -33,6 +33,7 @@ use super::statements::TableInfo;
 use crate::clock::UnixMillis;
 use crate::entry::{Key, Ttl};
 use crate::error::{Error, Outcome, Result};
+use crate::fork::{self, Slot};
 use crate::limits::{REMOVALS_MAX, SQLITE_WRITES_MAX};
 
 /// Statements of one write. They run in a transaction, which may be rolled back and run again.
@@ -77,8 +78,13 @@ pub(super) fn start(
     readers: Arc<Readers>,
 ) -> Result<(Sender<Request>, std::thread::JoinHandle<()>)> {
     let (sender, receiver) = std::sync::mpsc::channel();
-    let writer =
-        Writer { readers, receiver, deferred: None, connection: None, cleanups: Vec::new() };
+    let writer = Writer {
+        readers,
+        receiver,
+        deferred: None,
+        connection: Slot::default(),
+        cleanups: Vec::new(),
+    };
     let thread = std::thread::Builder::new()
         .name("plimsoll-sqlite".to_owned())
         .spawn(move || writer.run())
@@ -92,7 +98,7 @@ struct Writer {
     /// Request that was taken from the queue too early, and runs after the current group of writes.
     deferred: Option<Request>,
     /// Connection to the database file. None until first use, and always for an in-memory database.
-    connection: Option<Connection>,
+    connection: Slot<Connection>,
     cleanups: Vec<Cleanup>,
 }
 
@@ -202,7 +208,7 @@ impl Writer {
     /// Runs the SQL that creates a table, and creates a missing database file.
     fn create(&mut self, ddl: &str) -> Result<()> {
         // An open connection may lack the settings of a new file, such as the write-ahead log.
-        self.connection = None;
+        self.connection.clear();
         self.with_connection(Purpose::Create, |connection, database_name| {
             transaction(connection, database_name, || Ok(connection.execute_batch(ddl)?))
         })
@@ -246,6 +252,7 @@ impl Writer {
         purpose: Purpose,
         write: impl FnOnce(&Connection, &str) -> Result<T, TransactionFailure>,
     ) -> Result<T, TransactionFailure> {
+        let _delay = fork::delay();
         let opener = self.readers.opener();
         let database_name = opener.name();
         let to_open_failure = |failure| TransactionFailure::before_commit(failure, &database_name);
@@ -256,7 +263,8 @@ impl Writer {
                 to_open_failure,
             );
         }
-        let connection = match self.connection.take() {
+        let mut slot = self.connection.lock();
+        let connection = match slot.take() {
             Some(connection) => connection,
             None => {
                 let connection = opener.open(purpose).map_err(to_open_failure)?;
@@ -266,7 +274,7 @@ impl Writer {
         };
         let result = write(&connection, &database_name);
         if !result.as_ref().is_err_and(|failure| failure.must_close_connection) {
-            self.connection = Some(connection);
+            *slot = Some(connection);
         }
         result
     }

@@ -4,10 +4,12 @@
 //! features of a kind from its `info()`. A store must reject calls of all other features.
 
 mod conditions;
+pub mod documents;
 mod entries;
 mod errors;
 mod handles;
 mod listing;
+mod positions;
 mod transactions;
 mod values;
 mod watching;

@@ -19,7 +19,7 @@ use super::grpc_client::{Channel, origin};
 use super::{CACHE, Served};
 use crate::support::processes::skipped;
 
-const TOKENS: &str = "tokens: [{actor: ann, file: ann.token, groups: [editors]}, \
+pub(super) const TOKENS: &str = "tokens: [{actor: ann, file: ann.token, groups: [editors]}, \
                       {actor: bob, file: bob.token, meta: {level: 2}}, {actor: eve, file: eve.token}]";
 const TLS: &str = "tls: {cert: server.crt, key: server.key}";
 
@@ -48,7 +48,7 @@ cluster: {{enabled: true, raft: {{data_dir: data}}, grpc: {{{grpc}}}}}"
     Config::parse(&yaml, folder, "app.yaml", LoadOptions::default())
 }
 
-fn token(digit: &str) -> String {
+pub(super) fn token(digit: &str) -> String {
     digit.repeat(64)
 }
 
@@ -57,7 +57,7 @@ fn write_private(path: &Path, text: &str) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
 }
 
-fn folder_with_tokens() -> tempfile::TempDir {
+pub(super) fn folder_with_tokens() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     write_private(&folder.path().join("ann.token"), &format!("\u{feff}{}\r\n", token("a")));
     write_private(&folder.path().join("bob.token"), &token("b"));
@@ -65,7 +65,7 @@ fn folder_with_tokens() -> tempfile::TempDir {
     folder
 }
 
-async fn serve(folder: tempfile::TempDir, grpc: &str) -> Served {
+pub(super) async fn serve(folder: tempfile::TempDir, grpc: &str) -> Served {
     Served::start(config(folder.path(), &format!("bind_addr: 127.0.0.1, {grpc}")).unwrap(), folder)
         .await
 }
@@ -194,12 +194,12 @@ async fn server_with_a_certificate_accepts_only_tls() {
         );
     }
     let head = "-I --http2 -w %{http_code} --no-fail -o head --cacert server.crt https://";
-    assert_eq!(curl(head).unwrap(), "405");
+    assert_eq!(curl(head).unwrap(), "200");
     assert_eq!(curl("http://"), None);
 }
 
 /// Returns the output of a command, or None if it fails.
-fn shell(folder: &Path, line: &str) -> Option<String> {
+pub(super) fn shell(folder: &Path, line: &str) -> Option<String> {
     let output = Command::new("sh").args(["-c", line]).current_dir(folder).output().unwrap();
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }

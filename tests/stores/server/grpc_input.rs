@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::Request;
-use plimsoll::limits::{SERVER_REQUEST_BYTES_MAX, VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
+use plimsoll::limits::*;
 use plimsoll::server::proto::{self, value::Scalar};
 use plimsoll::value::Value;
 use prost::Message as _;
@@ -26,7 +26,7 @@ fn nested(depth: usize) -> proto::Value {
     (0..depth).fold(one(), |inner, _| proto::Value { items: vec![inner], ..Default::default() })
 }
 
-fn framed(message: &[u8]) -> Vec<u8> {
+pub(super) fn framed(message: &[u8]) -> Vec<u8> {
     [&[0], &(message.len() as u32).to_be_bytes()[..], message].concat()
 }
 
@@ -102,6 +102,7 @@ async fn contradictory_fields_are_rejected() {
         (proto::PutRequest { ttl_seconds: f64::NAN, ..put(one()) }, "not NaN"),
         (proto::PutRequest { if_version: Some(String::new()), ..put(one()) }, "is not a version"),
         // The message quotes this version, and must still fit into the trailers.
+        (proto::PutRequest { if_version: Some(String::new()), ..put(one()) }, "not a version"),
         (proto::PutRequest { if_version: Some("é".repeat(99_999)), ..put(one()) }, "not a version"),
         (
             proto::PutRequest { only_if_absent: true, if_version: Some("0".into()), ..put(one()) },
@@ -169,4 +170,40 @@ async fn pages_fit_into_the_default_message_limit_of_a_client() {
         assert_eq!((listed.as_str(), page.has_more), (keys, has_more));
         request.after = page.cursor;
     }
+}
+
+/// Returns the value with the largest message: a boolean has one byte in a store, and four here.
+pub(super) fn largest_value() -> Value {
+    // The rest is the tag of the table, and its two lengths.
+    Value::Table((1..=VALUE_BYTES_MAX as i64 - 5).map(|index| (index, true)).collect())
+}
+
+/// Returns the receive limit that the manual tells clients to set.
+pub(super) fn documented_receive_limit() -> usize {
+    let manual = include_str!("../../../docs/grpc.md");
+    let (_, rest) = manual.split_once("\"grpc.max_receive_message_length\", ").unwrap();
+    rest.split_once(')').unwrap().0.parse().unwrap()
+}
+
+#[tokio::test]
+async fn largest_entry_page_and_change_fit_the_documented_receive_limit() {
+    let served = Served::memory().await;
+    let (store, key) = (|| "app:cache".to_owned(), "k".repeat(KEY_BYTES_MAX));
+    let mut client = served.grpc().await.max_decoding_message_size(documented_receive_limit());
+    let watch = client.watch(proto::WatchRequest { store: store(), ..Default::default() }).await;
+    let mut changes = watch.unwrap().into_inner();
+    served.cache().await.set(&key, largest_value(), None).await.unwrap();
+
+    // A page with such an entry has no other one.
+    served.cache().await.set("other", 1, None).await.unwrap();
+    let page = client.list(proto::ListRequest { store: store(), ..Default::default() }).await;
+    let [entry] = &page.unwrap().into_inner().items[..] else { panic!("not one entry") };
+    assert!(entry.encoded_len() > 4 << 20, "the default limit would suffice");
+
+    // A write to a full store also removes expired entries, in the same change.
+    changes.message().await.unwrap();
+    let mut change = changes.message().await.unwrap().unwrap();
+    let expiry = proto::Event { kind: proto::event::Kind::Expire.into(), key, entry: None };
+    change.events.extend(vec![expiry; REMOVALS_MAX + TRANSACTION_OPERATIONS_MAX]);
+    assert!((5 << 20..=documented_receive_limit()).contains(&change.encoded_len()));
 }

@@ -52,7 +52,9 @@ async fn full_store_responds_with_503_and_retry_after() {
 async fn body_is_json_as_editors_save_it_or_raw_bytes() {
     let served = Served::memory().await;
     let key = format!("{CACHE}/entries/k");
-    let rows: [(&str, &[u8], Value); 4] = [
+    let rows: [(&str, &[u8], Value); 5] = [
+        // This is the type that `fetch` sends.
+        ("text/plain;charset=UTF-8", b"true", true.into()),
         // This is the type that `curl -d` sends.
         ("application/x-www-form-urlencoded", b"1.0", 1.0.into()),
         ("application/json; charset=utf-8", b"\xef\xbb\xbf \"a\"\r\n", "a".into()),
@@ -72,7 +74,7 @@ async fn invalid_request_names_its_problem_and_writes_nothing() {
     let deep = "[".repeat(65) + &"]".repeat(65);
     let put_with =
         |field| format!(r#"{{"operations":[{{"op":"put","key":"k","value":1,{field}}}]}}"#);
-    let rows: [(&str, &str, &[u8], u16, &str); 19] = [
+    let rows: [(&str, &str, &[u8], u16, &str); 24] = [
         ("PUT", "/entries/k", b"hello", 400, "a string needs quotes"),
         ("PUT", "/entries/k", b"", 400, "this is no JSON"),
         ("PUT", "/entries/k", b"\xff\xfe1\0", 400, "this is no JSON"),
@@ -83,6 +85,17 @@ async fn invalid_request_names_its_problem_and_writes_nothing() {
         ("PUT", "/entries/k?ttl=1m", b"1", 400, "is not a number"),
         ("PUT", "/entries/k?ttl=-1", b"1", 400, "positive number of seconds"),
         ("PUT", "/entries/k?ttl=1&ttl=2", b"1", 400, "occurs twice"),
+        ("PUT", "/entries/k?ttl=", b"1", 400, "the parameter ttl is empty"),
+        ("PUT", "/entries/k?ttl", b"1", 400, "the parameter ttl is empty"),
+        ("POST", "/transactions", &put_with(r#""ttl":"""#).into_bytes(), 400, "of seconds"),
+        ("POST", "/transactions", &put_with(r#""ttl":null"#).into_bytes(), 400, "of seconds"),
+        (
+            "POST",
+            "/transactions",
+            &put_with(r#""if_version":"""#).into_bytes(),
+            400,
+            "not a version",
+        ),
         ("PUT", "/entries/", b"1", 400, "the key is empty"),
         ("PUT", "/entries/%00", b"1", 400, "NUL"),
         ("PUT", "/entries/%ff", b"1", 400, "not UTF-8"),
@@ -104,16 +117,34 @@ async fn invalid_request_names_its_problem_and_writes_nothing() {
         assert_eq!(reply.status, status, "{path}: {reply:?}");
         assert!(reply.error().message().contains(problem), "{path}: {reply:?}");
     }
-    for (name, value, problem) in [
-        ("if-match", "", "is not a version"),
-        ("if-match", "*", "is not a version"),
-        ("if-none-match", "\"1\"", "only If-None-Match: *"),
-        ("idempotency-key", "7c9e6679-7425-40de", "open a session"),
-        ("content-encoding", "gzip", "compressed"),
+    assert!(!served.cache().await.has("k").await.unwrap());
+}
+
+#[tokio::test]
+async fn invalid_header_names_its_problem_and_writes_nothing() {
+    let served = Served::memory().await;
+    for (name, value, status, problem) in [
+        ("if-match", "", 400, "is empty"),
+        ("if-match", "\"\"", 400, "is empty"),
+        ("if-match", "undefined", 400, "is not a version"),
+        ("if-none-match", "", 400, "is empty"),
+        ("if-none-match", " , ", 400, "is empty"),
+        ("if-none-match", "W/\"\"", 400, "is empty"),
+        ("if-none-match", "\"*\"", 400, "* without quotes"),
+        ("if-none-match", "'*'", 400, "* without quotes"),
+        ("if-none-match", "*, \"a\"", 400, "only *"),
+        ("if-none-match", "\"a", 400, "in their quotes"),
+        ("idempotency-key", "", 400, "is empty"),
+        ("idempotency-key", "\"\"", 400, "is empty"),
+        ("idempotency-key", "7c9e6679-7425-40de", 400, "open a session"),
+        ("content-range", "bytes 2-2/4", 400, "send the whole value"),
+        ("content-encoding", "identity, gzip", 415, "compressed"),
+        ("transfer-encoding", "gzip, chunked", 415, "compressed"),
     ] {
         let http = served.http().with(name, value);
         let reply = http.send("PUT", &format!("{CACHE}/entries/k"), "1").await;
-        assert!(reply.status == 400 && reply.text.contains(problem), "{name}: {reply:?}");
+        assert!(reply.status == status && reply.text.contains(problem), "{name}: {reply:?}");
+        assert_eq!(reply.header("accept-encoding") == "identity", status == 415);
     }
     assert!(!served.cache().await.has("k").await.unwrap());
 }
@@ -135,6 +166,10 @@ async fn watch_starts_with_its_position_and_resumes_from_last_event_id() {
     let mut events = resuming.watch(&format!("{changes}?after=ignored")).await.unwrap();
     assert_eq!(events.next_text().await.unwrap(), start);
     assert!(events.next_text().await.unwrap().contains(r#""key":"a\n\ndata: b""#));
+
+    let without_id = served.http().with("last-event-id", "");
+    let mut events = without_id.watch(&format!("{changes}?after={version}")).await.unwrap();
+    assert_eq!(events.next_text().await.unwrap(), start);
 
     for _ in 0..=HISTORY_REVISIONS_MAX {
         cache.set("k", 1, None).await.unwrap();

@@ -1,6 +1,5 @@
 //! An HTTP client, and a store that sends each call through it.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use async_trait::async_trait;
@@ -31,7 +30,7 @@ use super::grpc_client::{conditions, event_kind_named, kind_named, to_info, ttl_
 #[derive(Clone)]
 pub struct Http {
     address: SocketAddr,
-    headers: BTreeMap<&'static str, String>,
+    headers: Vec<(&'static str, String)>,
 }
 
 /// Response with its whole body.
@@ -39,6 +38,7 @@ pub struct Http {
 pub struct Reply {
     pub status: u16,
     pub headers: HeaderMap,
+    pub bytes: Bytes,
     pub text: String,
 }
 
@@ -62,8 +62,14 @@ impl Http {
     /// Returns a client that also sends this header.
     pub fn with(&self, name: &'static str, value: &str) -> Self {
         let mut client = self.clone();
-        client.headers.insert(name, value.to_owned());
-        client
+        client.headers.retain(|(other, _)| *other != name);
+        client.with_line(name, value)
+    }
+
+    /// Returns a client that sends this header line after those with the same name.
+    pub fn with_line(mut self, name: &'static str, value: &str) -> Self {
+        self.headers.push((name, value.to_owned()));
+        self
     }
 
     pub async fn get(&self, path: &str) -> Reply {
@@ -97,12 +103,18 @@ impl Http {
 impl Reply {
     async fn read(response: Response<Incoming>) -> Self {
         let (head, body) = response.into_parts();
-        let text = String::from_utf8(body.collect().await.unwrap().to_bytes().into()).unwrap();
-        Self { status: head.status.as_u16(), headers: head.headers, text }
+        let bytes = body.collect().await.unwrap().to_bytes();
+        let text = String::from_utf8_lossy(&bytes).into_owned();
+        Self { status: head.status.as_u16(), headers: head.headers, bytes, text }
+    }
+
+    /// Returns a header, or an empty text if the response lacks it.
+    pub fn header(&self, name: &str) -> &str {
+        self.headers.get(name).map_or("", |value| value.to_str().unwrap())
     }
 
     pub fn json(&self) -> Json {
-        serde_json::from_str(&self.text).unwrap()
+        serde_json::from_slice(&self.bytes).unwrap()
     }
 
     pub fn error(&self) -> Error {
@@ -181,7 +193,7 @@ impl HttpStore {
         match condition {
             Condition::None => self.http.clone(),
             Condition::Absent => self.http.with("if-none-match", "*"),
-            Condition::Version(version) => self.http.with("if-match", &format!("\"{version}\"")),
+            Condition::Version(version) => self.http.with("if-match", &version.to_string()),
         }
     }
 }

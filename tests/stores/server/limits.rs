@@ -16,7 +16,7 @@ use super::{CACHE, Served};
 use crate::support::processes::{PATIENCE, Processes};
 
 /// Lets the timers of a server in this thread expire, without waiting for them.
-async fn skip_ms(milliseconds: u64) {
+pub(super) async fn skip_ms(milliseconds: u64) {
     sleep(Duration::from_millis(100)).await;
     tokio::time::pause();
     tokio::time::advance(Duration::from_millis(milliseconds)).await;
@@ -185,6 +185,13 @@ async fn watches_are_limited() {
     let reply = served.http().get(&format!("{CACHE}/changes")).await;
     assert_eq!((reply.status, reply.headers["retry-after"].as_bytes()), (429, &b"1"[..]));
 
+    // An `EventSource` would give up after that status.
+    let (id, changes) = ("0000000000000001-1", format!("{CACHE}/changes"));
+    let source = served.http().with("accept", "text/event-stream").with("last-event-id", id);
+    let reply = source.get(&changes).await;
+    let start = format!("retry: 1000\nid: {id}\nevent: error\n");
+    assert!(reply.status == 200 && reply.text.starts_with(&start), "{reply:?}");
+
     watches.pop();
     let is_accepted = async { while served.grpc().await.watch(watch()).await.is_err() {} };
     timeout(PATIENCE, is_accepted).await.unwrap();
@@ -220,6 +227,17 @@ async fn thousands_of_idle_connections_cost_little_memory_and_stop_at_the_limit(
         while call().await.unwrap_err().detail("limit") != Some(&CONNECTIONS_MAX.into()) {}
     };
     timeout(PATIENCE, is_rejected).await.unwrap();
+    let request = format!("GET {CACHE}/changes HTTP/1.0\r\naccept: text/event-stream\r\n\r\n");
+    let mut answer = String::new();
+    let is_answered = async {
+        while !answer.contains("RATE_LIMITED") {
+            let mut stream = TcpStream::connect(address).await.unwrap();
+            _ = stream.write_all(request.as_bytes()).await;
+            answer = read_to_end(stream).await;
+        }
+    };
+    timeout(PATIENCE, is_answered).await.unwrap();
+    assert!(answer.starts_with("HTTP/1.0 200"), "an EventSource must reconnect: {answer}");
     assert!(early.status(status()).await.unwrap().into_inner().ready);
     if let Some((before, after)) = before.zip(processes.resident(0)) {
         assert!(after.saturating_sub(before) < CONNECTIONS_MAX * (16 << 10), "{before} to {after}");

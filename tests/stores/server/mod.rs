@@ -1,15 +1,26 @@
 //! Tests the server for gRPC and JSON. `conformance` also runs through both of its APIs.
 
 mod access;
+mod certificates;
+mod compression;
+mod cors;
 mod definitions;
+mod documents;
 mod examples;
 mod faults;
 pub mod grpc_client;
 mod grpc_input;
+mod grpc_programs;
 mod http;
 pub mod http_client;
+mod http_programs;
+mod http_reads;
+mod http_writes;
 mod limits;
+mod positions;
+mod reports;
 mod request_ids;
+mod retries;
 
 use std::net::SocketAddr;
 

@@ -46,6 +46,45 @@ async fn repeated_write_gets_the_first_result_and_changes_nothing() {
 }
 
 #[tokio::test]
+async fn request_id_of_another_write_is_rejected() {
+    let served = Served::builtin().await;
+    for id in STORES_WITH_SESSIONS {
+        let local = served.engine.store(id).await.unwrap();
+        let older = local.put("k", 0, CREATE).await.unwrap().version.to_string();
+        let current = local.put("k", 0, PutOptions::default()).await.unwrap().version.to_string();
+        let session = served.grpc_store(id).await.new_session().await.unwrap();
+        let numbered = served.http().with("idempotency-key", &format!("{session}/1"));
+        let put = async |key: &str, (header, tag): (&'static str, &str), body: &'static str| {
+            let path = format!("/v1/stores/{id}/entries/{key}");
+            numbered.clone().with(header, tag).send("PUT", &path, body).await
+        };
+        let if_current = ("if-match", current.as_str());
+        let first = put("k", if_current, "[]").await.json();
+
+        for (key, condition, body) in [
+            ("other", if_current, "[]"),
+            ("k?ttl=5", if_current, "[]"),
+            ("k", if_current, "[1]"),
+            ("k", if_current, "{}"),
+            ("k", ("if-match", &older), "[]"),
+            ("k", ("if-match", "*"), "[1]"),
+            ("k", ("if-none-match", "*"), "[]"),
+            ("k", ("accept", "*/*"), "[]"),
+        ] {
+            let reply = put(key, condition, body).await;
+            assert_eq!((reply.status, reply.error().outcome()), (400, Some(Outcome::None)));
+            assert_eq!(
+                reply.json()["error"]["details"]["reason"],
+                "reused",
+                "{key} {condition:?} {body}"
+            );
+        }
+        assert_eq!(put("k", if_current, "[ ]").await.json(), first);
+        assert_eq!(local.entry("k").await.unwrap().unwrap().version.to_string(), first["version"]);
+    }
+}
+
+#[tokio::test]
 async fn forgotten_request_id_is_not_executed_and_has_an_unknown_outcome() {
     let served = Served::builtin().await;
     for id in STORES_WITH_SESSIONS {
@@ -101,7 +140,8 @@ async fn write_of_unknown_outcome_is_retryable_only_with_a_request_id() {
 
     // On a busy machine, the leader may step down before it appends the write without an id.
     let is_safe = plain.error().outcome() == Some(Outcome::None);
-    assert_eq!((plain.status, plain.headers.contains_key("retry-after")), (503, is_safe));
+    let expected = if is_safe { (503, true) } else { (520, false) };
+    assert_eq!((plain.status, plain.headers.contains_key("retry-after")), expected);
 }
 
 #[tokio::test]

@@ -66,6 +66,8 @@ pub struct Processes {
     pub files_max: Option<u32>,
     /// Additional command-line arguments of each node.
     pub arguments: &'static [&'static str],
+    /// Program that the next nodes and commands run.
+    pub program: String,
 }
 
 /// Relays before the nodes, and their addresses for clients.
@@ -110,6 +112,7 @@ impl Processes {
             small_disk: None,
             files_max: None,
             arguments: &[],
+            program: env!("CARGO_BIN_EXE_plimsoll").to_owned(),
         };
         for node in 0..count {
             let founders = if node < expect { expect } else { 0 };
@@ -202,7 +205,7 @@ impl Processes {
             .append(true)
             .open(self.folder.path().join(format!("n{node}.log")))
             .unwrap();
-        let program = env!("CARGO_BIN_EXE_plimsoll");
+        let program = self.program.as_str();
         let mut command = match (&self.small_disk, self.files_max) {
             (Some((place, disk)), _) if *place == node => disk.command(program),
             (_, None) => Command::new(program),
@@ -255,8 +258,13 @@ impl Processes {
         (status, self.log(node).lines().last().unwrap_or_default().to_owned())
     }
 
+    /// Returns the process id of a running node.
+    pub fn id(&self, node: usize) -> u32 {
+        self.running[node].as_ref().unwrap().id()
+    }
+
     pub fn signal(&self, node: usize, signal: &str) {
-        let id = self.running[node].as_ref().unwrap().id().to_string();
+        let id = self.id(node).to_string();
         assert!(Command::new("kill").args([signal, &id]).status().unwrap().success());
     }
 
@@ -274,7 +282,7 @@ impl Processes {
 
     /// Returns the resident memory of a node in bytes, or None if the system does not report it.
     pub fn resident(&self, node: usize) -> Option<usize> {
-        let id = self.running[node].as_ref().unwrap().id();
+        let id = self.id(node);
         let status = fs::read_to_string(format!("/proc/{id}/status")).ok()?;
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
         Some(line.split_whitespace().next()?.parse::<usize>().ok()? << 10)
@@ -327,7 +335,7 @@ impl Processes {
         arguments: &[&str],
     ) -> (bool, String) {
         let addresses: Vec<_> = nodes.into_iter().map(|node| self.client_address(node)).collect();
-        let output = Command::new(env!("CARGO_BIN_EXE_plimsoll"))
+        let output = Command::new(&self.program)
             .args(arguments)
             .current_dir(self.folder.path())
             .env("PLIMSOLL_CLUSTER", addresses.join(","))

@@ -104,6 +104,11 @@ impl Run {
         // Cut the power, and restart the host later with empty disks.
         self.shared.crash_host(host_index, DataLoss::AllUnsynced);
         self.shared.lock().replace_disks(host_index);
+
+        // With `bootstrap_expect: 1`, a node that has addresses to join never creates a cluster.
+        if self.shared.lock().plan.nodes == 1 {
+            self.shared.lock().host_mut(host_index).role = HostRole::Joiner;
+        }
         self.schedule(downtime_ms, ScheduledEvent::StartNode(host_index));
     }
 

@@ -90,6 +90,7 @@ impl World {
         let leader_node = self.hosts[leader].node().expect("the leader is running");
         self.check_keys_with_ttl_have_expired(leader, leader_node)?;
         self.check_members_converged(leader, leader_node)?;
+        self.check_upgrade_has_ended(leader_node)?;
         self.check_removed_nodes_are_not_voters()?;
         self.check_all_members_are_up()?;
 

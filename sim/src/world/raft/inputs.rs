@@ -117,6 +117,7 @@ impl World {
         envelope: Envelope,
     ) -> Result<(), Violation> {
         self.count_message_for_coverage(&envelope);
+        self.exchange_formats(receiver, &envelope)?;
 
         // Remember which log entries the node receives, to check its acknowledgements later.
         // `record_append` ignores all messages except appends.
@@ -159,7 +160,7 @@ impl World {
     pub(super) fn receive_request(
         &mut self,
         index: HostIndex,
-        sent: Box<SentRequest>,
+        mut sent: Box<SentRequest>,
     ) -> Result<(), Violation> {
         // A node that is down refuses the request, and a paused node gets it when it resumes.
         let host = &mut self.hosts[index];
@@ -172,6 +173,7 @@ impl World {
             return Ok(());
         }
         self.trace_received_request(index, sent.id);
+        self.add_shapes(index, &mut sent.request);
 
         // Track the request until the node responds, so that we can check the response.
         let open_request = self.new_open_request(index, &sent);

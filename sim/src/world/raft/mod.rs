@@ -32,6 +32,7 @@ mod situations;
 mod stability;
 mod start;
 mod trace_events;
+mod upgrade;
 
 use bytes::Bytes;
 use plimsoll::clock::UnixMillis;

@@ -108,6 +108,7 @@ impl World {
         // Check the command's result, such as the versions of the keys that it wrote.
         let node = self.hosts[host].node().expect("only a running node applies commands");
         self.raft.checker.machines.check_applied(node, applied)?;
+        self.check_format(host, applied)?;
 
         // Check that keys expire on time, and count a rare case for the coverage report.
         let has_expired_key_of_earlier_leader = self.check_key_expiry(applied)?;

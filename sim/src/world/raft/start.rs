@@ -185,6 +185,7 @@ impl World {
 
         // Set the node running. Reads may fail until it has caught up.
         self.hosts[host_index].install_node(node, storage);
+        self.maybe_upgrade(host_index, seed);
         self.schedule_next_tick(host_index);
         self.allow_reads_to_fail_briefly();
         self.trace_member_start(host_index, identity, last_log_index, seed);

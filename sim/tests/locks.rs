@@ -1,0 +1,35 @@
+//! Checks that the scenario `locks` passes, and that it catches each deliberate bug of locks.
+#![allow(clippy::unwrap_used)]
+
+use plimsoll_sim::coverage::Situation;
+use plimsoll_sim::runner::{Job, Report, RunOptions, run};
+use plimsoll_sim::scenario::Scenario;
+
+fn run_seed(seed: u64, mutant: Option<&str>) -> Report {
+    let job = Job::Seed { scenario: Scenario::named("locks").unwrap(), seed, nodes: None };
+    run(&job, &RunOptions { mutant: mutant.map(str::to_owned), ..RunOptions::default() })
+}
+
+#[test]
+fn locks_keep_their_promises_under_faults() {
+    let mut fully_checked = 0;
+    for seed in 0..10 {
+        let report = run_seed(seed, None);
+        assert!(report.result.is_ok() && !report.is_weak(), "seed {seed}: {:?}", report.result);
+        fully_checked +=
+            u32::from(report.coverage.situation_count(Situation::ClockUnresolved) == 0);
+    }
+    assert!(fully_checked >= 5, "most runs compare the holders to the end: {fully_checked}");
+}
+
+#[cfg(deliberate_bugs)]
+#[test]
+fn every_mutant_of_locks_is_caught() {
+    let promises = ["one lock holder", "tokens grow", "no lock entry is left"];
+    for bug in plimsoll::mutant::LOCK {
+        let found = (0..200).find_map(|seed| Some((seed, run_seed(seed, Some(bug)).result.err()?)));
+        let (seed, violation) = found.unwrap_or_else(|| panic!("not caught: {bug}"));
+        println!("{bug}: seed {seed} violates {:?}", violation.name);
+        assert!(promises.contains(&violation.name), "{bug}: {violation}");
+    }
+}

@@ -1,0 +1,135 @@
+//! `plimsoll lock`: runs a command while it holds a lock.
+//!
+//! The command starts after the lock is acquired, and the lock is released after the command has
+//! ended. If the lock is lost, the command gets [`TIME_TO_STOP`] to end. The lock's entry lives that
+//! much longer, so that no other holder starts meanwhile.
+
+#[cfg_attr(not(unix), path = "plain_job.rs")]
+mod job;
+mod shared_folder;
+#[cfg(unix)]
+mod signals;
+#[cfg(unix)]
+pub mod supervisor;
+
+use std::ffi::OsStr;
+use std::io;
+use std::pin::pin;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::args::{LockArgs, Target};
+use super::open_store::OpenStore;
+use super::verbs::{text_of, warn_if_key_ends_with_cr};
+use super::{Exit, output};
+use crate::error::{Error, ErrorKind};
+use crate::store::{Backend, Lock, LockOptions};
+use job::Signals;
+
+/// Environment variable in which the command gets the fencing token.
+const TOKEN_VARIABLE: &str = "PLIMSOLL_FENCING_TOKEN";
+/// Exit code after the lock was lost: `EX_TEMPFAIL` of `sysexits.h`.
+const EXIT_LOST: u8 = 75;
+/// Time between SIGTERM and SIGKILL for a command whose lock is lost.
+const TIME_TO_STOP: Duration = Duration::from_secs(2);
+/// Time to remove the entry of a lock that was lost or not acquired. Otherwise the entry expires.
+const TIME_TO_CLEAN_UP: Duration = Duration::from_secs(2);
+
+/// Runs `plimsoll lock`.
+pub async fn lock(args: LockArgs) -> Result<Exit, Error> {
+    let Target::Store(id) = &args.store else {
+        return Err(Error::invalid("lock needs a store.kv.raft; a namespace of KV has no locks"));
+    };
+    let mut signals = Signals::catch()
+        .map_err(|error| Error::unavailable(format!("signals can't be caught: {error}")))?;
+    let opened = tokio::select! {
+        opened = OpenStore::open(&args.location, id) => opened?,
+        code = signals.exit_code() => return Ok(Exit::Code(code)),
+    };
+    let (exit, lock) = match acquire(&args, &opened, &mut signals).await {
+        Ok(lock) => (run_and_release(&args, &lock, &mut signals).await, Some(lock)),
+        Err(exit) => (exit, None),
+    };
+    _ = timeout(TIME_TO_CLEAN_UP, opened.close()).await;
+    drop(lock);
+    Ok(exit)
+}
+
+/// Waits for the lock, or until a signal arrives.
+async fn acquire(args: &LockArgs, opened: &OpenStore, signals: &mut Signals) -> Result<Lock, Exit> {
+    let backend = opened.store.backend();
+    if backend != Backend::KvRaft {
+        let problem = match backend {
+            Backend::Memory => {
+                "is in the memory of this command, so it would lock out nobody".into()
+            }
+            _ => format!("is a {backend} store, which has no locks"),
+        };
+        let id = opened.store.id();
+        return Err(Error::invalid(format!("{id} {problem}; use a store.kv.raft")).into());
+    }
+    let key = args.key()?;
+    warn_if_key_ends_with_cr(&key);
+    let mut options = LockOptions::default().ttl(args.ttl).wait(args.wait.unwrap_or(Duration::MAX));
+    if let Some(clock_bound) = args.clock_bound {
+        options = options.clock_bound(clock_bound);
+    }
+    options.time_to_stop = TIME_TO_STOP;
+
+    let attempt = shared_folder::store_for_lock(opened).start_lock(text_of(&key)?, &options)?;
+    let failure = attempt.failure();
+    // A wrong address must not look like a lock that is taken for long.
+    let warn_once = async {
+        output::warning(&format!("{}; trying again", failure.await.message()));
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        code = signals.exit_code() => Err(Exit::Code(code)),
+        acquired = attempt.acquired() => acquired.map_err(|error| match error.kind() {
+            ErrorKind::AlreadyExists => {
+                output::error(&error);
+                Exit::Code(args.conflict_exit_code)
+            }
+            _ => error.into(),
+        }),
+        never = warn_once => never,
+    }
+}
+
+async fn run_and_release(args: &LockArgs, lock: &Lock, signals: &mut Signals) -> Exit {
+    let exit = match job::run(&args.command, lock, signals).await {
+        Ok(Some(code)) => Exit::Code(code),
+        // Processes of the command may still run, so the entry stays until it expires.
+        Ok(None) => {
+            output::error(&Error::internal("the process that supervises the command was killed"));
+            return Exit::Code(EXIT_LOST);
+        }
+        Err(error) => Error::unavailable(format!("the command can't be run: {error}")).into(),
+    };
+
+    let patience = if lock.is_held() { Duration::MAX } else { TIME_TO_CLEAN_UP };
+    let mut release = pin!(timeout(patience, lock.release()));
+    let released = tokio::select! {
+        biased;
+        released = &mut release => released.ok(),
+        // The signal may be the one that has ended the command, so the release still gets a chance.
+        _ = signals.exit_code() => timeout(TIME_TO_CLEAN_UP, release).await.ok().and_then(Result::ok),
+    };
+    let reason = lock.lost().await;
+    if reason.kind() == ErrorKind::Conflict {
+        output::error(&reason);
+        return Exit::Code(EXIT_LOST);
+    }
+    if released != Some(Ok(())) {
+        output::warning("the release of the lock is not confirmed; its entry will expire");
+    }
+    exit
+}
+
+/// Reports that a program can't be started, and returns the exit code that a shell has for this.
+fn report_failed_start(program: &OsStr, error: &io::Error) -> u8 {
+    output::error(&Error::invalid(format!("{program:?} can't be started: {error}")));
+    if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 }
+}

@@ -1,0 +1,188 @@
+//! A node that runs in this process, with its folders, its HTTP server and its socket.
+
+#[cfg(feature = "http")]
+use std::time::{Duration, Instant};
+
+use super::Purpose;
+use super::node_folders::{NodeFolders, ServerClaim};
+use super::node_options::node_options;
+use crate::config::{ClusterOptions, RegistryEntry};
+use crate::error::{Error, Result};
+#[cfg(feature = "http")]
+use crate::http::{HttpListener, HttpServer};
+use crate::node::{ClusterNode, LocalServer, RandomNumbers};
+use crate::storage_fs::{FolderLock, FsDisk};
+use crate::transport::local;
+
+/// Maximum time to wait for the HTTP address to become free.
+#[cfg(feature = "http")]
+const BIND_TIMEOUT: Duration = Duration::from_secs(1);
+#[cfg(feature = "http")]
+const BIND_RETRY_DELAY: Duration = Duration::from_millis(10);
+
+#[derive(Debug)]
+pub(super) struct RunningNode {
+    /// Server for other processes with this configuration, or None if they have to wait for the folders.
+    local_server: Option<LocalServer>,
+    /// HTTP server, or None if the configuration has no address for it.
+    #[cfg(feature = "http")]
+    http: Option<HttpServer>,
+    pub(super) node: ClusterNode,
+    locks: Vec<FolderLock>,
+    _claim: Option<ServerClaim>,
+}
+
+impl RunningNode {
+    /// Opens the folders, then the socket and the HTTP address, then the node.
+    ///
+    /// Returns None if another process is to run the node, and will serve this one.
+    ///
+    /// # Errors
+    /// As [`OpenNode::open`](super::OpenNode::open).
+    pub(super) async fn start(
+        purpose: Purpose,
+        options: &ClusterOptions,
+        entries: &[RegistryEntry],
+    ) -> Result<Option<Self>> {
+        // Check everything before the first change on disk, so that a failed start leaves nothing behind.
+        reject_unsupported_eviction(options)?;
+        let node_options = node_options(options, entries)?;
+        let folders = NodeFolders::new(options);
+        folders.check_no_data_is_left_behind()?;
+        folders.check_writable()?;
+        #[cfg(feature = "http")]
+        check_http_address_is_free(options, &folders).await?;
+        #[cfg(not(feature = "http"))]
+        reject_unsupported_http(options)?;
+
+        let Some((disks, claim)) = folders.open(purpose).await? else { return Ok(None) };
+        let mut locks = vec![disks.raft.lock()];
+        locks.extend(disks.crdt.as_ref().map(FsDisk::lock));
+        if purpose == Purpose::Server {
+            announce(&locks);
+        }
+
+        // Listen before the data is loaded, so that other processes stop waiting for the folders.
+        // Not every file system has sockets. Without one, these processes go on waiting.
+        let serves = purpose.serves(options) && local::address_of(&folders.socket).is_some();
+        let socket = serves.then(|| local::Listener::bind(&folders.socket));
+        // Bind only now: the process that held the folder locks may also have held the address.
+        #[cfg(feature = "http")]
+        let listener = bind_http(options).await?;
+        let node = ClusterNode::open_on(disks, node_options, RandomNumbers::from_system()).await?;
+        let handle = node.handle();
+        let serve = |socket| LocalServer::start(socket, handle.clone(), options.name.clone());
+        Ok(Some(Self {
+            local_server: socket.and_then(Result::ok).map(serve),
+            #[cfg(feature = "http")]
+            http: listener.map(|listener| listener.serve(handle.clone(), Some(folders.raft_dir))),
+            node,
+            locks,
+            _claim: claim,
+        }))
+    }
+
+    /// Returns true if other processes can use this node.
+    pub(super) const fn is_serving(&self) -> bool {
+        self.local_server.is_some()
+    }
+
+    pub(super) fn mark_locks_as_long_lived(&self) {
+        announce(&self.locks);
+    }
+
+    /// Stops the node after its acknowledged writes are durable.
+    pub(super) async fn close(&self) {
+        if let Some(server) = &self.local_server {
+            server.close().await;
+        }
+        #[cfg(feature = "http")]
+        if let Some(http) = &self.http {
+            http.close().await;
+        }
+        self.node.close().await;
+    }
+}
+
+/// Records in the lock files that a server holds them, so that other processes do not wait for their release.
+fn announce(locks: &[FolderLock]) {
+    for lock in locks {
+        // A failure is harmless: other processes then wait a few seconds for the lock.
+        _ = lock.announce_node();
+    }
+}
+
+/// Test-binds the HTTP address before a node's first start, so that a busy address leaves no data folders behind.
+///
+/// # Errors
+/// `UNAVAILABLE` if the address is in use.
+#[cfg(feature = "http")]
+async fn check_http_address_is_free(
+    options: &ClusterOptions,
+    folders: &NodeFolders<'_>,
+) -> Result<()> {
+    let folders_exist = || folders.have_data() || folders.are_locked();
+    if folders_exist() {
+        return Ok(());
+    }
+    let bind_result = bind_http_or_give_up(options, folders_exist).await;
+
+    // Another process may have started the same node meanwhile. A busy address is then expected.
+    if folders_exist() {
+        return Ok(());
+    }
+    bind_result.map(|_listener| ())
+}
+
+/// Binds the HTTP address. Returns None if no address is configured.
+#[cfg(feature = "http")]
+async fn bind_http(options: &ClusterOptions) -> Result<Option<HttpListener>> {
+    let never_give_up_early = || false;
+    bind_http_or_give_up(options, never_give_up_early).await
+}
+
+/// Binds the HTTP address, if one is configured. Retries until [`BIND_TIMEOUT`], or until `should_give_up` is true.
+///
+/// # Errors
+/// `UNAVAILABLE` if the address is in use.
+#[cfg(feature = "http")]
+async fn bind_http_or_give_up(
+    options: &ClusterOptions,
+    should_give_up: impl Fn() -> bool,
+) -> Result<Option<HttpListener>> {
+    let Some(address) = options.http.socket_addr() else { return Ok(None) };
+    let deadline = Instant::now() + BIND_TIMEOUT;
+    loop {
+        match HttpListener::bind(address).await {
+            Ok(listener) => return Ok(Some(listener)),
+            Err(error) if Instant::now() >= deadline || should_give_up() => return Err(error),
+            // Another starting process could be holding the address briefly, to test that it is free.
+            Err(_) => tokio::time::sleep(BIND_RETRY_DELAY).await,
+        }
+    }
+}
+
+/// Rejects the option to evict long-absent members, which is not implemented.
+fn reject_unsupported_eviction(options: &ClusterOptions) -> Result<()> {
+    if options.crdt.eviction_horizon.is_some() {
+        return Err(Error::invalid(
+            "this build can't evict absent members: write \
+             cluster.crdt.eviction_horizon: 0, and remove a member that will not come back",
+        )
+        .with_detail("field", "cluster.crdt.eviction_horizon"));
+    }
+    Ok(())
+}
+
+/// Rejects an HTTP address, which this build does not support, instead of ignoring it.
+#[cfg(not(feature = "http"))]
+fn reject_unsupported_http(options: &ClusterOptions) -> Result<()> {
+    if options.http.socket_addr().is_some() {
+        return Err(Error::invalid(
+            "this build has no HTTP server: build it with the feature http, or remove the \
+             section cluster.http",
+        )
+        .with_detail("field", "cluster.http"));
+    }
+    Ok(())
+}

@@ -1,0 +1,261 @@
+//! Tests of payloads: fixed formats, plain JSON of other programs, round trips.
+
+use bytes::Bytes;
+use proptest::prelude::*;
+
+use super::*;
+
+fn json(value: &Value) -> String {
+    String::from_utf8(encode(value).expect("within the limits")).expect("JSON is UTF-8")
+}
+
+fn read(payload: &str) -> Value {
+    decode(payload.as_bytes()).unwrap_or_else(|error| panic!("{payload}: {error}"))
+}
+
+fn table(pairs: impl IntoIterator<Item = (TableKey, Value)>) -> Value {
+    Value::Table(pairs.into_iter().collect())
+}
+
+#[test]
+fn payload_format_does_not_change() {
+    // Other programs read this format. `$plimsoll` tags a value that plain JSON can't represent.
+    let key = TableKey::from;
+    for (value, payload) in [
+        (Value::from(true), "true"),
+        (Value::from(i64::MIN), "-9223372036854775808"),
+        (Value::from(i64::MAX), "9223372036854775807"),
+        (Value::from(1.0), "1.0"),
+        (Value::from(-0.0), "-0.0"),
+        (Value::from(0.1), "0.1"),
+        (Value::from(1e300), "1e+300"),
+        (Value::from(5e-324), "5e-324"),
+        (Value::from("é\n\0\"\u{1f600}"), "\"é\\n\\u0000\\\"\u{1f600}\""),
+        (Value::table(), "{}"),
+        (table([(1.into(), "a".into()), (2.into(), Value::table())]), r#"["a",{}]"#),
+        (table([(key("b"), 1.into()), (key("a"), 1.5.into())]), r#"{"a":1.5,"b":1}"#),
+        (Value::from(f64::NAN), r#"{"$plimsoll":"float","value":"nan"}"#),
+        (Value::from(f64::NEG_INFINITY), r#"{"$plimsoll":"float","value":"-inf"}"#),
+        (Value::from(vec![0xff, 0]), r#"{"$plimsoll":"bytes","hex":"ff00"}"#),
+        // Mixed keys get a type prefix: integer, float, boolean, string, or hexadecimal (x).
+        (
+            table([
+                (1.into(), "a".into()),
+                (5.into(), "b".into()),
+                (TableKey::Float(0.5), 1.into()),
+                (TableKey::Float(f64::INFINITY), 2.into()),
+                (true.into(), 3.into()),
+                (key("i:1"), 4.into()),
+                (TableKey::String(Bytes::from_static(b"\xff")), 5.into()),
+            ]),
+            concat!(
+                r#"{"$plimsoll":"table","i:1":"a","b:true":3,"i:5":"b","#,
+                r#""f:0.5":1,"f:inf":2,"s:i:1":4,"x:ff":5}"#
+            ),
+        ),
+        (
+            table([(key(TYPE_TAG), "float".into()), (key("value"), "nan".into())]),
+            r#"{"$plimsoll":"table","s:$plimsoll":"float","s:value":"nan"}"#,
+        ),
+    ] {
+        assert_eq!(json(&value), payload);
+        assert_eq!(read(payload), value);
+    }
+}
+
+#[test]
+fn jsonb_payload_format_does_not_change() {
+    // `jsonb` has no negative zero, exponents or NUL characters, so these values need another form.
+    let key = TableKey::from;
+    for (value, payload) in [
+        (Value::from(-0.0), r#"{"$plimsoll": "float", "value": "-0"}"#),
+        (Value::from(0.0), "0.0"),
+        (Value::from(1e16), "10000000000000000.0"),
+        (Value::from("a\0"), r#"{"$plimsoll": "bytes", "hex": "6100"}"#),
+        (table([(1.into(), 1.into()), (2.into(), 0.5.into())]), "[1, 0.5]"),
+        (table([(key("a"), 1.into()), (key("b"), 2.into())]), r#"{"a": 1, "b": 2}"#),
+        // The key "a\0" is written in hexadecimal.
+        (table([(key("a\0"), 1.into())]), r#"{"$plimsoll": "table", "x:6100": 1}"#),
+    ] {
+        let json = encode_jsonb(&value).expect("within the limits");
+        assert_eq!(std::str::from_utf8(&json), Ok(payload));
+        assert_eq!(read(payload), value);
+    }
+
+    // Without an exponent, each of these floats has over 300 digits, so the payload is too long.
+    let tiny: Table = (1..60_000).map(|i| (i, 5e-324)).collect();
+    let error = encode_jsonb(&tiny.into()).expect_err("too many digits");
+    assert_eq!(error.detail("limit"), Some(&PAYLOAD_BYTES_MAX.into()));
+}
+
+#[test]
+fn plain_json_of_other_programs_is_readable() {
+    let key = TableKey::from;
+    for (payload, value) in [
+        (" [ ] ", Value::table()),
+        ("1.50", 1.5.into()),
+        ("1E2", 100.0.into()),
+        ("-0", (-0.0).into()),
+        ("9223372036854775808", 9_223_372_036_854_775_808.0.into()),
+        ("-9223372036854775809", (-9_223_372_036_854_775_808.0).into()),
+        ("123456789012345678901234567890", 123_456_789_012_345_678_901_234_567_890.0.into()),
+        (r#""\u00e9\ud83d\ude00""#, "é\u{1f600}".into()),
+        (r#"{"a":1,"a":2}"#, table([(key("a"), 2.into())])),
+        (r#"{"a":1,"a":null}"#, Value::table()),
+        (r#"{"a":null,"b":1}"#, table([(key("b"), 1.into())])),
+        (r#"{"$plimsoll":null,"b":1}"#, table([(key("b"), 1.into())])),
+        ("[1,null,3]", table([(1.into(), 1.into()), (3.into(), 3.into())])),
+        ("[null]", Value::table()),
+        (r#"{"1":"a"}"#, table([(key("1"), "a".into())])),
+        // This is a table with an integer key, which plain JSON can't represent.
+        (r#"{"i:1":2,"$plimsoll":"table"}"#, table([(1.into(), 2.into())])),
+    ] {
+        assert_eq!(read(payload), value, "{payload}");
+    }
+}
+
+#[test]
+fn invalid_payload_is_an_internal_error() {
+    let too_deep = "[".repeat(VALUE_DEPTH_MAX + 1) + &"]".repeat(VALUE_DEPTH_MAX + 1);
+    let far_too_deep = "[".repeat(100_000);
+    // Each `0e0` becomes a float, which takes nine bytes.
+    let too_large = format!("[{}0]", "0e0,".repeat(VALUE_BYTES_MAX / 9 + 1));
+    let far_too_large = " ".repeat(PAYLOAD_BYTES_MAX + 1);
+    for (payload, message) in [
+        ("", "EOF"),
+        ("hello", "expected value"),
+        ("{\"a\":1", "EOF"),
+        ("1 2", "trailing"),
+        ("null", "null"),
+        ("NaN", "expected value"),
+        ("1e999", "out of range"),
+        (r#""\ud800""#, "hex escape"),
+        (r#"{"$plimsoll":"set"}"#, "reserved"),
+        (r#"{"$plimsoll":1}"#, "reserved"),
+        (r#"{"$plimsoll":"float","value":"1"}"#, "reserved"),
+        (r#"{"$plimsoll":"bytes","hex":"f"}"#, "reserved"),
+        (r#"{"$plimsoll":"bytes","hex":"zz"}"#, "reserved"),
+        (r#"{"$plimsoll":"bytes","hex":"","more":1}"#, "reserved"),
+        (r#"{"$plimsoll":"table","a":1}"#, "reserved"),
+        (r#"{"$plimsoll":"table","f:nan":1}"#, "reserved"),
+        (&too_deep, "deeper than 64"),
+        (&far_too_deep, "deeper than 64"),
+        (&too_large, "too large"),
+        (&far_too_large, "the limit is"),
+    ] {
+        let error = decode(payload.as_bytes()).expect_err(message);
+        assert_eq!(error.kind(), crate::error::ErrorKind::Internal);
+        assert!(error.message().contains(message), "{error}");
+    }
+    assert!(decode(b"\"\xff\"").is_err());
+}
+
+#[test]
+fn the_longest_payload_is_within_its_limit() {
+    let mut strings = Table::new();
+    for _ in 0..(VALUE_BYTES_MAX - 5) / 3 {
+        strings.push(vec![0xff]);
+    }
+    let value = Value::from(strings);
+    let payload = encode(&value).expect("just within the limit of a value");
+    assert!(payload.len() > 10 * VALUE_BYTES_MAX && payload.len() <= PAYLOAD_BYTES_MAX);
+    assert_eq!(decode(&payload), Ok(value));
+}
+
+#[test]
+fn the_deepest_value_round_trips_in_every_form() {
+    for key in [TableKey::from("a"), 1.into(), 7.into()] {
+        let leaf = table([(key.clone(), vec![0xff].into())]);
+        let value = (1..VALUE_DEPTH_MAX).fold(leaf, |inner, _| table([(key.clone(), inner)]));
+        assert_eq!(read(&json(&value)), value);
+        assert!(encode(&table([(key, value)])).is_err());
+    }
+}
+
+fn any_key() -> impl Strategy<Value = TableKey> {
+    // Include strings that could be mistaken for the type tag, or for a typed key such as `i:5`.
+    prop_oneof![
+        any::<bool>().prop_map(TableKey::Boolean),
+        (-2_i64..6).prop_map(TableKey::Integer),
+        any::<i64>().prop_map(TableKey::Integer),
+        any::<f64>().prop_filter_map("NaN is no key", TableKey::float),
+        "[a-z$:]{0,4}|\\$plimsoll|[ifbsx]:[0-9a-f]{1,2}".prop_map(TableKey::from),
+        prop::collection::vec(any::<u8>(), 0..4).prop_map(|bytes| TableKey::String(bytes.into())),
+    ]
+}
+
+fn any_value() -> impl Strategy<Value = Value> {
+    let scalar = prop_oneof![
+        any::<bool>().prop_map(Value::from),
+        any::<i64>().prop_map(Value::from),
+        any::<u64>().prop_map(|bits| Value::from(f64::from_bits(bits))),
+        (-9_i32..9).prop_map(|i| Value::from(f64::from(i) / 2.0)),
+        ".{0,8}".prop_map(Value::from),
+        prop::collection::vec(any::<u8>(), 0..8).prop_map(Value::from),
+        // Strings that also occur in tagged objects, such as `{"$plimsoll":"float","value":"nan"}`.
+        prop::sample::select(vec!["nan", "table", "bytes", "ff"]).prop_map(Value::from),
+    ];
+    scalar.prop_recursive(5, 64, 8, |inner| {
+        prop_oneof![
+            prop::collection::vec(inner.clone(), 0..5).prop_map(|values| {
+                let pairs = (1_i64..).zip(values);
+                Value::Table(pairs.collect())
+            }),
+            prop::collection::vec((any_key(), inner), 0..6)
+                .prop_map(|pairs| Value::Table(pairs.into_iter().collect())),
+        ]
+    })
+}
+
+/// Returns any JSON document, also with the tagged forms of bytes and maps.
+fn any_document() -> impl Strategy<Value = serde_json::Value> {
+    use serde_json::{Value as Json, json};
+    let scalar = prop::sample::select(vec![
+        Json::Null,
+        json!(1),
+        json!(1.0),
+        json!("text"),
+        json!("a\0"),
+        json!({ TYPE_TAG: "bytes", "hex": "61" }),
+        json!({ TYPE_TAG: "bytes", "hex": "6100" }),
+        json!({ TYPE_TAG: "bytes", "hex": "ff" }),
+        json!({ TYPE_TAG: null }),
+    ]);
+    scalar.prop_recursive(4, 32, 4, |inner| {
+        prop_oneof![
+            prop::collection::vec(inner.clone(), 0..4).prop_map(Json::Array),
+            prop::collection::vec(("[a1\0]{0,2}", inner.clone()), 0..4).prop_map(Json::from_iter),
+            (inner.clone(), inner)
+                .prop_map(|(a, b)| json!({ TYPE_TAG: "table", "i:1": a, "i:2": b })),
+        ]
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(2_000))]
+
+    #[test]
+    fn every_value_round_trips(value in any_value()) {
+        for payload in [encode(&value), encode_jsonb(&value)] {
+            prop_assert_eq!(decode(&payload.expect("small")), Ok(value.clone()));
+        }
+    }
+
+    #[test]
+    fn every_document_comes_back_equal(document in any_document()) {
+        prop_assume!(!document.is_null());
+        let (value, shape) = decode_shaped(document.to_string().as_bytes()).unwrap();
+        let stored = Encoded::with_shape(&value, &shape).unwrap();
+        let stored = Encoded::from_bytes(stored.as_bytes().clone()).unwrap();
+        let text = encode_shaped(&stored.decode(), &stored.shape()).unwrap();
+        prop_assert_eq!(serde_json::from_slice::<serde_json::Value>(&text).unwrap(), document);
+
+        let jsonb = encode_shaped_jsonb(&value, &shape).unwrap();
+        prop_assert_eq!(decode_column(&jsonb, JsonColumn::Jsonb), Ok((value, shape)));
+    }
+
+    #[test]
+    fn payload_decoder_never_panics(payload in prop::collection::vec(any::<u8>(), 0..64)) {
+        let _ = decode(&payload);
+    }
+}

@@ -1,0 +1,95 @@
+//! Serves the other processes of this computer that use the node's configuration.
+//!
+//! Such a process may end at any time, and another one takes over. When it closes in order, the
+//! server says goodbye on each connection, so that no write is left with an unknown outcome.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{sleep, timeout};
+
+use super::client_connections::serve;
+use super::handle::NodeHandle;
+use super::listen::{ACCEPT_PAUSE, HANDSHAKE_TIMEOUT};
+use super::owned_task::OwnedTask;
+use crate::gossip::ReplicaKind;
+use crate::limits::CONNECTIONS_MAX;
+use crate::transport::{Greeting, Role, local};
+
+/// Time for which a closing server waits for its running requests and for its clients.
+const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for which the first clients wait until the CRDT replicas of a starting node are ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Server on a Unix socket. Dropping it closes all connections.
+pub(crate) struct LocalServer {
+    /// True once the server closes. The task that accepts and each connection have a receiver.
+    is_closing: watch::Sender<bool>,
+    task: OwnedTask,
+}
+
+impl LocalServer {
+    pub(crate) fn start(listener: local::Listener, node: NodeHandle, name: String) -> Self {
+        let (is_closing, mut receiver) = watch::channel(false);
+        let greeting =
+            Greeting { role: Role::Peer, cluster: None, id: None, name, address: String::new() };
+        let task = OwnedTask::spawn(async move {
+            let mut connections = Vec::new();
+            tokio::select! {
+                biased;
+                () = accept(&listener, &node, &greeting, receiver.clone(), &mut connections) => {}
+                _ = receiver.wait_for(|is_closing| *is_closing) => {}
+            }
+            drop((listener, receiver));
+            // The connections end with this task.
+            std::future::pending::<()>().await;
+        });
+        Self { is_closing, task }
+    }
+
+    /// Removes the socket, answers the running requests, and ends the connections.
+    pub(crate) async fn close(&self) {
+        self.is_closing.send_replace(true);
+        _ = timeout(GOODBYE_TIMEOUT, self.is_closing.closed()).await;
+        self.task.abort();
+    }
+}
+
+async fn accept(
+    listener: &local::Listener,
+    node: &NodeHandle,
+    greeting: &Greeting,
+    is_closing: watch::Receiver<bool>,
+    connections: &mut Vec<OwnedTask>,
+) {
+    let replicas_are_ready = async {
+        node.crdt().until_readable(ReplicaKind::Durable).await;
+        node.crdt().until_readable(ReplicaKind::Volatile).await;
+    };
+    _ = timeout(READY_TIMEOUT, replicas_are_ready).await;
+
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
+        let Ok(stream) = listener.accept().await else {
+            sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        let (node, greeting, mut is_closing) = (node.clone(), greeting.clone(), is_closing.clone());
+        connections.retain(|task| !task.is_finished());
+        connections.push(OwnedTask::spawn(async move {
+            // A process that only tests whether the socket is served sends no handshake.
+            if let Ok(connection) = local::accept(stream, &greeting, HANDSHAKE_TIMEOUT).await {
+                let closing = async { _ = is_closing.wait_for(|is_closing| *is_closing).await };
+                serve(node, connection.sender, connection.receiver, closing).await;
+            }
+            drop((permit, is_closing));
+        }));
+    }
+}
+
+impl std::fmt::Debug for LocalServer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("LocalServer")
+    }
+}

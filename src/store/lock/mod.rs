@@ -1,0 +1,365 @@
+//! Locks: [`StoreHandle::lock`] and its guard.
+//!
+//! `crate::lock::Holder` decides, and a task (module `task`) makes its calls. The task outlives the
+//! guard and the future that waits for it, so that it can resolve a write that is in flight and
+//! delete the entry.
+
+mod task;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use super::{Backend, StoreHandle};
+use crate::entry::{Key, Ttl};
+use crate::error::{Error, ErrorKind, Outcome, Result};
+use crate::limits::{LOCK_RELEASE_MS_MAX, LOCK_TTL_MS_DEFAULT, LOCK_TTL_MS_MIN};
+use crate::lock::{End, Holder, Obstacle, Phase, entry_ttl_ms};
+
+/// Options of [`StoreHandle::lock`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use]
+pub struct LockOptions {
+    ttl: Duration,
+    wait: Duration,
+    clock_bound: Option<Duration>,
+    /// Time that the holder needs to stop its work after a loss. The entry lives that much longer.
+    pub(crate) time_to_stop: Duration,
+}
+
+impl Default for LockOptions {
+    fn default() -> Self {
+        Self {
+            ttl: Duration::from_millis(LOCK_TTL_MS_DEFAULT),
+            wait: Duration::MAX,
+            clock_bound: None,
+            time_to_stop: Duration::ZERO,
+        }
+    }
+}
+
+impl LockOptions {
+    /// Sets the time for which the lock counts as held without a renewal. The default is 30 s.
+    pub const fn ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = ttl;
+        self
+    }
+
+    /// Limits the time to wait for the lock. Zero means one attempt. The default is no limit.
+    pub const fn wait(mut self, wait: Duration) -> Self {
+        self.wait = wait;
+        self
+    }
+
+    /// Sets the `raft.clock_bound` of the cluster, for a client whose configuration lacks it.
+    pub const fn clock_bound(mut self, clock_bound: Duration) -> Self {
+        self.clock_bound = Some(clock_bound);
+        self
+    }
+}
+
+impl StoreHandle {
+    /// Waits until the key is free, and holds it as a lock until the guard is released or dropped.
+    ///
+    /// The wait goes on while the store is unavailable. If the future is dropped, the lock removes
+    /// in the background what it may have written.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use plimsoll::store::{LockOptions, MemoryOptions, MemoryStore, StoreHandle};
+    ///
+    /// # async fn run_job(_token: u64) {}
+    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
+    /// let jobs = StoreHandle::new("app:jobs", MemoryStore::open(MemoryOptions::default()));
+    /// let lock = jobs.lock("nightly", LockOptions::default().ttl(Duration::from_secs(10))).await?;
+    /// tokio::select! {
+    ///     () = run_job(lock.token()) => lock.release().await?,
+    ///     error = lock.lost() => return Err(error),
+    /// }
+    /// # Ok::<(), plimsoll::error::Error>(()) }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// - At the end of [`LockOptions::wait`]: `ALREADY_EXISTS` if someone else has the key, or else
+    ///   the last error of the store.
+    /// - `INVALID` if the store lacks conditional writes or watches, if the TTL is out of range, or
+    ///   outside a tokio runtime.
+    /// - `PERMISSION_DENIED` without `store.key.get`, `store.key.set` and `store.key.delete`.
+    pub async fn lock(&self, key: &str, options: LockOptions) -> Result<Lock> {
+        self.start_lock(key, &options)?.acquired().await
+    }
+
+    /// Starts to acquire a lock.
+    pub(crate) fn start_lock(&self, key: &str, options: &LockOptions) -> Result<Attempt> {
+        let start = || {
+            let (store, key) = self.for_lock(key)?;
+            let context = &self.lock_context;
+            let mut early = options.time_to_stop;
+            if self.backend() != Backend::Memory {
+                let clock_bound = options.clock_bound.unwrap_or(context.clock_bound);
+                early = early.saturating_add(clock_bound).saturating_add(context.election_timeout);
+            }
+            let ttl_ms = milliseconds(options.ttl);
+            if ttl_ms < LOCK_TTL_MS_MIN {
+                let message = format!(
+                    "the ttl of the lock is {:?}; set {LOCK_TTL_MS_MIN}ms or more",
+                    options.ttl
+                );
+                return Err(Error::invalid(message).with_detail("limit", LOCK_TTL_MS_MIN as usize));
+            }
+            let entry_ttl = Ttl::from_ms(entry_ttl_ms(ttl_ms, milliseconds(early)))?;
+            let entry_ttl = entry_ttl.expect("the ttl has a minimum");
+
+            // A browser has no tokio runtime. This constant lets the compiler omit the task there.
+            let is_browser = cfg!(all(target_family = "wasm", target_os = "unknown"));
+            if is_browser || tokio::runtime::Handle::try_current().is_err() {
+                return Err(Error::invalid("a lock needs a tokio runtime, in which it is renewed"));
+            }
+            let holder = Holder::new(ttl_ms, entry_ttl.as_ms(), milliseconds(options.wait));
+            let state = watch::Sender::new(State { holder, error: None, is_closed: false });
+            let shared = Arc::new(Shared { key, start: Instant::now(), state });
+            task::spawn(Arc::clone(&shared), store, entry_ttl, context.is_closing.subscribe())?;
+            Ok(Attempt(shared))
+        };
+        start().map_err(|error: Error| error.or_outcome(Outcome::None))
+    }
+}
+
+/// Guard of a lock, returned by [`StoreHandle::lock`]. The lock renews itself while the guard lives.
+///
+/// Dropping the guard releases the lock in the background.
+#[must_use = "dropping the guard releases the lock"]
+pub struct Lock {
+    attempt: Attempt,
+    token: u64,
+}
+
+impl Lock {
+    /// Returns the fencing token. Each later holder of the key has a greater one.
+    #[must_use]
+    pub const fn token(&self) -> u64 {
+        self.token
+    }
+
+    /// Returns true if the lock counts as held at this moment. Once false, it stays false.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        let shared = &self.attempt.0;
+        // Read the clock under the lock, so that a renewal is either seen or too late for all.
+        let state = shared.state.borrow();
+        !state.is_closed && matches!(state.holder.phase(shared.now_ms()), Phase::Held { .. })
+    }
+
+    /// Waits until the lock is no longer held, and returns why.
+    ///
+    /// `details.reason` is `expired` or `removed` (`CONFLICT`), or `released` or `closed`
+    /// (`CANCELED`).
+    pub async fn lost(&self) -> Error {
+        let shared = &self.attempt.0;
+        shared.wait_for(|state, now_ms| state.end_error(&shared.key, now_ms)).await
+    }
+
+    /// Releases the lock, and waits until its entry is deleted. Releasing again does no harm.
+    ///
+    /// # Errors
+    /// - The error of [`lost`](Self::lost) if the lock was lost before.
+    /// - `TIMEOUT` if the store does not confirm the delete in time. The lock goes on trying, and
+    ///   the entry expires at the latest.
+    pub async fn release(&self) -> Result<()> {
+        let shared = &self.attempt.0;
+        let is_cleaned_up = self.attempt.release().await;
+        shared.update(|state, now_ms| match state.holder.phase(now_ms) {
+            Phase::Ended(End::Released) if is_cleaned_up => Ok(()),
+            Phase::Ended(End::Released) if !state.is_closed => {
+                let message = format!("the release of the lock {:?} is not confirmed", shared.key);
+                Err(Error::timeout(state.with_cause(message)).with_outcome(Outcome::Unknown))
+            }
+            _ => Err(state.end_error(&shared.key, now_ms).expect("a released lock has ended")),
+        })
+    }
+
+    /// Releases the lock without waiting, as dropping the guard does.
+    #[cfg(feature = "lua-api")]
+    pub(crate) fn start_release(&self) {
+        self.attempt.0.start_release();
+    }
+
+    /// Returns the time at which the lock ends or has ended for lack of a renewal.
+    #[cfg(feature = "cli")]
+    pub(crate) fn held_until(&self) -> Instant {
+        let shared = &self.attempt.0;
+        shared.start + Duration::from_millis(shared.state.borrow().holder.held_until_ms())
+    }
+}
+
+impl fmt::Debug for Lock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("Lock");
+        fields.field("key", &self.attempt.0.key).field("token", &self.token).finish()
+    }
+}
+
+/// The caller's end of a lock that may not be acquired yet. Dropping it releases the lock.
+pub(crate) struct Attempt(Arc<Shared>);
+
+impl Attempt {
+    /// Waits until the lock is held, or the holder gives up.
+    pub(crate) async fn acquired(self) -> Result<Lock> {
+        let token = self.0.wait_for(|state, now_ms| match state.holder.phase(now_ms) {
+            Phase::Waiting => None,
+            Phase::Held { token } if !state.is_closed => Some(Ok(token)),
+            _ => {
+                state.holder.release(now_ms);
+                state.end_error(&self.0.key, now_ms).map(Err)
+            }
+        });
+        Ok(Lock { token: token.await?, attempt: self })
+    }
+
+    /// Returns a future that yields the error of the store if the attempt has to wait for the store.
+    #[cfg(feature = "cli")]
+    pub(crate) fn failure(&self) -> impl Future<Output = Error> + use<> {
+        let shared = Arc::clone(&self.0);
+        async move {
+            let failure = |state: &mut State, now_ms| match state.holder.obstacle() {
+                Some(Obstacle::Taken) | None => None,
+                _ if state.holder.phase(now_ms) != Phase::Waiting => None,
+                Some(obstacle) => Some(state.obstacle_error(&shared.key, obstacle)),
+            };
+            shared.wait_for(failure).await
+        }
+    }
+
+    /// Releases the lock. Returns true if its entry is gone in time.
+    async fn release(&self) -> bool {
+        self.0.start_release();
+        let done = self.0.wait_for(|state, now_ms| {
+            let is_over = state.is_closed || state.holder.is_done(now_ms);
+            is_over.then(|| state.holder.is_cleaned_up())
+        });
+        timeout(Duration::from_millis(LOCK_RELEASE_MS_MAX), done).await.unwrap_or(false)
+    }
+}
+
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        self.0.start_release();
+    }
+}
+
+/// State that the caller and the task of a lock share.
+struct Shared {
+    key: Key,
+    /// Time 0 of the holder's clock.
+    start: Instant,
+    state: watch::Sender<State>,
+}
+
+struct State {
+    holder: Holder,
+    /// Error of the last call, or None if it has succeeded.
+    error: Option<Error>,
+    /// True if the engine has closed before the lock was released.
+    is_closed: bool,
+}
+
+impl Shared {
+    fn now_ms(&self) -> u64 {
+        milliseconds(self.start.elapsed())
+    }
+
+    /// Calls `change` with the state and the time, and wakes those who wait for a change.
+    fn update<T>(&self, change: impl FnOnce(&mut State, u64) -> T) -> T {
+        let mut result = None;
+        self.state.send_if_modified(|state| {
+            let before = (state.holder, state.is_closed);
+            result = Some(change(state, self.now_ms()));
+            before != (state.holder, state.is_closed)
+        });
+        result.expect("the closure has run")
+    }
+
+    /// Calls `check` after each change and at each deadline of the holder, until it has a result.
+    ///
+    /// Each caller has its own timer, so it notices a loss even while the task waits for the store.
+    async fn wait_for<T>(&self, mut check: impl FnMut(&mut State, u64) -> Option<T>) -> T {
+        let mut changes = self.state.subscribe();
+        loop {
+            let (result, delay_ms) = self.update(|state, now_ms| {
+                let result = check(state, now_ms);
+                (result, state.holder.wake_at(now_ms).unwrap_or(u64::MAX) - now_ms)
+            });
+            if let Some(result) = result {
+                return result;
+            }
+            _ = timeout(Duration::from_millis(delay_ms), changes.changed()).await;
+        }
+    }
+
+    fn start_release(&self) {
+        self.update(|state, now_ms| state.holder.release(now_ms));
+    }
+}
+
+impl State {
+    /// Returns the reason why the lock has ended, or None if it has not.
+    fn end_error(&self, key: &Key, now_ms: u64) -> Option<Error> {
+        let (kind, reason, problem) = match self.holder.phase(now_ms) {
+            Phase::Ended(End::GaveUp(obstacle)) => return Some(self.obstacle_error(key, obstacle)),
+            Phase::Ended(End::Removed) => {
+                (ErrorKind::Conflict, "removed", "is lost: its entry was removed or overwritten")
+            }
+            _ if self.is_closed => (ErrorKind::Canceled, "closed", "has ended with its engine"),
+            Phase::Ended(End::Expired) => {
+                (ErrorKind::Conflict, "expired", "is lost: no renewal was confirmed within its ttl")
+            }
+            Phase::Ended(End::Released) => (ErrorKind::Canceled, "released", "is released"),
+            Phase::Waiting | Phase::Held { .. } => return None,
+        };
+        let error = Error::new(kind, self.with_cause(format!("the lock {key:?} {problem}")));
+        Some(error.with_detail("reason", reason).with_retryable(false))
+    }
+
+    fn obstacle_error(&self, key: &Key, obstacle: Obstacle) -> Error {
+        let error = match (obstacle, &self.error) {
+            (Obstacle::Taken, _) => Error::already_exists("someone else holds it"),
+            (Obstacle::SlowStore, _) => {
+                Error::timeout("a write takes more than half of the ttl; set a longer ttl")
+            }
+            // The details could name a write, which the lock resolves itself.
+            (Obstacle::Failure, Some(error)) if error.outcome() == Some(Outcome::Unknown) => {
+                Error::new(error.kind(), error.message())
+            }
+            (Obstacle::Failure, Some(error)) => error.clone(),
+            (Obstacle::Failure, None) => Error::timeout("the store did not answer in time"),
+        };
+        let may_have_entry = obstacle != Obstacle::Taken && !self.holder.is_cleaned_up();
+        let outcome = match error.kind() {
+            ErrorKind::Timeout
+            | ErrorKind::Unavailable
+            | ErrorKind::Canceled
+            | ErrorKind::Internal
+                if may_have_entry =>
+            {
+                Outcome::Unknown
+            }
+            _ => Outcome::None,
+        };
+        error.context(format_args!("the lock {key:?} is not acquired")).with_outcome(outcome)
+    }
+
+    /// Adds the error of the last call to a message.
+    fn with_cause(&self, message: String) -> String {
+        match &self.error {
+            Some(error) => format!("{message} ({})", error.message()),
+            None => message,
+        }
+    }
+}
+
+fn milliseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,40 @@
+//! The link between an engine and its locks, which each handle of the engine carries.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::limits::LOCK_RELEASE_MS_MAX;
+
+/// The part of an engine that its locks need.
+pub(crate) struct LockContext {
+    /// Maximum difference between the clocks of the voters.
+    pub(crate) clock_bound: Duration,
+    /// Maximum time for a round trip between the voters. A longer one elects no leader.
+    pub(crate) election_timeout: Duration,
+    /// True once the engine closes. The task of each lock has a receiver.
+    pub(super) is_closing: watch::Sender<bool>,
+}
+
+impl Default for LockContext {
+    /// Returns the context for a cluster with the default options.
+    fn default() -> Self {
+        Self {
+            clock_bound: Duration::from_secs(10),
+            election_timeout: Duration::from_secs(1),
+            is_closing: watch::Sender::new(false),
+        }
+    }
+}
+
+impl LockContext {
+    /// Ends all locks, and waits for the releases that are under way.
+    pub(crate) async fn close(&self) {
+        self.is_closing.send_replace(true);
+        // An engine without locks needs no timer.
+        if !self.is_closing.is_closed() {
+            _ = timeout(Duration::from_millis(LOCK_RELEASE_MS_MAX), self.is_closing.closed()).await;
+        }
+    }
+}

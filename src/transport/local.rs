@@ -1,0 +1,181 @@
+//! Connections between the processes of one user on one computer, over a Unix socket.
+//!
+//! They use the same handshake and frames as TCP connections. The mode of the socket's file decides
+//! who may connect, so their secret is public. Systems without Unix sockets get `Unsupported`.
+#![cfg_attr(
+    not(feature = "store"),
+    allow(dead_code, unused_imports, reason = "only an engine listens")
+)]
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tokio::io::split;
+use tokio::net::TcpStream;
+
+use super::{Connection, Greeting, Secret, TransportError, handshake};
+use crate::fork::AsRawFd as _;
+use crate::kv::NEWEST_FORMAT;
+
+pub(crate) use system::{Listener, is_listening};
+
+/// Start of a client's address that names a socket. An absolute path follows.
+const PREFIX: &str = "unix:";
+
+/// Secret of all these connections.
+pub(crate) const SECRET: Secret = Secret::from_bytes([0; 32]);
+
+/// Returns the address of a socket for a client, or None if the system has no such sockets or the path
+/// is not UTF-8.
+pub(crate) fn address_of(socket: &Path) -> Option<String> {
+    let socket = std::path::absolute(socket).ok().filter(|_| cfg!(unix))?;
+    Some(format!("{PREFIX}{}", socket.to_str()?))
+}
+
+/// Returns the socket that an address names, or None for `host:port`.
+pub(crate) fn socket_of(address: &str) -> Option<PathBuf> {
+    address.strip_prefix(PREFIX).map(PathBuf::from).filter(|path| path.is_absolute())
+}
+
+pub(crate) async fn connect(
+    socket: &Path,
+    greeting: &Greeting,
+    timeout: Duration,
+) -> Result<Connection, TransportError> {
+    let stream = system::dial(socket).map_err(|error| TransportError::Unreachable {
+        address: socket.display().to_string(),
+        why: error.to_string(),
+    })?;
+    let file = stream.as_raw_fd();
+    let (reader, writer) = split(stream);
+    let connection =
+        handshake::initiate_for_format(NEWEST_FORMAT, reader, writer, &SECRET, greeting, timeout);
+    Ok(connection.await?.marked(file))
+}
+
+pub(crate) async fn accept(
+    stream: TcpStream,
+    greeting: &Greeting,
+    timeout: Duration,
+) -> Result<Connection, TransportError> {
+    let file = stream.as_raw_fd();
+    let (reader, writer) = split(stream);
+    Ok(handshake::respond(reader, writer, &SECRET, greeting, timeout).await?.marked(file))
+}
+
+#[cfg(all(unix, not(madsim)))]
+mod system {
+    use std::fs::{self, File, Permissions};
+    use std::os::fd::AsRawFd as _;
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+
+    use socket2::{Domain, SockAddr, Socket, Type};
+    use tokio::net::UnixListener;
+
+    use super::{Path, PathBuf, TcpStream, io};
+    use crate::fork::Marked;
+    use crate::limits::CONNECTIONS_MAX;
+
+    /// Listening socket. Dropping it removes its file.
+    pub(crate) struct Listener {
+        listener: Marked<UnixListener>,
+        path: PathBuf,
+        inode: u64,
+    }
+
+    impl Listener {
+        /// Listens at a path, in place of an earlier socket. Only the owner may connect.
+        pub(crate) fn bind(path: &Path) -> io::Result<Self> {
+            _ = fs::remove_file(path);
+            let listener = Marked::open(|| {
+                let socket = new_socket()?;
+                with_address(path, |address| socket.bind(address))?;
+                // Nobody can connect before `listen`.
+                fs::set_permissions(path, Permissions::from_mode(0o600))?;
+                socket.listen(CONNECTIONS_MAX as i32)?;
+                UnixListener::from_std(socket.into())
+            })?;
+            Ok(Self { listener, path: path.to_owned(), inode: fs::metadata(path)?.ino() })
+        }
+
+        pub(crate) async fn accept(&self) -> io::Result<TcpStream> {
+            to_stream(self.listener.accept().await?.0.into_std()?.into())
+        }
+    }
+
+    impl Drop for Listener {
+        fn drop(&mut self) {
+            // A successor may have its own socket at the path already.
+            if fs::metadata(&self.path).is_ok_and(|file| file.ino() == self.inode) {
+                _ = fs::remove_file(&self.path);
+            }
+        }
+    }
+
+    /// Returns true if a process listens at the path, and this one may connect.
+    pub(crate) fn is_listening(path: &Path) -> bool {
+        connect(path).map_or_else(|error| error.kind() == io::ErrorKind::WouldBlock, |_| true)
+    }
+
+    pub(super) fn dial(path: &Path) -> io::Result<TcpStream> {
+        to_stream(connect(path)?)
+    }
+
+    /// Connects at once, or fails with `WouldBlock` if too many connections wait.
+    fn connect(path: &Path) -> io::Result<Socket> {
+        let socket = new_socket()?;
+        with_address(path, |address| socket.connect(address))?;
+        Ok(socket)
+    }
+
+    fn new_socket() -> io::Result<Socket> {
+        let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+        socket.set_nonblocking(true)?;
+        Ok(socket)
+    }
+
+    /// Gives a socket the type of all connections. Reading and writing are the same for each family.
+    fn to_stream(socket: Socket) -> io::Result<TcpStream> {
+        TcpStream::from_std(socket.into())
+    }
+
+    /// Calls a function with the address of a path.
+    ///
+    /// An address has room for about 100 bytes. Linux reaches a longer path through its open folder.
+    fn with_address(path: &Path, call: impl FnOnce(&SockAddr) -> io::Result<()>) -> io::Result<()> {
+        match (SockAddr::unix(path), path.parent(), path.file_name()) {
+            (Err(_), Some(folder), Some(name)) if cfg!(target_os = "linux") => {
+                let folder = File::open(folder)?;
+                let link = PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd()));
+                call(&SockAddr::unix(link.join(name))?)
+            }
+            (address, ..) => call(&address?),
+        }
+    }
+}
+
+#[cfg(not(all(unix, not(madsim))))]
+mod system {
+    use super::{Path, TcpStream, io};
+
+    pub(crate) enum Listener {}
+
+    impl Listener {
+        pub(crate) fn bind(_: &Path) -> io::Result<Self> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        pub(crate) async fn accept(&self) -> io::Result<TcpStream> {
+            match *self {}
+        }
+    }
+
+    pub(crate) fn is_listening(_: &Path) -> bool {
+        false
+    }
+
+    pub(super) fn dial(_: &Path) -> io::Result<TcpStream> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}

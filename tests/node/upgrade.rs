@@ -1,0 +1,176 @@
+//! Nodes and clients of this release, together with those of a release that has format version 1.
+//!
+//! `PLIMSOLL_OLD` names the older program; `.ci/old-release` builds it.
+
+use std::process::Command;
+
+use crate::support::processes::{PATIENCE, Processes, skipped};
+
+const NEW: &str = env!("CARGO_BIN_EXE_plimsoll");
+const DOCUMENT: &str = r#"{"owner":null,"tags":[]}"#;
+/// The document without its shape.
+const PLAIN: &str = r#"{"tags":{}}"#;
+const ONE_NODE: &str = "version: '1.0'
+namespace: app
+entries: [{name: deployments, kind: store.kv.raft, namespace: deployments}]
+cluster: {enabled: true, raft: {data_dir: data}}";
+const STORES: [&str; 2] = ["deployments", "crdt-durable:documents"];
+const SWITCHED: &str = "has switched to a new format version";
+
+fn old_program() -> Option<String> {
+    let program = std::env::var("PLIMSOLL_OLD").ok();
+    if program.is_none() {
+        skipped("PLIMSOLL_OLD names no older release");
+    }
+    program
+}
+
+impl Processes {
+    fn with(&mut self, program: &str) -> &mut Self {
+        program.clone_into(&mut self.program);
+        self
+    }
+
+    /// Repeats a command at one node until it succeeds, and returns its output.
+    fn succeed(&self, node: usize, arguments: &[&str]) -> String {
+        self.wait(PATIENCE, || match self.cli_at([node], arguments) {
+            (true, text) => Ok(text.trim_end().to_owned()),
+            (false, text) => Err(text),
+        })
+    }
+
+    fn wait_for_log(&self, node: usize, text: &str) {
+        self.wait(PATIENCE, || self.log(node).contains(text).then_some(()).ok_or(text.to_owned()));
+    }
+
+    /// Writes the document at each node, and checks what each node returns.
+    fn assert_document_becomes(&self, expected: &str) {
+        for store in STORES {
+            for writer in 0..3 {
+                let key = format!("{writer} {expected}");
+                self.succeed(writer, &["set", "--json", store, &key, DOCUMENT]);
+                for reader in 0..3 {
+                    assert_eq!(self.succeed(reader, &["get", store, &key]), expected, "{store}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn cluster_switches_after_its_last_member_is_upgraded() {
+    let Some(old) = old_program() else { return };
+    let mut cluster = Processes::made();
+    cluster.with(&old).run_all();
+    cluster.succeed(0, &["set", "deployments", "from before", "kept"]);
+
+    // A newer and an older node lead in turn.
+    for node in [0, 1] {
+        cluster.kill(node);
+        cluster.with(NEW).run(node);
+        cluster.lead(2 * node);
+        cluster.assert_document_becomes(PLAIN);
+    }
+    cluster.become_equal();
+    assert!(!cluster.logs().contains(SWITCHED));
+
+    // Until the switch, a node can return to the older release.
+    cluster.kill(0);
+    cluster.with(&old).run(0);
+    cluster.become_equal();
+
+    for node in [0, 2] {
+        cluster.kill(node);
+        cluster.with(NEW).run(node);
+        cluster.catches_up(node);
+    }
+    (0..3).for_each(|node| cluster.wait_for_log(node, SWITCHED));
+    cluster.assert_document_becomes(DOCUMENT);
+    assert_eq!(cluster.succeed(0, &["get", "deployments", "from before"]), "kept");
+    cluster.become_equal();
+}
+
+#[test]
+fn older_client_gets_the_values_that_it_knows() {
+    let Some(old) = old_program() else { return };
+    let mut cluster = Processes::start();
+    let before = cluster.succeed(0, &["list", "--position", "deployments"]);
+    for store in STORES {
+        cluster.succeed(0, &["set", "--json", store, "k", DOCUMENT]);
+        assert_eq!(cluster.succeed(0, &["get", store, "k"]), DOCUMENT);
+    }
+
+    cluster.with(&old);
+    for store in STORES {
+        assert_eq!(cluster.succeed(0, &["get", store, "k"]), PLAIN);
+        assert_eq!(cluster.succeed(0, &["list", store]), format!("k\t{PLAIN}"));
+        cluster.succeed(0, &["set", store, "from an older client", "1"]);
+    }
+    let change = cluster.succeed(0, &["watch", "deployments", "--after", &before, "--count", "1"]);
+    assert!(change.contains(PLAIN), "{change}");
+
+    // Each release restores its own backup, and the newer one also that of the older.
+    for (writer, restorer, expected) in
+        [(&*old, &*old, PLAIN), (&old, NEW, PLAIN), (NEW, NEW, DOCUMENT)]
+    {
+        let folder = tempfile::tempdir().unwrap();
+        let backup = folder.path().join("backup");
+        cluster.with(writer).succeed(0, &["backup", backup.to_str().unwrap()]);
+        let run = |arguments: &[&str]| {
+            let output =
+                Command::new(restorer).args(arguments).current_dir(&folder).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+            String::from_utf8(output.stdout).unwrap()
+        };
+        std::fs::write(folder.path().join("one.yaml"), ONE_NODE).unwrap();
+        run(&["restore", "backup", "--config", "one.yaml"]);
+        assert_eq!(
+            run(&["get", "app:deployments", "k", "--config", "one.yaml"]).trim_end(),
+            expected
+        );
+    }
+}
+
+#[test]
+fn older_node_is_refused_after_the_switch() {
+    let Some(old) = old_program() else { return };
+    let mut cluster = Processes::places(4, 3);
+    (0..3).for_each(|node| cluster.run(node));
+    (0..3).for_each(|node| cluster.wait_for_log(node, SWITCHED));
+
+    cluster.with(&old).run(3);
+    cluster.wait_for_log(3, "the peer uses version 2 of the protocol");
+    cluster.wait_for_log(0, "n4 runs an older release of Plimsoll");
+    assert!(!cluster.with(NEW).succeed(0, &["member", "list"]).contains("n4"));
+
+    cluster.kill(2);
+    cluster.with(&old).run(2);
+    let (status, last_line) = cluster.ended(2);
+    assert!(!status.success() && last_line.contains("another version"), "{last_line}");
+
+    // The refused nodes have lost nothing.
+    cluster.kill(3);
+    cluster.with(NEW).run(2);
+    cluster.run(3);
+    cluster.become_equal();
+}
+
+#[test]
+fn first_write_to_an_older_folder_keeps_its_shape() {
+    let Some(old) = old_program() else { return };
+    for store in ["app:deployments", "app:sessions", "app:records"] {
+        let folder = tempfile::tempdir().unwrap();
+        let run = |program: &str, arguments: &[&str]| {
+            let output =
+                Command::new(program).args(arguments).current_dir(&folder).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+            String::from_utf8(output.stdout).unwrap()
+        };
+        run(&old, &["set", "--json", store, "old", DOCUMENT]);
+        run(NEW, &["set", "--json", store, "new", DOCUMENT]);
+        assert_eq!(run(NEW, &["list", store]), format!("new\t{DOCUMENT}\nold\t{PLAIN}\n"));
+        if store == "app:records" {
+            assert_eq!(run(&old, &["list", store]), format!("new\t{PLAIN}\nold\t{PLAIN}\n"));
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! Tests several engines with one configuration: one runs the node, and the others take over.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use plimsoll::Config;
+use plimsoll::blocking::{Plimsoll, Store};
+use plimsoll::config::LoadOptions;
+use plimsoll::entry::{Condition, PutOptions};
+use plimsoll::error::{ErrorKind, Outcome};
+use plimsoll::storage_fs::is_locked;
+use plimsoll::store::{LockOptions, WatchQuery};
+use plimsoll::value::Value;
+use tempfile::TempDir;
+
+use crate::support::processes::{PATIENCE, Processes};
+
+const CONFIG: &str = r#"
+version: "1.0"
+namespace: app
+cluster: {enabled: true, name: local, raft: {data_dir: data}}
+entries:
+  - {name: cache, kind: store.memory}
+  - {name: jobs, kind: store.kv.raft, namespace: jobs}
+  - {name: sessions, kind: store.kv.crdt, namespace: sessions, durable: true}
+"#;
+
+/// Folder with a configuration. Its path is too long for the address of a socket.
+struct Site {
+    _root: TempDir,
+    folder: PathBuf,
+}
+
+impl Site {
+    fn new() -> Self {
+        let root = TempDir::new().unwrap();
+        let folder = root.path().join("x".repeat(if cfg!(target_os = "linux") { 120 } else { 1 }));
+        fs::create_dir(&folder).unwrap();
+        fs::write(folder.join("c.yaml"), CONFIG).unwrap();
+        Self { _root: root, folder }
+    }
+
+    fn open(&self) -> Plimsoll {
+        open(&self.folder.join("c.yaml"))
+    }
+
+    /// Starts a process that has written to a store, and stays.
+    fn worker(&self) -> Process {
+        let script = "assert(require('store').get('app:jobs'):set('worker', 1)) print('up') io.stdout:flush() require('time').sleep(600)";
+        fs::write(self.folder.join("worker.lua"), script).unwrap();
+        self.start(&["run", "--config", "c.yaml", "worker.lua"])
+    }
+
+    fn start(&self, arguments: &[&str]) -> Process {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_plimsoll"));
+        command.args(arguments).current_dir(&self.folder).stdout(Stdio::piped());
+        command.stderr(fs::File::create(self.folder.join("log")).unwrap());
+        let mut process = Process(command.spawn().unwrap());
+        let mut line = String::new();
+        BufReader::new(process.0.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+        assert!(!line.is_empty(), "{}", fs::read_to_string(self.folder.join("log")).unwrap());
+        process
+    }
+
+    fn raft_folder(&self) -> PathBuf {
+        self.folder.join("data/_sys/raft")
+    }
+
+    fn is_held_by(&self, process: u32) -> bool {
+        let line = fs::read_to_string(self.raft_folder().join("lock")).unwrap();
+        is_locked(&self.raft_folder())
+            && line.split([' ', ',', '\n']).nth(1) == Some(&process.to_string())
+    }
+}
+
+/// Process that is killed when this value is dropped.
+struct Process(Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        _ = self.0.kill();
+        _ = self.0.wait();
+    }
+}
+
+fn open(file: &Path) -> Plimsoll {
+    Plimsoll::open(Config::load(file, LoadOptions::default()).unwrap()).unwrap()
+}
+
+fn wait_until(what: &str, condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    while !condition() {
+        assert!(Instant::now() < deadline, "not in time: {what}");
+        thread::sleep(Duration::from_millis(10));
+    }
+}
+
+fn count(store: &Store) -> i64 {
+    match store.get("n").unwrap() {
+        Some(Value::Integer(count)) => count,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Adds 1 by compare-and-set. Only a conflict may fail it.
+fn increment(store: &Store) {
+    loop {
+        let entry = store.entry("n").unwrap().unwrap();
+        let Value::Integer(count) = entry.value else { panic!("{entry:?}") };
+        let options = PutOptions { condition: Condition::Version(entry.version), ttl: None };
+        match store.put("n", count + 1, options) {
+            Ok(_) => return,
+            Err(error) => assert_eq!(error.kind(), ErrorKind::Conflict, "{error}"),
+        }
+    }
+}
+
+#[test]
+fn counter_stays_exact_when_the_process_of_the_node_is_killed() {
+    let site = Site::new();
+    let worker = site.worker();
+    let engines = [site.open(), site.open(), site.open()];
+    let stores = engines.each_ref().map(|engine| engine.store("app:jobs").unwrap());
+    stores[0].set("n", 0, None).unwrap();
+    let lock = stores[1].lock("nightly", LockOptions::default()).unwrap();
+    let watch = stores[2].watch(&WatchQuery { prefix: "n".into(), after: None }).unwrap();
+    assert!(site.is_held_by(worker.0.id()));
+
+    thread::scope(|scope| {
+        for store in &stores {
+            scope.spawn(|| (0..40).for_each(|_| increment(store)));
+        }
+        wait_until("some steps", || count(&stores[0]) >= 20);
+        drop(worker);
+    });
+    assert_eq!(count(&stores[0]), 120);
+    assert!(site.is_held_by(std::process::id()));
+    let events = watch.flat_map(|change| change.unwrap().events);
+    let counts =
+        events.filter(|event| event.key.as_str() == "n").map(|event| event.entry.unwrap().value);
+    assert_eq!(
+        counts.take(120).collect::<Vec<_>>(),
+        (1..=120).map(Value::Integer).collect::<Vec<_>>()
+    );
+    lock.release().unwrap();
+}
+
+#[test]
+fn engines_that_start_together_share_the_node_and_no_memory_store() {
+    let site = Site::new();
+    let engines = [(); 4].map(|()| site.open());
+    thread::scope(|scope| {
+        for (index, engine) in engines.iter().enumerate() {
+            scope.spawn(move || {
+                for store in ["app:jobs", "app:sessions", "app:cache"] {
+                    engine.store(store).unwrap().set(&index.to_string(), 1, None).unwrap();
+                }
+            });
+        }
+    });
+    for engine in &engines {
+        let keys = |id| engine.store(id).unwrap().list(&Default::default()).unwrap().items.len();
+        assert_eq!(["app:jobs", "app:sessions", "app:cache"].map(keys), [4, 4, 1]);
+    }
+    let socket = site.folder.join("data/_sys/socket");
+    assert_eq!(fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o600);
+
+    engines.iter().for_each(Plimsoll::close);
+    assert!(!socket.exists());
+    wait_until("the folder is free", || !is_locked(&site.raft_folder()));
+}
+
+#[test]
+fn crdt_writes_do_not_fail_while_engines_close_in_turn() {
+    let site = Site::new();
+    let engines = [(); 5].map(|()| site.open());
+    for engine in &engines {
+        engine.store("app:sessions").unwrap().set("first", 1, None).unwrap();
+    }
+    let (last, others) = engines.split_last().unwrap();
+    let store = last.store("app:sessions").unwrap();
+    thread::scope(|scope| {
+        let closing = scope.spawn(|| {
+            for engine in others {
+                thread::sleep(Duration::from_millis(200));
+                engine.close();
+            }
+        });
+        let closing = std::sync::Arc::new(closing);
+        for key in ["a", "b", "c", "d"] {
+            let (closing, store) = (closing.clone(), &store);
+            scope.spawn(move || {
+                for round in (0..).take_while(|_| !closing.is_finished()) {
+                    store.set(key, round, None).unwrap();
+                    assert_eq!(store.get(key).unwrap(), Some(Value::Integer(round)));
+                }
+            });
+        }
+    });
+}
+
+#[test]
+fn engine_leaves_the_folder_to_a_node_that_restarts() {
+    let site = Site::new();
+    let node = site.start(&["node", "--config", "c.yaml"]);
+    let engine = site.open();
+    let jobs = engine.store("app:jobs").unwrap();
+    jobs.set("n", 1, None).unwrap();
+
+    drop(node);
+    let error = jobs.get("n").unwrap_err();
+    assert_eq!((error.outcome(), error.retryable()), (Some(Outcome::None), true), "{error}");
+    assert!(!is_locked(&site.raft_folder()));
+
+    let _node = site.start(&["node", "--config", "c.yaml"]);
+    increment(&jobs);
+    assert_eq!(count(&jobs), 2);
+}
+
+#[test]
+fn engine_that_opens_while_the_node_is_down_gives_the_folder_back() {
+    let site = Site::new();
+    drop(site.start(&["node", "--config", "c.yaml"]));
+    let engine = site.open();
+    let jobs = engine.store("app:jobs").unwrap();
+    jobs.set("n", 1, None).unwrap();
+    assert!(site.is_held_by(std::process::id()));
+
+    let node = site.start(&["node", "--config", "c.yaml"]);
+    increment(&jobs);
+    assert_eq!(count(&jobs), 2);
+    assert!(site.is_held_by(node.0.id()));
+}
+
+#[test]
+fn program_gets_the_node_that_its_store_has_borrowed() {
+    let site = Site::new();
+    drop(site.start(&["node", "--config", "c.yaml"]));
+    let engine = site.open();
+    let jobs = engine.store("app:jobs").unwrap();
+    jobs.set("n", 1, None).unwrap();
+    for _ in 0..2 {
+        assert!(engine.wait(engine.engine().node()).unwrap().node().is_some());
+    }
+    increment(&jobs);
+    engine.close();
+    wait_until("the folder is free", || !is_locked(&site.raft_folder()));
+}
+
+#[test]
+fn member_of_a_cluster_lives_on_in_another_engine() {
+    let mut processes = Processes::made();
+    processes.run(1);
+    processes.run(2);
+    let file = processes.folder.path().join("c/n1/plimsoll.yaml");
+    let (first, second) = (open(&file), open(&file));
+    let stores = [&first, &second].map(|engine| engine.store("app:deployments").unwrap());
+    wait_until("a leader", || stores[1].set("n", 1, None).is_ok());
+
+    // The cluster now has a majority only if the second engine takes over.
+    processes.kill(2);
+    first.close();
+    wait_until("a majority", || stores[1].get("n").is_ok());
+    assert_eq!(count(&stores[1]), 1);
+}

@@ -1,0 +1,241 @@
+//! Tests `plimsoll lock` and locks in scripts, with the default configuration and no cluster.
+#![cfg(unix)]
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::process::{Child, Command, Stdio};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use tempfile::TempDir;
+
+const PLIMSOLL: &str = env!("CARGO_BIN_EXE_plimsoll");
+const STORE: &str = "app:deployments";
+
+/// Starts a child and an orphan that both ignore SIGTERM, and writes the three process ids.
+const STUBBORN: &str = "trap '' TERM; (sleep 60 & echo $! > orphan); sleep 60 &
+    echo $$ $! $(cat orphan) > ids.new; mv ids.new ids; wait";
+
+struct Folder(TempDir);
+
+impl Folder {
+    fn new() -> Self {
+        Self(TempDir::new().unwrap())
+    }
+
+    fn spawn(&self, arguments: &[&str]) -> Child {
+        let mut command = Command::new(PLIMSOLL);
+        command.args(arguments).current_dir(&self.0).env("PLIMSOLL", PLIMSOLL);
+        command.env_remove("PLIMSOLL_CONFIG").env_remove("PLIMSOLL_CLUSTER");
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+    }
+
+    fn run(&self, arguments: &[&str]) -> (i32, String) {
+        finish(self.spawn(arguments))
+    }
+
+    /// Runs a shell script under the lock `k`.
+    fn lock(&self, options: &[&str], script: &str) -> Child {
+        self.spawn(&[&["lock", STORE, "k"], options, &["--", "sh", "-c", script]].concat())
+    }
+
+    fn wait_for(&self, file: &str) -> String {
+        eventually(file, || self.0.path().join(file).exists());
+        fs::read_to_string(self.0.path().join(file)).unwrap()
+    }
+
+    fn is_free(&self) -> bool {
+        self.run(&["has", STORE, "k"]) == (1, "false\n".to_owned())
+    }
+
+    /// Waits until the processes of [`STUBBORN`] have ended. Only Linux can find the orphan.
+    fn wait_for_stubborn_processes(&self) {
+        let count = if cfg!(target_os = "linux") { 3 } else { 2 };
+        for id in self.wait_for("ids").split_whitespace().take(count) {
+            eventually("a process ends", || !signal("-0", id));
+        }
+    }
+}
+
+/// Returns the exit code, and standard output followed by standard error.
+fn finish(child: Child) -> (i32, String) {
+    let output = child.wait_with_output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    (output.status.code().unwrap_or(-1), text)
+}
+
+fn signal(signal: &str, id: impl ToString) -> bool {
+    let kill = format!("kill {signal} {}", id.to_string());
+    Command::new("sh").args(["-c", &kill]).output().unwrap().status.success()
+}
+
+fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
+    let until = Instant::now() + Duration::from_secs(40);
+    while !is_true() {
+        assert!(Instant::now() < until, "waiting for: {what}");
+        sleep(Duration::from_millis(20));
+    }
+}
+
+#[test]
+fn command_gets_a_growing_token_and_the_streams_and_sets_the_exit_code() {
+    let folder = Folder::new();
+    let mut tokens = Vec::new();
+    for (end, expected_code) in [("exit 0", 0), ("exit 7", 7), ("kill -9 $$", 137)] {
+        let mut child = folder.lock(&[], &format!("cat; echo $PLIMSOLL_FENCING_TOKEN >&2; {end}"));
+        child.stdin.take().unwrap().write_all(b"token ").unwrap();
+        let (code, text) = finish(child);
+        assert_eq!(code, expected_code, "{text}");
+        tokens.push(text.strip_prefix("token ").unwrap().trim().parse::<u64>().unwrap());
+        assert!(folder.is_free());
+    }
+    assert!(tokens.is_sorted_by(|earlier, later| earlier < later), "{tokens:?}");
+}
+
+#[test]
+fn bad_input_runs_nothing_and_leaves_no_lock() {
+    let folder = Folder::new();
+    for (arguments, expected_code, expected_text) in [
+        (&[STORE, "k", "--", "./missing"][..], 127, "\"./missing\" can't be started"),
+        (&[STORE, "k", "--", "/"], 126, "can't be started"),
+        (&[STORE, "k"], 2, "<COMMAND>"),
+        (&[STORE, "--", "touch", "ran"], 2, "<KEY>"),
+        (&[STORE, "", "--", "touch", "ran"], 2, "the key is empty"),
+        (&[STORE, "k", "--ttl", "", "--", "touch", "ran"], 2, "write seconds"),
+        (&[STORE, "k", "--wait=", "--", "touch", "ran"], 2, "write seconds"),
+        (&[STORE, "k", "--ttl", "0", "--", "touch", "ran"], 2, "100ms or more"),
+        (&[STORE, "k", "--wait", "-1", "--", "touch", "ran"], 2, "a positive number"),
+        (&["app:cache", "k", "--", "touch", "ran"], 2, "would lock out nobody"),
+        (&["app:records", "k", "--", "touch", "ran"], 2, "has no locks"),
+        (&["kv:jobs", "k", "--", "touch", "ran"], 2, "has no locks"),
+    ] {
+        let (code, text) = folder.run(&[&["lock"], arguments].concat());
+        assert!(code == expected_code && text.contains(expected_text), "{arguments:?} {text}");
+    }
+    assert!(folder.is_free() && !folder.0.path().join("ran").exists());
+}
+
+#[test]
+fn commands_in_one_folder_exclude_each_other_only_on_the_same_key() {
+    let folder = Folder::new();
+    let holder =
+        folder.lock(&[], "$PLIMSOLL set app:deployments a 1 && touch held; cat; touch done");
+    folder.wait_for("held");
+    let (code, text) = finish(folder.lock(&["--wait", "0"], "true"));
+    assert!(code == 1 && text.contains("someone else holds it"), "{text}");
+    assert_eq!(finish(folder.lock(&["--wait", "0.2", "--conflict-exit-code", "9"], "true")).0, 9);
+    assert_eq!(folder.run(&["lock", STORE, "other", "--wait", "0", "--", "true"]).0, 0);
+
+    let (waiter, interrupted) = (folder.lock(&[], "test -e done"), folder.lock(&[], "echo ran"));
+    sleep(Duration::from_secs(2));
+    signal("-INT", interrupted.id());
+    assert_eq!(finish(interrupted), (130, String::new()));
+    assert_eq!((finish(holder).0, finish(waiter).0), (0, 0));
+}
+
+#[test]
+fn signals_reach_the_command_and_the_lock_outlasts_its_cleanup() {
+    let folder = Folder::new();
+    for name in ["TERM", "INT", "USR1"] {
+        let trap = format!("trap '$PLIMSOLL has app:deployments k; exit 5' {name}");
+        let child = folder.lock(&[], &format!("{trap}; touch {name}; while :; do sleep 0.1; done"));
+        folder.wait_for(name);
+        signal(&format!("-{name}"), child.id());
+        assert_eq!(finish(child), (5, "true\n".to_owned()));
+        assert!(folder.is_free());
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn program_of_a_terminated_shell_ends_before_the_release() {
+    let folder = Folder::new();
+    let child = folder.lock(&[], "sleep 60 >&- 2>&- & echo $! > id.new; mv id.new id; wait");
+    let id = folder.wait_for("id");
+    signal("-TERM", child.id());
+    assert_eq!(finish(child).0, 143);
+    assert!(!signal("-0", id.trim()));
+}
+
+#[test]
+fn lost_lock_stops_all_processes_of_the_command() {
+    let folder = Folder::new();
+    let child = folder.lock(&[], STUBBORN);
+    folder.wait_for("ids");
+    assert_eq!(folder.run(&["set", STORE, "k", "other"]).0, 0);
+    folder.wait_for_stubborn_processes();
+    let (code, text) = finish(child);
+    assert!(code == 75 && text.contains("is lost"), "{text}");
+    assert_eq!(folder.run(&["get", STORE, "k"]).1, "other\n");
+}
+
+#[test]
+fn command_does_not_outlive_a_killed_or_paused_holder() {
+    for (name, expected_code) in [("-KILL", -1), ("-STOP", 75)] {
+        let folder = Folder::new();
+        let child = folder.lock(&["--ttl", "5"], STUBBORN);
+        folder.wait_for("ids");
+        signal(name, child.id());
+        folder.wait_for_stubborn_processes();
+        assert!(!folder.is_free(), "the processes end before the entry");
+        signal("-CONT", child.id());
+        assert_eq!(finish(child).0, expected_code);
+    }
+}
+
+#[test]
+fn command_keeps_the_terminal_and_gets_ctrl_c_once() {
+    let folder = Folder::new();
+    let script = "trap 'echo caught' INT; test -t 1 && read line && touch \"$line\"
+        for i in 1 2 3 4 5 6 7 8 9 10; do sleep 0.1 & wait; done; until read line; do :; done";
+    let (mut pty, pts) = pty_process::blocking::open().unwrap();
+    let command = pty_process::blocking::Command::new(PLIMSOLL).current_dir(&folder.0);
+    let mut child =
+        command.args(["lock", STORE, "k", "--", "sh", "-c", script]).spawn(pts).unwrap();
+    pty.write_all(b"typed\n").unwrap();
+    folder.wait_for("typed");
+    pty.write_all(b"\x03").unwrap();
+    sleep(Duration::from_secs(1));
+    pty.write_all(b"end\n").unwrap();
+
+    // The terminal of a program that has ended answers with an error.
+    let mut shown = Vec::new();
+    _ = pty.read_to_end(&mut shown);
+    let shown = String::from_utf8_lossy(&shown);
+    assert_eq!(shown.matches("caught").count(), 1, "{shown}");
+    assert_eq!(child.wait().unwrap().code(), Some(0));
+}
+
+#[test]
+fn script_keeps_its_lock_while_it_computes_and_releases_it_at_the_end() {
+    let script = r#"
+        local jobs = require("store").get("app:deployments")
+        do
+            local lock <close> = assert(jobs:lock("k", {ttl = 4}))
+            local stop = os.time() + 6
+            repeat until os.time() >= stop
+            assert(lock:is_held() and lock:lost(0.1) == nil and math.type(lock:token()) == "integer")
+            assert(select(2, jobs:lock("k", {wait = 0})):kind() == errors.ALREADY_EXISTS)
+        end
+        assert(not jobs:has("k"))
+        assert(not pcall(function() local lock <close> = jobs:lock("k") error("failed") end))
+        assert(not jobs:has("k"))
+        string.gsub("x", ".", function() local lock <close> = jobs:lock("k") end)
+
+        local lock = assert(jobs:lock("k"))
+        jobs:delete("k")
+        assert(lock:lost():details().reason == "removed" and not lock:is_held())
+        assert(select(2, lock:release()):kind() == errors.CONFLICT)
+        for _, options in ipairs{{ttl = 0}, {ttl = ""}, {wait = -1}, {timeout = 1}} do
+            assert(select(2, jobs:lock("k", options)):kind() == errors.INVALID)
+        end
+        forgotten = assert(jobs:lock("k"))
+        print(forgotten)"#;
+    let folder = Folder::new();
+    fs::write(folder.0.path().join("s.lua"), script).unwrap();
+    for options in [&[][..], &["--sandbox", "--time", "60s"]] {
+        let ended = folder.run(&[&["run"], options, &["s.lua"]].concat());
+        assert_eq!(ended, (0, "store.Lock{}\n".to_owned()), "{options:?}");
+        assert!(folder.is_free(), "{options:?}");
+    }
+}
