@@ -1,0 +1,138 @@
+//! What the packages for other languages have in common: an engine with its own thread, objects
+//! that are safe after a `fork`, and the checks of arguments that the Rust API leaves to its types.
+
+mod signals;
+mod watch;
+
+use std::mem;
+use std::path::{Path, absolute};
+use std::time::Duration;
+
+use plimsoll::config::LoadOptions;
+use plimsoll::entry::{Condition, Version};
+use plimsoll::error::{Error, Outcome, Result};
+use plimsoll::{Config, Plimsoll, blocking};
+use tokio::runtime::Handle;
+
+pub use signals::block_signals;
+pub use watch::SharedWatch;
+
+/// Engine that runs on its own thread. Clones share it, and the thread ends with the last clone.
+pub type Engine = Owned<Plimsoll>;
+
+/// Returns the configuration in a file or folder, or the built-in one in the working directory.
+///
+/// Its paths are absolute, so that the program may change its working directory later.
+///
+/// # Errors
+/// `INVALID` if the configuration can't be read.
+pub fn load_config(path: Option<&Path>) -> Result<Config> {
+    let absolute = absolute(path.unwrap_or(Path::new(".")))
+        .map_err(|error| Error::invalid(format!("the path of the configuration: {error}")))?;
+    match path {
+        Some(_) => Config::load(absolute, LoadOptions::default()),
+        None => Ok(Config::builtin(absolute)),
+    }
+}
+
+/// Opens an engine. This blocks the thread until the stores with `auto_start` are open.
+///
+/// # Errors
+/// As [`blocking::Plimsoll::open`].
+pub fn open(config: Config) -> Result<Engine> {
+    let engine = blocking::Plimsoll::open(config)?;
+    let runtime = engine.wait(async { Handle::current() });
+    let object = engine.engine().clone();
+    Ok(Owned { parts: Some((object, Thread { runtime, engine })), process: std::process::id() })
+}
+
+/// Object of an engine, such as a store or a lock, which only the process that opened it may use.
+///
+/// A `fork` copies the object but not the engine's threads. In the child, each call would wait for
+/// them for ever, and so could the destructor. The child therefore gets errors, and drops nothing.
+pub struct Owned<T> {
+    /// None only during the drop.
+    parts: Option<(T, Thread)>,
+    process: u32,
+}
+
+#[derive(Clone)]
+struct Thread {
+    runtime: Handle,
+    /// Keeps the runtime alive.
+    #[expect(dead_code)]
+    engine: blocking::Plimsoll,
+}
+
+impl<T> Owned<T> {
+    /// Returns the object, and the runtime on which its futures must run.
+    ///
+    /// # Errors
+    /// `INVALID` with `details.reason = "forked"` in a child process.
+    pub fn get(&self) -> Result<(&T, &Handle)> {
+        let (object, thread) = self.parts()?;
+        Ok((object, &thread.runtime))
+    }
+
+    /// Returns another object of the same engine.
+    ///
+    /// # Errors
+    /// As [`Owned::get`].
+    pub fn adopt<U>(&self, object: U) -> Result<Owned<U>> {
+        Ok(Owned { parts: Some((object, self.parts()?.1.clone())), process: self.process })
+    }
+
+    /// Returns true in a child of the process that opened the engine.
+    #[must_use]
+    pub fn is_inherited(&self) -> bool {
+        self.process != std::process::id()
+    }
+
+    fn parts(&self) -> Result<&(T, Thread)> {
+        self.parts.as_ref().filter(|_| !self.is_inherited()).ok_or_else(|| {
+            Error::invalid("the engine was opened before a fork; open it again in this process")
+                .with_detail("reason", "forked")
+                .with_outcome(Outcome::None)
+        })
+    }
+}
+
+impl<T: Clone> Clone for Owned<T> {
+    fn clone(&self) -> Self {
+        Self { parts: self.parts.clone(), process: self.process }
+    }
+}
+
+impl<T> Drop for Owned<T> {
+    fn drop(&mut self) {
+        if self.is_inherited() {
+            mem::forget(self.parts.take());
+        }
+    }
+}
+
+/// Returns the condition of a write.
+///
+/// # Errors
+/// `INVALID` if both conditions are given, or the text is no version.
+pub fn condition(if_absent: bool, if_version: Option<&str>) -> Result<Condition> {
+    match (if_absent, if_version) {
+        (false, None) => Ok(Condition::None),
+        (true, None) => Ok(Condition::Absent),
+        (false, Some(text)) => Ok(Condition::Version(Version::parse(text)?)),
+        (true, Some(_)) => {
+            Err(Error::invalid("a key can't be absent and have a version; give one condition"))
+        }
+    }
+}
+
+/// Converts the argument `name` to a duration. Infinity means no limit.
+///
+/// # Errors
+/// `INVALID` for a negative number or NaN.
+pub fn duration(name: &str, seconds: f64) -> Result<Duration> {
+    if seconds.is_nan() || seconds < 0.0 {
+        return Err(Error::invalid(format!("{name}: {seconds} is no duration; set 0 or more")));
+    }
+    Ok(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX))
+}

@@ -1,0 +1,37 @@
+#!/usr/bin/env bash
+# Installs the module for Lua 5.4 and LuaJIT, and tests it in both. Needs both interpreters, LuaRocks with the headers of
+# Lua 5.1 and 5.4, luacheck, and Python. The builds share most dependencies with `cargo build` in bindings/.
+set -euo pipefail
+here=$(cd "$(dirname "$0")" && pwd)
+root=$(cd "$here/../.." && pwd)
+target=$(realpath -m "${CARGO_TARGET_DIR:-$here/../target}")
+PLIMSOLL=$(realpath "${PLIMSOLL:-$root/target/debug/plimsoll}")
+export PLIMSOLL CARGO_TARGET_DIR=$target PLIMSOLL_PROFILE=dev
+work=$(mktemp -d)
+trap 'rm -rf "$work" "$here/plimsoll.so"' EXIT
+
+cd "$here"
+luacheck --quiet tests ./*.rockspec ../../src/lua/take_over.lua
+
+# Installs the module in a tree of its own. Clippy compiles it, because a separate run would check the engine again.
+install() {
+    RUSTC_WORKSPACE_WRAPPER=clippy-driver luarocks --lua-version "$1" --tree "$work/$1" make 2>&1 | tee "$work/log"
+    if grep -q '^warning' "$work/log"; then return 1; fi
+    cc -shared -fPIC -Wall -Werror -I"$(luarocks --lua-version "$1" config variables.LUA_INCDIR)" tests/system.c \
+        -o "$work/$1/lib/lua/$1/system.so"
+}
+
+check() (
+    libraries=$work/$1/lib/lua/$1
+    export LUA_CPATH="$libraries/?.so"
+    mkdir "$work/$2" && cd "$work/$2"
+    echo "== $2"
+    "$2" "$here/tests/cases.lua"
+    LD_PRELOAD=$libraries/system.so "$2" "$here/tests/scripts.lua" "$root"/tests/{lua,kv}_scripts/*.lua
+    python3 -B "$here/../conformance/run.py" "$2" "$here/tests/driver.lua"
+)
+
+install 5.4
+install 5.1
+check 5.4 lua5.4
+check 5.1 luajit

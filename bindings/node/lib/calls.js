@@ -1,0 +1,89 @@
+// Turns the answers of the native module into promises. A pending call keeps the event loop alive; nothing else does.
+"use strict";
+
+const { setInterval } = require("node:timers");
+const { PlimsollError } = require("./error.js");
+const { decode } = require("./values.js");
+
+/** @import { Callback, Wait } from "./native.js" */
+/** @typedef {{ isOk: boolean, answer: any }} Reply */
+
+/** @type {Map<number, (reply: Reply) => void>} */
+const resolvers = new Map();
+let lastId = 0;
+let pendingCalls = 0;
+/** Does nothing, but keeps the event loop alive while it is referenced. */
+const timer = setInterval(() => {}, 2 ** 31 - 1).unref();
+
+/** @type {Callback} */
+function receive(id, isOk, answer) {
+  resolvers.get(id)?.({ isOk, answer });
+  resolvers.delete(id);
+}
+
+/**
+ * Returns a new id, and the promise of its reply.
+ *
+ * @returns {[number, Promise<Reply>]}
+ */
+function expectReply() {
+  const id = ++lastId;
+  return [id, new Promise((resolve) => resolvers.set(id, resolve))];
+}
+
+/**
+ * Keeps the event loop alive until a promise settles.
+ *
+ * @template T
+ * @param {Promise<T>} promise
+ */
+async function keepAlive(promise) {
+  if (pendingCalls++ === 0) timer.ref();
+  try {
+    return await promise;
+  } finally {
+    if (--pendingCalls === 0) timer.unref();
+  }
+}
+
+/**
+ * Makes a native call, and returns its answer.
+ *
+ * A signal only asks the call to end. A call that has its result by then returns it, so that no change or lock is lost.
+ *
+ * @param {(id: number) => Wait | void} start
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<any>}
+ */
+async function call(start, signal) {
+  signal?.throwIfAborted();
+  const [id, reply] = expectReply();
+  const wait = start(id);
+  const stopListening = onAbort(signal, () => wait?.cancel());
+  const { isOk, answer } = await keepAlive(reply);
+  stopListening();
+  if (isOk) return typeof answer === "string" ? JSON.parse(answer) : answer;
+  const error = toError(answer);
+  throw signal?.aborted && error.kind === "Canceled" ? signal.reason : error;
+}
+
+/**
+ * Adds a listener, and returns the function that removes it.
+ *
+ * `events.addAbortListener` would need Node's `Symbol.dispose`, which differs from that in a test of Jest.
+ *
+ * @param {AbortSignal | undefined} signal
+ * @param {() => void} listener
+ */
+function onAbort(signal, listener) {
+  signal?.addEventListener("abort", listener, { once: true });
+  return () => signal?.removeEventListener("abort", listener);
+}
+
+/** @param {string} json */
+function toError(json) {
+  const { kind, message, outcome, retryable, details } = JSON.parse(json);
+  return Object.assign(new PlimsollError(kind, message), { outcome, retryable, details: decode(details) });
+}
+
+module.exports = { call, expectReply, keepAlive, onAbort, receive, toError };

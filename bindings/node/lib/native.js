@@ -1,0 +1,33 @@
+// The native module, whose classes `src/lib.rs` documents.
+"use strict";
+
+/**
+ * @typedef {(id: number, isOk: boolean, answer: unknown) => void} Callback
+ * @typedef {{ cancel(): void }} Wait
+ * @typedef {{ op: string, key: string, value?: string, ttl?: number, ifAbsent?: boolean, ifVersion?: string }} Write
+ *
+ * @typedef {object} Engine
+ * @property {(id: number, path: string | undefined, folder: string, variables: object) => void} open
+ * @property {(id: number, storeId: string) => void} store
+ * @property {(id: number) => void} close
+ *
+ * @typedef {object} Store
+ * @property {(id: number) => void} info
+ * @property {(id: number, key: string) => void} entry
+ * @property {(id: number, key: string) => void} has
+ * @property {(id: number, prefix: string, after: string, limit: number) => void} list
+ * @property {(id: number, write: Write) => void} write
+ * @property {(id: number, writes: Write[]) => void} transact
+ * @property {(id: number, operation: string | undefined) => void} resolve
+ * @property {(id: number, prefix: string, after: string | undefined) => Wait} watch
+ * @property {(id: number, endId: number, key: string, times: object) => Wait} lock
+ *
+ * @typedef {{ next(id: number): Wait, position(): string | null, close(): void }} Watch
+ * @typedef {{ token(): number, isHeld(): boolean, release(id: number): void }} Lock
+ */
+
+/** @type {{ Engine: new (callback: Callback) => Engine, VALUE_BYTES_MAX: number, VALUE_DEPTH_MAX: number }} */
+// @ts-expect-error TypeScript can't read an addon.
+const addon = require("../plimsoll.node");
+
+module.exports = { addon };

@@ -1,0 +1,196 @@
+"use strict";
+
+const { call, expectReply, toError } = require("./calls.js");
+const check = require("./checks.js");
+const { PlimsollError, invalid } = require("./error.js");
+const { Lock } = require("./lock.js");
+const { decodeEntry, encode } = require("./values.js");
+const { Watch } = require("./watch.js");
+
+/** @import * as api from "../index" */
+/** @import * as native from "./native.js" */
+
+const SET_OPTIONS = { ttl: check.seconds };
+const OPTIONS = {
+  put: { ttl: check.seconds, ifAbsent: check.flag, ifVersion: check.text },
+  delete: { ifVersion: check.text },
+  check: { ifAbsent: check.flag, ifVersion: check.text },
+};
+const LIST_OPTIONS = { prefix: check.text, after: check.text, limit: check.count };
+const WATCH_OPTIONS = { prefix: check.text, after: check.text, signal: check.signal };
+const LOCK_OPTIONS = { ttl: check.seconds, wait: check.seconds, clockBound: check.seconds, signal: check.signal };
+
+/** @typedef {(answer: any) => any} ToResult Converts the answer to a write into the result of its method. */
+
+/** @type {WeakMap<object, ToResult>} The errors of writes whose outcome is unknown. */
+const writesInDoubt = new WeakMap();
+
+/** @implements {api.Store<any>} */
+class Store {
+  #store;
+  #closing;
+
+  /**
+   * @param {native.Store} store
+   * @param {() => Promise<unknown> | undefined} closing Returns the promise of `close` once the engine is closing.
+   */
+  constructor(store, closing) {
+    this.#store = store;
+    this.#closing = closing;
+  }
+
+  /** @type {api.Store<any>["get"]} */
+  async get(key) {
+    return (await this.entry(key))?.value ?? null;
+  }
+
+  /** @type {api.Store<any>["entry"]} */
+  async entry(key) {
+    check.text("the key", key);
+    const found = await call((id) => this.#store.entry(id, key));
+    return found && { ...decodeEntry(found), position: found.position };
+  }
+
+  /** @type {api.Store<any>["has"]} */
+  async has(key) {
+    check.text("the key", key);
+    return await call((id) => this.#store.has(id, key));
+  }
+
+  /** @type {api.Store<any>["list"]} */
+  async list(options) {
+    const { prefix = "", after = "", limit = 0 } = check.options(options, LIST_OPTIONS);
+    const { items, ...rest } = await call((id) => this.#store.list(id, prefix, after, limit));
+    return { items: items.map((/** @type {unknown} */ item) => decodeEntry(item)), ...rest };
+  }
+
+  /** @type {api.Store<any>["set"]} */
+  set(key, value, options) {
+    return withOutcome(() => {
+      const write = toWrite("put", key, value, check.options(options, SET_OPTIONS));
+      return send((id) => this.#store.write(id, write), () => undefined);
+    });
+  }
+
+  /** @type {api.Store<any>["put"]} */
+  put(key, value, options) {
+    return withOutcome(() => {
+      const write = toWrite("put", key, value, options);
+      return send((id) => this.#store.write(id, write), (entry) => decodeEntry(entry, write.value));
+    });
+  }
+
+  /** @type {api.Store<any>["delete"]} */
+  delete(key, options) {
+    return withOutcome(() => {
+      const write = toWrite("delete", key, undefined, options);
+      return send((id) => this.#store.write(id, write), Boolean);
+    });
+  }
+
+  /** @type {api.Store<any>["transact"]} */
+  transact(operations) {
+    return withOutcome(() => {
+      if (!Array.isArray(operations)) throw invalid(`the operations must be an array, not ${check.typeOf(operations)}`);
+      const writes = Array.from(operations, toWriteOfTransaction);
+      /** @type {(result: any, index: number) => unknown} */
+      const toResult = (result, index) => (writes[index].op === "put" ? decodeEntry(result, writes[index].value) : result);
+      return send((id) => this.#store.transact(id, writes), (results) => results.map(toResult));
+    });
+  }
+
+  /** @type {api.Store<any>["resolve"]} */
+  async resolve(error) {
+    const toResult = writesInDoubt.get(error);
+    if (!toResult) throw invalid('resolve takes the error of a write whose outcome is "unknown"');
+    const { operation } = error.details;
+    return await send((id) => this.#store.resolve(id, typeof operation === "string" ? operation : undefined), toResult);
+  }
+
+  /** @type {api.Store<any>["watch"]} */
+  async watch(options) {
+    const { prefix = "", after, signal } = check.options(options, WATCH_OPTIONS);
+    return new Watch(await call((id) => this.#store.watch(id, prefix, after), signal), signal);
+  }
+
+  /** @type {api.Store<any>["lock"]} */
+  lock(key, options) {
+    return withOutcome(async () => {
+      check.text("the key", key);
+      const { signal, ...times } = check.options(options, LOCK_OPTIONS);
+      signal?.throwIfAborted();
+      const [endId, reply] = expectReply();
+      const held = await call((id) => this.#store.lock(id, endId, key, times), signal);
+      const lock = new Lock(held, reply.then(({ answer }) => toError(answer)), this.#closing);
+      if (!signal?.aborted) return lock;
+      // The abort has overtaken the answer. If this release fails, the entry expires.
+      await lock.release().catch(() => {});
+      throw signal.reason;
+    }, options?.signal);
+  }
+
+  /** @type {api.Store<any>["info"]} */
+  info() {
+    return call((id) => this.#store.info(id));
+  }
+}
+
+/**
+ * @param {keyof typeof OPTIONS} op
+ * @param {unknown} key
+ * @param {unknown} value
+ * @param {unknown} options
+ * @returns {native.Write}
+ */
+function toWrite(op, key, value, options) {
+  const write = { op, key: check.text("the key", key), ...check.options(options, OPTIONS[op]) };
+  return op === "put" ? { ...write, value: encode(value) } : write;
+}
+
+/** @type {(operation: any, index: number) => native.Write} */
+function toWriteOfTransaction(operation, index) {
+  try {
+    const { op, key, value, ...options } = operation ?? {};
+    if (!Object.keys(OPTIONS).includes(op)) throw invalid('op must be "put", "delete" or "check"');
+    if (op !== "put" && value !== undefined) throw invalid(`a ${op} has no value`);
+    return toWrite(op, key, value, options);
+  } catch (error) {
+    if (error instanceof PlimsollError) error.details.index = index + 1;
+    throw error;
+  }
+}
+
+/**
+ * Sends a write, and remembers its error for `resolve`.
+ *
+ * @param {(id: number) => void} start
+ * @param {ToResult} toResult
+ */
+async function send(start, toResult) {
+  try {
+    return toResult(await call(start));
+  } catch (error) {
+    if (error instanceof PlimsollError && error.outcome === "unknown") writesInDoubt.set(error, toResult);
+    throw error;
+  }
+}
+
+/**
+ * Gives each error of a write an outcome. The store has set it, unless the write has not got there, or has panicked.
+ *
+ * @template T
+ * @param {() => Promise<T>} write
+ * @param {AbortSignal} [signal] Its reason belongs to the caller, and stays as it is.
+ */
+async function withOutcome(write, signal) {
+  try {
+    return await write();
+  } catch (error) {
+    if (error instanceof PlimsollError && error !== signal?.reason) {
+      error.details.outcome = error.outcome ??= error.kind === "Internal" ? "unknown" : "none";
+    }
+    throw error;
+  }
+}
+
+module.exports = { Store };

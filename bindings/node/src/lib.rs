@@ -1,0 +1,278 @@
+//! The native module of the Node package. `lib/native.js` states its types for JavaScript.
+//!
+//! `lib` has checked the types of all arguments. A method that takes an `id` returns at once, and its
+//! answer goes to the callback of the engine, with that id. Values travel as JSON payloads.
+
+mod calls;
+mod convert;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use napi::Env;
+use napi_derive::napi;
+use plimsoll::Config;
+use plimsoll::config::{Environment, LoadOptions};
+use plimsoll::entry::{ListQuery, Operation, Shapes, Version};
+use plimsoll::error::{Error, Outcome};
+use plimsoll::limits;
+use plimsoll::store::{self, LockOptions, StoreHandle, WatchQuery};
+use plimsoll_bindings::{SharedWatch, duration};
+use serde_json::json;
+
+use calls::{Answer, Callback, Link, Wait};
+use convert::Write;
+
+/// Maximum size of a value, in bytes.
+#[napi]
+pub const VALUE_BYTES_MAX: u32 = limits::VALUE_BYTES_MAX as u32;
+
+/// Maximum nesting of a value.
+#[napi]
+pub const VALUE_DEPTH_MAX: u32 = limits::VALUE_DEPTH_MAX as u32;
+
+/// Engine, from before it opens until it is closed.
+#[napi]
+pub struct Engine(Arc<Link>);
+
+#[napi]
+impl Engine {
+    /// Creates an engine that is not open yet. It closes when its JavaScript thread ends.
+    #[napi(constructor, catch_unwind)]
+    pub fn new(env: Env, callback: Callback) -> napi::Result<Self> {
+        let link = Link::new(callback);
+        // Hooks run in reverse order, so this one runs while the callback still exists.
+        env.add_env_cleanup_hook(Arc::downgrade(&link), |link| {
+            if let Some(link) = link.upgrade() {
+                link.close_at_exit();
+            }
+        })?;
+        Ok(Self(link))
+    }
+
+    /// Opens the configuration at `path`, or the built-in one in `folder`. Both are absolute.
+    ///
+    /// `variables` is `process.env`, which in a worker thread is not the environment of the process.
+    #[napi(catch_unwind)]
+    pub fn open(
+        &self,
+        id: i64,
+        path: Option<String>,
+        folder: String,
+        variables: HashMap<String, String>,
+    ) {
+        let environment = Environment::Fixed(variables.into_iter().collect());
+        self.0.open(id, move || match path {
+            Some(path) => Config::load(path, LoadOptions { environment, ..Default::default() }),
+            None => Ok(Config::builtin(folder)),
+        });
+    }
+
+    /// Answers with a store.
+    #[napi(catch_unwind)]
+    pub fn store(&self, id: i64, store_id: String) {
+        let (link, engine) = (Arc::clone(&self.0), self.0.engine());
+        self.0.call(id).run(async move {
+            let handle = engine?.0.store(&store_id).await?;
+            Ok(Answer::B(Store { link, handle }))
+        });
+    }
+
+    /// Answers when the engine is closed.
+    #[napi(catch_unwind)]
+    pub fn close(&self, id: i64) {
+        self.0.close(id);
+    }
+}
+
+/// Store of an engine.
+#[napi]
+pub struct Store {
+    link: Arc<Link>,
+    handle: StoreHandle,
+}
+
+#[napi]
+impl Store {
+    /// Answers with the description of the store.
+    #[napi(catch_unwind)]
+    pub fn info(&self, id: i64) {
+        let info = self.handle.info();
+        self.link.call(id).run_json(async move { Ok(convert::info(&info?)) });
+    }
+
+    /// Answers with an entry and its position, or null.
+    #[napi(catch_unwind)]
+    pub fn entry(&self, id: i64, key: String) {
+        let store = self.handle.clone();
+        self.link.call(id).run_json(async move { convert::read(&store.read(&key).await?) });
+    }
+
+    /// Answers whether the key is present.
+    #[napi(catch_unwind)]
+    pub fn has(&self, id: i64, key: String) {
+        let store = self.handle.clone();
+        self.link.call(id).run_json(async move { Ok(store.has(&key).await?.into()) });
+    }
+
+    /// Answers with a page.
+    #[napi(catch_unwind)]
+    pub fn list(&self, id: i64, prefix: String, after: String, limit: u32) {
+        let store = self.handle.clone();
+        let query = ListQuery::new().prefix(prefix).after(after).limit(limit as usize);
+        self.link.call(id).run_json(async move { convert::page(&store.read_page(&query).await?) });
+    }
+
+    /// Answers with the result of a put or a delete.
+    #[napi(catch_unwind)]
+    pub fn write(&self, id: i64, write: Write) {
+        let store = self.handle.clone();
+        self.link.call(id).run_json(async move {
+            let mut shapes = Shapes::default();
+            Ok(match write.into_operation(&mut shapes)? {
+                Operation::Put { key, value, options } => {
+                    let put = store.put_shaped(key.as_str(), value, shapes.get(&key), options);
+                    convert::written(&put.await?)
+                }
+                Operation::Delete { key, if_version } => {
+                    store.delete(key.as_str(), if_version).await?.into()
+                }
+                Operation::Check { .. } => return Err(Error::invalid("a check is no write")),
+            })
+        });
+    }
+
+    /// Answers with the results of a transaction.
+    #[napi(catch_unwind)]
+    pub fn transact(&self, id: i64, writes: Vec<Write>) {
+        let store = self.handle.clone();
+        self.link.call(id).run_json(async move {
+            let mut shapes = Shapes::default();
+            let operations = (1_usize..).zip(writes).map(|(index, write)| {
+                write.into_operation(&mut shapes).map_err(|error| error.with_detail("index", index))
+            });
+            let operations = operations.collect::<Result<Vec<_>, _>>()?;
+            Ok(convert::results(&store.transact_shaped(&operations, &shapes).await?))
+        });
+    }
+
+    /// Answers as the write would have, whose error has this `details.operation`.
+    #[napi(catch_unwind)]
+    pub fn resolve(&self, id: i64, operation: Option<String>) {
+        let store = self.handle.clone();
+        let mut error = Error::timeout("").with_outcome(Outcome::Unknown);
+        if let Some(operation) = operation {
+            error = error.with_detail("operation", operation);
+        }
+        let call = self.link.call(id);
+        call.run_json(async move { Ok(convert::resolved(&store.resolve(&error).await?)) });
+    }
+
+    /// Answers with a watch.
+    #[napi(catch_unwind)]
+    pub fn watch(&self, id: i64, prefix: String, after: Option<String>) -> Wait {
+        let (link, store) = (Arc::clone(&self.link), self.handle.clone());
+        self.link.call(id).wait(async move {
+            let after = after.as_deref().map(Version::parse).transpose()?;
+            let watch = store.watch(&WatchQuery { prefix: prefix.into(), after }).await?;
+            Ok(Answer::C(Watch { link, watch: SharedWatch::new(watch) }))
+        })
+    }
+
+    /// Answers with a lock. The call `end_id` fails when the lock has ended, with the reason.
+    #[napi(catch_unwind)]
+    pub fn lock(&self, id: i64, end_id: i64, key: String, times: LockTimes) -> Wait {
+        let (link, store) = (Arc::clone(&self.link), self.handle.clone());
+        let end = self.link.lock_end(end_id);
+        self.link.call(id).wait(async move {
+            let mut options = LockOptions::default();
+            if let Some(seconds) = times.ttl {
+                options = options.ttl(duration("ttl", seconds)?);
+            }
+            if let Some(seconds) = times.wait {
+                options = options.wait(duration("wait", seconds)?);
+            }
+            if let Some(seconds) = times.clock_bound {
+                options = options.clock_bound(duration("clockBound", seconds)?);
+            }
+            let lock = Arc::new(store.lock(&key, options).await?);
+            tokio::spawn(end.hold(Arc::clone(&lock)));
+            Ok(Answer::D(Lock { link, lock }))
+        })
+    }
+}
+
+/// Options of a lock, in seconds.
+#[napi(object, object_to_js = false)]
+pub struct LockTimes {
+    /// Time for which the lock counts as held without a renewal.
+    pub ttl: Option<f64>,
+    /// Time to wait for the lock.
+    pub wait: Option<f64>,
+    /// The cluster's `raft.clock_bound`.
+    pub clock_bound: Option<f64>,
+}
+
+/// Watch of a store.
+#[napi]
+pub struct Watch {
+    link: Arc<Link>,
+    watch: SharedWatch,
+}
+
+#[napi]
+impl Watch {
+    /// Answers with the next change, or null once the watch is closed.
+    #[napi(catch_unwind)]
+    pub fn next(&self, id: i64) -> Wait {
+        let watch = self.watch.clone();
+        self.link.call(id).wait(async move {
+            let json = match watch.next(None).await? {
+                Some((change, shapes)) => convert::change(&change, &shapes)?,
+                None => json!(null),
+            };
+            Ok(Answer::A(json.to_string()))
+        })
+    }
+
+    /// Returns the version after which a new watch can continue this one.
+    #[napi(catch_unwind)]
+    pub fn position(&self) -> Option<String> {
+        self.watch.position().map(|version| version.to_string())
+    }
+
+    /// Ends the watch.
+    #[napi(catch_unwind)]
+    pub fn close(&self) {
+        self.watch.close();
+    }
+}
+
+/// Lock that was acquired.
+#[napi]
+pub struct Lock {
+    link: Arc<Link>,
+    lock: Arc<store::Lock>,
+}
+
+#[napi]
+impl Lock {
+    /// Returns the fencing token. It counts writes, so it stays far below 2^53.
+    #[napi(catch_unwind)]
+    pub fn token(&self) -> f64 {
+        self.lock.token() as f64
+    }
+
+    /// Returns true if the lock counts as held at this moment.
+    #[napi(catch_unwind)]
+    pub fn is_held(&self) -> bool {
+        self.lock.is_held()
+    }
+
+    /// Answers when the entry of the lock is deleted.
+    #[napi(catch_unwind)]
+    pub fn release(&self, id: i64) {
+        let lock = Arc::clone(&self.lock);
+        self.link.call(id).run_json(async move { lock.release().await.map(|()| json!(null)) });
+    }
+}

@@ -1,0 +1,177 @@
+//! The objects that live until they are closed or released: engines, watches and locks.
+
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Waker};
+use std::thread;
+use std::time::Duration;
+
+use plimsoll::entry::{Change, Shapes};
+use plimsoll::error::{Error, Result};
+use plimsoll::store;
+use plimsoll_bindings::{Owned, SharedWatch, duration, load_config};
+use pyo3::IntoPyObjectExt;
+use pyo3::prelude::*;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use crate::call::{Call, lock, panic_error, plain};
+use crate::results::{self, OrRaise};
+use crate::store::Store;
+
+/// Configuration, which a forked child opens again without reading the file.
+#[pyclass(frozen, module = "plimsoll._native")]
+pub struct Config(plimsoll::Config);
+
+#[pymethods]
+impl Config {
+    #[new]
+    fn new(py: Python<'_>, path: Option<PathBuf>) -> PyResult<Self> {
+        py.detach(|| load_config(path.as_deref())).map(Self).or_raise()
+    }
+
+    /// Opens an engine on another thread, so that Ctrl-C can end the wait.
+    fn open(&self) -> PyResult<Call> {
+        let config = self.0.clone();
+        let (sender, receiver) = oneshot::channel();
+        thread::Builder::new().name("plimsoll-open".into()).spawn(move || {
+            if let Err(Ok(unwanted)) = sender.send(plimsoll_bindings::open(config).map(Engine)) {
+                _ = unwanted.close();
+            }
+        })?;
+        Ok(Call::waiting_for(async { receiver.await.map_err(|_| panic_error())? }, plain))
+    }
+}
+
+#[pyclass(frozen, module = "plimsoll._native")]
+pub struct Engine(plimsoll_bindings::Engine);
+
+#[pymethods]
+impl Engine {
+    fn store(&self, id: String) -> PyResult<Call> {
+        let owner = self.0.clone();
+        let open = |engine: plimsoll::Plimsoll| async move {
+            owner.adopt(engine.store(&id).await?).map(Store)
+        };
+        Call::new(&self.0, open, plain)
+    }
+
+    /// Starts to close the engine, unless it belongs to a parent process. The call only waits for that.
+    fn close(&self) -> Call {
+        let task = self.0.get().ok().map(|(engine, runtime)| {
+            let (engine, keeps_runtime) = (engine.clone(), self.0.clone());
+            runtime.spawn(async move {
+                engine.close().await;
+                drop(keeps_runtime);
+            })
+        });
+        let closed = async {
+            let Some(task) = task else { return Ok(()) };
+            task.await.map_err(|_| panic_error())
+        };
+        Call::waiting_for(closed, plain)
+    }
+}
+
+/// Watch that separates waiting from taking, so that a canceled wait loses no change.
+#[pyclass(frozen, module = "plimsoll._native")]
+pub struct Watch(pub Owned<Arc<Lookahead>>);
+
+pub struct Lookahead {
+    watch: SharedWatch,
+    /// Held by the call that fills `next`.
+    turn: tokio::sync::Mutex<()>,
+    next: Mutex<Option<Next>>,
+}
+
+/// Result of [`SharedWatch::next`].
+type Next = Result<Option<(Change, Shapes)>>;
+
+impl Lookahead {
+    pub fn new(watch: store::Watch) -> Arc<Self> {
+        let watch = SharedWatch::new(watch);
+        Arc::new(Self { watch, turn: tokio::sync::Mutex::default(), next: Mutex::default() })
+    }
+
+    async fn fill(&self) {
+        let _turn = self.turn.lock().await;
+        if lock(&self.next).is_none() {
+            let next = self.watch.next(None).await;
+            *lock(&self.next) = Some(next);
+        }
+    }
+}
+
+#[pymethods]
+impl Watch {
+    fn position(&self) -> PyResult<Option<String>> {
+        Ok(self.0.get().or_raise()?.0.watch.position().map(|version| version.to_string()))
+    }
+
+    /// Waits until there is something to take.
+    fn ready(&self, timeout: Option<f64>) -> PyResult<Call> {
+        let limit = time_limit(timeout)?;
+        let ready = |this: Arc<Lookahead>| async move {
+            let filled = tokio::time::timeout(limit, this.fill()).await;
+            filled.map_err(|_| Error::timeout(format!("nothing changed within {limit:?}")))
+        };
+        Call::new(&self.0, ready, plain)
+    }
+
+    /// Returns a list of the next change, or of None at the end. It is empty if another caller was faster.
+    fn take(&self, py: Python<'_>) -> PyResult<Vec<Py<PyAny>>> {
+        let next = lock(&self.0.get().or_raise()?.0.next).take();
+        Ok(match next.transpose().or_raise()? {
+            Some(Some((change, shapes))) => vec![results::change(py, &change, &shapes)?],
+            Some(None) => vec![py.None()],
+            None => Vec::new(),
+        })
+    }
+
+    fn close(&self) {
+        if let Ok((this, runtime)) = self.0.get() {
+            let _inside = runtime.enter();
+            this.watch.close();
+            *lock(&this.next) = None;
+        }
+    }
+}
+
+#[pyclass(frozen, module = "plimsoll._native")]
+pub struct Lock(pub Owned<Arc<store::Lock>>);
+
+#[pymethods]
+impl Lock {
+    fn token(&self) -> PyResult<u64> {
+        Ok(self.0.get().or_raise()?.0.token())
+    }
+
+    fn is_held(&self) -> PyResult<bool> {
+        Ok(self.0.get().or_raise()?.0.is_held())
+    }
+
+    fn is_inherited(&self) -> bool {
+        self.0.is_inherited()
+    }
+
+    fn lost(&self, seconds: Option<f64>) -> PyResult<Call> {
+        let limit = time_limit(seconds)?;
+        let lost = |lock: Arc<store::Lock>| async move { timeout(limit, lock.lost()).await.ok() };
+        Call::new(&self.0, lost, |py, reason| {
+            reason.map(|error| results::error(py, &error)).transpose()?.into_py_any(py)
+        })
+    }
+
+    /// Starts the release at once, so that it takes place even if nobody waits for the call.
+    fn release(&self) -> PyResult<Call> {
+        let (lock, runtime) = self.0.get().or_raise()?;
+        let _inside = runtime.enter();
+        _ = pin!(lock.release()).poll(&mut Context::from_waker(Waker::noop()));
+        Call::new(&self.0, |lock| async move { lock.release().await }, plain)
+    }
+}
+
+fn time_limit(timeout: Option<f64>) -> PyResult<Duration> {
+    duration("timeout", timeout.unwrap_or(f64::INFINITY)).or_raise()
+}

@@ -1,0 +1,142 @@
+"""What the blocking API and the asyncio API share: the life of engines, locks and watches in this process.
+
+An engine closes when the program asks for it, when nothing refers to it any more, or when the interpreter exits.
+A forked child never touches the engine of its parent. It opens one of its own at the first call.
+"""
+
+import atexit
+import os
+import threading
+import weakref
+from contextlib import suppress
+
+from . import _native
+from ._types import Change, Unavailable
+
+WAKER_THREAD = "plimsoll-asyncio"
+
+_engines: "weakref.WeakValueDictionary[int, ProcessEngine]" = weakref.WeakValueDictionary()
+_locks: "weakref.WeakValueDictionary[int, BaseLock]" = weakref.WeakValueDictionary()
+# Engines that close in the background, each with its process.
+_closing: "list[tuple[int, _native.Call[object]]]" = []
+
+
+class ProcessEngine:
+    """The engine of one configuration in whichever process uses it."""
+
+    def __init__(self, path: str | os.PathLike[str] | None) -> None:
+        self._config = _native.Config(path)
+        self._is_closed = False
+        # By process, because a fork can copy a mutex while another thread holds it.
+        self._mutexes: dict[int, threading.RLock] = {}
+        self._open()
+        _engines[id(self)] = self
+
+    def _open(self) -> None:
+        # An engine that is still closing may hold the folders and ports that this one needs.
+        _wait_for_closing()
+        self._native = self._config.open().wait()
+        self._pid = os.getpid()
+        weakref.finalize(self, _close_in_background, self._native).atexit = False
+
+    def current(self) -> _native.Engine:
+        """Returns the engine of this process. This blocks if it has to open one."""
+        with self._mutexes.setdefault(os.getpid(), threading.RLock()):
+            if self._pid != os.getpid():
+                if not self._is_closed:
+                    self._open()
+                # Another thread may have closed the engine meanwhile.
+                if self._is_closed:
+                    self.close()
+                    raise Unavailable("the engine is closed", details={"outcome": "none"})
+            return self._native
+
+    def close(self) -> "_native.Call[object]":
+        self._is_closed = True
+        return self._native.close()
+
+
+class ProcessStore:
+    """A store in whichever process uses it."""
+
+    def __init__(self, engine: ProcessEngine, id: str) -> None:
+        self.engine = engine
+        self.id = id
+        self.pid = 0
+        self.current()
+
+    def current(self) -> _native.Store:
+        """Returns the store of this process. This blocks if `pid` is that of another one."""
+        if self.pid != os.getpid():
+            self.native = self.engine.current().store(self.id).wait()
+            self.pid = os.getpid()
+        return self.native
+
+
+class BaseWatch:
+    def __init__(self, native: _native.Watch, engine: ProcessEngine) -> None:
+        self._native = native
+        self._keeps_open = engine
+        self._position = native.position()
+
+    @property
+    def position(self) -> str | None:
+        """The version after which a new watch continues this one, also after an error."""
+        return self._position
+
+    def close(self) -> None:
+        """Ends the watch, also for those who wait for its next change."""
+        self._native.close()
+
+    def _deliver(self, change: Change | None) -> Change | None:
+        if change:
+            self._position = change.revision
+        return change
+
+
+class BaseLock:
+    def __init__(self, native: _native.Lock, engine: ProcessEngine) -> None:
+        self._native = native
+        self._token = native.token()
+        _locks[id(self)] = self
+        weakref.finalize(self, _release_in_background, native, engine).atexit = False
+
+    @property
+    def token(self) -> int:
+        """The fencing token. Each later holder of the key has a greater one."""
+        return self._token
+
+    def is_held(self) -> bool:
+        """Returns whether the lock counts as held. Once False, it stays False."""
+        return self._native.is_held()
+
+
+def _release_in_background(lock: _native.Lock, keeps_open: ProcessEngine | None = None) -> None:
+    if not lock.is_inherited():
+        lock.release()
+
+
+def _close_in_background(engine: _native.Engine) -> None:
+    _closing.append((os.getpid(), engine.close()))
+
+
+def _wait_for_closing() -> None:
+    with suppress(IndexError):
+        while True:
+            pid, call = _closing.pop()
+            if pid == os.getpid():
+                call.wait()
+
+
+@atexit.register
+def _close_all() -> None:
+    _native.begin_exit()
+    # A daemon thread may still do the work that a lock protects. Then the lock has to expire.
+    if not any(thread.daemon and thread.name != WAKER_THREAD for thread in threading.enumerate()):
+        for lock_reference in _locks.valuerefs():
+            if lock := lock_reference():
+                _release_in_background(lock._native)
+    for reference in _engines.valuerefs():
+        if engine := reference():
+            _closing.append((os.getpid(), engine.close()))
+    _wait_for_closing()

@@ -1,0 +1,187 @@
+"""Results, operations of transactions, and exceptions. The native module builds the results by position."""
+
+from collections.abc import Iterable
+from dataclasses import KW_ONLY, dataclass, field
+from typing import Any, ClassVar, Literal
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """A value, and the write that has stored it."""
+
+    key: str
+    value: Any
+    version: str
+    """Identifies the write, for `if_version`."""
+    expires_at: float | None
+    """Unix time in seconds, or None if the entry does not expire."""
+    position: str | None = field(default=None, compare=False)
+    """Only from `Store.entry`: a watch after this position misses no later change."""
+
+
+@dataclass(frozen=True, slots=True)
+class Page:
+    """Entries in the order of their keys, all read at the same time."""
+
+    items: list[Entry]
+    cursor: str
+    """Pass it as `after` to get the next page."""
+    has_more: bool
+    position: str | None
+    """A watch after this position misses no later change."""
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """What has happened to one key. Only a put has an entry."""
+
+    type: Literal["put", "delete", "expire"]
+    key: str
+    entry: Entry | None
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """All events of one write. A new watch can continue after its revision."""
+
+    revision: str
+    events: list[Event]
+
+
+@dataclass(frozen=True, slots=True)
+class Info:
+    """The kind of a store, and what it supports."""
+
+    id: str
+    backend: Literal["memory", "sql", "kv.raft", "kv.crdt"]
+    consistency: Literal["local", "linearizable", "eventual"]
+    durable: bool
+    list: bool
+    versioned: bool
+    conditional_put: bool
+    ttl: bool
+    transact: bool
+    watch: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Put:
+    """In a transaction, writes a key like `Store.put`. Its result is the new entry."""
+
+    key: str
+    value: Any
+    _: KW_ONLY
+    ttl: float | None = None
+    if_absent: bool = False
+    if_version: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Delete:
+    """In a transaction, deletes a key. Its result is whether the key was present."""
+
+    key: str
+    _: KW_ONLY
+    if_version: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Check:
+    """In a transaction, requires that a key is absent or has a version. Its result is True."""
+
+    key: str
+    _: KW_ONLY
+    if_absent: bool = False
+    if_version: str | None = None
+
+
+Step = tuple[str, str, Any, float | None, bool, str | None]
+
+
+def steps(operations: Iterable[Put | Delete | Check]) -> list[Step]:
+    """Returns the operations of a transaction in the form that the native module takes."""
+    result: list[Step] = []
+    for it in operations:
+        if isinstance(it, Put):
+            result.append(("put", it.key, it.value, it.ttl, it.if_absent, it.if_version))
+        elif isinstance(it, Delete):
+            result.append(("delete", it.key, None, None, False, it.if_version))
+        elif isinstance(it, Check):
+            result.append(("check", it.key, None, None, it.if_absent, it.if_version))
+        else:
+            raise TypeError(f"a transaction takes Put, Delete and Check, not {type(it).__name__}")
+    return result
+
+
+class Error(Exception):
+    """An error of the engine. Each kind has a subclass of the same name."""
+
+    kind: ClassVar[str] = ""
+    retryable: bool
+    """True if a retry can succeed, and can't apply a write twice."""
+    details: dict[str, Any]
+    _shapes: object = None
+
+    def __init__(self, message: str, retryable: bool = False, details: dict[str, Any] | None = None) -> None:
+        super().__init__(message)
+        self.retryable = retryable
+        self.details = details or {}
+
+    def __init_subclass__(cls) -> None:
+        if cls.__module__ == __name__:
+            cls.kind = cls.__name__
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), self.args, {name: value for name, value in vars(self).items() if name != "_shapes"}
+
+    @property
+    def outcome(self) -> Literal["none", "unknown"] | None:
+        """After a write, "none" if nothing was written and "unknown" if it may have been. None after a read."""
+        return self.details.get("outcome")
+
+
+class NotFound(Error):
+    """The store does not exist, or `if_version` names an absent key."""
+
+
+class AlreadyExists(Error):
+    """`if_absent` has found the key, or someone else holds the lock."""
+
+
+class Conflict(Error):
+    """The key has another version than `if_version`, or the lock is lost."""
+
+
+class Invalid(Error):
+    """An argument or the configuration is wrong, or the store lacks the operation."""
+
+
+class PermissionDenied(Error):
+    """A policy denies the call."""
+
+
+class Unavailable(Error):
+    """The store is full or closed, the cluster has no majority, or the database is down."""
+
+
+class Timeout(Error):
+    """The call took too long, or a watch saw no change in time."""
+
+
+class RateLimited(Error):
+    """Too many calls run at the same time."""
+
+
+class Canceled(Error):
+    """The engine has closed, or the lock was released."""
+
+
+class Internal(Error):
+    """The data is damaged, or the engine has a bug."""
+
+
+_KINDS = {error.kind: error for error in Error.__subclasses__()}
+
+
+def error_of_kind(kind: str, message: str, retryable: bool, details: dict[str, Any]) -> Error:
+    return _KINDS.get(kind, Error)(message, retryable, details)

@@ -1,0 +1,231 @@
+"""The API of `plimsoll` for asyncio. No call blocks the event loop, and each can be canceled.
+
+A canceled write may still take effect. A canceled wait for a change loses none, and one for a lock leaves none behind.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import itertools
+import os
+import threading
+from collections.abc import Coroutine, Generator, Iterable
+from contextlib import AbstractAsyncContextManager, suppress
+from typing import Any, TypeVar
+
+from . import _native
+from ._process import WAKER_THREAD, BaseLock, BaseWatch, ProcessEngine, ProcessStore
+from ._types import Change, Check, Delete, Entry, Error, Info, Page, Put, steps
+
+__all__ = ["Engine", "Lock", "Store", "Watch", "open"]
+
+_T = TypeVar("_T")
+_Resource = TypeVar("_Resource", bound=AbstractAsyncContextManager[Any])
+
+
+class _Waker:
+    """A thread that passes the progress of calls to their event loops, so that the engine never needs the GIL."""
+
+    def __init__(self) -> None:
+        self.inbox = _native.Inbox()
+        self.waiting: dict[int, asyncio.Future[None]] = {}
+        threading.Thread(target=self._run, name=WAKER_THREAD, daemon=True).start()
+
+    def _run(self) -> None:
+        while True:
+            self._dispatch(self.inbox.take())
+
+    def _dispatch(self, tickets: list[int]) -> None:
+        by_loop: dict[asyncio.AbstractEventLoop, list[asyncio.Future[None]]] = {}
+        for ticket in tickets:
+            if future := self.waiting.pop(ticket, None):
+                by_loop.setdefault(future.get_loop(), []).append(future)
+        for loop, futures in by_loop.items():
+            with suppress(RuntimeError):  # The loop is closed.
+                loop.call_soon_threadsafe(self._wake, futures)
+
+    @staticmethod
+    def _wake(futures: list[asyncio.Future[None]]) -> None:
+        for future in futures:
+            if not future.done():
+                future.set_result(None)
+
+
+# By process, because a fork copies no thread.
+_wakers: dict[int, _Waker] = {}
+_tickets = itertools.count()
+
+
+async def _finish(call: _native.Call[_T]) -> _T:
+    waker = _wakers.get(os.getpid()) or _wakers.setdefault(os.getpid(), _Waker())
+    ticket = next(_tickets)
+    try:
+        while True:
+            woken = waker.waiting[ticket] = asyncio.get_running_loop().create_future()
+            if done := call.poll(waker.inbox, ticket):
+                return done[0]
+            await woken
+    finally:
+        waker.waiting.pop(ticket, None)
+        call.cancel()
+
+
+class _Opening(Coroutine[Any, Any, _Resource]):
+    """A coroutine that also works in `async with`, which then closes its result."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, _Resource]) -> None:
+        self._coroutine = coroutine
+
+    def __await__(self) -> Generator[Any, None, _Resource]:
+        return self._coroutine.__await__()
+
+    def send(self, value: Any) -> Any:
+        return self._coroutine.send(value)
+
+    def throw(self, *exception: Any) -> Any:
+        return self._coroutine.throw(*exception)
+
+    def close(self) -> None:
+        self._coroutine.close()
+
+    async def __aenter__(self) -> _Resource:
+        self._resource = await self._coroutine
+        return self._resource
+
+    async def __aexit__(self, *exception: Any) -> None:
+        await self._resource.__aexit__(*exception)
+
+
+def open(config: str | os.PathLike[str] | None = None) -> _Opening[Engine]:
+    """Like `plimsoll.open`. Use it with `await` or `async with`."""
+    return _Opening(asyncio.to_thread(lambda: Engine(ProcessEngine(config))))
+
+
+class Engine:
+    """Like `plimsoll.Engine`. An engine and its stores work in any event loop."""
+
+    def __init__(self, engine: ProcessEngine) -> None:
+        self._engine = engine
+
+    async def store(self, id: str) -> Store:
+        return Store(await asyncio.to_thread(ProcessStore, self._engine, id))
+
+    async def close(self) -> None:
+        await _finish(self._engine.close())
+
+    async def __aenter__(self) -> Engine:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close()
+
+
+class Store:
+    """Like `plimsoll.Store`."""
+
+    def __init__(self, store: ProcessStore) -> None:
+        self._store = store
+
+    def __repr__(self) -> str:
+        return f"<plimsoll.aio.Store {self._store.id!r}>"
+
+    async def _current(self) -> _native.Store:
+        return self._store.native if self._store.pid == os.getpid() else await asyncio.to_thread(self._store.current)
+
+    async def info(self) -> Info:
+        return (await self._current()).info()
+
+    async def get(self, key: str, default: Any = None) -> Any:
+        value = await _finish((await self._current()).get(key))
+        return default if value is None else value
+
+    async def entry(self, key: str) -> Entry | None:
+        return await _finish((await self._current()).entry(key))
+
+    async def has(self, key: str) -> bool:
+        return await _finish((await self._current()).has(key))
+
+    async def list(self, prefix: str = "", *, after: str | None = None, limit: int | None = None) -> Page:
+        return await _finish((await self._current()).list(prefix, after, limit))
+
+    async def set(self, key: str, value: Any, ttl: float | None = None) -> None:
+        await _finish((await self._current()).put(key, value, ttl, False, None, False))
+
+    async def put(
+        self, key: str, value: Any, ttl: float | None = None, *, if_absent: bool = False, if_version: str | None = None
+    ) -> Entry:
+        return await _finish((await self._current()).put(key, value, ttl, if_absent, if_version, True))
+
+    async def delete(self, key: str, *, if_version: str | None = None) -> bool:
+        return await _finish((await self._current()).delete(key, if_version))
+
+    async def transact(self, operations: Iterable[Put | Delete | Check]) -> builtins.list[Any]:
+        return await _finish((await self._current()).transact(steps(operations)))
+
+    async def resolve(self, error: Error) -> Any:
+        store = await self._current()
+        return await _finish(store.resolve(error.outcome == "unknown", error.details.get("operation"), error._shapes))
+
+    def watch(self, prefix: str = "", *, after: str | None = None) -> _Opening[Watch]:
+        """Like `plimsoll.Store.watch`. Use it with `await` or `async with`."""
+
+        async def watch() -> Watch:
+            return Watch(await _finish((await self._current()).watch(prefix, after)), self._store.engine)
+
+        return _Opening(watch())
+
+    def lock(
+        self, key: str, *, ttl: float | None = None, wait: float | None = None, clock_bound: float | None = None
+    ) -> _Opening[Lock]:
+        """Like `plimsoll.Store.lock`. Use it with `await` or `async with`."""
+
+        async def lock() -> Lock:
+            return Lock(await _finish((await self._current()).lock(key, ttl, wait, clock_bound)), self._store.engine)
+
+        return _Opening(lock())
+
+
+class Watch(BaseWatch):
+    """Like `plimsoll.Watch`, for `async for`."""
+
+    async def next(self, timeout: float | None = None) -> Change | None:
+        while not (taken := self._native.take()):
+            await _finish(self._native.ready(timeout))
+        return self._deliver(taken[0])
+
+    def __aiter__(self) -> Watch:
+        return self
+
+    async def __anext__(self) -> Change:
+        if change := await self.next():
+            return change
+        raise StopAsyncIteration
+
+    async def __aenter__(self) -> Watch:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        self.close()
+
+
+class Lock(BaseLock):
+    """Like `plimsoll.Lock`, for `async with`."""
+
+    async def lost(self, timeout: float | None = None) -> Error | None:
+        return await _finish(self._native.lost(timeout))
+
+    async def release(self) -> None:
+        await _finish(self._native.release())
+
+    async def __aenter__(self) -> Lock:
+        return self
+
+    async def __aexit__(self, exception_type: object, *rest: object) -> None:
+        if self._native.is_inherited():
+            return
+        try:
+            await self.release()
+        except Error:
+            if exception_type is None:
+                raise

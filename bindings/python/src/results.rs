@@ -1,0 +1,102 @@
+//! Builds the results and exceptions that `src/plimsoll/_types.py` defines.
+
+use std::sync::OnceLock;
+use std::thread::{self, ThreadId};
+
+use plimsoll::entry::{Change, Entry, Page, Read, Shapes, Version};
+use plimsoll::error::{Error, Result};
+use plimsoll::store::Info;
+use plimsoll::value::Shape;
+use pyo3::exceptions::PySystemExit;
+use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
+use pyo3::types::PyDict;
+
+use crate::value::to_python;
+
+/// Thread that closes the engines because the interpreter exits.
+static EXITING_THREAD: OnceLock<ThreadId> = OnceLock::new();
+
+/// Turns later errors of all other threads into `SystemExit`, which ends a daemon thread without a traceback.
+#[pyfunction]
+pub fn begin_exit() {
+    _ = EXITING_THREAD.set(thread::current().id());
+}
+
+/// Converts the error of a result to an exception.
+pub trait OrRaise<T> {
+    fn or_raise(self) -> PyResult<T>;
+}
+
+impl<T> OrRaise<T> for Result<T> {
+    fn or_raise(self) -> PyResult<T> {
+        self.map_err(|error| raise(&error))
+    }
+}
+
+/// Returns the exception to raise for an error. The thread must be one of Python's.
+pub fn raise(failure: &Error) -> PyErr {
+    if EXITING_THREAD.get().is_some_and(|exiting| *exiting != thread::current().id()) {
+        return PySystemExit::new_err(());
+    }
+    Python::attach(|py| match error(py, failure) {
+        Ok(exception) => PyErr::from_value(exception.into_bound(py)),
+        Err(other) => other,
+    })
+}
+
+fn types(py: Python<'_>) -> PyResult<&Py<PyModule>> {
+    static TYPES: PyOnceLock<Py<PyModule>> = PyOnceLock::new();
+    TYPES.get_or_try_init(py, || py.import("plimsoll._types").map(Bound::unbind))
+}
+
+pub fn error(py: Python<'_>, error: &Error) -> PyResult<Py<PyAny>> {
+    let details = PyDict::new(py);
+    for (name, value) in error.details() {
+        details.set_item(name, to_python(py, value, &Shape::Implied)?)?;
+    }
+    let arguments = (error.kind().as_str(), error.message(), error.retryable(), details);
+    types(py)?.call_method1(py, "error_of_kind", arguments)
+}
+
+pub fn entry(
+    py: Python<'_>,
+    entry: &Entry,
+    shapes: &Shapes,
+    position: Option<Version>,
+) -> PyResult<Py<PyAny>> {
+    let fields = (
+        entry.key.as_str(),
+        to_python(py, &entry.value, shapes.get(&entry.key))?,
+        entry.version.to_string(),
+        entry.expires_at.map(|at| at.0 as f64 / 1000.0),
+        position.map(|version| version.to_string()),
+    );
+    types(py)?.call_method1(py, "Entry", fields)
+}
+
+pub fn page(py: Python<'_>, read: &Read<Page>) -> PyResult<Py<PyAny>> {
+    let Page { items, cursor, has_more } = &read.found;
+    let items = items.iter().map(|item| entry(py, item, &read.shapes, None));
+    let position = read.position.map(|version| version.to_string());
+    let fields = (items.collect::<PyResult<Vec<_>>>()?, cursor, has_more, position);
+    types(py)?.call_method1(py, "Page", fields)
+}
+
+pub fn change(py: Python<'_>, change: &Change, shapes: &Shapes) -> PyResult<Py<PyAny>> {
+    let events = change.events.iter().map(|event| {
+        let new = event.entry.as_ref().map(|new| entry(py, new, shapes, None)).transpose()?;
+        types(py)?.call_method1(py, "Event", (event.kind.as_str(), event.key.as_str(), new))
+    });
+    let fields = (change.revision.to_string(), events.collect::<PyResult<Vec<_>>>()?);
+    types(py)?.call_method1(py, "Change", fields)
+}
+
+pub fn info(py: Python<'_>, info: &Info) -> PyResult<Py<PyAny>> {
+    let capabilities = PyDict::new(py);
+    for (name, is_supported) in info.capabilities() {
+        capabilities.set_item(name, is_supported)?;
+    }
+    let fields = (&info.id, info.backend.as_str(), info.consistency.as_str());
+    types(py)?.call_method(py, "Info", fields, Some(&capabilities))
+}

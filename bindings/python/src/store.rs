@@ -1,0 +1,212 @@
+//! The operations of a store.
+
+use std::sync::Arc;
+
+use plimsoll::entry::{
+    Condition, Key, ListQuery, Operation, OperationResult, PutOptions, Shapes, Ttl, Version,
+};
+use plimsoll::error::{Error, Outcome, Result};
+use plimsoll::store::{LockOptions, ResolvedWrite, StoreHandle, WatchQuery};
+use plimsoll_bindings::{Owned, condition, duration};
+use pyo3::IntoPyObjectExt;
+use pyo3::prelude::*;
+
+use crate::call::{Call, plain};
+use crate::engine::{Lock, Lookahead, Watch};
+use crate::results::{self, OrRaise, raise};
+use crate::value::{from_python, to_python};
+
+#[pyclass(frozen, module = "plimsoll._native")]
+pub struct Store(pub Owned<StoreHandle>);
+
+/// Shapes of a write whose outcome is unknown. Its exception keeps them for the result of `resolve`.
+#[pyclass(frozen, module = "plimsoll._native")]
+struct WrittenShapes(Shapes);
+
+/// Operation of a transaction: its type, key, value, ttl, `if_absent` and `if_version`.
+type Step<'py> = (String, String, Bound<'py, PyAny>, Option<f64>, bool, Option<String>);
+
+#[pymethods]
+impl Store {
+    fn info(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        results::info(py, &self.0.get().or_raise()?.0.info().or_raise()?)
+    }
+
+    fn get(&self, key: String) -> PyResult<Call> {
+        let read = |store: StoreHandle| async move { store.read(&key).await };
+        Call::new(&self.0, read, |py, read| {
+            let read = read.or_raise()?;
+            let Some(entry) = &read.found else { return Ok(py.None()) };
+            to_python(py, &entry.value, read.shapes.get(&entry.key))
+        })
+    }
+
+    fn entry(&self, key: String) -> PyResult<Call> {
+        let read = |store: StoreHandle| async move { store.read(&key).await };
+        Call::new(&self.0, read, |py, read| {
+            let read = read.or_raise()?;
+            let Some(entry) = &read.found else { return Ok(py.None()) };
+            results::entry(py, entry, &read.shapes, read.position)
+        })
+    }
+
+    fn has(&self, key: String) -> PyResult<Call> {
+        Call::new(&self.0, |store| async move { store.has(&key).await }, plain)
+    }
+
+    fn list(&self, prefix: String, after: Option<String>, limit: Option<i64>) -> PyResult<Call> {
+        let limit = usize::try_from(limit.unwrap_or(0))
+            .map_err(|_| raise(&Error::invalid("the limit is negative; set 1 or more")))?;
+        let query = ListQuery::new().prefix(prefix).after(after.unwrap_or_default()).limit(limit);
+        let read = |store: StoreHandle| async move { store.read_page(&query).await };
+        Call::new(&self.0, read, |py, read| results::page(py, &read.or_raise()?))
+    }
+
+    fn put(
+        &self,
+        key: &str,
+        value: &Bound<'_, PyAny>,
+        ttl: Option<f64>,
+        if_absent: bool,
+        if_version: Option<&str>,
+        returns_entry: bool,
+    ) -> PyResult<Call> {
+        let key = unwritten(Key::new(key))?;
+        let (value, shape) = unwritten(from_python(value))?;
+        let options = unwritten(put_options(ttl, if_absent, if_version))?;
+        let put = |store: StoreHandle| async move {
+            let result = store.put_shaped(key.as_str(), value, &shape, options).await;
+            let mut shapes = Shapes::default();
+            shapes.insert(&key, shape);
+            let reply =
+                |entry| if returns_entry { ResolvedWrite::Put(entry) } else { ResolvedWrite::Set };
+            (result.map(reply), shapes)
+        };
+        Call::new(&self.0, put, |py, (result, shapes)| written(py, result, shapes))
+    }
+
+    fn delete(&self, key: String, if_version: Option<&str>) -> PyResult<Call> {
+        let version = unwritten(if_version.map(Version::parse).transpose())?;
+        Call::new(&self.0, |store| async move { store.delete(&key, version).await }, plain)
+    }
+
+    fn transact(&self, steps: Vec<Step<'_>>) -> PyResult<Call> {
+        let mut shapes = Shapes::default();
+        let operations = (1_usize..).zip(steps).map(|(index, step)| {
+            operation(step, &mut shapes).map_err(|error| error.with_detail("index", index))
+        });
+        let operations: Vec<_> = unwritten(operations.collect())?;
+        let transact = |store: StoreHandle| async move {
+            let result = store.transact_shaped(&operations, &shapes).await;
+            (result.map(ResolvedWrite::Transacted), shapes)
+        };
+        Call::new(&self.0, transact, |py, (result, shapes)| written(py, result, shapes))
+    }
+
+    /// Resolves a write, given the outcome, `details["operation"]` and the shapes of its exception.
+    fn resolve(
+        &self,
+        is_unknown: bool,
+        operation: Option<&str>,
+        shapes: Option<PyRef<'_, WrittenShapes>>,
+    ) -> PyResult<Call> {
+        let outcome = if is_unknown { Outcome::Unknown } else { Outcome::None };
+        let mut error = Error::unavailable("the write has failed").with_outcome(outcome);
+        if let Some(operation) = operation {
+            error = error.with_detail("operation", operation);
+        }
+        let shapes = shapes.map(|shapes| shapes.0.clone()).unwrap_or_default();
+        let resolve = |store: StoreHandle| async move { store.resolve(&error).await };
+        Call::new(&self.0, resolve, |py, result| written(py, result, shapes))
+    }
+
+    fn watch(&self, prefix: String, after: Option<&str>) -> PyResult<Call> {
+        let after = after.map(Version::parse).transpose().or_raise()?;
+        let (query, owner) = (WatchQuery { prefix: prefix.into(), after }, self.0.clone());
+        let watch = |store: StoreHandle| async move {
+            owner.adopt(Lookahead::new(store.watch(&query).await?)).map(Watch)
+        };
+        Call::new(&self.0, watch, plain)
+    }
+
+    fn lock(
+        &self,
+        key: String,
+        ttl: Option<f64>,
+        wait: Option<f64>,
+        clock_bound: Option<f64>,
+    ) -> PyResult<Call> {
+        let mut options = LockOptions::default();
+        if let Some(seconds) = ttl {
+            options = options.ttl(unwritten(duration("ttl", seconds))?);
+        }
+        if let Some(seconds) = wait {
+            options = options.wait(unwritten(duration("wait", seconds))?);
+        }
+        if let Some(seconds) = clock_bound {
+            options = options.clock_bound(unwritten(duration("clock_bound", seconds))?);
+        }
+        let owner = self.0.clone();
+        let lock = |store: StoreHandle| async move {
+            owner.adopt(Arc::new(store.lock(&key, options).await?)).map(Lock)
+        };
+        Call::new(&self.0, lock, plain)
+    }
+}
+
+/// Raises the error of a wrong argument, for which a write never starts.
+fn unwritten<T>(result: Result<T>) -> PyResult<T> {
+    result.map_err(|error| error.or_outcome(Outcome::None)).or_raise()
+}
+
+fn put_options(ttl: Option<f64>, if_absent: bool, if_version: Option<&str>) -> Result<PutOptions> {
+    let ttl = Ttl::from_seconds(ttl.unwrap_or(0.0))?;
+    Ok(PutOptions { ttl, condition: condition(if_absent, if_version)? })
+}
+
+fn operation(step: Step<'_>, shapes: &mut Shapes) -> Result<Operation> {
+    let (kind, key, value, ttl, if_absent, if_version) = step;
+    let (key, if_version) = (Key::new(&key)?, if_version.as_deref());
+    Ok(match kind.as_str() {
+        "put" => {
+            let (value, shape) = from_python(&value)?;
+            shapes.insert(&key, shape);
+            Operation::Put { key, value, options: put_options(ttl, if_absent, if_version)? }
+        }
+        "delete" => {
+            Operation::Delete { key, if_version: if_version.map(Version::parse).transpose()? }
+        }
+        _ => match condition(if_absent, if_version)? {
+            Condition::None => {
+                return Err(Error::invalid(
+                    "a check has no condition; set if_absent or if_version",
+                ));
+            }
+            condition => Operation::Check { key, condition },
+        },
+    })
+}
+
+/// Converts the result of a write.
+fn written(py: Python<'_>, result: Result<ResolvedWrite>, shapes: Shapes) -> PyResult<Py<PyAny>> {
+    match result {
+        Ok(ResolvedWrite::Set) => Ok(py.None()),
+        Ok(ResolvedWrite::Put(entry)) => results::entry(py, &entry, &shapes, None),
+        Ok(ResolvedWrite::Deleted(was_present)) => was_present.into_py_any(py),
+        Ok(ResolvedWrite::Transacted(parts)) => {
+            let parts = parts.iter().map(|part| match part {
+                OperationResult::Put(entry) => results::entry(py, entry, &shapes, None),
+                OperationResult::Deleted(was_present) => was_present.into_py_any(py),
+                OperationResult::Checked => true.into_py_any(py),
+            });
+            parts.collect::<PyResult<Vec<_>>>()?.into_py_any(py)
+        }
+        Err(error) => {
+            let exception = raise(&error);
+            if error.outcome() == Some(Outcome::Unknown) {
+                exception.value(py).setattr("_shapes", WrittenShapes(shapes))?;
+            }
+            Err(exception)
+        }
+    }
+}

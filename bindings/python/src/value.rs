@@ -1,0 +1,237 @@
+//! Conversion between Python objects and values with their shapes.
+//!
+//! **Invariant:** an object that `from_python` accepts comes back equal from `to_python`, and with the same types.
+//! Only a tuple becomes a list, a `bytearray` becomes `bytes`, and a subclass becomes its base class.
+
+use std::collections::BTreeMap;
+
+use plimsoll::error::{Error, Result};
+use plimsoll::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
+use plimsoll::value::{Shape, Table, TableKey, Value};
+use pyo3::IntoPyObjectExt;
+use pyo3::prelude::*;
+use pyo3::types::{
+    PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple,
+};
+
+use crate::results::raise;
+
+/// Maximum number of characters of a location in an error message.
+const PATH_CHARS_MAX: usize = 80;
+
+type Parts = BTreeMap<TableKey, Shape>;
+
+/// Converts an object, or returns `INVALID` with the location of the part that can't be stored.
+pub fn from_python(object: &Bound<'_, PyAny>) -> Result<(Value, Shape)> {
+    if object.is_none() {
+        return Err(Error::invalid(
+            "None can't be the whole value; delete the key, or put None into a list or dict",
+        ));
+    }
+    let mut reader = Reader { path: Vec::new(), bytes: 0 };
+    reader.read(object).map_err(|error| {
+        let steps: String = reader.path.iter().map(|key| format!("[{key:?}]")).collect();
+        let shown: String = steps.chars().take(PATH_CHARS_MAX).collect();
+        error.context(format_args!("value{shown}{}", if shown == steps { "" } else { "..." }))
+    })
+}
+
+struct Reader {
+    /// Subscripts that lead to the current object. After an error, they lead to its cause.
+    path: Vec<TableKey>,
+    /// Lower bound for the encoded size so far. It stops a small object that contains the same list many times over.
+    bytes: usize,
+}
+
+impl Reader {
+    fn count(&mut self, bytes: usize) -> Result<()> {
+        self.bytes = self.bytes.saturating_add(bytes);
+        if self.bytes <= VALUE_BYTES_MAX {
+            return Ok(());
+        }
+        let message = format!("the value is larger than the limit of {VALUE_BYTES_MAX} bytes");
+        Err(Error::invalid(message).with_detail("limit", VALUE_BYTES_MAX))
+    }
+
+    fn read(&mut self, object: &Bound<'_, PyAny>) -> Result<(Value, Shape)> {
+        let value = if let Ok(text) = object.cast::<PyString>() {
+            let text = text.to_str().map_err(|_| {
+                Error::invalid("a str with a lone surrogate can't be stored; encode it as bytes")
+            })?;
+            self.count(text.len())?;
+            text.into()
+        } else if let Ok(boolean) = object.cast::<PyBool>() {
+            boolean.is_true().into()
+        } else if object.is_instance_of::<PyInt>() {
+            let integer = object.extract().map_err(|_| {
+                Error::invalid("an int beyond 64 bits can't be stored; convert it to a str")
+            })?;
+            Value::Integer(integer)
+        } else if let Ok(float) = object.cast::<PyFloat>() {
+            float.value().into()
+        } else if let Ok(bytes) = object.cast::<PyBytes>() {
+            self.count(bytes.as_bytes().len())?;
+            return Ok((bytes.as_bytes().into(), Shape::Bytes));
+        } else if let Ok(bytes) = object.cast::<PyByteArray>() {
+            self.count(bytes.len())?;
+            return Ok((bytes.to_vec().as_slice().into(), Shape::Bytes));
+        } else {
+            return self.read_container(object);
+        };
+        Ok((value, Shape::Implied))
+    }
+
+    fn read_container(&mut self, object: &Bound<'_, PyAny>) -> Result<(Value, Shape)> {
+        if let Ok(list) = object.cast::<PyList>() {
+            self.read_list(list.iter())
+        } else if let Ok(tuple) = object.cast::<PyTuple>() {
+            self.read_list(tuple.iter())
+        } else if let Ok(dict) = object.cast::<PyDict>() {
+            self.check_depth()?;
+            let (mut table, mut parts) = (Table::new(), Parts::new());
+            for (key, member) in dict {
+                let key = self.read_key(&key)?;
+                if table.get(key.clone()).is_some() || parts.contains_key(&key) {
+                    return Err(Error::invalid(format!("the key {key:?} occurs twice")));
+                }
+                self.read_part(key.clone(), key, &member, &mut table, &mut parts)?;
+            }
+            let is_implied = parts.is_empty() && table.array().is_empty();
+            Ok((table.into(), if is_implied { Shape::Implied } else { Shape::Map(parts) }))
+        } else {
+            Err(Error::invalid(format!(
+                "the type {} can't be stored; use dict, list, str, bytes, int, float, bool or None",
+                type_name(object)
+            )))
+        }
+    }
+
+    fn read_list<'py>(
+        &mut self,
+        items: impl Iterator<Item = Bound<'py, PyAny>>,
+    ) -> Result<(Value, Shape)> {
+        self.check_depth()?;
+        let (mut table, mut parts) = (Table::new(), Parts::new());
+        for (index, item) in (0..).zip(items) {
+            let (subscript, key) = (TableKey::Integer(index), TableKey::Integer(index + 1));
+            self.read_part(subscript, key, &item, &mut table, &mut parts)?;
+        }
+        let is_implied = parts.is_empty() && !table.is_empty();
+        Ok((table.into(), if is_implied { Shape::Implied } else { Shape::List(parts) }))
+    }
+
+    /// Adds an item or member, which has `subscript` in Python and `key` in the table.
+    fn read_part(
+        &mut self,
+        subscript: TableKey,
+        key: TableKey,
+        object: &Bound<'_, PyAny>,
+        table: &mut Table,
+        parts: &mut Parts,
+    ) -> Result<()> {
+        self.count(1)?;
+        if object.is_none() {
+            parts.insert(key, Shape::Null);
+            return Ok(());
+        }
+        self.path.push(subscript);
+        let (value, shape) = self.read(object)?;
+        self.path.pop();
+        if shape != Shape::Implied {
+            parts.insert(key.clone(), shape);
+        }
+        table.insert(key, value);
+        Ok(())
+    }
+
+    fn read_key(&mut self, object: &Bound<'_, PyAny>) -> Result<TableKey> {
+        let is_scalar = !object.is_none() && !object.is_instance_of::<PyTuple>();
+        let key = match is_scalar.then(|| self.read(object)).transpose()? {
+            Some((Value::Boolean(boolean), _)) => Some(TableKey::Boolean(boolean)),
+            Some((Value::Integer(integer), _)) => Some(TableKey::Integer(integer)),
+            Some((Value::Float(float), _)) => TableKey::float(float),
+            // A key has no shape, so bytes that are UTF-8 would come back as text.
+            Some((Value::String(bytes), shape))
+                if shape == Shape::Implied || str::from_utf8(&bytes).is_err() =>
+            {
+                Some(TableKey::String(bytes))
+            }
+            _ => None,
+        };
+        key.ok_or_else(|| {
+            Error::invalid(format!(
+                "this {} can't be a key of a dict; use a str",
+                type_name(object)
+            ))
+        })
+    }
+
+    fn check_depth(&self) -> Result<()> {
+        if self.path.len() < VALUE_DEPTH_MAX {
+            return Ok(());
+        }
+        let message = format!("nested deeper than {VALUE_DEPTH_MAX} levels, or contains itself");
+        Err(Error::invalid(message).with_detail("limit", VALUE_DEPTH_MAX))
+    }
+}
+
+fn type_name(object: &Bound<'_, PyAny>) -> String {
+    object.get_type().name().map(|name| name.to_string()).unwrap_or_default()
+}
+
+/// Converts a value of a store, whose depth is within the limit.
+pub fn to_python(py: Python<'_>, value: &Value, shape: &Shape) -> PyResult<Py<PyAny>> {
+    match value {
+        Value::Boolean(boolean) => boolean.into_py_any(py),
+        Value::Integer(integer) => integer.into_py_any(py),
+        Value::Float(float) => float.into_py_any(py),
+        Value::String(bytes) if *shape == Shape::Bytes => PyBytes::new(py, bytes).into_py_any(py),
+        Value::String(bytes) => string_to_python(py, bytes),
+        Value::Table(table) => table_to_python(py, table, shape),
+    }
+}
+
+fn string_to_python(py: Python<'_>, bytes: &[u8]) -> PyResult<Py<PyAny>> {
+    match str::from_utf8(bytes) {
+        Ok(text) => text.into_py_any(py),
+        Err(_) => PyBytes::new(py, bytes).into_py_any(py),
+    }
+}
+
+fn table_to_python(py: Python<'_>, table: &Table, shape: &Shape) -> PyResult<Py<PyAny>> {
+    let (is_list, parts) = match shape {
+        Shape::List(parts) => (true, parts),
+        Shape::Map(parts) => (false, parts),
+        _ => (!table.is_empty() && table.non_array_pairs().len() == 0, &Parts::new()),
+    };
+    let part = |key: &TableKey| match table.get(key.clone()) {
+        Some(value) => to_python(py, value, parts.get(key).unwrap_or(&Shape::Implied)),
+        None => Ok(py.None()),
+    };
+    let nulls = parts.iter().filter(|(_, shape)| **shape == Shape::Null).map(|(key, _)| key);
+    let positions = (1..).map(TableKey::Integer);
+    if is_list {
+        let items = positions.take(table.len() + nulls.count()).map(|key| part(&key));
+        return items.collect::<PyResult<Vec<_>>>()?.into_py_any(py);
+    }
+
+    let mut keys: Vec<_> = positions.take(table.array().len()).collect();
+    keys.extend(table.non_array_pairs().map(|(key, _)| key).chain(nulls).cloned());
+    keys.sort();
+    let dict = PyDict::new(py);
+    for key in &keys {
+        let subscript = match key {
+            TableKey::Boolean(boolean) => boolean.into_py_any(py),
+            TableKey::Integer(integer) => integer.into_py_any(py),
+            TableKey::Float(float) => float.into_py_any(py),
+            TableKey::String(bytes) => string_to_python(py, bytes),
+        };
+        dict.set_item(subscript?, part(key)?)?;
+    }
+    if dict.len() < keys.len() {
+        return Err(raise(&Error::invalid(
+            "the value has both a boolean and the equal number as keys, which a dict can't hold",
+        )));
+    }
+    dict.into_py_any(py)
+}

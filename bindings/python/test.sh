@@ -1,0 +1,30 @@
+#!/usr/bin/env bash
+# Lints and tests the Python package. Run `cargo build` in bindings/ first; $PLIMSOLL names the command line.
+# Arguments go to pytest.
+set -euo pipefail
+target=$(realpath "${CARGO_TARGET_DIR:-$(dirname "$0")/../target}")
+PLIMSOLL=$(realpath "$(command -v "${PLIMSOLL:-plimsoll}")")
+cd "$(dirname "$0")"
+
+venv=$target/python
+tools=(gunicorn==27.0.1 mypy==2.5.0 pytest==9.2.0 ruff==0.17.8)
+if [ "$(cat "$venv/tools" 2>/dev/null)" != "${tools[*]}" ]; then
+    python3 -m venv --clear "$venv"
+    "$venv/bin/pip" install --quiet --disable-pip-version-check "${tools[@]}"
+    echo "${tools[*]}" >"$venv/tools"
+fi
+
+# The package as a wheel would install it, but with the debug build that all packages share.
+package=$("$venv/bin/python" -c 'import sysconfig; print(sysconfig.get_path("platlib"))')/plimsoll
+library=$target/debug/libplimsoll_python.so
+[ -e "$library" ] || library=${library%.so}.dylib
+rm -rf "$package"
+cp -r src/plimsoll "$package"
+cp "$library" "$package/_native.abi3.so"
+
+export PLIMSOLL PATH=$venv/bin:$PATH MYPY_CACHE_DIR=$venv/mypy
+ruff check --no-cache . ../conformance
+ruff format --no-cache --check --quiet . ../conformance
+mypy src/plimsoll tests bench.py ../conformance
+(cd "$venv" && stubtest plimsoll._native)
+pytest -q -p no:cacheprovider "$@"
