@@ -3,11 +3,17 @@
 //!
 //! A reader needs no other part of the history to follow the explanation.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
-use super::history::Call;
+use super::history::{Call, Request};
+use super::operations::operations_of;
+use crate::entry::Key;
+use crate::keyspace::Keyspace;
 
-/// Maximum number of client calls that a counterexample lists.
+/// Maximum number of client calls that [`Violation::new`] keeps.
+///
+/// A [search](super::search) lists as many calls as the contradiction needs.
 pub const CALLS_MAX: usize = 4;
 
 /// The reason why a history is not linearizable.
@@ -40,6 +46,18 @@ impl Violation {
             explanation: explanation.into(),
             calls: distinct_calls.into_iter().cloned().collect(),
         }
+    }
+
+    /// Returns the keys that the requests of the calls name.
+    pub(crate) fn keys(&self) -> BTreeSet<(&Keyspace, &Key)> {
+        let mut keys = BTreeSet::new();
+        for Call { keyspace, request, .. } in &self.calls {
+            keys.extend(operations_of(request).map(|operation| (keyspace, operation.key)));
+            if let Request::Get(key) | Request::Entry(key) | Request::Has(key) = request {
+                keys.insert((keyspace, key));
+            }
+        }
+        keys
     }
 }
 

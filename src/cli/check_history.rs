@@ -7,104 +7,159 @@
 use std::fs::File;
 use std::io::BufReader;
 
+use serde_json::Value as Json;
+
 use super::Exit;
 use super::args::CheckHistoryArgs;
 use super::inherited::stdin;
 use super::output::say;
 use crate::check::history::{Call, History};
-use crate::check::search::{self, Limits, SearchResult};
+use crate::check::search::{self, Findings, Limits, SearchResult, ValueHistory};
 use crate::check::verdict::{Verdict, judge};
 use crate::check::violation::Violation;
 use crate::error::Error;
 use crate::history::file as history_file;
 use crate::history::formats::{self, Recording};
-use crate::history::jepsen::JepsenHistory;
+use crate::history::jepsen::{self, INITIAL_CALL, JepsenHistory};
 
 pub fn check_history(args: &CheckHistoryArgs) -> Result<Exit, Error> {
     match read(args)? {
         Recording::Plimsoll(history) => check_plimsoll(&history, args.json),
-        Recording::Jepsen(history) => check_jepsen(&history, args.json),
+        Recording::Jepsen(history) => check_jepsen(&history, args),
     }
 }
 
 fn check_plimsoll(history: &History, json: bool) -> Result<Exit, Error> {
     let calls = history.calls.len();
     let deliveries = history.deliveries.len(); // Changes that watches received.
-    match judge(history) {
+    let findings = match judge(history) {
         Verdict::Linearizable(_) if json => {
             say!(r#"{{"verdict":"linearizable","calls":{calls},"deliveries":{deliveries}}}"#);
-            Ok(Exit::Done)
+            return Ok(Exit::Done);
         }
         Verdict::Linearizable(_) => {
             say!("linearizable: {calls} calls, {deliveries} deliveries; the order was verified");
-            Ok(Exit::Done)
+            return Ok(Exit::Done);
         }
-        Verdict::Violated(violation) => report_violation(&violation, json, Call::to_string),
+        Verdict::Violated(violation) => with_other_keys(violation, history),
         Verdict::Undecided(_) if history.calls.iter().any(Call::depends_on_state) => {
-            let unchecked = ["expiry times", "watch deliveries"];
-            report_search(search::check(history), history, &unchecked, json, Call::to_string)
+            search_every_key(history, None, Limits::default())
         }
         // The search ignores deliveries, so it would check nothing.
-        Verdict::Undecided(why) => Err(undecided(&why.to_string())),
-        Verdict::Empty => Err(nothing_to_check()),
+        Verdict::Undecided(why) => return Err(undecided(&why.to_string())),
+        Verdict::Empty => return Err(nothing_to_check()),
+    };
+    if findings.violations.is_empty() {
+        let unchecked = ["expiry times", "watch deliveries"];
+        return report_order(&findings, calls, deliveries, &unchecked, json);
     }
+    report_violations(&findings, json, Call::to_string);
+    Ok(Exit::Negative)
 }
 
-fn check_jepsen(recorded: &JepsenHistory, json: bool) -> Result<Exit, Error> {
+fn check_jepsen(recorded: &JepsenHistory, args: &CheckHistoryArgs) -> Result<Exit, Error> {
     let history = &recorded.calls.history;
-    if history.is_empty() {
+    let calls = || history.calls.iter().filter(|call| call.id != INITIAL_CALL);
+    if !calls().any(Call::depends_on_state) {
         return Err(nothing_to_check());
     }
-    let result = search::check_values(&recorded.calls, Limits::default());
-    report_search(result, history, &[], json, |call| recorded.describe(call))
+    let findings = search_every_key(history, Some(&recorded.calls), Limits::default());
+    if findings.violations.is_empty() {
+        return report_order(&findings, calls().count(), 0, &[], args.json);
+    }
+    report_violations(&findings, args.json, |call| recorded.describe(call));
+    // A call that is wrong on its own saw a value before any write had finished.
+    let has_lone_call = findings.violations.iter().any(|violation| violation.calls.len() == 1);
+    if has_lone_call && args.initial.is_none() && !args.json {
+        say!("the check assumed that registers start empty; if they don't, pass --initial VALUE");
+    }
+    Ok(Exit::Negative)
 }
 
-/// Prints the result of a search. `unchecked` names the parts of the format that the search ignores.
-fn report_search(
-    result: SearchResult,
+/// Returns the findings for all keys, the earliest violation first.
+fn search_every_key(
     history: &History,
+    recorded: Option<&ValueHistory>,
+    limits: Limits,
+) -> Findings {
+    let mut findings = search::search(history, recorded, limits, usize::MAX);
+    findings.violations.sort_by_key(|it| it.calls.last().map(|call| call.called_at));
+    findings
+}
+
+/// Returns the one violation that `judge` found, followed by those that a search finds for other keys.
+fn with_other_keys(first: Violation, history: &History) -> Findings {
+    // The verdict is certain already, so this search gives up sooner.
+    let limits = Limits { steps_max: Limits::default().steps_max / 10, ..Limits::default() };
+    let mut findings = search_every_key(history, None, limits);
+    let keys = first.keys();
+    let is_same_cause = |other: &Violation| {
+        !keys.is_disjoint(&other.keys())
+            || other.calls.iter().any(|call| first.calls.iter().any(|it| it.id == call.id))
+    };
+    let same = findings.violations.iter().position(is_same_cause);
+    // `judge` explains more plainly, but its few calls may not be the whole contradiction.
+    let listed = History { calls: first.calls.clone(), ..History::default() };
+    let is_whole = matches!(search::check(&listed), SearchResult::Violated(_));
+    let same = same.map(|index| findings.violations.remove(index));
+    findings.violations.insert(0, same.filter(|_| !is_whole).unwrap_or(first));
+    findings
+}
+
+/// Prints the result of a search without violations. `unchecked` names the parts of the format that
+/// the search ignores.
+fn report_order(
+    findings: &Findings,
+    calls: usize,
+    deliveries: usize,
     unchecked: &[&str],
     json: bool,
-    describe: impl Fn(&Call) -> String,
 ) -> Result<Exit, Error> {
-    let (calls, deliveries) = (history.calls.len(), history.deliveries.len());
-    match result {
-        SearchResult::Linearizable if json => {
-            let verdict = serde_json::json!({
-                "verdict": "linearizable",
-                "calls": calls,
-                "deliveries": deliveries,
-                "unchecked": unchecked,
-            });
-            say!("{verdict}");
-            Ok(Exit::Done)
-        }
-        SearchResult::Linearizable => {
-            say!("linearizable: {calls} calls; a search found an order");
-            if !unchecked.is_empty() {
-                say!("not checked without labels: {}", unchecked.join(", "));
-            }
-            Ok(Exit::Done)
-        }
-        SearchResult::Violated(violation) => report_violation(&violation, json, describe),
-        SearchResult::Undecided(limit) => Err(undecided(&limit)),
+    if let Some(limit) = findings.undecided.first() {
+        return Err(undecided(limit));
     }
+    if json {
+        let verdict = serde_json::json!({
+            "verdict": "linearizable",
+            "calls": calls,
+            "deliveries": deliveries,
+            "unchecked": unchecked,
+        });
+        say!("{verdict}");
+    } else {
+        say!("linearizable: {calls} calls; a search found an order");
+        if !unchecked.is_empty() {
+            say!("not checked without labels: {}", unchecked.join(", "));
+        }
+    }
+    Ok(Exit::Done)
 }
 
-fn report_violation(
-    violation: &Violation,
-    json: bool,
-    describe: impl Fn(&Call) -> String,
-) -> Result<Exit, Error> {
+/// Prints at least one violation, and the keys that remain undecided.
+fn report_violations(findings: &Findings, json: bool, describe: impl Fn(&Call) -> String) {
+    let Findings { violations, undecided } = findings;
     if json {
-        say!("{}", violation_json(violation));
-    } else {
+        let all: Vec<_> = violations.iter().map(violation_fields).collect();
+        let (first, all, undecided) = (&all[0], all.join("},{"), Json::from(&undecided[..]));
+        say!(
+            r#"{{"verdict":"violated",{first},"violations":[{{{all}}}],"undecided":{undecided}}}"#
+        );
+        return;
+    }
+    for violation in violations {
         say!("not linearizable: {}", violation.explanation);
         for call in &violation.calls {
             say!("  {}", describe(call));
         }
     }
-    Ok(Exit::Negative)
+    for limit in undecided {
+        say!("undecided: {limit}");
+    }
+    if violations.len() > 1 {
+        let keys = violations.iter().flat_map(Violation::keys);
+        let keys: Vec<_> = keys.map(|(_, key)| format!("{key:?}")).collect();
+        say!("{} violations, in the keys {}", violations.len(), keys.join(", "));
+    }
 }
 
 fn undecided(reason: &str) -> Error {
@@ -119,21 +174,31 @@ fn nothing_to_check() -> Error {
 
 /// Reads the history. Every error counts as wrong usage, with exit code 2.
 fn read(args: &CheckHistoryArgs) -> Result<Recording, Error> {
+    let parse = |text: &String| {
+        jepsen::parse_value(text).ok_or_else(|| {
+            Error::invalid(format!(
+                "--initial: {text:?} is not one value; use EDN or JSON, such as 0"
+            ))
+        })
+    };
+    let initial = args.initial.as_ref().map(parse).transpose()?;
     let path = args.file.display();
     let unreadable = |error: &dyn std::fmt::Display| Error::invalid(format!("{path}: {error}"));
-    if args.file.as_os_str() == "-" {
+    let recording = if args.file.as_os_str() == "-" {
         let input = stdin().map_err(|error| unreadable(&error))?;
-        return formats::read(input).map_err(|error| unreadable(&error.message()));
-    }
-    let file = File::open(&args.file).map_err(|error| unreadable(&error))?;
-    formats::read(BufReader::new(file)).map_err(|error| unreadable(&error.message()))
+        formats::read_with_initial(input, initial.as_ref())
+    } else {
+        let file = File::open(&args.file).map_err(|error| unreadable(&error))?;
+        formats::read_with_initial(BufReader::new(file), initial.as_ref())
+    };
+    recording.map_err(|error| unreadable(&error.message()))
 }
 
-/// Returns the violation as JSON: an explanation and the calls that contradict each other, in the format of
-/// the history file.
-fn violation_json(violation: &Violation) -> String {
-    let explanation = serde_json::Value::from(violation.explanation.as_str());
+/// Returns the JSON fields of a violation: an explanation, the calls that contradict each other in the
+/// format of the history file, and their keys.
+fn violation_fields(violation: &Violation) -> String {
+    let explanation = Json::from(violation.explanation.as_str());
     let calls: Vec<String> = violation.calls.iter().map(history_file::call_line).collect();
-    let calls = calls.join(",");
-    format!(r#"{{"verdict":"violated","explanation":{explanation},"calls":[{calls}]}}"#)
+    let keys: Json = violation.keys().into_iter().map(|(_, key)| key.as_str()).collect();
+    format!(r#""explanation":{explanation},"calls":[{}],"keys":{keys}"#, calls.join(","))
 }

@@ -90,7 +90,7 @@ fn check_sequential_calls(count: u64) {
     let result = check_within(&sequential(calls.chain([(get(), entry(0))])), LINEAR);
     let SearchResult::Violated(violation) = result else { panic!("{result:?}") };
     let ids: Vec<u64> = violation.calls.iter().map(|call| call.id).collect();
-    assert_eq!(ids, [0, count - 2, count - 1, count]);
+    assert_eq!(ids, [0, count - 2, count]);
 }
 
 #[test]

@@ -89,7 +89,18 @@ fn search_agrees_with_brute_force_on_appends() {
         let edn = to_edn(&operations);
         match (search(&edn), has_valid_order("", &operations)) {
             (SearchResult::Linearizable, true) => {}
-            (SearchResult::Violated(_), false) => violation_count += 1,
+            (SearchResult::Violated(violation), false) => {
+                violation_count += 1;
+                // The listed calls have no order: alone, or with a random half of the others.
+                let (mut dice, calls) = (Dice::new(seed), &violation.calls);
+                for percent in [0, 50] {
+                    let kept = (0..).zip(&operations).filter(|(process, _)| {
+                        calls.iter().any(|call| call.client == *process) || dice.percent(percent)
+                    });
+                    let kept: Vec<_> = kept.map(|(_, operation)| operation.clone()).collect();
+                    assert!(!has_valid_order("", &kept), "{violation}\n{edn}");
+                }
+            }
             (result, expected) => panic!("{result:?}, but brute force finds {expected}:\n{edn}"),
         }
     }

@@ -42,6 +42,39 @@ fn log(events: &str) -> String {
     lines(events, |[p, t, f, v]| format!("INFO  jepsen.util - {p}\t:{t}\t:{f}\t{v}"))
 }
 
+fn table(events: &str) -> String {
+    lines(events, |[p, t, f, v]| format!("{p}\t:{t}\t:{f}\t{v}"))
+}
+
+/// Writes the events in every form but Porcupine's log.
+fn forms(events: &str) -> Vec<String> {
+    let objects: Vec<serde_json::Value> =
+        json(events).lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let each_line = |write: &dyn Fn(&str) -> String| -> String {
+        table(events).lines().map(|line| write(line) + "\n").collect()
+    };
+    let noise = "INFO\t[main] jepsen.core: Running test:\n{:name \"x\"\n :level :info\n 1 :n1\n \
+        :done #object[jepsen.util.Forgettable 0x1]}\nINFO\t[main] jepsen.util: 3 retries left\n";
+    let logged = |prefix: &str| noise.to_owned() + &each_line(&|line| format!("{prefix}{line}"));
+    let json_log = |line: &str| {
+        serde_json::json!({"logger_name": "jepsen.print", "message": line}).to_string()
+    };
+    vec![
+        edn(events),
+        format!("[{}]", edn(events).replace('\n', "")),
+        format!("(\n{})", edn(events)),
+        json(events),
+        serde_json::to_string(&objects).unwrap(),
+        serde_json::to_string_pretty(&objects).unwrap(),
+        table(events),
+        table(events).replace('\t', "   "),
+        logged("2026-01-02 03:04:05,006{GMT}\tINFO\t[jepsen worker 0] jepsen.print: "),
+        logged("2026-01-02 03:04:05,006{GMT}\tINFO\t[jepsen worker 0] jepsen.util: [ 17 ] "),
+        logged("INFO [2026-01-02 03:04:05,006] jepsen worker 0 - jepsen.util "),
+        each_line(&json_log),
+    ]
+}
+
 /// Returns the events of operations that succeed one after another.
 fn in_turn(operations: &[&str]) -> String {
     let events: Vec<_> = operations.iter().map(|it| format!("0 invoke {it}; 0 ok {it}")).collect();
@@ -64,12 +97,11 @@ fn all_formats_give_the_same_verdicts() {
         (format!("{keys}; 0 invoke read [8 nil]; 0 ok read [8 nil]"), true),
         (format!("{keys}; 0 invoke read [7 nil]; 0 ok read [7 1]"), false),
     ] {
-        let (vector, list) = (format!("[{}]", edn(&events)), format!("(\n{})", edn(&events)));
-        let one_line = vector.replace('\n', "");
-        for text in [edn(&events), vector, list, one_line, json(&events), log(&events)] {
+        for text in forms(&events).into_iter().chain([log(&events)]) {
             assert_eq!(is_linearizable(&text), expected, "{text}");
             let edited = format!("\u{feff}\r\n{}", text.replace('\n', "\r\n \r\n"));
             assert_eq!(is_linearizable(&edited), expected, "{edited}");
+            assert_eq!(is_linearizable(text.trim_end()), expected, "{text}");
         }
     }
 }
@@ -77,15 +109,16 @@ fn all_formats_give_the_same_verdicts() {
 #[test]
 fn carriage_return_alone_hides_no_event() {
     let events = in_turn(&["write 1", "read 2"]);
-    for text in [log(&events), format!("; A comment\n{}", edn(&events))] {
+    let commented = format!("; A comment\n{}", edn(&events));
+    for text in forms(&events).into_iter().chain([log(&events), commented]) {
         assert!(!is_linearizable(&text.replace('\n', "\r")), "{text}");
     }
 }
 
 #[test]
-fn failed_cas_is_a_failed_comparison_only_in_a_text_log() {
+fn failed_cas_is_a_failed_comparison_only_in_the_log_of_porcupine() {
     let events = in_turn(&["write 1"]) + "; 0 invoke cas [1 2]; 0 fail cas [1 2]";
-    assert!(is_linearizable(&edn(&events)));
+    assert!(forms(&events).iter().all(|text| is_linearizable(text)));
     assert!(!is_linearizable(&log(&events)));
     assert!(is_linearizable(&log(&(events + " :no-leader"))));
 }
@@ -104,6 +137,95 @@ fn key_value_format_reads_an_absent_key_as_empty() {
     };
     assert!(is_linearizable(&history("b")));
     assert!(!is_linearizable(&history("a")));
+}
+
+#[test]
+fn ignored_fields_may_contain_anything_that_clojure_prints() {
+    let deep = format!("{}#{{\"]\"}}{}", "[#tag ".repeat(500), "]".repeat(500));
+    let printed = [
+        r#"#object[java.net.Socket 0x5f3a "Socket[addr=n1,port=1]"]"#,
+        "#error {\n :cause \"x\"\n :via\n [{:type java.io.IOException\n :at [a$b invoke nil -1]}]}",
+        "#<SocketTimeoutException java.net.SocketTimeoutException: a -> b (\"c>",
+        "#<Atom@1f: #<Object [x>>",
+        r#"#"\d+\.\"[""#,
+        "#'jepsen.core/run!",
+        "#:db{:id 1}",
+        "^{:line 1} [1]",
+        r#"[##Inf ##NaN 1/3 1.5M 99999999999999999999N \newline \" \é (1 2 ...) # @a 'b]"#,
+        r#"{1 :a, "1" :b, :c :d e}"#,
+        r#""\ud83d\ude00 \0""#,
+        ":connection refused by 2 peers",
+        "#",
+        &deep,
+    ];
+    for (printed, read) in printed.into_iter().flat_map(|it| [(it, 1), (it, 2)]) {
+        let rest = format!("1 invoke read nil; 1 ok read {read}");
+        let maps = format!(
+            "{{:value {printed}, :process :nemesis, :type :info, :f [:a :b]}}
+             {{:process 0, :extra {printed}, :type :invoke, :f :write, :value 1}}
+             {{:value {printed}, :process 0, :type :info, :f :write, :error {printed}}}\n{}",
+            edn(&rest)
+        );
+        let columns = format!(
+            ":nemesis\t:info\t[:a :b]\t{printed}\n0\t:invoke\t:write\t1\n\
+             0\t:info\t:write\t{printed}\t{printed} \"(\n\tat Client.java\n{}",
+            table(&rest)
+        );
+        assert_eq!(is_linearizable(&maps), read == 1, "{maps}");
+        assert_eq!(is_linearizable(&columns), read == 1, "{columns}");
+    }
+}
+
+#[test]
+fn history_of_another_kind_is_refused_by_name() {
+    for (operation, kind) in [
+        ("transfer 5", "a bank history"),
+        ("read-balance 5", "a bank history"),
+        ("add 1", "a set or counter history"),
+        ("incr 1", "a counter history"),
+        ("enqueue 1", "a queue history"),
+        ("acquire nil", "a mutex history"),
+        ("append 1", "a list-append history"),
+        (r#"txn [["r" 1 nil] ["append" 1 2]]"#, "a list-append history"),
+        (r#"read [["r" 1 nil] ["r" 2 nil]]"#, "a history of transactions"),
+        ("read {}", "a bank history"),
+        ("read [1 2 3]", "a set or list history"),
+        ("fly 1", "another kind of history"),
+    ] {
+        for text in forms(&in_turn(&["write 1", operation])) {
+            let error = read(text.as_bytes()).unwrap_err();
+            assert!(error.message().contains(&format!("looks like {kind}")), "{text}: {error}");
+        }
+    }
+    assert!(is_linearizable(&edn(&in_turn(&["write {:a 1}", "read {:a 1}"]))));
+    assert!(!is_linearizable(&edn(&in_turn(&["write 1", "read 1", "read [1 2 3]"]))));
+}
+
+#[test]
+fn damaged_file_is_rejected_with_the_cause() {
+    let events = in_turn(&["write 1"]);
+    let utf16 = format!("\u{feff}{}", table(&events));
+    let after_table = |line: &[u8]| [table(&events).as_bytes(), line].concat();
+    for (bytes, problem) in [
+        (utf16.encode_utf16().flat_map(u16::to_le_bytes).collect(), "line 1: the file is UTF-16"),
+        (b"\x1f\x8b\x08".to_vec(), "line 1: the file is compressed"),
+        (after_table(b"1\t:inv"), "line 3: the event has no f"),
+        (after_table(b"1\t:invoke\t:write"), "line 3: the event has no value"),
+        (after_table(b"1\t:invoke\t:write\t\"\xe9\""), "line 3: the text is not UTF-8"),
+        (after_table(b"1\t:invoke\t:write\ta b"), "line 3: the column value has several values"),
+        (after_table(b"\t:ok\t:read\t2"), "line 3: an event must have the columns"),
+        (edn("0 invoke write #<Object>").into(), "line 1: an object of Java is not a value"),
+        (edn("0 invoke write :a b").into(), "line 1: the field value has several values"),
+        (format!("[{}", json(&events)).into(), "line 2: the input ends before ]"),
+        (b"[\n{\n\"f\": 1,\n\"type\" 2}]".to_vec(), "line 4: invalid JSON: expected `:`"),
+        (
+            (log(&events) + "INFO jepsen.core - Running test:").into(),
+            "line 3: a second test starts",
+        ),
+    ] {
+        let error = read(bytes.as_slice()).unwrap_err();
+        assert!(error.message().starts_with(problem), "{problem}: {error}");
+    }
 }
 
 #[test]

@@ -6,6 +6,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod check_counterexamples;
 mod check_histories;
 #[cfg(deliberate_bugs)]
 mod check_mutants;

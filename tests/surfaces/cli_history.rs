@@ -83,6 +83,80 @@ fn jepsen_history_gets_both_verdicts() {
     assert!(stdout.ends_with("\n  call 2, process 1, lines 3 to 4: read -> 2\n"), "{stdout}");
 }
 
+/// Returns a `history.txt` in which one process performs these operations, such as `read 1`.
+fn table(operations: &[&str]) -> String {
+    let events = |operation: &&str| format!("0\t:invoke\t:{operation}\n0\t:ok\t:{operation}\n");
+    operations.iter().map(events).collect()
+}
+
+#[test]
+fn registers_start_with_the_initial_value() {
+    let history = table(&["read [1 0]", "cas [2 [0 4]]", "read [2 4]"]);
+    let (code, stdout, _) = run(&["-"], &history);
+    assert_eq!(code, 1);
+    assert!(stdout.ends_with("pass --initial VALUE\n"), "{stdout}");
+    let (code, stdout, _) = run(&["-", "--initial", "0"], &history);
+    assert_eq!((code, stdout.as_str()), (0, "linearizable: 3 calls; a search found an order\n"));
+
+    for (initial, operations, expected) in [
+        ("-1", &["read -1"][..], 0),
+        (":none", &["read :none"], 0),
+        ("[1,2,3]", &["read [1 2 3]"], 0),
+        ("nil", &["read nil"], 0),
+        ("\"a\"", &["append \"b\"", "get \"ab\""], 0),
+        ("0", &["read nil"], 1),
+        ("0", &["write nil", "read 0"], 1),
+        ("1 2", &["read 1"], 2),
+        ("[nil]", &["read 1"], 2),
+    ] {
+        let (code, stdout, stderr) = run(&["-", "--initial", initial], &table(operations));
+        assert_eq!(code, expected, "{initial}: {stdout}{stderr}");
+    }
+    let (_, stdout, _) = run(&["-", "--initial", "0"], &table(&["write 4", "read 0"]));
+    assert_eq!(stdout.lines().nth(1), Some("  call 0, the initial value: write 0"));
+    let (code, _, stderr) = run(&[RIGHT, "--initial", "0"], "");
+    assert!(code == 2 && stderr.contains("starts empty"), "{stderr}");
+}
+
+#[test]
+fn every_violated_key_is_reported() {
+    let jepsen = table(&[
+        "write [:a 1]",
+        "write [:b 1]",
+        "write [:c 1]",
+        "read [:a 2]",
+        "read [:b 1]",
+        "read [:c 3]",
+    ]);
+    let has = |id: u8, key: &str| {
+        let call = format!(r#""id":{id},"client":1,"node":1,"from":{id},"to":{id}"#);
+        format!(r#"{{{call},"keyspace":"apps","has":"{key}","ok":{}}}"#, key != ":b") + "\n"
+    };
+    let plimsoll =
+        format!("{{\"plimsoll_history\":1}}\n{}{}{}", has(1, ":a"), has(2, ":b"), has(3, ":c"));
+    for history in [jepsen, plimsoll] {
+        let (code, stdout, stderr) = run(&["-"], &history);
+        assert_eq!((code, stdout.matches("not linearizable: ").count()), (1, 2), "{stderr}");
+        assert!(stdout.ends_with("2 violations, in the keys \":a\", \":c\"\n"), "{stdout}");
+        let json: serde_json::Value =
+            serde_json::from_str(&run(&["-", "--json"], &history).1).unwrap();
+        assert_eq!(json["calls"], json["violations"][0]["calls"]);
+        assert_eq!(json["violations"][0]["keys"], serde_json::json!([":a"]));
+        assert_eq!(json["violations"][1]["keys"], serde_json::json!([":c"]));
+    }
+}
+
+#[test]
+fn control_characters_of_a_history_are_escaped() {
+    let wrong = table(&["write [\"\x1b[2J\" \"\x07\"]", "read [\"\x1b[2J\" 1]"]);
+    for (history, expected) in [(wrong, 1), (table(&["\x1b[2J 1"]), 2)] {
+        let (code, stdout, stderr) = run(&["-"], &history);
+        let output = stdout + &stderr;
+        assert_eq!(code, expected, "{output}");
+        assert!(output.contains("[2J") && !output.contains(['\x1b', '\x07']), "{output:?}");
+    }
+}
+
 #[test]
 fn undecidable_history_exits_with_two() {
     for (argument, stdin, problem) in [

@@ -8,10 +8,10 @@ use crate::check::history::{Call, ShortVersion};
 use crate::check::operations::{Effect, operations_of};
 use crate::check::violation::Violation;
 
-/// Names the call at which the longest valid order ends, and the content of its key at that point.
+/// Lists all calls of the group. Names the call at which their longest valid order ends, and the
+/// content of its key at that point.
 pub(super) fn violation(group: &[Action], names: &Names, dead_end: &DeadEnd) -> Violation {
-    let action = &group[dead_end.action];
-    let call = action.call;
+    let call = group[dead_end.action].call;
     let Some((step, key, slot)) = dead_end.obstacle else {
         return Violation::new(format!("call {} ended before it started", call.id), [call]);
     };
@@ -27,30 +27,7 @@ pub(super) fn violation(group: &[Action], names: &Names, dead_end: &DeadEnd) -> 
         "no order of the calls explains the result of call {id} by client {client}: \
          in the longest valid order found, {content} when call {id} must take effect"
     );
-
-    // The write of the entry that the call expected, and a call that saw the actual entry.
-    let expected_write = group.iter().rev().find(|other| {
-        other.call.called_at <= call.latest_effect_time()
-            && other.steps.iter().any(|change| satisfies(*change, step))
-    });
-    let current = slot.entry.and_then(|entry| entry.version);
-    let reader = group[..dead_end.action].iter().rev().find(|other| {
-        let saw_current =
-            |step: &Step| matches!(step, Step::Has { version, .. } if Some(*version) == current);
-        !other.is_unknown()
-            && writer.is_some_and(|writer| other.call.latest_effect_time() >= writer.called_at)
-            && other.steps.iter().any(saw_current)
-    });
-    let related = [expected_write, reader].into_iter().flatten().map(|other| other.call);
-    Violation::new(explanation, [call].into_iter().chain(writer).chain(related))
-}
-
-/// Returns true if a change writes the entry that a condition requires.
-fn satisfies(change: Step, condition: Step) -> bool {
-    let Step::Put { value: written, version: created, .. } = change else { return false };
-    let Step::Has { version, value, .. } = condition else { return false };
-    change.keys() == condition.keys()
-        && created.map_or(value == Some(written), |created| created == version)
+    Violation { explanation, calls: group.iter().map(|action| action.call.clone()).collect() }
 }
 
 fn describe_key(names: &Names, key: KeyId, slot: Slot, writer: Option<&Call>) -> String {

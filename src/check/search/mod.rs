@@ -14,12 +14,15 @@
 //!
 //! `names` numbers the keys, values and versions, and `steps` translates each call into conditions
 //! and changes. `groups` separates the calls that share no keys. `walk` orders each group, with the
-//! model of the store in `state` and the cache in `visited`. `texts` computes appends, and
-//! `explain` describes a failure.
+//! model of the store in `state` and the cache in `visited`. `texts` computes appends. After a
+//! failure, `shrink` selects the calls that contradict each other, with their `sources`, and
+//! `explain` describes them.
 
 mod explain;
 mod groups;
 mod names;
+mod shrink;
+mod sources;
 mod state;
 mod steps;
 mod texts;
@@ -51,6 +54,8 @@ pub enum SearchResult {
     /// Some order of the calls explains all results.
     Linearizable,
     /// No order of the calls explains all results.
+    ///
+    /// The listed calls have no valid order on their own, nor with any other calls of the history.
     Violated(Violation),
     /// The search reached a limit. The text names the limit and the key.
     Undecided(String),
@@ -109,25 +114,65 @@ pub fn check(history: &History) -> SearchResult {
 /// Searches for a valid order of the calls.
 #[must_use]
 pub fn check_within(history: &History, limits: Limits) -> SearchResult {
-    search(history, Names::new(history, None), limits)
+    search(history, None, limits, 1).into()
 }
 
 /// Searches for a valid order of calls that compare values.
 #[must_use]
 pub fn check_values(recorded: &ValueHistory, limits: Limits) -> SearchResult {
-    search(&recorded.history, Names::new(&recorded.history, Some(recorded)), limits)
+    search(&recorded.history, Some(recorded), limits, 1).into()
 }
 
-fn search<'a>(history: &'a History, mut names: Names<'a>, limits: Limits) -> SearchResult {
-    let actions = match steps::translate(history, &mut names) {
-        Ok(actions) => actions,
-        Err(violation) => return SearchResult::Violated(violation),
-    };
+/// The groups of keys for which a search found no valid order.
+#[derive(Default)]
+pub(crate) struct Findings {
+    /// One violation for each group that has any.
+    pub violations: Vec<Violation>,
+    /// For each other group at which the search reached a limit, the limit and the key.
+    pub undecided: Vec<String>,
+}
+
+impl From<Findings> for SearchResult {
+    fn from(findings: Findings) -> Self {
+        let violated = findings.violations.into_iter().next().map(Self::Violated);
+        let undecided = findings.undecided.into_iter().next().map(Self::Undecided);
+        violated.or(undecided).unwrap_or(Self::Linearizable)
+    }
+}
+
+/// Searches each group of keys, until it has found `violations_max` violations.
+///
+/// `recorded` is the same history, if it compares values.
+pub(crate) fn search(
+    history: &History,
+    recorded: Option<&ValueHistory>,
+    limits: Limits,
+    violations_max: usize,
+) -> Findings {
+    let mut names = Names::new(history, recorded);
+    let (actions, impossible) = steps::translate(history, &mut names);
+    let mut findings = Findings::default();
+    // The calls with an impossible result have no actions, so a search of their keys proves nothing.
+    let mut violated_keys = BTreeSet::new();
+    for violation in impossible {
+        let keys = violation.keys().into_iter().map(|(keyspace, key)| names.key(keyspace, key));
+        let keys: Vec<_> = keys.collect();
+        if keys.is_empty() || keys.iter().any(|key| !violated_keys.contains(key)) {
+            violated_keys.extend(keys);
+            findings.violations.push(violation);
+        }
+    }
 
     let mut state = State::new(&names);
     let mut spare_steps = limits.steps_max;
-    let mut result = SearchResult::Linearizable;
     for group in groups::split(actions, names.key_count()) {
+        if findings.violations.len() >= violations_max {
+            break;
+        }
+        let mut steps = group.iter().flat_map(|action| &action.steps);
+        if steps.any(|step| violated_keys.range(step.keys()).next().is_some()) {
+            continue;
+        }
         let operations: usize = group.iter().map(|action| action.steps.len()).sum();
         let allowed = Limits {
             states_max: limits.states_max.saturating_add(STATES_PER_CALL * group.len()),
@@ -141,14 +186,14 @@ fn search<'a>(history: &'a History, mut names: Names<'a>, limits: Limits) -> Sea
         let limit = match outcome {
             Ok(()) => continue,
             Err(Failure::NoOrder(dead_end)) => {
-                return SearchResult::Violated(explain::violation(&group, &names, &dead_end));
+                let violation = shrink::violation(&group, &names, &mut state, &dead_end, allowed);
+                findings.violations.push(violation);
+                continue;
             }
             Err(Failure::TooManyStates) => format!("{} states in memory", limits.states_max),
             Err(Failure::TooManySteps) => format!("{} steps", limits.steps_max),
         };
-        if matches!(result, SearchResult::Linearizable) {
-            result = SearchResult::Undecided(explain::limit_reached(&group, &names, &limit));
-        }
+        findings.undecided.push(explain::limit_reached(&group, &names, &limit));
     }
-    result
+    findings
 }

@@ -123,13 +123,12 @@ impl Action<'_> {
 
 /// Translates the calls that observed or may have changed the store.
 ///
-/// # Errors
-/// Returns a violation if a result is impossible in every order.
+/// Also returns a violation for each result that is impossible in every order.
 pub(super) fn translate<'a>(
     history: &'a History,
     names: &mut Names<'a>,
-) -> Result<Vec<Action<'a>>, Violation> {
-    let mut actions = Vec::new();
+) -> (Vec<Action<'a>>, Vec<Violation>) {
+    let (mut actions, mut impossible) = (Vec::new(), Vec::new());
     for call in &history.calls {
         let may_have_written = matches!(call.outcome, CallResult::Unknown)
             && operations_of(&call.request).any(|it| !matches!(it.effect, Effect::Check));
@@ -137,7 +136,10 @@ pub(super) fn translate<'a>(
             continue;
         }
         let mut translator = Translator { call, names, steps: Vec::new(), needs_one_step: false };
-        translator.translate()?;
+        if let Err(violation) = translator.translate() {
+            impossible.push(violation);
+            continue;
+        }
         let Translator { mut steps, needs_one_step, .. } = translator;
         steps.retain(|step| !step.keys().is_empty());
         steps.sort_by_key(|step| step.is_change());
@@ -149,7 +151,7 @@ pub(super) fn translate<'a>(
     if names.with_appends.is_none() {
         merge_unseen(&mut actions, names.creators.len());
     }
-    Ok(actions)
+    (actions, impossible)
 }
 
 /// Makes writes equal that no call can distinguish, so that the search tries only one of them.

@@ -10,11 +10,12 @@ use bytes::Bytes;
 use serde_json::Value as Json;
 
 use super::operations::{Event, Function, Operation, Status};
+use super::{INITIAL_CALL, kinds};
 use crate::check::history::{Call, CallResult, Observation, Request, ReturnValue};
 use crate::check::search::ValueHistory;
 use crate::check::spec::Rejection;
 use crate::entry::{self, Condition, Entry, Key, OperationResult, PutOptions};
-use crate::error::{ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::history::lines::line_error;
 use crate::json;
 use crate::keyspace::Keyspace;
@@ -23,7 +24,7 @@ use crate::value::Encoded;
 /// The key of a history that has only one register.
 const ONLY_KEY: &str = "register";
 
-pub(super) fn convert(operations: &[Operation]) -> Result<ValueHistory> {
+pub(super) fn convert(operations: &[Operation], initial: Option<&Json>) -> Result<ValueHistory> {
     let mut converter = Converter {
         has_key_tuples: has_key_tuples(operations),
         has_appends: operations.iter().any(is_append),
@@ -31,6 +32,7 @@ pub(super) fn convert(operations: &[Operation]) -> Result<ValueHistory> {
         key_names: BTreeMap::new(),
         observations: BTreeMap::new(),
     };
+    converter.check_kind(operations, initial)?;
     let keyspace = Keyspace::new("jepsen")?;
     for (id, operation) in (1..).zip(operations) {
         let (request, outcome) = converter.request_and_result(operation)?;
@@ -49,6 +51,9 @@ pub(super) fn convert(operations: &[Operation]) -> Result<ValueHistory> {
             outcome,
             label: None,
         });
+    }
+    if let Some(initial) = initial {
+        converter.write_initial(initial, operations, &keyspace)?;
     }
     Ok(converter.recorded)
 }
@@ -105,6 +110,64 @@ struct Converter {
 }
 
 impl Converter {
+    /// Rejects a history whose reads return only collections, although no call writes one.
+    ///
+    /// Such reads collect the effects of many calls, as in a bank or a set.
+    fn check_kind(&self, operations: &[Operation], initial: Option<&Json>) -> Result<()> {
+        let is_collection = |value: &Json| value.is_array() || value.is_object();
+        if initial.is_some_and(is_collection) {
+            return Ok(());
+        }
+        let mut first_read = None;
+        for Operation { invocation, completion, .. } in operations {
+            let is_read = invocation.function.is_read();
+            let event = match completion {
+                _ if !is_read => invocation,
+                Some(completion) if completion.status == Status::Ok => completion,
+                _ => continue,
+            };
+            let mut value = self.key_and_value(event)?.1;
+            if event.function == Function::Cas {
+                value = pair(value).map_or(value, |(_, new)| new);
+            }
+            match (is_read, is_collection(value)) {
+                (true, true) => first_read = first_read.or(Some((event.line, value))),
+                (true, false) if value.is_null() => {}
+                (false, false) => {}
+                (true, false) | (false, true) => return Ok(()),
+            }
+        }
+        first_read.map_or(Ok(()), |(line, value)| Err(line_error(line, kinds::of_reads(value))))
+    }
+
+    /// Adds a write of the initial value for each key. The times of events start at 1.
+    fn write_initial(
+        &mut self,
+        initial: &Json,
+        operations: &[Operation],
+        keyspace: &Keyspace,
+    ) -> Result<()> {
+        let Some(first) = operations.first() else { return Ok(()) };
+        let Ok(observation) = self.observation(&first.invocation, initial) else {
+            let problem = unsupported_part(initial).unwrap_or("it is too large or too deep");
+            return Err(Error::invalid(format!("the initial value is invalid: {problem}")));
+        };
+        let Some(written) = observation else { return Ok(()) };
+        self.recorded.history.calls.extend(self.key_names.keys().map(|key| Call {
+            id: INITIAL_CALL,
+            client: 0,
+            node: 0,
+            keyspace: keyspace.clone(),
+            request: Request::put(key.clone(), Arc::clone(&written.value), PutOptions::default()),
+            command: None,
+            called_at: 0,
+            returned_at: Some(0),
+            outcome: CallResult::Ok(ReturnValue::Entry(Arc::clone(&written))),
+            label: None,
+        }));
+        Ok(())
+    }
+
     fn request_and_result(&mut self, operation: &Operation) -> Result<(Request, CallResult)> {
         let Operation { invocation, completion, .. } = operation;
         let (name, argument) = self.key_and_value(invocation)?;
@@ -162,7 +225,9 @@ impl Converter {
         let written = match event.function {
             Function::Append if new_value.is_string() => Some(self.intern(event, new_value)?),
             Function::Append => {
-                return Err(line_error(event.line, "the value of an append must be a string"));
+                let refusal = kinds::refusal("a list-append history");
+                let problem = format!("the value of an append must be a string: {refusal}");
+                return Err(line_error(event.line, problem));
             }
             _ => self.observation(event, new_value)?,
         };

@@ -2,6 +2,9 @@
 //!
 //! Keywords, symbols and unusual numbers become strings; a keyword keeps its colon, except as the
 //! key of a map. Lists and sets become arrays. Tags such as `#inst` are dropped.
+//!
+//! Clojure also prints forms that are not EDN, such as `#<Object>`, and some EDN has no JSON. The
+//! parser reads past such a *flaw*, which is an error only in a field that the check needs.
 
 use std::io::BufRead;
 
@@ -11,16 +14,33 @@ use crate::error::{Error, Result};
 use crate::history::lines::{Lines, line_error};
 use crate::limits::HISTORY_EDN_DEPTH_MAX;
 
+/// The fields of a map by their names, each with its value or its first flaw.
+pub(super) type Fields = Vec<(String, Result<Json>)>;
+
+/// Parses the first value of a text from this line. Also returns the text after the value.
+pub(super) fn first_value(text: &str, line: usize) -> Result<Option<(Json, Vec<u8>)>> {
+    let mut lines = Lines::new(text.as_bytes());
+    lines.number = line - 1;
+    let mut parser = Parser::new(&mut lines);
+    if !parser.has_item(None, 0)? {
+        return Ok(None);
+    }
+    let value = parser.sound_value(0)??;
+    Ok(Some((value, parser.line[parser.position..].trim_ascii_end().to_vec())))
+}
+
 pub(super) struct Parser<'a, R> {
     lines: &'a mut Lines<R>,
     /// The current line, with a line break at its end.
     line: Vec<u8>,
     position: usize,
+    /// The first flaw of the current value.
+    flaw: Option<Error>,
 }
 
 impl<'a, R: BufRead> Parser<'a, R> {
     pub fn new(lines: &'a mut Lines<R>) -> Self {
-        Self { lines, line: Vec::new(), position: 0 }
+        Self { lines, line: Vec::new(), position: 0, flaw: None }
     }
 
     pub fn line_number(&self) -> usize {
@@ -52,35 +72,101 @@ impl<'a, R: BufRead> Parser<'a, R> {
         Ok(Some(close))
     }
 
-    /// Returns the next item and its first line, or None after the bracket `close`. Without a
-    /// bracket, the items end with the input.
-    pub fn next_item(&mut self, close: Option<u8>, depth: usize) -> Result<Option<(Json, usize)>> {
+    /// Returns true if an item follows, or consumes the bracket `close`. Without a bracket, the items
+    /// end with the input.
+    pub fn has_item(&mut self, close: Option<u8>, depth: usize) -> Result<bool> {
         loop {
             match (self.peek_token()?, close) {
                 (next, _) if next == close => {
                     self.position += usize::from(next.is_some());
-                    return Ok(None);
+                    return Ok(false);
                 }
                 (None, Some(close)) => {
                     return Err(self.error(format!("the input ends before {}", char::from(close))));
                 }
-                // `#_` discards the next value.
+                // `#_` discards the next value, with its flaws.
                 _ if self.line[self.position..].starts_with(b"#_") => {
                     self.position += 2;
-                    self.value(depth)?;
+                    _ = self.sound_value(depth)?;
                 }
-                _ => {
-                    let line = self.line_number();
-                    return Ok(Some((self.value(depth)?, line)));
-                }
+                _ => return Ok(true),
             }
         }
     }
 
+    /// Consumes the start of a map, with the tag of a record. Returns false after any other value.
+    pub fn open_map(&mut self) -> Result<bool> {
+        if let [b'#', b':' | b'a'..=b'z' | b'A'..=b'Z', ..] = self.line[self.position..] {
+            self.word();
+        }
+        if self.peek_token()? != Some(b'{') {
+            return self.sound_value(0)?.map(|_| false);
+        }
+        self.position += 1;
+        Ok(true)
+    }
+
+    /// Reads the rest of an open map.
+    pub fn fields(&mut self) -> Result<Fields> {
+        let mut fields = Fields::new();
+        let mut has_keywords = false;
+        loop {
+            let follows_comma = self.line.get(self.position) == Some(&b',');
+            if !self.has_item(Some(b'}'), 1)? {
+                return Ok(fields);
+            }
+            let first_byte = self.line[self.position];
+            let name = self.sound_value(1)?.map(key_text);
+            // Clojure prints a keyword that contains spaces as several words.
+            if has_keywords
+                && !follows_comma
+                && !b":\"".contains(&first_byte)
+                && let Some((name, value)) = fields.last_mut()
+                && value.as_ref().map_or(true, is_keyword)
+            {
+                *value = Err(self.error(format!("the field {name} has several values")));
+                continue;
+            }
+            has_keywords = first_byte == b':';
+            let name = name?;
+            if !self.has_item(Some(b'}'), 1)? {
+                return Err(self.error(format!("the key {name} has no value")));
+            }
+            fields.push((name, self.sound_value(1)?));
+        }
+    }
+
+    /// Returns the text of a JSON object whose opening brace has been consumed.
+    pub fn json_object(&mut self) -> Result<Vec<u8>> {
+        let mut text = vec![b'{'];
+        let (mut depth, mut is_in_string, mut is_escaped) = (1_usize, false, false);
+        while depth > 0
+            && let Some(byte) = self.peek()?
+        {
+            self.position += 1;
+            text.push(byte);
+            match byte {
+                _ if is_escaped => is_escaped = false,
+                b'\\' => is_escaped = true,
+                b'"' => is_in_string = !is_in_string,
+                b'{' if !is_in_string => depth += 1,
+                b'}' if !is_in_string => depth -= 1,
+                _ => {}
+            }
+        }
+        Ok(text)
+    }
+
+    /// Reads a value. The inner error is its first flaw.
+    fn sound_value(&mut self, depth: usize) -> Result<Result<Json>> {
+        let outer_flaw = self.flaw.take();
+        let value = self.value(depth)?;
+        Ok(std::mem::replace(&mut self.flaw, outer_flaw).map_or(Ok(value), Err))
+    }
+
     fn value(&mut self, depth: usize) -> Result<Json> {
         if depth >= HISTORY_EDN_DEPTH_MAX {
-            let problem = format!("values are nested more than {HISTORY_EDN_DEPTH_MAX} deep");
-            return Err(self.error(problem).with_detail("limit", HISTORY_EDN_DEPTH_MAX));
+            return self.skip_deep_value();
         }
         if let Some(close) = self.open_sequence()? {
             return self.items(close, depth).map(Json::Array);
@@ -98,44 +184,93 @@ impl<'a, R: BufRead> Parser<'a, R> {
                 items.sort_by_cached_key(Json::to_string);
                 Ok(Json::Array(items))
             }
-            [b'#', next, ..] if *next != b'#' => {
-                self.word()?;
+            [b'#', b'<', ..] => self.skip_object(),
+            // Metadata precedes its value.
+            [b'^', ..] => {
+                self.position += 1;
+                _ = self.sound_value(depth + 1)?;
                 self.value(depth + 1)
             }
-            _ => self.word().map(word_value),
+            rest if is_tag(rest) => {
+                self.word();
+                self.value(depth + 1)
+            }
+            _ => Ok(word_value(self.word())),
+        }
+    }
+
+    /// Reads past a value without recursion.
+    fn skip_deep_value(&mut self) -> Result<Json> {
+        let problem = format!("values are nested more than {HISTORY_EDN_DEPTH_MAX} deep");
+        let flaw = self.error(problem).with_detail("limit", HISTORY_EDN_DEPTH_MAX);
+        self.flaw.get_or_insert_with(|| flaw.clone());
+        let mut depth = 0_usize;
+        loop {
+            let byte = self.peek_token()?.ok_or_else(|| flaw.clone())?;
+            let is_prefix = is_tag(&self.line[self.position..]);
+            match byte {
+                b'"' => _ = self.string()?,
+                b'[' | b'(' | b'{' => (depth, self.position) = (depth + 1, self.position + 1),
+                b']' | b')' | b'}' => {
+                    depth = depth.checked_sub(1).ok_or_else(|| flaw.clone())?;
+                    self.position += 1;
+                }
+                _ => _ = self.word(),
+            }
+            if depth == 0 && !is_prefix {
+                return Ok(Json::Null);
+            }
+        }
+    }
+
+    /// Reads past `#<...>`, the form in which Clojure before 1.7 prints the objects of Java.
+    fn skip_object(&mut self) -> Result<Json> {
+        let first_line = self.line_number();
+        self.note_flaw("an object of Java is not a value");
+        let (mut depth, mut previous) = (0_usize, b' ');
+        loop {
+            let byte = self.peek()?.ok_or_else(|| line_error(first_line, "#< has no closing >"))?;
+            self.position += 1;
+            let next = self.line.get(self.position).copied().unwrap_or(b' ');
+            // The text of the object is arbitrary, and may contain arrows and comparisons.
+            let may_close = b",)]}>".contains(&next)
+                || (next.is_ascii_whitespace() && !b" -=".contains(&previous));
+            match byte {
+                b'<' if previous == b'#' => depth += 1,
+                b'>' if may_close && depth == 1 => return Ok(Json::Null),
+                b'>' if may_close => depth -= 1,
+                _ => {}
+            }
+            previous = byte;
         }
     }
 
     fn items(&mut self, close: u8, depth: usize) -> Result<Vec<Json>> {
         let mut items = Vec::new();
-        while let Some((item, _)) = self.next_item(Some(close), depth + 1)? {
-            items.push(item);
+        while self.has_item(Some(close), depth + 1)? {
+            items.push(self.value(depth + 1)?);
         }
         Ok(items)
     }
 
     fn map(&mut self, depth: usize) -> Result<Json> {
-        let first_line = self.line_number();
         self.position += 1;
         let mut items = self.items(b'}', depth)?.into_iter();
         let mut map = Map::new();
-        while let Some(key) = items.next() {
-            let key = match key {
-                Json::String(key) => key.strip_prefix(':').unwrap_or(&key).to_owned(),
-                // The text of a nested key would be escaped again at each level, and double in size.
-                other => other.to_string().replace(['"', '\\'], "'"),
-            };
-            let error = |problem| line_error(first_line, format!("the key {key} {problem}"));
-            let value = items.next().ok_or_else(|| error("has no value"))?;
-            if map.insert(key.clone(), value).is_some() {
-                return Err(error("occurs twice in a map"));
+        while let Some(key) = items.next().map(key_text) {
+            match items.next() {
+                None => self.note_flaw(format_args!("the key {key} has no value")),
+                Some(_) if map.contains_key(&key) => {
+                    self.note_flaw(format_args!("the key {key} occurs twice in a map"));
+                }
+                Some(value) => _ = map.insert(key, value),
             }
         }
         Ok(Json::Object(map))
     }
 
     /// Reads a number, keyword, symbol, character or tag.
-    fn word(&mut self) -> Result<String> {
+    fn word(&mut self) -> String {
         let rest = &self.line[self.position..];
         // A character such as `\(` may be a delimiter itself.
         let skipped = if rest[0] == b'\\' { 2 } else { 1 };
@@ -156,15 +291,19 @@ impl<'a, R: BufRead> Parser<'a, R> {
                 b'"' if self.line.get(self.position) == Some(&b':') => {
                     return Err(self.error("this is JSON, not EDN; write one object per line"));
                 }
-                b'"' => return self.text(bytes),
-                b'\\' => bytes.extend(self.escape()?.to_string().bytes()),
+                b'"' => return Ok(self.text(bytes)),
+                b'\\' => match self.escape() {
+                    Some(character) => bytes.extend(character.to_string().bytes()),
+                    // Regular expressions have escapes of their own.
+                    None => self.note_flaw("a string has an invalid escape"),
+                },
                 byte => bytes.push(byte),
             }
         }
     }
 
     /// Reads the character after a backslash.
-    fn escape(&mut self) -> Result<char> {
+    fn escape(&mut self) -> Option<char> {
         let rest = &self.line[self.position..];
         let (character, length) = match rest {
             [b'u', digits @ ..] => {
@@ -177,9 +316,7 @@ impl<'a, R: BufRead> Parser<'a, R> {
                 (index.map(|index| char::from(b"\n\r\t\x08\x0c\"\\"[index])), 1)
             }
         };
-        let character = character.ok_or_else(|| self.error("a string has an invalid escape"))?;
-        self.position += length;
-        Ok(character)
+        character.inspect(|_| self.position += length)
     }
 
     fn peek(&mut self) -> Result<Option<u8>> {
@@ -194,12 +331,45 @@ impl<'a, R: BufRead> Parser<'a, R> {
         Ok(self.line.get(self.position).copied())
     }
 
-    fn text(&self, bytes: Vec<u8>) -> Result<String> {
-        String::from_utf8(bytes).map_err(|_| self.error("the text is not UTF-8"))
+    fn text(&mut self, bytes: Vec<u8>) -> String {
+        String::from_utf8(bytes).unwrap_or_else(|_| {
+            self.note_flaw("the text is not UTF-8");
+            String::new()
+        })
+    }
+
+    fn note_flaw(&mut self, problem: impl std::fmt::Display) {
+        if self.flaw.is_none() {
+            self.flaw = Some(self.error(problem));
+        }
     }
 
     fn error(&self, problem: impl std::fmt::Display) -> Error {
         line_error(self.line_number(), problem)
+    }
+}
+
+/// Returns true if the text starts with a word that belongs to the next value, such as `#inst`.
+///
+/// `##Inf`, the variable `#'name` and a lone `#`, which stands for omitted levels, are values.
+fn is_tag(text: &[u8]) -> bool {
+    matches!(text, [b'#', next, ..] if !next.is_ascii_whitespace() && !b"#',)]}".contains(next))
+}
+
+/// Returns the text of a string, or of a keyword without its colon.
+pub(super) fn name(value: &Json) -> Option<&str> {
+    value.as_str().map(|text| text.strip_prefix(':').unwrap_or(text))
+}
+
+fn is_keyword(value: &Json) -> bool {
+    value.as_str().is_some_and(|text| text.starts_with(':'))
+}
+
+fn key_text(key: Json) -> String {
+    match key {
+        Json::String(key) => key.strip_prefix(':').unwrap_or(&key).to_owned(),
+        // The text of a nested key would be escaped again at each level, and double in size.
+        other => other.to_string().replace(['"', '\\'], "'"),
     }
 }
 

@@ -61,6 +61,18 @@ pub(super) struct Event {
     pub value: Json,
 }
 
+impl Event {
+    /// Returns true if the value is the argument of a write, or the result of a read.
+    pub fn needs_value(&self) -> bool {
+        self.status == if self.function.is_read() { Status::Ok } else { Status::Invoke }
+    }
+
+    /// Returns true if the check reads the value. The argument of a read may contain its key.
+    pub fn uses_value(&self) -> bool {
+        self.needs_value() || self.status == Status::Invoke
+    }
+}
+
 /// An invocation and its completion. Their times are their positions among all events.
 #[derive(Debug)]
 pub(super) struct Operation {
