@@ -7,10 +7,12 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::driver::{
-    CALL_TIMEOUT, CONNECT_TIMEOUT, Connection, Driver, RETRY_PAUSE, is_answer, is_fatal, within,
+    CONNECT_TIMEOUT, Capabilities, Connection, Driver, RETRY_PAUSE, is_answer, is_fatal,
+    value_number, within,
 };
 use super::program::{Action, Requirement, Step, Write};
-use super::results::Totals;
+use super::promise::Promise;
+use super::totals::Totals;
 use crate::check::history::{CallResult, Request, ReturnValue};
 use crate::check::spec::Rejection;
 use crate::entry::{
@@ -18,45 +20,166 @@ use crate::entry::{
 };
 use crate::error::{Error, ErrorKind, Outcome, Result};
 
-const LONG_TTL_MS: u64 = 600_000;
+pub const LONG_TTL_MS: u64 = 600_000;
 /// Distance between the first values of two clients. A client writes fewer values in one program.
 const VALUES_PER_CLIENT: i64 = 1_000;
 
-/// Sends requests to a store. It opens a new connection after each call without an answer.
+/// A request and its result.
+#[derive(Clone, Debug)]
+pub struct Exchange {
+    pub client: usize,
+    /// Times since the start of the run, in microseconds.
+    pub sent_us: u64,
+    pub answered_us: u64,
+    pub request: Request,
+    pub result: CallResult,
+    /// The messages between the driver and the store.
+    pub transcript: String,
+}
+
+impl Exchange {
+    pub const fn is_ok(&self) -> bool {
+        matches!(self.result, CallResult::Ok(_))
+    }
+
+    /// Returns true if the store has answered, with a success or with a failed condition.
+    pub fn is_answered(&self) -> bool {
+        match &self.result {
+            CallResult::Ok(_) => true,
+            CallResult::Failed(rejection) => rejection.kind != ErrorKind::Unavailable,
+            CallResult::Unknown => false,
+        }
+    }
+
+    pub const fn overlaps(&self, other: &Self) -> bool {
+        self.sent_us <= other.answered_us && other.sent_us <= self.answered_us
+    }
+
+    /// Returns the key of a get, a put or a delete.
+    pub fn key(&self) -> Option<&Key> {
+        match &self.request {
+            Request::Get(key) => Some(key),
+            Request::Put(put) => Some(&put.key),
+            Request::Delete(delete) => Some(&delete.key),
+            _ => None,
+        }
+    }
+
+    /// Returns the value and the version that a get has read, or that a put has written.
+    pub fn entry(&self) -> Option<(i64, Version)> {
+        let CallResult::Ok(ReturnValue::Entry(entry)) = &self.result else { return None };
+        Some((value_number(&entry.value), entry.version))
+    }
+
+    /// Returns the value of a put, whatever its result.
+    pub fn written_value(&self) -> Option<i64> {
+        let Request::Put(put) = &self.request else { return None };
+        Some(value_number(&put.value))
+    }
+
+    /// Returns whether the answer shows the key as present or as absent, if it shows either.
+    pub fn finds_key(&self) -> Option<bool> {
+        match (&self.request, &self.result) {
+            _ if !self.is_answered() => None,
+            (Request::Get(_), _) => Some(self.is_ok()),
+            (_, CallResult::Ok(ReturnValue::Present(existed))) => Some(*existed),
+            (Request::Put(put), _) => match put.condition {
+                Condition::None => None,
+                Condition::Absent => Some(!self.is_ok()),
+                Condition::Version(_) => self.is_ok().then_some(true),
+            },
+            _ => None,
+        }
+    }
+
+    /// Describes the call without its versions, whose real form only the transcript has.
+    pub fn summary(&self) -> String {
+        let request = self.request.to_string();
+        let what = match request.split_once(" if version ") {
+            Some((start, _)) if self.key().is_some() => format!("{start} if it has a version"),
+            Some(_) => "transact".to_owned(),
+            None => request,
+        };
+        let result = match (&self.result, self.entry()) {
+            (CallResult::Unknown, _) => "may or may not have happened".to_owned(),
+            _ if !self.is_answered() => "got no answer".to_owned(),
+            (CallResult::Ok(_), Some((value, _))) if !self.request.is_write() => {
+                format!("returned {value}")
+            }
+            (CallResult::Ok(_), _) => "succeeded".to_owned(),
+            _ if self.request.is_write() => "was rejected".to_owned(),
+            _ => "found no entry".to_owned(),
+        };
+        format!("{what}: {result}")
+    }
+
+    /// Describes one of some calls, with its times since the first one.
+    pub fn line(calls: &[Self], index: usize) -> String {
+        let Self { client, sent_us, answered_us, request, result, .. } = &calls[index];
+        let (from, to) = (sent_us - calls[0].sent_us, answered_us - calls[0].sent_us);
+        format!("call {}, client {client}, {from} to {to} µs: {request} -> {result}", index + 1)
+    }
+}
+
+/// Sends requests to a store. It opens a new connection after a call without an answer.
 pub struct Client {
     driver: Arc<dyn Driver>,
     totals: Arc<Totals>,
     connection: Option<Box<dyn Connection>>,
+    /// Number that no other client of the run has.
+    pub number: usize,
     /// Number of writes of this client that may still take effect.
     pub unknown_outcomes: u64,
     pub call_timeout: Duration,
+    /// True if other clients start their calls at the same moment.
+    pub is_racing: bool,
 }
 
 impl Client {
-    pub fn new(driver: Arc<dyn Driver>, totals: Arc<Totals>) -> Self {
-        Self { driver, totals, connection: None, unknown_outcomes: 0, call_timeout: CALL_TIMEOUT }
+    pub fn new(driver: Arc<dyn Driver>, totals: Arc<Totals>, number: usize) -> Self {
+        let call_timeout = driver.capabilities().call_timeout;
+        let (connection, unknown_outcomes, is_racing) = (None, 0, false);
+        Self { driver, totals, connection, number, unknown_outcomes, call_timeout, is_racing }
     }
 
-    /// Sends a request, and returns its result.
+    /// Sends a request, and returns it with its result.
     ///
     /// # Errors
     /// Fails if the test cannot continue, for example because the store denies access.
-    pub async fn call(&mut self, request: &Request) -> Result<CallResult> {
+    pub async fn call(&mut self, request: Request) -> Result<Exchange> {
         self.totals.calls.fetch_add(1, Ordering::Relaxed);
-        let answer = match self.execute(request).await {
+        let sent_us = self.totals.now_us();
+        if self.is_racing
+            && self.driver.capabilities().expiry.is_some_and(|it| it.has_simulated_clock)
+        {
+            // A memory store never blocks, so this call would end before the next one starts.
+            tokio::task::yield_now().await;
+        }
+        let answer = self.execute(&request).await;
+        let answered_us = self.totals.now_us();
+        let mut transcript =
+            self.connection.as_mut().map(|it| it.take_transcript()).unwrap_or_default();
+        let result = match answer {
             Ok(returned) => CallResult::Ok(returned),
             Err(error) if is_answer(&error) => failed(error.kind()),
             Err(error) if is_fatal(&error) => return Err(error),
-            Err(error) => return Ok(self.give_up(request, &error).await),
+            Err(error) => {
+                transcript += &format!("error: {}\n", error.message());
+                self.give_up(&request, &error).await
+            }
         };
-        self.totals.answers.record_answer(request);
-        Ok(answer)
+        let call =
+            Exchange { client: self.number, sent_us, answered_us, request, result, transcript };
+        if call.is_answered() {
+            self.totals.answers.record_answer(&call.request);
+        }
+        Ok(call)
     }
 
     /// Returns the result of a request that the store has not answered.
     async fn give_up(&mut self, request: &Request, error: &Error) -> CallResult {
         // A late answer on the old connection must not count as the answer to the next request.
-        self.connection = None;
+        self.connection.take_if(|connection| !connection.is_reusable());
         self.totals.record_problem(error.message());
         self.totals.answers.record_error(request, error.message());
         sleep(RETRY_PAUSE).await;
@@ -74,7 +197,7 @@ impl Client {
         let connection = match &mut self.connection {
             Some(connection) => connection,
             None => {
-                let connected = within(CONNECT_TIMEOUT, self.driver.connect()).await;
+                let connected = within(CONNECT_TIMEOUT, self.driver.connect(self.number)).await;
                 self.connection
                     .insert(connected.map_err(|error| error.with_outcome(Outcome::None))?)
             }
@@ -85,15 +208,6 @@ impl Client {
 
 fn failed(kind: ErrorKind) -> CallResult {
     CallResult::failed(Rejection::new(kind))
-}
-
-/// Returns true if the store has answered a call, with a success or with a failed condition.
-pub fn is_answered(result: &CallResult) -> bool {
-    match result {
-        CallResult::Ok(_) => true,
-        CallResult::Failed(rejection) => rejection.kind != ErrorKind::Unavailable,
-        CallResult::Unknown => false,
-    }
 }
 
 /// Returns the key in the store for a key of a program.
@@ -125,6 +239,7 @@ pub fn revealed_versions(request: &Request, result: &CallResult) -> Vec<(Key, Ve
 pub struct RequestBuilder {
     key_prefix: String,
     short_ttl_ms: u64,
+    can_create: bool,
     last_value: i64,
     /// Each key and version that the client has seen, oldest first.
     seen_versions: Vec<(Key, Version)>,
@@ -132,10 +247,11 @@ pub struct RequestBuilder {
 }
 
 impl RequestBuilder {
-    pub fn new(key_prefix: &str, client_index: usize, short_ttl_ms: u64) -> Self {
+    pub fn new(key_prefix: &str, client_index: usize, store: &Capabilities) -> Self {
         Self {
             key_prefix: key_prefix.to_owned(),
-            short_ttl_ms,
+            short_ttl_ms: store.expiry.map_or(0, |expiry| expiry.ttl_ms),
+            can_create: store.promises.has(Promise::Create),
             last_value: client_index as i64 * VALUES_PER_CLIENT,
             seen_versions: Vec::new(),
             last_write: None,
@@ -184,6 +300,7 @@ impl RequestBuilder {
         let key = full_key(&self.key_prefix, write.key);
         let condition = self.condition_for(&key, write.condition);
         let ttl_ms = match (write.action, condition) {
+            (_, Condition::Absent) if !self.can_create => return None,
             (Action::Check, _) => return Some(Operation::Check { key, condition }),
             (Action::Delete, Condition::Absent) => return None,
             (Action::Delete, Condition::None) => {

@@ -8,9 +8,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::promise::{Promise, Promises};
 use crate::check::history::{Observation, Request, ReturnValue};
 use crate::entry::{Condition, Entry, Key, Operation, OperationResult, Page, PutOptions, Version};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::value::Value;
 
 /// Time after which a client normally gives up a call.
@@ -20,13 +21,36 @@ pub const START_TIMEOUT: Duration = Duration::from_secs(30);
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before a client tries again to reach a store.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// Largest difference between two real clocks that is due to rounding and drift, in milliseconds.
+pub const CLOCK_ERROR_MS: u64 = 5;
 
 /// Access to a store under test.
 #[async_trait]
 pub trait Driver: Send + Sync {
     fn capabilities(&self) -> Capabilities;
 
-    async fn connect(&self) -> Result<Box<dyn Connection>>;
+    /// Connects a client. Its number, modulo the number of endpoints, selects the endpoint.
+    async fn connect(&self, client: usize) -> Result<Box<dyn Connection>>;
+
+    /// Creates what the run needs in the store, such as a bucket, unless it exists.
+    ///
+    /// It is called at the start, and again after each restart of a server.
+    async fn prepare(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Returns the name and the version of the server, if it tells them.
+    async fn server_version(&self) -> Option<String> {
+        None
+    }
+
+    /// Returns a number that changes with the store's leader, if a new leader renews all TTLs.
+    fn leader_changes(&self) -> u64 {
+        0
+    }
+
+    /// Frees what the driver remembers about a key that no client uses any more.
+    fn forget(&self, _key: &Key) {}
 
     /// Advances the store's clock, if [`Expiry::has_simulated_clock`] is true.
     fn advance_clock(&self, _milliseconds: u64) {}
@@ -54,46 +78,80 @@ pub trait Connection: Send {
     /// - any other kind if the store did not answer. A write may then still take effect, unless the
     ///   error has the outcome `none`.
     async fn execute(&mut self, request: &Request) -> Result<ReturnValue>;
+
+    /// Returns the messages of the latest request, as they were sent and received.
+    fn take_transcript(&mut self) -> String {
+        String::new()
+    }
+
+    /// Returns true if the connection can be used again after its latest request has failed.
+    fn is_reusable(&self) -> bool {
+        false
+    }
 }
 
-/// Operations and guarantees that a store claims, in addition to get, put and delete.
+/// Operations and guarantees that a store claims, in addition to get and put.
 #[derive(Clone, Copy, Debug)]
 pub struct Capabilities {
-    /// True if the store has create-if-absent and compare-and-set.
-    pub conditions: bool,
-    pub transactions: bool,
-    pub listing: bool,
+    /// The promises for which the store has the operations.
+    pub promises: Promises,
+    pub deletes: bool,
+    /// True if the answer to a delete says whether the key existed. Otherwise the driver always
+    /// reports that it did, and a conditional delete of an absent key may succeed.
+    pub reports_deletes: bool,
+    /// True if a page of a list shows the keys of one moment.
+    pub has_atomic_lists: bool,
     /// Behavior of entries with a time to live (TTL), or None if the store has no TTL.
     pub expiry: Option<Expiry>,
     /// True if a version also identifies its store, which must reject the versions of other stores.
     pub rejects_foreign_versions: bool,
-    pub is_linearizable: bool,
     /// Number of programs that run at the same time.
     pub parallel_programs: usize,
+    pub endpoints: usize,
+    pub call_timeout: Duration,
 }
 
 impl Capabilities {
+    /// The promises of every linearizable store.
+    pub const LINEARIZABLE: Promises =
+        Promises::of(&[Promise::Durability, Promise::FreshReads, Promise::Programs]);
+
     /// A linearizable store that has conditions, and no other optional operation.
     pub const CONDITIONS_ONLY: Self = Self {
-        conditions: true,
-        transactions: false,
-        listing: false,
+        promises: Self::LINEARIZABLE.and(Promises::CONDITIONS),
+        deletes: true,
+        reports_deletes: true,
+        has_atomic_lists: true,
         expiry: None,
         rejects_foreign_versions: false,
-        is_linearizable: true,
         parallel_programs: 4,
+        endpoints: 1,
+        call_timeout: CALL_TIMEOUT,
     };
 
-    /// Returns the names of the operations that programs use.
+    pub const fn with(self, promises: &[Promise]) -> Self {
+        Self { promises: self.promises.and(Promises::of(promises)), ..self }
+    }
+
+    pub const fn with_expiry(self, expiry: Expiry) -> Self {
+        Self { promises: self.promises.and(Promises::EXPIRY), expiry: Some(expiry), ..self }
+    }
+
+    pub const fn is_linearizable(&self) -> bool {
+        self.promises.has(Promise::FreshReads)
+    }
+
+    /// Returns the names of the operations that the store has.
     pub fn operation_names(&self) -> Vec<&'static str> {
         let optional = [
-            (self.conditions, "conditions"),
+            (self.deletes, "delete"),
+            (self.promises.without(Promises::CONDITIONS) != self.promises, "conditions"),
             (self.expiry.is_some(), "ttl"),
-            (self.transactions, "transactions"),
-            (self.listing, "list"),
+            (self.promises.has(Promise::Transactions), "transactions"),
+            (self.promises.has(Promise::Lists), "list"),
         ];
         let supported = optional.into_iter().filter_map(|(has, name)| has.then_some(name));
-        ["get", "put", "delete"].into_iter().chain(supported).collect()
+        ["get", "put"].into_iter().chain(supported).collect()
     }
 }
 
@@ -124,21 +182,46 @@ pub fn is_fatal(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Invalid | ErrorKind::PermissionDenied)
 }
 
-/// Waits until the store answers a read.
+/// Waits until each endpoint answers a read. `has_started` says that a server has just started.
 ///
 /// # Errors
 /// Returns the last error if the store does not answer within [`START_TIMEOUT`].
-pub async fn wait_until_available(driver: &dyn Driver) -> Result<()> {
+pub async fn wait_until_available(driver: &dyn Driver, has_started: bool) -> Result<()> {
     let request = Request::Get(Key::new("fuzz-probe")?);
     let deadline = Instant::now() + START_TIMEOUT;
-    loop {
-        let read = async { driver.connect().await?.execute(&request).await };
+    let (mut is_prepared, mut endpoint, mut reusable) = (!has_started, 0, None);
+    while endpoint < driver.capabilities().endpoints {
+        let read = async {
+            if !is_prepared {
+                driver.prepare().await?;
+                is_prepared = true;
+            }
+            let connection = match &mut reusable {
+                Some(connection) => connection,
+                None => reusable.insert(driver.connect(endpoint).await?),
+            };
+            connection.execute(&request).await
+        };
         match within(CONNECT_TIMEOUT, read).await {
-            Ok(_) => return Ok(()),
-            Err(error) if is_answer(&error) => return Ok(()),
-            Err(error) if is_fatal(&error) || Instant::now() >= deadline => return Err(error),
-            Err(_) => sleep(RETRY_PAUSE).await,
+            Err(error) if !is_answer(&error) => {
+                if is_fatal(&error) || Instant::now() >= deadline {
+                    return Err(error);
+                }
+                reusable.take_if(|connection| !connection.is_reusable());
+                sleep(RETRY_PAUSE).await;
+            }
+            _ => (endpoint, reusable) = (endpoint + 1, None),
         }
+    }
+    Ok(())
+}
+
+/// Lets time pass on the clock that the store follows.
+pub async fn let_pass(driver: &dyn Driver, milliseconds: u64) {
+    if driver.capabilities().expiry.is_some_and(|expiry| expiry.has_simulated_clock) {
+        driver.advance_clock(milliseconds);
+    } else {
+        sleep(Duration::from_millis(milliseconds)).await;
     }
 }
 
@@ -244,4 +327,9 @@ pub fn answer_from_value(request: &Request, value: Option<i64>) -> Result<Return
 
 pub fn unsupported(request: &Request) -> Error {
     Error::invalid(format!("the driver does not support this request: {request}"))
+}
+
+/// Converts the error of a request that has certainly changed nothing.
+pub fn without_effect(error: impl std::fmt::Display) -> Error {
+    unavailable(error).with_outcome(Outcome::None)
 }

@@ -16,13 +16,14 @@ const KEY_PREFIX: &str = "fuzz-";
 /// Describes the program and its first answer that differs from the specification.
 pub async fn check_fuzzer_input(mut input: &[u8]) -> Result<(), String> {
     let driver = Arc::new(PlimsollDriver::in_memory().map_err(|error| error.to_string())?);
-    let program = generate::program(&mut input, &driver.capabilities(), 1);
-    let mut client = Client::new(driver.clone(), Arc::default());
+    let store = driver.capabilities();
+    let program = generate::program(&mut input, &store, 1);
+    let mut client = Client::new(driver.clone(), Arc::default(), 1);
 
-    let verdict = one_client::run(&*driver, &mut client, &program.clients[0], KEY_PREFIX).await;
-    let problem = match verdict.map(|verdict| verdict.without_key_prefix(KEY_PREFIX)) {
+    let steps = &program.clients[0];
+    let problem = match one_client::run(&*driver, &store, &mut client, steps, KEY_PREFIX).await {
         Ok(Verdict::Passed) => return Ok(()),
-        Ok(Verdict::Violated { sentence, .. }) => sentence,
+        Ok(Verdict::Violated(found)) => found.without_key_prefix(KEY_PREFIX).sentence,
         // A correct memory store answers every request.
         Ok(Verdict::Undecided(reason)) => reason,
         Err(error) => error.to_string(),

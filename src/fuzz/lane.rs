@@ -4,14 +4,13 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::client::{Client, full_key, is_answered};
-use super::driver::Driver;
+use super::client::{Client, full_key};
+use super::driver::{Capabilities, Driver};
 use super::program::{CLIENTS_MAX, Program};
-use super::results::{Totals, Verdict};
+use super::results::Verdict;
 use super::{many_clients, one_client};
 use crate::check::history::Request;
 use crate::entry::Key;
@@ -22,6 +21,8 @@ const LEFTOVER_KEYS_MAX: usize = 100;
 
 pub struct Lane {
     driver: Arc<dyn Driver>,
+    /// The operations that the programs use.
+    pub store: Capabilities,
     clients: Vec<Client>,
     key_prefix: String,
     program_count: u64,
@@ -32,21 +33,17 @@ pub struct Lane {
 }
 
 impl Lane {
-    /// Creates a lane. `key_prefix` must differ from that of all other lanes.
+    /// Creates a lane with [`CLIENTS_MAX`] clients. `key_prefix` must differ from that of all other lanes.
     pub fn new(
         driver: &Arc<dyn Driver>,
-        totals: &Arc<Totals>,
+        store: Capabilities,
+        clients: Vec<Client>,
         key_prefix: String,
-        call_timeout: Duration,
     ) -> Self {
-        let new_client = |_| {
-            let mut client = Client::new(Arc::clone(driver), Arc::clone(totals));
-            client.call_timeout = call_timeout;
-            client
-        };
         Self {
             driver: Arc::clone(driver),
-            clients: (0..CLIENTS_MAX).map(new_client).collect(),
+            store,
+            clients,
             key_prefix,
             program_count: 0,
             leftover_keys: VecDeque::new(),
@@ -61,7 +58,7 @@ impl Lane {
             return Err(Error::unavailable("an earlier error has ended the clients"));
         }
         self.program_count += 1;
-        let prefix = format!("{}{}/", self.key_prefix, self.program_count);
+        let prefix = format!("{}{}-", self.key_prefix, self.program_count);
         let keys: Vec<_> = program.written_keys().map(|key| full_key(&prefix, key)).collect();
         let unknown_before = self.unknown_outcomes();
         // The previous program may have left a simulated clock behind.
@@ -69,23 +66,35 @@ impl Lane {
 
         let verdict = match &program.clients[..] {
             [steps] if !has_faults => {
-                one_client::run(&*self.driver, &mut self.clients[0], steps, &prefix).await?
+                one_client::run(&*self.driver, &self.store, &mut self.clients[0], steps, &prefix)
+                    .await?
             }
             _ => {
                 let is_calm = self.is_calm.clone();
-                many_clients::run(&self.driver, &mut self.clients, program, &prefix, is_calm)
-                    .await?
+                many_clients::run(
+                    &self.driver,
+                    &self.store,
+                    &mut self.clients,
+                    program,
+                    &prefix,
+                    is_calm,
+                )
+                .await?
             }
         };
 
         let had_unknown_outcome = self.unknown_outcomes() > unknown_before;
         for key in keys {
+            self.driver.forget(&key);
             if had_unknown_outcome || !self.delete(&key).await {
                 self.leftover_keys.push_back(key);
             }
         }
         self.delete_leftover_keys_above(LEFTOVER_KEYS_MAX).await;
-        Ok(verdict.without_key_prefix(&prefix))
+        Ok(match verdict {
+            Verdict::Violated(found) => Verdict::Violated(found.without_key_prefix(&prefix)),
+            verdict => verdict,
+        })
     }
 
     /// Deletes leftover keys until `count` remain. Returns false if the store does not answer.
@@ -104,8 +113,11 @@ impl Lane {
     async fn delete(&mut self, key: &Key) -> bool {
         // A program that has ended with an error has not returned its clients.
         let Some(client) = self.clients.first_mut() else { return false };
-        let result = client.call(&Request::delete(key.clone(), None)).await;
-        result.is_ok_and(|result| is_answered(&result))
+        !self.store.deletes
+            || client
+                .call(Request::delete(key.clone(), None))
+                .await
+                .is_ok_and(|call| call.is_answered())
     }
 
     fn unknown_outcomes(&self) -> u64 {

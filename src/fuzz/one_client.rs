@@ -7,14 +7,15 @@
 //! request while an entry may or may not have expired, so each answer has only one correct value.
 
 use std::ops::Range;
-use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::client::{Client, RequestBuilder, is_answered, revealed_versions};
-use super::driver::{Driver, Expiry, entry_answer, operations_of};
+use super::client::{Client, Exchange, RequestBuilder, revealed_versions};
+use super::driver::{
+    CLOCK_ERROR_MS, Capabilities, Driver, Expiry, entry_answer, let_pass, operations_of,
+};
 use super::program::Step;
-use super::results::Verdict;
+use super::results::{Contradiction, Verdict};
 use crate::check::history::{CallResult, Request, ReturnValue};
 use crate::check::spec::{Profile, Rejection, Spec};
 use crate::clock::UnixMillis;
@@ -22,52 +23,62 @@ use crate::entry::{Condition, Key, Operation, OperationResult, PutOptions, Versi
 use crate::error::{ErrorKind, Result};
 use crate::keyspace::Keyspace;
 
-/// Largest difference between two real clocks that is due to rounding and drift, in milliseconds.
-const CLOCK_ERROR_MS: u64 = 5;
 /// Id of the store in the specification.
 const SPEC_EPOCH: u64 = 1;
 /// A version that no key has in the specification.
 const NEVER_ISSUED: Version = Version::Numbered { epoch: SPEC_EPOCH, revision: 0 };
 
+/// Runs the steps. `store` has the operations that they may use.
 pub async fn run(
     driver: &dyn Driver,
+    store: &Capabilities,
     client: &mut Client,
     steps: &[Step],
     key_prefix: &str,
 ) -> Result<Verdict> {
     let mut clock = ProgramClock::new(driver);
-    let mut requests = RequestBuilder::new(key_prefix, 0, clock.expiry.ttl_ms);
+    let mut requests = RequestBuilder::new(key_prefix, 0, store);
     let mut expected_store = ExpectedStore::new();
-    let mut calls = Vec::new();
+    let leader_changes = driver.leader_changes();
+    let (mut calls, mut times_ms) = (Vec::new(), Vec::new());
     for step in steps {
         clock.wait_before(step).await;
         let Some(request) = requests.request_for(step) else { continue };
 
         let sent_ms = clock.now_ms();
-        let result = client.call(&request).await?;
-        if !is_answered(&result) {
+        let call = client.call(request).await?;
+        let (request, result, now) = (&call.request, &call.result, UnixMillis(sent_ms));
+        if !call.is_answered() {
             return Ok(Verdict::Undecided("the store did not answer a request".to_owned()));
         }
-        if !clock.record_call(&request, sent_ms) {
+        if !clock.record_call(request, sent_ms) {
             return Ok(Verdict::Undecided("an entry expired during a request".to_owned()));
         }
-        requests.remember_versions(&request, &result);
+        if !clock.expiry_periods.is_empty() && driver.leader_changes() != leader_changes {
+            return Ok(Verdict::Undecided("a new leader has renewed all TTLs".to_owned()));
+        }
+        requests.remember_versions(request, result);
 
-        let mismatch = expected_store.compare(&request, &result, UnixMillis(sent_ms));
-        calls.push((sent_ms, request, result));
+        let is_key_absent = call.key().is_some_and(|key| expected_store.lacks(key, now));
+        let is_blind = !store.reports_deletes && matches!(request, Request::Delete(_));
+        let is_excused = is_blind && is_key_absent && call.is_ok();
+        let mismatch = if is_excused { None } else { expected_store.compare(request, result, now) };
+        calls.push(call);
+        times_ms.push(sent_ms);
         if let Some(mismatch) = mismatch {
-            let sentence = format!("`{step}` {mismatch}");
-            return Ok(Verdict::Violated {
-                sentence,
-                calls: calls.iter().map(call_line).collect(),
-            });
+            let line = |(ms, call): (_, &Exchange)| {
+                format!("at {ms} ms: {} -> {}", call.request, call.result)
+            };
+            return Ok(Verdict::Violated(Contradiction {
+                sentence: format!("`{step}` {mismatch}"),
+                lines: times_ms.into_iter().zip(&calls).map(line).collect(),
+                wrong_call: calls.len() - 1,
+                calls,
+                is_key_absent,
+            }));
         }
     }
     Ok(Verdict::Passed)
-}
-
-fn call_line((sent_ms, request, result): &(u64, Request, CallResult)) -> String {
-    format!("at {sent_ms} ms: {request} -> {result}")
 }
 
 /// Time since the start of a program, and the periods in which its entries expire.
@@ -113,12 +124,8 @@ impl<'a> ProgramClock<'a> {
     }
 
     async fn let_pass(&mut self, milliseconds: u64) {
-        if self.expiry.has_simulated_clock {
-            self.simulated_ms += milliseconds;
-            self.driver.advance_clock(milliseconds);
-        } else {
-            sleep(Duration::from_millis(milliseconds)).await;
-        }
+        self.simulated_ms += milliseconds;
+        let_pass(self.driver, milliseconds).await;
     }
 
     /// Records a call that has just returned. Returns false if an entry may have expired meanwhile.
@@ -169,6 +176,10 @@ impl ExpectedStore {
     fn new() -> Self {
         let keyspace = Keyspace::new("fuzz").expect("the name is valid");
         Self { spec: Spec::new(Profile::MACHINE, SPEC_EPOCH), keyspace, versions: Vec::new() }
+    }
+
+    fn lacks(&self, key: &Key, now: UnixMillis) -> bool {
+        self.spec.entry(now, &(self.keyspace.clone(), key.clone())).is_none()
     }
 
     /// Executes a request in the specification. Describes how the store's result differs, if it does.

@@ -45,6 +45,27 @@ pub fn signal_group(_shell_id: u32, _signal: Signal) -> bool {
     false
 }
 
+/// Makes this process the parent of its orphaned descendants, or stops doing so. Only Linux can.
+///
+/// The first process of a container may be slow to remove an orphan that has ended. Its id exists
+/// meanwhile, and so PostgreSQL refuses to start again.
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
+pub fn adopt_orphans(adopts: bool) {
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::set_child_subreaper(adopts.then(rustix::process::getpid));
+}
+
+/// Removes the children in a group that have ended.
+#[cfg_attr(not(unix), allow(unused_variables))]
+pub fn reap_group(group: u32) {
+    #[cfg(unix)]
+    if let Some(group) = rustix::process::Pid::from_raw(group.cast_signed()) {
+        while let Ok(Some(_)) =
+            rustix::process::waitpgid(group, rustix::process::WaitOptions::NOHANG)
+        {}
+    }
+}
+
 /// Stops the group of a process, and the groups that its descendants have created. Returns their ids.
 ///
 /// For example, each backend of PostgreSQL has a group of its own.

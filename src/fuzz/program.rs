@@ -6,6 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::driver::Capabilities;
+use super::promise::{Promise, Promises};
 
 pub const CLIENTS_MAX: usize = 4;
 /// Maximum number of steps of one client.
@@ -127,8 +128,12 @@ impl Step {
     pub(super) fn is_supported_by(&self, store: &Capabilities) -> bool {
         let has_operation = match self {
             Self::Get(_) | Self::Write(_) | Self::Retry => true,
-            Self::Transact(_) => store.transactions,
-            Self::List { .. } => store.listing,
+            Self::Transact(writes) => {
+                store.promises.has(Promise::Transactions)
+                    && (store.reports_deletes
+                        || writes.iter().all(|it| it.action != Action::Delete))
+            }
+            Self::List { .. } => store.promises.has(Promise::Lists),
             Self::Wait | Self::WaitHalf => store.expiry.is_some(),
             Self::ClockBack => store.expiry.is_some_and(|expiry| expiry.has_simulated_clock),
         };
@@ -137,14 +142,25 @@ impl Step {
 }
 
 impl Write {
+    /// Returns true if the store makes every promise that the answer to the write depends on.
     const fn is_supported_by(self, store: &Capabilities) -> bool {
-        let has_ttl = matches!(self.action, Action::PutWithTtl | Action::PutWithLongTtl);
-        let supports_condition = match self.condition {
-            None => true,
-            Some(Requirement::ForeignVersion) => store.rejects_foreign_versions,
-            Some(_) => store.conditions,
+        use Promise::*;
+        let for_action: &[_] = match self.action {
+            Action::Delete if !store.deletes => return false,
+            Action::PutWithTtl => &[NoEarlyExpiry, NoLateExpiry],
+            Action::PutWithLongTtl => &[LongTtl],
+            Action::Put | Action::Delete | Action::Check => &[],
         };
-        supports_condition && (!has_ttl || store.expiry.is_some())
+        let for_condition: &[_] = match (self.condition, self.action) {
+            (None, _) => &[],
+            (Some(Requirement::ForeignVersion), _) if !store.rejects_foreign_versions => {
+                return false;
+            }
+            (Some(Requirement::Absent), _) => &[Create],
+            (Some(_), Action::Delete) => &[ConditionalDelete, AbsentKey],
+            (Some(_), _) => &[CompareAndSet, OldVersion, AbsentKey],
+        };
+        store.promises.has_all(Promises::of(for_action).and(Promises::of(for_condition)))
     }
 
     /// Returns false for a check without a condition, and for a delete of a key that must be absent.

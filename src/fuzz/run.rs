@@ -1,7 +1,8 @@
-//! Runs programs against a store until one fails or the time is over.
+//! Runs the workloads, and then programs until one fails or the time is over.
 //!
-//! A run has two phases. In one, each program has one client, and there are no faults. In the other,
-//! programs have several clients, and the kinds of faults occur in turn.
+//! The programs have two phases. In one, each program has one client, and there are no faults. In the
+//! other, programs have several clients, and the kinds of faults occur in turn. They leave out the
+//! steps that depend on a promise which is violated already, or which the store does not make.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,38 +13,32 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::driver::{CALL_TIMEOUT, Capabilities, Driver};
+use super::blame::blame;
+use super::client::Client;
+use super::driver::{Capabilities, Driver};
+use super::evidence::Evidence;
 use super::faults::{Fault, Injector};
 use super::generate;
 use super::lane::Lane;
 use super::program::{CLIENTS_MAX, Program};
-use super::results::{Failure, Totals, Verdict};
-use super::shrink::{SHRINK_TIME, is_minimal, random_simpler_program, shrink};
-use crate::error::{Error, Result};
+use super::promise::{Promise, Promises};
+use super::results::{Contradiction, Failure, Verdict};
+use super::scope::{Mode, Options};
+use super::shrink::{SHRINK_TIME, frequency, is_minimal, random_simpler_program, shrink};
+use super::totals::{Totals, lock};
+use super::workloads::{CROWD_SIZE, Deadlines, PATIENCE, Workloads};
+use crate::error::Result;
 
 /// Only every fourth lane uses TTLs, because its programs spend most of their time waiting.
 const LANES_PER_LANE_WITH_TTL: usize = 4;
 /// Time to search for a simpler program under faults. A short program has little to gain.
 const SHRINK_TIME_PER_STEP: Duration = Duration::from_millis(700);
-
-/// Number of clients in the programs of a phase.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Mode {
-    /// One client without faults; each answer is compared with the specification
-    One,
-    /// Concurrent clients with faults; their history must be linearizable
-    Many,
-}
-
-#[derive(Clone, Debug)]
-pub struct Options {
-    pub duration: Duration,
-    pub seed: u64,
-    /// The only phase to run, or None for both.
-    pub mode: Option<Mode>,
-    /// Program to run again and again, instead of random ones.
-    pub program: Option<Program>,
-}
+/// Longest run without `--for`.
+const DEFAULT_TIME_MAX: Duration = Duration::from_secs(60);
+/// Time for programs in a run without `--for`.
+const DEFAULT_PROGRAM_TIME: Duration = Duration::from_secs(10);
+/// Longest time for programs after a workload has found a violation.
+const PROGRAM_TIME_AFTER_VIOLATION: Duration = Duration::from_secs(2);
 
 /// A test of one store.
 pub struct Run {
@@ -65,8 +60,8 @@ struct Phase {
     /// Kinds of faults that occur in turn.
     faults: Vec<Fault>,
     end: Instant,
-    /// Failed program, if the phase runs only simpler variants of it.
-    program_to_shrink: Option<Program>,
+    /// Failed program and its promise, if the phase runs only simpler variants of it.
+    to_shrink: Option<(Program, Promise)>,
 }
 
 impl Phase {
@@ -81,24 +76,8 @@ impl Run {
     ///
     /// # Errors
     /// `INVALID` if the options need an operation or a guarantee that the store does not claim.
-    pub fn new(driver: Arc<dyn Driver>, options: Options) -> Result<Arc<Self>> {
-        let store = driver.capabilities();
-        let program = options.program.as_ref();
-        if let Some(step) = program.and_then(|program| program.unsupported_step(&store)) {
-            return Err(Error::invalid(format!("--program: the store does not support `{step}`")));
-        }
-        if program.is_some_and(|program| !program.has_request()) {
-            return Err(Error::invalid(
-                "--program: no step sends a request; add one, such as `get a`",
-            ));
-        }
-        let has_concurrent_program = program.is_some_and(|program| !program.has_one_client());
-        if (options.mode == Some(Mode::Many) || has_concurrent_program) && !store.is_linearizable {
-            return Err(Error::invalid(
-                "the store is eventually consistent, so concurrent clients have no single order; \
-                 test it with one client",
-            ));
-        }
+    pub fn new(driver: Arc<dyn Driver>, options: Options, faults: &Injector) -> Result<Arc<Self>> {
+        options.check(&driver.capabilities(), faults)?;
         Ok(Arc::new(Self {
             totals: Arc::default(),
             key_prefix: format!("fuzz-{:08x}-", fastrand::u32(..)),
@@ -120,43 +99,151 @@ impl Run {
         self.is_interrupted.load(Ordering::Relaxed)
     }
 
-    fn elapsed_us(&self) -> u64 {
-        self.started.elapsed().as_micros() as u64
+    /// Tests each promise that has no obstacle, and removes the keys of the run.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be tested, unless it has violated a promise before.
+    pub async fn execute(self: &Arc<Self>, faults: &mut Injector) -> Result<Evidence> {
+        let store = self.driver.capabilities();
+        let mut evidence = Evidence::default();
+        for promise in Promise::all() {
+            evidence.tally(promise).obstacle = self.options.obstacle(promise, &store, faults);
+        }
+        let tested = async {
+            let clients = self.run_workloads(&mut evidence, faults).await?;
+            self.totals.workloads_us.store(self.totals.now_us(), Ordering::Relaxed);
+            if evidence.tally(Promise::Programs).obstacle.is_none() {
+                self.run_programs(clients, &mut evidence, faults).await?;
+            }
+            Ok(())
+        };
+        let tested: Result<()> = tested.await;
+        _ = self.totals.elapsed_us.compare_exchange(
+            0,
+            self.totals.now_us(),
+            Ordering::Relaxed,
+            Ordering::Relaxed,
+        );
+        self.totals
+            .has_leftover_keys
+            .fetch_or(tested.is_err() || !store.deletes, Ordering::Relaxed);
+        match tested {
+            Err(error) if evidence.failures.is_empty() => return Err(error),
+            Err(error) => evidence.error = Some(error.message().to_owned()),
+            Ok(()) => {}
+        }
+        Ok(evidence)
     }
 
-    /// Runs programs, and returns the first failure after shrinking it. Removes the keys of the run.
-    pub async fn execute(self: &Arc<Self>, faults: &mut Injector) -> Result<Option<Failure>> {
+    /// Creates a client. The numbers below that of the first client are for probes of the endpoints.
+    fn new_client(&self, index: usize) -> Client {
+        let number = self.driver.capabilities().endpoints + index;
+        Client::new(Arc::clone(&self.driver), Arc::clone(&self.totals), number)
+    }
+
+    async fn run_workloads(
+        &self,
+        evidence: &mut Evidence,
+        faults: &mut Injector,
+    ) -> Result<Vec<Client>> {
+        let store = self.driver.capabilities();
+        let has_programs = evidence.tally(Promise::Programs).obstacle.is_none();
+        let total = self.options.duration.unwrap_or(DEFAULT_TIME_MAX);
+        let (wanted, needed) = match self.options.duration {
+            _ if !has_programs => (total, total),
+            Some(_) => (total / 3, total / 2),
+            None => (total / 3, total - DEFAULT_PROGRAM_TIME),
+        };
+        let deadlines = Deadlines {
+            wanted: self.started + wanted,
+            needed: self.started + needed,
+            is_time_the_goal: !has_programs && self.options.duration.is_some(),
+        };
+
+        let count =
+            if self.options.has_one_client(&store) { 1 } else { CROWD_SIZE.max(store.endpoints) };
+        let mut clients: Vec<_> = (0..count).map(|index| self.new_client(index)).collect();
+        for client in &mut clients {
+            client.call_timeout = store.call_timeout.max(PATIENCE);
+        }
+        let workloads = Workloads {
+            driver: &self.driver,
+            totals: &self.totals,
+            key_prefix: &self.key_prefix,
+            claimed: store.promises.without(self.options.not_promised),
+            deadlines,
+            is_interrupted: &self.is_interrupted,
+        };
+        workloads.run(clients, evidence, faults).await
+    }
+
+    /// Creates the lanes. They take over the clients of the workloads, which may have started processes.
+    fn new_lanes(&self, clients: Vec<Client>, store: Capabilities, faults: &Injector) -> Vec<Lane> {
+        let further_clients = (clients.len()..).map(|index| self.new_client(index));
+        let mut clients = clients.into_iter().chain(further_clients);
         let new_lane = |index: usize| {
-            let key_prefix = format!("{}{index}-", self.key_prefix);
             // Half of the lanes sit out each fault. The others keep the store busy during it.
             let is_patient = index % 2 == 1;
-            let timeout = if is_patient { faults.patient_call_timeout() } else { CALL_TIMEOUT };
-            let mut lane = Lane::new(&self.driver, &self.totals, key_prefix, timeout);
+            let patience = if is_patient { faults.patient_call_timeout() } else { Duration::ZERO };
+            let mut clients: Vec<_> = clients.by_ref().take(CLIENTS_MAX).collect();
+            for client in &mut clients {
+                client.call_timeout = store.call_timeout.max(patience);
+            }
+            // A program with one client uses the first, so each lane starts at another endpoint.
+            clients.rotate_left(index % CLIENTS_MAX);
+            let mut lane =
+                Lane::new(&self.driver, store, clients, format!("{}{index}-", self.key_prefix));
             lane.is_calm = is_patient.then(|| self.is_calm.subscribe());
             lane
         };
-        let mut lanes: Vec<_> =
-            (0..self.driver.capabilities().parallel_programs).map(new_lane).collect();
+        (0..store.parallel_programs).map(new_lane).collect()
+    }
 
+    async fn run_programs(
+        self: &Arc<Self>,
+        clients: Vec<Client>,
+        evidence: &mut Evidence,
+        faults: &mut Injector,
+    ) -> Result<()> {
+        let mut store = self.driver.capabilities();
+        store.promises = store.promises.without(self.options.not_promised.and(evidence.violated()));
+        let mut lanes = self.new_lanes(clients, store, faults);
+        let mut kinds = faults.kinds.clone();
+        kinds.retain(|kind| *kind != Fault::Kill || store.promises.has(Promise::Durability));
+
+        let mut total = match self.options.duration {
+            Some(total) => total.saturating_sub(self.started.elapsed()).max(total / 2),
+            None => DEFAULT_PROGRAM_TIME,
+        };
+        let is_extensible = self.options.duration.is_none() && evidence.failures.is_empty();
+        if !evidence.failures.is_empty() {
+            total = total.min(PROGRAM_TIME_AFTER_VIOLATION);
+        }
+        let mut schedule = self.schedule(total, &store, !kinds.is_empty()).into_iter();
         let mut failure = None;
-        for (mode, duration) in self.schedule(faults.is_enabled()) {
-            let kinds = if mode == Mode::Many { faults.kinds.clone() } else { Vec::new() };
-            let end = Instant::now() + duration;
-            let phase = Phase { mode, faults: kinds, end, program_to_shrink: None };
+        while failure.is_none() && !self.is_interrupted() {
+            let is_short =
+                self.totals.programs.load(Ordering::Relaxed) < Promise::Programs.standard().needed;
+            let has_time =
+                self.started.elapsed() < DEFAULT_TIME_MAX && self.options.program.is_none();
+            let extension = (is_extensible && is_short && has_time)
+                .then(|| (self.options.mode.unwrap_or(Mode::One), Duration::from_secs(1)));
+            let Some((mode, duration)) = schedule.next().or(extension) else { break };
+            let kinds = if mode == Mode::Many { kinds.clone() } else { Vec::new() };
+            let phase =
+                Phase { mode, faults: kinds, end: Instant::now() + duration, to_shrink: None };
             failure = self.run_phase(&phase, &mut lanes, faults).await?;
-            if failure.is_some() {
-                break;
-            }
         }
+
+        let tally = evidence.tally(Promise::Programs);
+        tally.situations = self.totals.programs.load(Ordering::Relaxed);
+        tally.doubt.clone_from(&lock(&self.totals.undecided_reason));
         if let Some(found) = failure {
-            let found_after_us = self.totals.found_after_us.load(Ordering::Relaxed);
-            let deadline = self.started + Duration::from_micros(found_after_us) + SHRINK_TIME;
-            // Leave some time for the attempts without faults.
-            let end_of_faults = deadline - SHRINK_TIME / 6;
-            let shrunk = self.shrink_with_faults(found, end_of_faults, &mut lanes, faults).await;
-            failure = Some(shrink(&mut lanes[0], shrunk, deadline, &self.is_interrupted).await);
+            let failure = self.shrink(found, &kinds, &mut lanes, faults).await;
+            tally.violations = 1;
+            evidence.add_failure(failure);
         }
-        self.totals.elapsed_us.store(self.elapsed_us(), Ordering::Relaxed);
+        self.totals.elapsed_us.store(self.totals.now_us(), Ordering::Relaxed);
 
         for lane in &mut lanes {
             if !lane.delete_leftover_keys_above(0).await {
@@ -164,13 +251,39 @@ impl Run {
                 break;
             }
         }
-        Ok(failure)
+        Ok(())
+    }
+
+    async fn shrink(
+        self: &Arc<Self>,
+        found: Failure,
+        kinds: &[Fault],
+        lanes: &mut Vec<Lane>,
+        faults: &mut Injector,
+    ) -> Failure {
+        let found_after_us = found.found_after_us;
+        let mut rate = format!("1 of {} programs", self.totals.programs.load(Ordering::Relaxed));
+        let deadline = self.started + Duration::from_micros(found_after_us) + SHRINK_TIME;
+        // Leave some time for the attempts without faults.
+        let end_of_faults = deadline - SHRINK_TIME / 6;
+        let shrunk = self.shrink_with_faults(found, kinds, end_of_faults, lanes, faults).await;
+        let failure = shrink(&mut lanes[0], shrunk, deadline, &self.is_interrupted).await;
+        if failure.faults.is_empty() {
+            rate = frequency(&mut lanes[0], &failure, deadline).await.unwrap_or(rate);
+        }
+        Failure {
+            frequency: Some(rate),
+            server_logs: faults.server_logs(),
+            found_after_us,
+            ..failure
+        }
     }
 
     /// Shrinks a program that has failed under faults. All lanes try simpler variants at once.
     async fn shrink_with_faults(
         self: &Arc<Self>,
         mut failure: Failure,
+        kinds: &[Fault],
         deadline: Instant,
         lanes: &mut Vec<Lane>,
         faults: &mut Injector,
@@ -179,14 +292,13 @@ impl Run {
         while !failure.faults.is_empty() && !is_minimal(&failure.program) {
             let patience = SHRINK_TIME_PER_STEP * (failure.program.step_count() as u32 + 1);
             let end = deadline.min(Instant::now() + patience);
-            let program_to_shrink = Some(failure.program.clone());
-            let phase =
-                Phase { mode: Mode::Many, faults: failure.faults.clone(), end, program_to_shrink };
+            let to_shrink = Some((failure.program.clone(), failure.promise));
+            let phase = Phase { mode: Mode::Many, faults: failure.faults.clone(), end, to_shrink };
             match self.run_phase(&phase, lanes, faults).await {
                 Ok(Some(simpler)) => (failure, has_failed_again) = (simpler, true),
                 // The cause may be a fault that ended before the program started.
-                Ok(None) if !has_failed_again && failure.faults != faults.kinds => {
-                    failure.faults.clone_from(&faults.kinds);
+                Ok(None) if !has_failed_again && failure.faults != kinds => {
+                    failure.faults = kinds.to_vec()
                 }
                 Ok(None) | Err(_) => break,
             }
@@ -195,10 +307,15 @@ impl Run {
     }
 
     /// Returns the mode and the duration of each phase.
-    fn schedule(&self, has_faults: bool) -> Vec<(Mode, Duration)> {
-        let total = self.options.duration;
+    fn schedule(
+        &self,
+        total: Duration,
+        store: &Capabilities,
+        has_faults: bool,
+    ) -> Vec<(Mode, Duration)> {
         let only_mode = match (self.options.mode, &self.options.program) {
-            _ if !self.driver.capabilities().is_linearizable => Mode::One,
+            (_, Some(program)) if !program.has_one_client() => Mode::Many,
+            _ if !store.is_linearizable() => Mode::One,
             (Some(mode), _) => mode,
             (None, Some(program)) if program.has_one_client() && !has_faults => Mode::One,
             (None, Some(_)) => Mode::Many,
@@ -229,7 +346,7 @@ impl Run {
         }
 
         while !phase.faults.is_empty() && self.may_continue(phase) {
-            if phase.program_to_shrink.is_some() {
+            if phase.to_shrink.is_some() {
                 // The bug that caused the failure may also have left the client unable to write.
                 self.driver.replace_shared_client();
             }
@@ -237,8 +354,7 @@ impl Run {
             if self.may_continue(phase) {
                 self.is_calm.send_replace(false);
                 let fault = phase.fault_at(self.ended_faults());
-                let injected = faults.inject(fault, &*self.driver).await;
-                self.totals.faults.fetch_add(1, Ordering::Relaxed);
+                let injected = faults.inject(fault, &*self.driver, &self.totals).await;
                 self.is_calm.send_replace(true);
                 injected?;
             }
@@ -279,25 +395,51 @@ impl Run {
         let may_use_ttl = index.is_multiple_of(LANES_PER_LANE_WITH_TTL);
         while self.may_continue(phase) {
             let earlier_faults = self.ended_faults();
-            if phase.program_to_shrink.is_some() {
+            if phase.to_shrink.is_some() {
                 // Repeat one variant until the next fault, which would otherwise hit mostly slow ones.
                 rng.seed(seed ^ earlier_faults);
             }
-            let program = self.next_program(&mut rng, phase, may_use_ttl);
+            let program = self.next_program(&mut rng, phase, lane.store, may_use_ttl);
             match lane.run(&program, !phase.faults.is_empty()).await? {
                 Verdict::Undecided(reason) => self.totals.record_undecided(reason),
                 Verdict::Passed => _ = self.totals.programs.fetch_add(1, Ordering::Relaxed),
-                Verdict::Violated { sentence, calls } => {
+                Verdict::Violated(contradiction) => {
                     self.totals.programs.fetch_add(1, Ordering::Relaxed);
-                    self.totals.record_failure(self.elapsed_us());
-                    let faults = self.suspected_faults(phase, earlier_faults);
-                    return Ok(Some(Failure { program, sentence, calls, faults }));
+                    let failure = self.new_failure(program, contradiction, phase, earlier_faults);
+                    let wanted =
+                        phase.to_shrink.as_ref().map(|(_, promise)| Promises::of(&[*promise]));
+                    if wanted.unwrap_or(lane.store.promises).has(failure.promise) {
+                        return Ok(Some(failure));
+                    }
                 }
             }
             // A store in this process may never block, so give signals and other lanes a turn.
             tokio::task::coop::consume_budget().await;
         }
         Ok(None)
+    }
+
+    fn new_failure(
+        &self,
+        program: Program,
+        contradiction: Contradiction,
+        phase: &Phase,
+        earlier_faults: u64,
+    ) -> Failure {
+        let faults = self.suspected_faults(phase, earlier_faults);
+        let blamed = blame(&contradiction, &faults);
+        // A store without the operations of a promise can still give a wrong answer of that kind.
+        let is_claimed = self.driver.capabilities().promises.has(blamed);
+        Failure {
+            promise: if is_claimed { blamed } else { Promise::Programs },
+            program,
+            frequency: None,
+            faults,
+            events: self.totals.events_since(contradiction.calls[0].sent_us),
+            contradiction,
+            server_logs: Vec::new(),
+            found_after_us: self.totals.now_us(),
+        }
     }
 
     fn ended_faults(&self) -> u64 {
@@ -315,8 +457,14 @@ impl Run {
         numbers.take(phase.faults.len()).map(|number| phase.fault_at(number)).collect()
     }
 
-    fn next_program(&self, rng: &mut Rng, phase: &Phase, may_use_ttl: bool) -> Program {
-        if let Some(program) = &phase.program_to_shrink {
+    fn next_program(
+        &self,
+        rng: &mut Rng,
+        phase: &Phase,
+        mut store: Capabilities,
+        may_use_ttl: bool,
+    ) -> Program {
+        if let Some((program, _)) = &phase.to_shrink {
             return random_simpler_program(rng, program).expect("the program is not minimal");
         }
         if let Some(program) = &self.options.program {
@@ -326,9 +474,14 @@ impl Run {
             Mode::One => 1,
             Mode::Many => rng.usize(2..=CLIENTS_MAX),
         };
-        let store = self.driver.capabilities();
-        let uses_ttl = may_use_ttl && rng.bool();
-        let expiry = store.expiry.filter(|_| uses_ttl);
-        generate::program(rng, &Capabilities { expiry, ..store }, client_count)
+        if !may_use_ttl || rng.bool() {
+            // Entries with a long TTL need no waiting, so these programs keep them.
+            let short_ttl = Promises::of(&[Promise::NoEarlyExpiry, Promise::NoLateExpiry]);
+            (store.expiry, store.promises) = (None, store.promises.without(short_ttl));
+        }
+        if phase.mode == Mode::Many && !store.has_atomic_lists {
+            store.promises = store.promises.without(Promises::of(&[Promise::Lists]));
+        }
+        generate::program(rng, &store, client_count)
     }
 }

@@ -1,4 +1,4 @@
-//! Shortens a failed program: removes one part at a time, as long as the program still fails.
+//! Shortens a failed program: removes one part at a time, as long as it violates the same promise.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -6,6 +6,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use tokio::time::Instant;
 
+use super::blame::blame;
 use super::lane::Lane;
 use super::program::{Action, Program, Step, Write};
 use super::results::{Failure, Verdict};
@@ -14,6 +15,9 @@ use super::results::{Failure, Verdict};
 pub const SHRINK_TIME: Duration = Duration::from_secs(30);
 /// Number of runs after which a concurrent program counts as correct. A race may need luck.
 const CONCURRENT_ATTEMPTS: usize = 40;
+/// Limits of the runs that show how often the shortest program fails.
+const REPEATS: u32 = 20;
+const REPEAT_TIME: Duration = Duration::from_secs(1);
 
 /// Returns the shortest failure that it finds until the deadline, without faults.
 pub async fn shrink(
@@ -33,14 +37,40 @@ pub async fn shrink(
         for _ in (0..attempts).take_while(|_| has_time()) {
             // An error must not hide the failure that is already known.
             let Ok(verdict) = lane.run(&candidate, false).await else { return failure };
-            if let Verdict::Violated { sentence, calls } = verdict {
-                candidates = simpler_programs(&candidate);
-                failure = Failure { program: candidate, sentence, calls, faults: Vec::new() };
+            if let Verdict::Violated(contradiction) = verdict {
+                let blamed = blame(&contradiction, &[]);
+                if blamed == blame(&failure.contradiction, &[]) {
+                    // Without its faults, a failure may show a promise that they have hidden.
+                    let promise =
+                        if lane.store.promises.has(blamed) { blamed } else { failure.promise };
+                    candidates = simpler_programs(&candidate);
+                    let (faults, events) = (Vec::new(), Vec::new());
+                    failure = Failure {
+                        promise,
+                        program: candidate,
+                        contradiction,
+                        faults,
+                        events,
+                        ..failure
+                    };
+                }
                 break;
             }
         }
     }
     failure
+}
+
+/// Runs a program that fails without faults again, and says how often it fails.
+pub async fn frequency(lane: &mut Lane, failure: &Failure, deadline: Instant) -> Option<String> {
+    let deadline = deadline.min(Instant::now() + REPEAT_TIME);
+    let (mut runs, mut failures) = (0, 0);
+    while runs < REPEATS && Instant::now() < deadline {
+        let verdict = lane.run(&failure.program, false).await.ok()?;
+        runs += 1;
+        failures += u32::from(matches!(verdict, Verdict::Violated(_)));
+    }
+    (runs > 0).then(|| format!("a program, and {failures} of {runs} further runs of it"))
 }
 
 /// Simplifies a program in a random number of places. Returns None if no simpler program exists.

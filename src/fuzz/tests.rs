@@ -10,7 +10,7 @@ use fastrand::Rng;
 use super::driver::{Capabilities, Connection, answer_from_value};
 use super::drivers::PlimsollDriver;
 use super::faults::{Fault, Injector, Proxy};
-use super::{Driver, Failure, Mode, Options, Program, Run, generate};
+use super::{Driver, Failure, Mode, Options, Program, Promise, Promises, Run, generate};
 use crate::check::history::{Request, ReturnValue};
 use crate::error::Result;
 
@@ -19,9 +19,11 @@ fn fuzz_memory_store(mode: Mode, duration: Duration) -> (Arc<Run>, Option<Failur
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     runtime.block_on(async {
         let driver = Arc::new(PlimsollDriver::in_memory().unwrap());
-        let options = Options { duration, seed: 1, mode: Some(mode), program: None };
-        let run = Run::new(driver, options).unwrap();
-        let failure = run.execute(&mut Injector::default()).await.unwrap();
+        let (duration, selected) = (Some(duration), Some(Promises::of(&[Promise::Programs])));
+        let options =
+            Options { duration, seed: 1, mode: Some(mode), selected, ..Options::default() };
+        let run = Run::new(driver, options, &Injector::default()).unwrap();
+        let failure = run.execute(&mut Injector::default()).await.unwrap().failures.pop();
         (run, failure)
     })
 }
@@ -56,7 +58,7 @@ impl Driver for StoreWithOneWrongAnswer {
         Capabilities { parallel_programs: 1, ..Capabilities::CONDITIONS_ONLY }
     }
 
-    async fn connect(&self) -> Result<Box<dyn Connection>> {
+    async fn connect(&self, _client: usize) -> Result<Box<dyn Connection>> {
         Ok(Box::new(self.clone()))
     }
 }
@@ -65,7 +67,7 @@ impl Driver for StoreWithOneWrongAnswer {
 impl Connection for StoreWithOneWrongAnswer {
     async fn execute(&mut self, request: &Request) -> Result<ReturnValue> {
         tokio::time::sleep(Duration::from_millis(20)).await;
-        let reads_a = matches!(request, Request::Get(key) if key.as_str().ends_with("/a"));
+        let reads_a = matches!(request, Request::Get(key) if key.as_str().ends_with("-a"));
         let is_wrong = reads_a && !self.has_read_a.swap(true, Ordering::Relaxed);
         answer_from_value(request, is_wrong.then_some(7))
     }
@@ -79,14 +81,12 @@ async fn shrinking_stops_after_30_seconds() {
         // The store does not use the proxy, so the proxy never connects to its address.
         let proxies = vec![Proxy::start("127.0.0.1:0", None).await.unwrap()];
         let mut faults = Injector { kinds, proxies, ..Injector::default() };
-        let duration = Duration::from_secs(10);
-        let options = Options { duration, seed: 1, mode: None, program: Some(program.clone()) };
-        let run = Run::new(Arc::new(StoreWithOneWrongAnswer::default()), options).unwrap();
+        let options = Options { program: Some(program.clone()), ..Options::default() };
+        let run = Run::new(Arc::new(StoreWithOneWrongAnswer::default()), options, &faults).unwrap();
 
-        let failure = run.execute(&mut faults).await.unwrap().unwrap();
+        let failure = run.execute(&mut faults).await.unwrap().failures.pop().unwrap();
         assert_eq!((&failure.program, &failure.faults), (&program, &faults.kinds));
-        let shrink_us = run.totals.elapsed_us.load(Ordering::Relaxed)
-            - run.totals.found_after_us.load(Ordering::Relaxed);
+        let shrink_us = run.totals.elapsed_us.load(Ordering::Relaxed) - failure.found_after_us;
         // The last program starts before the limit, and runs to its end.
         assert!((30_000_000..31_300_000).contains(&shrink_us), "{shrink_us} µs");
     }
@@ -120,4 +120,9 @@ fn invalid_program_is_rejected_with_the_cause() {
         let error = text.parse::<Program>().unwrap_err();
         assert!(error.contains(cause), "{text}: {error}");
     }
+}
+
+#[test]
+fn every_promise_has_an_example_program() {
+    assert!(Promise::all().all(|promise| promise.example().parse::<Program>().is_ok()));
 }

@@ -13,6 +13,8 @@ use crate::support::postgres;
 
 #[cfg(deliberate_bugs)]
 mod mutants;
+mod promises;
+mod targets;
 
 const PLIMSOLL: &str = env!("CARGO_BIN_EXE_plimsoll");
 const PYTHON_DRIVER: &str = include_str!("../../examples/fuzz_driver.py");
@@ -22,7 +24,19 @@ const ALL_OPERATIONS: [&str; 7] =
 const SERVER_FAULTS: &str = "--faults=kill,drop-answer,pause,late-request,cut,delay";
 
 fn plimsoll(folder: &TempDir, arguments: &[&str]) -> Output {
-    Command::new(PLIMSOLL).args(arguments).current_dir(folder).output().unwrap()
+    let mut command = Command::new(PLIMSOLL);
+    // No test may use an account of its machine, and each trusts only its own certificate.
+    for (name, _) in
+        std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"AWS_"))
+    {
+        command.env_remove(name);
+    }
+    command
+        .env("SSL_CERT_FILE", "trusted.pem")
+        .args(arguments)
+        .current_dir(folder)
+        .output()
+        .unwrap()
 }
 
 /// Runs `plimsoll fuzz --json`, requires an exit code, and returns the report.
@@ -45,7 +59,12 @@ fn fuzz_error(folder: &TempDir, arguments: &[&str]) -> String {
 }
 
 fn is_installed(program: &str) -> bool {
-    let is_found = Command::new(program).arg("--version").output().is_ok();
+    let is_found = Command::new("sh")
+        .args(["-c", "command -v \"$0\"", program])
+        .output()
+        .unwrap()
+        .status
+        .success();
     if !is_found {
         postgres::skipped(&format!("{program} is not installed"));
     }
@@ -163,7 +182,7 @@ fn driver_with_all_operations_passes_and_each_of_its_mistakes_is_found() {
 
 #[test]
 fn python_driver_of_the_manual_passes_and_its_keys_are_removed() {
-    assert!(include_str!("../../docs/fuzzing.md").contains(PYTHON_DRIVER));
+    assert!(include_str!("../../docs/drivers.md").contains(PYTHON_DRIVER));
     assert!(PYTHON_DRIVER.lines().count() <= 30);
     if !is_installed("python3") {
         return;
@@ -183,8 +202,10 @@ fn wrong_driver_gets_a_short_program_that_repeats_the_failure() {
     let overwrites_always = PYTHON_DRIVER.replace("\"IGNORE\"", "\"REPLACE\"");
     fs::write(folder.path().join("driver.py"), overwrites_always).unwrap();
     let arguments = ["exec:python3 driver.py '<&>.db'", "--for", "60s", "--junit", "report.xml"];
-    let failure = fuzz(&folder, &arguments, 1)["failure"].take();
+    let failure =
+        fuzz(&folder, &[&arguments[..], &["--promise", "programs"]].concat(), 1)["failure"].take();
     assert_eq!(failure["steps"], 2, "{failure}");
+    assert_eq!(failure["promise"], "create", "{failure}");
 
     let repeat = failure["repeat"].as_str().unwrap().replacen("plimsoll", "\"$0\"", 1);
     let mut shell = Command::new("sh");
@@ -256,9 +277,13 @@ fn redis_with_default_settings_loses_a_write_when_it_is_killed() {
         return;
     }
     let (url, start) = redis("");
-    let arguments = [&url, "--start", &start, "--mode", "many", "--faults", "kill", "--for", "60s"];
-    let failure = fuzz(&tempdir().unwrap(), &arguments, 1)["failure"].take();
-    assert!(failure["repeat"].as_str().unwrap().contains("--faults kill"), "{failure}");
+    let lock = "--program=put-long-ttl a if-absent; get a";
+    for (limit, promise) in [("--promise=durability", "durability"), (lock, "long-ttl")] {
+        let arguments = [&url, "--start", &start, "--faults", "kill", "--for", "60s", limit];
+        let failure = fuzz(&tempdir().unwrap(), &arguments, 1)["failure"].take();
+        assert_eq!(failure["promise"], promise, "{failure}");
+        assert!(failure["repeat"].as_str().unwrap().contains("--faults kill"), "{failure}");
+    }
 }
 
 #[test]
@@ -293,6 +318,15 @@ fn run_that_cannot_test_the_store_is_refused_with_the_cause() {
         (&["rediss://secret@127.0.0.1"], "no driver"),
         (&["postgres://user@127.0.0.1:port/db?password=a@secret"], "write postgres://HOST:PORT"),
         (&["redis://127.0.0.1:port"], "write redis://HOST:PORT"),
+        (&["s3://bucket"], "no server"),
+        (&["s3://id:secret@127.0.0.1:9"], "no bucket"),
+        (&["s3://secret@127.0.0.1:9/bucket"], "half of the credentials"),
+        (&["http://127.0.0.1:9/a b?sig=secret"], "percent-encoded"),
+        (&["nats://secret@127.0.0.1:9,"], "no host"),
+        (&["exec:true", "--endpoint", "localhost"], "no port"),
+        (&["sqlite:test.db", "--header", "a: b"], "does not use HTTP"),
+        (&["sqlite:test.db", "--promise", "lists"], "lacks the operation"),
+        (&["sqlite:test.db", "--promise", "durability"], "needs --start"),
         (&["app:missing"], "its stores: app:cache"),
         (&["app:sessions", "--mode", "many"], "eventually consistent"),
         (&["sqlite:test.db", "--program", "wait"], "does not support `wait`"),

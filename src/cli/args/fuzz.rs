@@ -9,7 +9,7 @@ use super::LocationArgs;
 use super::values::parse_path;
 use crate::config::parse_duration;
 use crate::fuzz::faults::Fault;
-use crate::fuzz::{Mode, Program};
+use crate::fuzz::{Mode, Program, Promise};
 
 /// Longest run: a year.
 const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
@@ -17,12 +17,40 @@ const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
 /// Arguments of `plimsoll fuzz`.
 #[derive(Debug, Args)]
 pub struct FuzzArgs {
-    /// A store such as app:cache, redis://HOST:PORT, etcd://HOST:PORT,
-    /// postgres://USER@HOST:PORT/DATABASE, sqlite:PATH, or exec:COMMAND for a driver of your own
+    /// A store such as app:cache; s3://HOST:PORT/BUCKET; http://HOST:PORT/FOLDER or https://;
+    /// consul://, etcd://, memcached://, nats:// or redis://HOST:PORT;
+    /// postgres://USER@HOST:PORT/DATABASE; sqlite:PATH; or exec:COMMAND for a driver of your own
     pub target: String,
-    /// Time to run, such as 90s or 10m
-    #[arg(long = "for", value_name = "DURATION", default_value = "10s", value_parser = parse_run_time)]
-    pub duration: Duration,
+    /// Time to run, such as 90s or 10m; by default, until each promise has enough evidence, up to 60s
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_run_time)]
+    pub duration: Option<Duration>,
+    /// Test only these promises, separated by commas
+    #[arg(
+        long = "promise",
+        value_name = "LIST",
+        value_enum,
+        value_delimiter = ',',
+        conflicts_with = "program"
+    )]
+    pub promises: Vec<Promise>,
+    /// Promises that the store does not make, separated by commas. They are not tested
+    #[arg(
+        long,
+        value_name = "LIST",
+        value_enum,
+        value_delimiter = ',',
+        hide_possible_values = true
+    )]
+    pub not_promised: Vec<Promise>,
+    /// Exit with 2 if --for, --program, --mode or --faults leaves a promise untested
+    #[arg(long)]
+    pub require: bool,
+    /// A further endpoint of the store, or one for an exec: driver. May be given several times
+    #[arg(long = "endpoint", value_name = "HOST:PORT", value_delimiter = ',')]
+    pub endpoints: Vec<String>,
+    /// Add this header to each HTTP request. May be given several times
+    #[arg(long = "header", value_name = "NAME: VALUE")]
+    pub headers: Vec<String>,
     /// Run only this kind of programs; by default, both kinds run
     #[arg(long, value_enum)]
     pub mode: Option<Mode>,
@@ -46,8 +74,22 @@ pub struct FuzzArgs {
     /// Also write the result to this file, as JUnit XML
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, value_parser = parse_path())]
     pub junit: Option<PathBuf>,
+    /// Also write each violation to this file, as Markdown for the store's maintainers
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, value_parser = parse_path())]
+    pub report: Option<PathBuf>,
     #[command(flatten)]
     pub location: LocationArgs,
+}
+
+impl FuzzArgs {
+    /// Returns true if a promise that the run could not test is an error.
+    pub const fn requires_all_promises(&self) -> bool {
+        let is_limited = self.duration.is_some()
+            || self.program.is_some()
+            || self.mode.is_some()
+            || self.faults.is_some();
+        self.require || !is_limited
+    }
 }
 
 /// The value of `--faults`.
@@ -79,6 +121,7 @@ Examples:
   plimsoll fuzz app:cache
   plimsoll fuzz redis://127.0.0.1:6379 --for 60s
   plimsoll fuzz etcd:// --start 'etcd --data-dir {dir}'
+  plimsoll fuzz s3://127.0.0.1:9000/test --not-promised conditional-delete --report bugs.md
   plimsoll fuzz exec:./my-driver
 
-Exit codes: 0 no failure, 1 the store gave a wrong answer, 2 the store could not be tested";
+Exit codes: 0 no violation, 1 a promise is violated, 2 the store could not be tested enough";

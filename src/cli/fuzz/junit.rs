@@ -1,8 +1,8 @@
 //! Writes the result of `plimsoll fuzz` as JUnit XML, with one test case.
 
-use super::target::without_password;
 use crate::cli::args::FuzzArgs;
 use crate::error::{Error, Result};
+use crate::fuzz::drivers::without_secrets;
 
 pub enum JunitResult {
     Passed {
@@ -33,7 +33,7 @@ pub fn write_junit(args: &FuzzArgs, result: JunitResult, seconds: f64) -> Result
         JunitResult::Failure { message, details } => (1, 0, element("failure", message, details)),
         JunitResult::Error { message, details } => (0, 1, element("error", message, details)),
     };
-    let name = xml_text(&without_password(&args.target));
+    let name = xml_text(&without_secrets(&args.target));
     let xml = format!(
         r#"<?xml version="1.0" encoding="UTF-8"?>
 <testsuite name="plimsoll fuzz" tests="1" failures="{failures}" errors="{errors}" time="{seconds:.3}">

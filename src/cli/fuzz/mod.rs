@@ -1,12 +1,12 @@
-//! `plimsoll fuzz`: tests the conditional writes of a store with [random programs](crate::fuzz).
+//! `plimsoll fuzz`: tests the conditional writes of a store with [workloads and random programs](crate::fuzz).
 //!
 //! `setup` starts the servers and opens the store, and `report` prints the result. Every error has
 //! the exit code 2, because 1 means that the store gave a wrong answer.
 
 mod junit;
+mod markdown;
 mod report;
 mod setup;
-mod target;
 
 use std::io::IsTerminal as _;
 use std::sync::Arc;
@@ -19,19 +19,20 @@ use super::Exit;
 use super::args::FuzzArgs;
 use super::output;
 use super::signals::StopSignal;
-use crate::error::Result;
-use crate::fuzz::{Options, Run};
+use crate::error::{Error, Result};
+use crate::fuzz::drivers::without_secrets;
+use crate::fuzz::{Options, Promise, Promises, Run};
 use junit::write_junit_error;
+use markdown::{about_error, about_run, write_markdown};
 use report::Report;
 use setup::Setup;
-use target::failed_to_test;
 
 const PROGRESS_INTERVAL_ON_TERMINAL: Duration = Duration::from_secs(2);
 const PROGRESS_INTERVAL_IN_LOGS: Duration = Duration::from_secs(30);
 
 pub async fn fuzz(args: FuzzArgs) -> Exit {
-    // Write the file first, so that a run that is killed leaves no earlier result.
-    if let Err(error) = write_junit_error(&args, "the run did not finish") {
+    // Write the files first, so that a run that is killed leaves no earlier result.
+    if let Err(error) = write_error_files(&args, "the run did not finish") {
         return Exit::Failed(error);
     }
     let opened = tokio::select! {
@@ -48,17 +49,33 @@ pub async fn fuzz(args: FuzzArgs) -> Exit {
         Err(error) => Err(error),
     };
     result.unwrap_or_else(|error| {
-        // If the file cannot be written now, the first error is the more useful one.
-        _ = write_junit_error(&args, error.message());
+        // If a file cannot be written now, the first error is the more useful one.
+        _ = write_error_files(&args, error.message());
         failed_to_test(&args, error.message())
     })
 }
 
+fn write_error_files(args: &FuzzArgs, message: &str) -> Result<()> {
+    write_junit_error(args, message)?;
+    write_markdown(args, || about_error(message))
+}
+
+/// Returns the exit with code 2, for a store that could not be tested.
+fn failed_to_test(args: &FuzzArgs, problem: &str) -> Exit {
+    Exit::Failed(Error::invalid(format!("{}: {problem}", without_secrets(&args.target))))
+}
+
 async fn run(args: &FuzzArgs, setup: &mut Setup) -> Result<Exit> {
     let seed = args.seed.unwrap_or_else(|| u64::from(fastrand::u32(..)));
-    let options =
-        Options { duration: args.duration, seed, mode: args.mode, program: args.program.clone() };
-    let run = Run::new(Arc::clone(&setup.driver), options)?;
+    let options = Options {
+        duration: args.duration,
+        seed,
+        mode: args.mode,
+        program: args.program.clone(),
+        selected: (!args.promises.is_empty()).then(|| Promises::of(&args.promises)),
+        not_promised: Promises::of(&args.not_promised),
+    };
+    let run = Run::new(Arc::clone(&setup.driver), options, &setup.faults)?;
 
     // The first signal lets the run remove its keys and report. A second one ends it at once.
     let mut first_signal = None;
@@ -80,15 +97,28 @@ async fn run(args: &FuzzArgs, setup: &mut Setup) -> Result<Exit> {
             run.key_prefix
         ));
     }
-    let failure = match result {
-        Ok(failure) => failure,
+    let evidence = match result {
+        Ok(evidence) => evidence,
         Err(Exit::Failed(error)) => return Err(error),
         Err(stopped) => return Ok(stopped),
     };
-    let operations = setup.driver.capabilities().operation_names();
-    let fault_kinds = &setup.faults.kinds;
-    let report = Report { args, seed, operations, fault_kinds, totals: &run.totals, failure };
-    match (report.publish()?, first_signal) {
+    if let Some(error) = &evidence.error {
+        output::warning(&format!("the run has ended early: {error}"));
+    }
+    let report = Report {
+        args,
+        seed,
+        server: setup.server.as_deref(),
+        operations: setup.driver.capabilities().operation_names(),
+        fault_kinds: &setup.faults.kinds,
+        totals: &run.totals,
+        findings: Promise::all().map(|promise| evidence.finding(promise)).collect(),
+        evidence,
+        is_interrupted: first_signal.is_some(),
+    };
+    let exit = report.publish()?;
+    write_markdown(args, || about_run(&report))?;
+    match (exit, first_signal) {
         (Exit::Done, Some(signal)) => Ok(Exit::Stopped(signal)),
         (exit, _) => Ok(exit),
     }
@@ -105,12 +135,12 @@ async fn print_progress(run: &Run) -> std::convert::Infallible {
         let seconds = started.elapsed().as_secs_f64();
         let programs = run.totals.programs.load(Ordering::Relaxed);
         let faults = run.totals.faults.load(Ordering::Relaxed);
-        let rate = programs as f64 / seconds;
+        let calls = run.totals.calls.load(Ordering::Relaxed);
         let are_programs_over = run.totals.elapsed_us.load(Ordering::Relaxed) > 0;
         output::progress(&if are_programs_over {
             format!("{seconds:.0} s: finishing")
         } else {
-            format!("{seconds:.0} s: {programs} programs, {rate:.0} per second, {faults} faults")
+            format!("{seconds:.0} s: {calls} calls, {programs} programs, {faults} faults")
         });
     }
 }

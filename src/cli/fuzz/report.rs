@@ -1,28 +1,32 @@
 //! Result of `plimsoll fuzz`, as text and as JSON.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use serde_json::json;
 
+use super::failed_to_test;
 use super::junit::{JunitResult, write_junit};
-use super::target::{failed_to_test, without_password};
 use crate::cli::Exit;
 use crate::cli::args::FuzzArgs;
 use crate::cli::output::say;
 use crate::error::Result;
+use crate::fuzz::drivers::{is_secret_name, without_secrets};
 use crate::fuzz::faults::Fault;
-use crate::fuzz::{Failure, Totals};
-use crate::quote::shell_word;
+use crate::fuzz::{Evidence, Failure, Finding, Mode, Obstacle, Promise, Totals, lock};
+use crate::quote::{shell_word, visible};
 
 pub struct Report<'a> {
     pub args: &'a FuzzArgs,
     pub seed: u64,
-    /// Names of the operations that the programs used.
+    pub server: Option<&'a str>,
+    /// Names of the operations that the store has.
     pub operations: Vec<&'static str>,
     pub fault_kinds: &'a [Fault],
     pub totals: &'a Totals,
-    pub failure: Option<Failure>,
+    pub evidence: Evidence,
+    /// The verdict on each promise.
+    pub findings: Vec<Finding>,
+    pub is_interrupted: bool,
 }
 
 impl Report<'_> {
@@ -31,37 +35,52 @@ impl Report<'_> {
         if self.args.json {
             say!("{}", self.to_json());
         } else {
-            self.lines().iter().for_each(|line| say!("{line}"));
+            self.lines().iter().for_each(|line| say!("{}", visible(line.as_bytes())));
         }
         write_junit(self.args, self.junit_result(), self.seconds())?;
-        match self.verdict() {
-            "failed" => Ok(Exit::Negative),
-            "undecided" => Ok(failed_to_test(self.args, &self.why_undecided())),
-            _ => Ok(Exit::Done),
+        Ok(match self.why_undecided() {
+            _ if !self.evidence.failures.is_empty() => Exit::Negative,
+            Some(reason) if !self.is_interrupted => failed_to_test(self.args, &reason),
+            _ => Exit::Done,
+        })
+    }
+
+    pub fn verdict(&self) -> &'static str {
+        match self.why_undecided() {
+            _ if !self.evidence.failures.is_empty() => "failed",
+            Some(_) => "undecided",
+            None => "passed",
         }
     }
 
-    fn verdict(&self) -> &'static str {
-        if self.failure.is_some() {
-            "failed"
-        } else if count(&self.totals.programs) <= count(&self.totals.undecided)
-            || self.totals.answers.untested_kind().is_some()
-        {
-            "undecided"
-        } else {
-            "passed"
-        }
-    }
-
-    fn why_undecided(&self) -> String {
+    /// Returns the reason why the run has tested too little to pass, if it has.
+    fn why_undecided(&self) -> Option<String> {
         if let Some(untested) = self.totals.answers.untested_kind() {
-            return untested;
+            return Some(untested);
         }
-        let (reason, problem) =
-            (text(&self.totals.undecided_reason), text(&self.totals.last_problem));
-        let details = [reason, problem].into_iter().filter(|detail| !detail.is_empty());
-        details
-            .fold("too few programs were decided".to_owned(), |all, next| format!("{all}: {next}"))
+        let has_programs = self.evidence.finding(Promise::Programs).obstacle.is_none();
+        if has_programs && count(&self.totals.programs) <= count(&self.totals.undecided) {
+            let details = [&self.totals.undecided_reason, &self.totals.last_problem]
+                .map(|it| lock(it).clone());
+            let details = details.into_iter().filter(|detail| !detail.is_empty());
+            return Some(details.fold("too few programs were decided".to_owned(), |all, next| {
+                format!("{all}: {next}")
+            }));
+        }
+        let missing = self.findings.iter().filter(|finding| finding.is_missing());
+        let missing: Vec<_> = missing.map(|it| format!("{} ({})", it.promise, it.text)).collect();
+        (self.args.requires_all_promises() && !missing.is_empty())
+            .then(|| format!("not tested: {}", missing.join(", ")))
+    }
+
+    /// Returns the names of the promises that the store makes, and that have no verdict.
+    fn not_tested(&self) -> Vec<String> {
+        let is_claimed = |it: &&Finding| !matches!(it.obstacle, Some(Obstacle::NotClaimed(_)));
+        let claimed = self.findings.iter().filter(is_claimed);
+        claimed
+            .filter(|it| it.verdict == Finding::NOT_TESTED)
+            .map(|it| it.promise.to_string())
+            .collect()
     }
 
     fn seconds(&self) -> f64 {
@@ -69,28 +88,44 @@ impl Report<'_> {
     }
 
     fn programs_per_second(&self) -> u64 {
-        count(&self.totals.programs) * 1_000_000 / count(&self.totals.elapsed_us).max(1)
+        let program_us =
+            count(&self.totals.elapsed_us).saturating_sub(count(&self.totals.workloads_us));
+        count(&self.totals.programs) * 1_000_000 / program_us.max(1)
     }
 
     fn lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
-        if let Some(failure) = &self.failure {
-            lines.push(format!("FAILED: {}", failure.sentence));
-            lines.push(format!("program: {}", failure.program));
-            lines.extend(failure.calls.iter().map(|call| format!("  {call}")));
-            lines.push(format!("repeat: {}", self.repeat_command(failure)));
+        for failure in &self.evidence.failures {
+            lines.push(format!("FAILED: {}", failure.contradiction.sentence));
+            lines.push(format!("promise: {}: {}", failure.promise, failure.promise.sentence()));
+            if failure.frequency.is_some() {
+                lines.push(format!("program: {}", failure.program));
+            }
+            lines.extend(failure.contradiction.lines.iter().map(|call| format!("  {call}")));
+            lines.extend([format!("repeat: {}", self.repeat_command(failure)), String::new()]);
         }
+        lines.push(format!("{:20}{:12}evidence", "promise", "verdict"));
+        for Finding { promise, verdict, text, .. } in &self.findings {
+            lines.push(format!("{:20}{verdict:12}{text}", promise.to_string()));
+        }
+        lines.push(String::new());
+        lines.extend(self.server.map(|server| format!("server: {server}")));
         lines.push(format!("operations: {}", self.operations.join(", ")));
         let Totals { programs, calls, unknown_outcomes, faults, undecided, .. } = self.totals;
         if count(undecided) > 0 {
-            let reason = text(&self.totals.undecided_reason);
+            let reason = lock(&self.totals.undecided_reason);
             lines.push(format!(
                 "undecided: {} programs, the last because {reason}",
                 count(undecided)
             ));
         }
+        let not_tested = match self.not_tested().join(", ") {
+            names if names.is_empty() => names,
+            names => format!("; not tested: {names}"),
+        };
         lines.push(format!(
-            "{}: {} programs in {:.1} s ({} per second), {} calls, {} faults, {} unknown outcomes, seed {}",
+            "{}: {} programs in {:.1} s ({} per second), {} calls, {} faults, {} unknown outcomes, \
+             seed {}{not_tested}",
             self.verdict(),
             count(programs),
             self.seconds(),
@@ -103,11 +138,20 @@ impl Report<'_> {
         lines
     }
 
-    /// Returns the command that runs the failed program again.
-    fn repeat_command(&self, failure: &Failure) -> String {
+    /// Returns the command that runs the workload or the program of a failure again.
+    pub fn repeat_command(&self, failure: &Failure) -> String {
         let word = |text: &str| shell_word(text.as_bytes());
-        let mut command = format!("plimsoll fuzz {}", word(&without_password(&self.args.target)));
+        let mut command = format!("plimsoll fuzz {}", word(&without_secrets(&self.args.target)));
         command += &self.args.location.command_line();
+        for endpoint in &self.args.endpoints {
+            command += &format!(" --endpoint {}", word(endpoint));
+        }
+        for header in &self.args.headers {
+            let secret_name = header.split(':').next().filter(|name| is_secret_name(name));
+            let header =
+                secret_name.map_or_else(|| header.clone(), |name| format!("{name}: PASSWORD"));
+            command += &format!(" --header {}", word(&header));
+        }
         for start_command in &self.args.start_commands {
             command += &format!(" --start {}", word(start_command));
         }
@@ -117,20 +161,35 @@ impl Report<'_> {
         } else if !self.fault_kinds.is_empty() || self.args.faults.is_some() {
             command += " --faults none";
         }
-        format!("{command} --program {}", word(&failure.program.to_string()))
+        match failure.frequency {
+            Some(_) => format!("{command} --program {}", word(&failure.program.to_string())),
+            // Reads and versions are also checked after a kill, but only the workload for durability kills.
+            None if failure.faults.is_empty() || failure.promise == Promise::Durability => {
+                let mode = if self.args.mode == Some(Mode::One) { " --mode one" } else { "" };
+                format!("{command}{mode} --promise {}", failure.promise)
+            }
+            None => format!("{command} --promise durability,{}", failure.promise),
+        }
     }
 
     fn to_json(&self) -> serde_json::Value {
-        let failure = self.failure.as_ref().map(|failure| {
+        let failure_json = |failure: &Failure| {
             json!({
-                "explanation": failure.sentence,
+                "promise": failure.promise.to_string(),
+                "explanation": failure.contradiction.sentence,
                 "program": failure.program.to_string(),
                 "steps": failure.program.step_count(),
-                "found_after_seconds": count(&self.totals.found_after_us) as f64 / 1e6,
-                "calls": failure.calls,
+                "found_after_seconds": failure.found_after_us as f64 / 1e6,
+                "calls": failure.contradiction.lines,
                 "repeat": self.repeat_command(failure),
             })
-        });
+        };
+        let failures: Vec<_> = self.evidence.failures.iter().map(failure_json).collect();
+        let finding_json =
+            |Finding { promise, verdict, situations, violations, text, .. }: &Finding| {
+                let finding = json!({ "verdict": verdict, "situations": situations, "violations": violations, "evidence": text });
+                (promise.to_string(), finding)
+            };
         json!({
             "verdict": self.verdict(),
             "programs": count(&self.totals.programs),
@@ -142,26 +201,26 @@ impl Report<'_> {
             "seconds": self.seconds(),
             "seed": self.seed,
             "operations": self.operations,
-            "failure": failure,
+            "server": self.server,
+            "promises": self.findings.iter().map(finding_json).collect::<serde_json::Map<_, _>>(),
+            "not_tested": self.not_tested(),
+            "failure": failures.first(),
+            "failures": failures,
         })
     }
 
     fn junit_result(&self) -> JunitResult {
         let details = self.lines().join("\n");
-        match (&self.failure, self.verdict()) {
+        match (self.evidence.failures.first(), self.why_undecided()) {
             (Some(failure), _) => {
-                JunitResult::Failure { message: failure.sentence.clone(), details }
+                JunitResult::Failure { message: failure.contradiction.sentence.clone(), details }
             }
-            (None, "undecided") => JunitResult::Error { message: self.why_undecided(), details },
-            (None, _) => JunitResult::Passed { details },
+            (None, Some(message)) => JunitResult::Error { message, details },
+            (None, None) => JunitResult::Passed { details },
         }
     }
 }
 
 fn count(counter: &AtomicU64) -> u64 {
     counter.load(Ordering::Relaxed)
-}
-
-fn text(shared: &Mutex<String>) -> String {
-    shared.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }

@@ -23,20 +23,26 @@ use crate::transport::Secret;
 pub struct Setup {
     pub driver: Arc<dyn Driver>,
     pub faults: Injector,
+    /// Name and version of the server, if it tells them.
+    pub server: Option<String>,
     /// The engine, if the store is one of Plimsoll's.
     own_store: Option<OpenStore>,
 }
 
 impl Setup {
     pub async fn open(args: &FuzzArgs) -> Result<Self> {
-        let foreign = Target::parse(&args.target)?;
+        let foreign = foreign_target(args)?;
         let mut addresses = server_addresses(args, foreign.as_ref())?;
         let cluster = if foreign.is_some() { None } else { cluster_options(args, &addresses)? };
         let secret = cluster.as_ref().map(|cluster| cluster.secret.clone());
         let kinds = choose_faults(args, &addresses, cluster.is_some())?;
         let mut faults = Injector { kinds, cluster, ..Injector::default() };
         let is_starting = !args.start_commands.is_empty();
-        check_addresses(&addresses, is_starting).await?;
+        // The client of a cluster needs only one of its nodes, but each other endpoint has clients.
+        let group_size = if foreign.is_some() { 1 } else { addresses.len().max(1) };
+        for group in addresses.chunks(group_size) {
+            check_addresses(group, is_starting).await?;
+        }
 
         for command in &args.start_commands {
             faults.servers.push(Server::start(command)?);
@@ -52,7 +58,7 @@ impl Setup {
 
         let (driver, own_store) =
             faults.while_servers_run(open_driver(args, foreign, addresses)).await?;
-        let mut setup = Self { driver, faults, own_store };
+        let mut setup = Self { driver, faults, server: None, own_store };
         if let Err(error) = setup.check_store(args).await {
             setup.close().await;
             return Err(error);
@@ -61,7 +67,7 @@ impl Setup {
     }
 
     async fn check_store(&mut self, args: &FuzzArgs) -> Result<()> {
-        if !self.driver.capabilities().is_linearizable {
+        if !self.driver.capabilities().is_linearizable() {
             if args.faults.as_ref().is_some_and(|FaultList(faults)| !faults.is_empty()) {
                 return Err(Error::invalid(
                     "--faults: an eventually consistent store is tested without faults",
@@ -69,11 +75,16 @@ impl Setup {
             }
             self.faults.kinds.clear();
         }
-        self.faults.while_servers_run(wait_until_available(&*self.driver)).await
+        self.faults.while_servers_run(wait_until_available(&*self.driver, true)).await?;
+        self.server = timeout(CONNECT_TIMEOUT, self.driver.server_version()).await.ok().flatten();
+        Ok(())
     }
 
     pub async fn close(self) {
-        if let Err(error) = self.driver.close().await {
+        // The data of a server that the run has started is usually removed with it.
+        if let Ok(Err(error)) = timeout(3 * CONNECT_TIMEOUT, self.driver.close()).await
+            && self.faults.servers.is_empty()
+        {
             output::warning(error.message());
         }
         if let Some(store) = self.own_store {
@@ -82,15 +93,32 @@ impl Setup {
     }
 }
 
+/// Returns the target with its endpoints and headers, or None for a store of Plimsoll.
+fn foreign_target(args: &FuzzArgs) -> Result<Option<Target>> {
+    let Some(mut target) = Target::parse(&args.target)? else {
+        if !args.endpoints.is_empty() || !args.headers.is_empty() {
+            return Err(Error::invalid(
+                "--endpoint and --header are for other stores; name Plimsoll's nodes with --cluster",
+            ));
+        }
+        return Ok(None);
+    };
+    args.endpoints.iter().try_for_each(|endpoint| target.add_endpoint(endpoint))?;
+    args.headers.iter().try_for_each(|header| target.add_header(header))?;
+    Ok(Some(target))
+}
+
 async fn open_driver(
     args: &FuzzArgs,
     foreign: Option<Target>,
-    mut addresses: Vec<String>,
+    addresses: Vec<String>,
 ) -> Result<(Arc<dyn Driver>, Option<OpenStore>)> {
-    if let Some(target) = foreign {
+    if let Some(mut target) = foreign {
+        for (endpoint, address) in target.endpoints.0.iter_mut().zip(addresses) {
+            endpoint.address = address;
+        }
         let is_starting = !args.start_commands.is_empty();
-        let driver = Target { address: addresses.pop(), ..target }.open(is_starting).await?;
-        return Ok((driver, None));
+        return Ok((target.open(is_starting, output::warning).await?, None));
     }
     let opened = OpenStore::open_at(&args.location, &addresses, &args.target).await?;
     let mut driver = PlimsollDriver::new(opened.store.clone())?;
@@ -105,7 +133,7 @@ async fn open_driver(
 /// Returns the addresses of the servers that the user has named, in a URL or with `--cluster`.
 fn server_addresses(args: &FuzzArgs, foreign: Option<&Target>) -> Result<Vec<String>> {
     if let Some(target) = foreign {
-        return Ok(target.address.iter().cloned().collect());
+        return Ok(target.endpoints.0.iter().map(|endpoint| endpoint.name.clone()).collect());
     }
     let with_port = |address: &String| Ok(HostAddress::parse(address, CLIENT_PORT)?.to_string());
     args.location.cluster.addresses().iter().map(with_port).collect()
@@ -127,7 +155,7 @@ fn choose_faults(args: &FuzzArgs, addresses: &[String], is_cluster: bool) -> Res
         if fault.needs_cluster() && !is_cluster {
             Some("needs a Plimsoll cluster; name its nodes with --cluster")
         } else if fault.needs_proxy() && addresses.is_empty() {
-            Some("needs a server; name one with a URL or with --cluster")
+            Some("needs a server; name one with a URL, --endpoint or --cluster")
         } else if fault.needs_own_server() && args.start_commands.is_empty() {
             Some("needs a server that --start has started")
         } else {

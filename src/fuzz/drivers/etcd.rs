@@ -2,57 +2,70 @@
 //!
 //! Every write is a transaction, and the version of a key is its `mod_revision`. A TTL is a lease.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use async_trait::async_trait;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::StatusCode;
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
+use hyper::{Method, StatusCode};
 use serde_json::{Value as Json, json};
 
-use super::connect_tcp;
+use super::http::{HttpConnection, Server};
 use crate::check::history::{Request, ReturnValue};
 use crate::entry::{Condition, Entry, Key, ListQuery, Operation, OperationResult};
 use crate::error::{Error, Result};
 use crate::fuzz::driver::{
     Capabilities, Connection, Driver, Expiry, condition_failed, entry_answer, new_entry,
-    operations_of, page_answer, unavailable, unsupported, value_number, version_number,
-    write_answer,
+    operations_of, page_answer, unsupported, value_number, version_number, write_answer,
 };
+use crate::fuzz::promise::Promise;
 
 /// Leases last at least two seconds, and etcd looks for expired ones only twice a second.
 const EXPIRY: Expiry = Expiry::in_real_time(2_000, 2_000);
-const ANSWER_BYTES_MAX: usize = 1 << 20;
 
 pub struct Etcd {
-    pub address: String,
+    server: Server,
+    /// The greatest Raft term in any answer. A new leader gives each lease its whole TTL again.
+    term: Arc<AtomicU64>,
+}
+
+impl Etcd {
+    pub fn new(server: Server) -> Self {
+        Self { server, term: Arc::default() }
+    }
 }
 
 #[async_trait]
 impl Driver for Etcd {
     fn capabilities(&self) -> Capabilities {
-        Capabilities {
-            transactions: true,
-            listing: true,
-            expiry: Some(EXPIRY),
-            parallel_programs: 8,
-            ..Capabilities::CONDITIONS_ONLY
-        }
+        let promises = [Promise::Fencing, Promise::Lists, Promise::Transactions];
+        let store = Capabilities::CONDITIONS_ONLY.with(&promises).with_expiry(EXPIRY);
+        Capabilities { parallel_programs: 8, endpoints: self.server.endpoints.count(), ..store }
     }
 
-    async fn connect(&self) -> Result<Box<dyn Connection>> {
-        let stream = TokioIo::new(connect_tcp(&self.address).await?);
-        let (sender, traffic) = http1::handshake(stream).await.map_err(unavailable)?;
-        tokio::spawn(traffic);
-        Ok(Box::new(EtcdConnection { sender, host: self.address.clone() }))
+    async fn connect(&self, client: usize) -> Result<Box<dyn Connection>> {
+        Ok(Box::new(EtcdConnection {
+            http: self.server.connection(client),
+            term: Arc::clone(&self.term),
+        }))
+    }
+
+    async fn server_version(&self) -> Option<String> {
+        let mut http = self.server.connection(0);
+        let response = http.send(http.request(Method::GET, "/version", "").ok()?).await.ok()?;
+        let versions: Json = serde_json::from_slice(response.body()).ok()?;
+        Some(format!("etcd {}", versions["etcdserver"].as_str()?))
+    }
+
+    fn leader_changes(&self) -> u64 {
+        self.term.load(Ordering::Relaxed)
     }
 }
 
 struct EtcdConnection {
-    sender: SendRequest<Full<Bytes>>,
-    host: String,
+    http: HttpConnection,
+    term: Arc<AtomicU64>,
 }
 
 #[async_trait]
@@ -67,6 +80,10 @@ impl Connection for EtcdConnection {
                 Ok(write_answer(request, results.ok_or_else(|| condition_failed(request))?))
             }
         }
+    }
+
+    fn take_transcript(&mut self) -> String {
+        self.http.transcript.take()
     }
 }
 
@@ -146,19 +163,16 @@ impl EtcdConnection {
     }
 
     async fn post(&mut self, path: &str, body: &Json) -> Result<Json> {
-        let request = hyper::Request::post(path).header("host", &self.host);
-        let request = request.body(Full::from(body.to_string())).map_err(unavailable)?;
-        self.sender.ready().await.map_err(unavailable)?;
-        let response = self.sender.send_request(request).await.map_err(unavailable)?;
-        let status = response.status();
-        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-        let answer = serde_json::from_slice::<Json>(&body.map_err(unavailable)?.to_bytes());
-
+        let response =
+            self.http.send(self.http.request(Method::POST, path, body.to_string())?).await?;
+        let (status, answer) = (response.status(), serde_json::from_slice::<Json>(response.body()));
         let Ok(answer) = answer else {
             return Err(Error::invalid(format!(
                 "{path}: no JSON in the answer ({status}); is this etcd?"
             )));
         };
+        self.term
+            .fetch_max(number(&answer["header"]["raft_term"]).cast_unsigned(), Ordering::Relaxed);
         let message = format!("etcd answered {}", answer["message"]);
         match status {
             StatusCode::OK => Ok(answer),

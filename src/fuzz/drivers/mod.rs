@@ -1,44 +1,70 @@
 //! Drivers for the stores that `plimsoll fuzz` can test, one in each file.
+//!
+//! A driver sends each request exactly once, over a connection of its own, and keeps the real
+//! messages for reports. The usual client libraries pool connections and retry, which would hide
+//! an unknown outcome, so the drivers speak their small parts of the protocols themselves.
 
+mod consul;
+mod etags;
 mod etcd;
 mod exec;
+mod exec_messages;
+mod http;
+mod memcached;
+mod nats;
 mod plimsoll;
 mod redis;
+mod s3;
 mod sql_table;
+mod url;
+mod version_names;
+mod wire;
 
 use std::sync::Arc;
 
-use hyper::Uri;
-use percent_encoding::percent_decode_str;
-use tokio::net::TcpStream;
+use hyper::HeaderMap;
 use tokio::time::{Instant, sleep};
 
-use super::driver::{Driver, RETRY_PAUSE, START_TIMEOUT, is_fatal, unavailable, within};
+use super::driver::{Driver, RETRY_PAUSE, START_TIMEOUT, is_fatal, within};
 use crate::error::{Error, Result};
 pub use plimsoll::PlimsollDriver;
+use url::Url;
+pub use url::{is_secret_name, without_secrets};
+pub use wire::{Endpoint, Endpoints};
 
 /// A store of another system, as the user has named it.
 #[derive(Clone)]
-pub enum ForeignStore {
-    Redis(redis::Login),
+enum ForeignStore {
+    Consul,
     Etcd,
-    Postgres(Box<tokio_postgres::Config>),
-    /// Path of the database file.
-    Sqlite(String),
     /// Shell command of the user's own driver.
     Exec(String),
+    Http(Url),
+    Memcached,
+    Nats(Url),
+    Postgres(Box<tokio_postgres::Config>),
+    Redis(Url),
+    S3(s3::Bucket),
+    /// Path of the database file.
+    Sqlite(String),
 }
 
-/// A foreign store, and its address if it is a server.
+/// A foreign store, and its endpoints if it is a server.
 pub struct Target {
-    pub store: ForeignStore,
-    pub address: Option<String>,
+    store: ForeignStore,
+    pub endpoints: Endpoints,
+    default_port: Option<u16>,
+    /// Headers that each HTTP request gets.
+    headers: HeaderMap,
 }
 
 impl Target {
     /// Parses a URL, `sqlite:PATH` or `exec:COMMAND`. Returns None for the name of a Plimsoll store.
     pub fn parse(text: &str) -> Result<Option<Self>> {
-        let local = |store| Ok(Some(Self { store, address: None }));
+        let new = |store, endpoints, default_port| {
+            Ok(Some(Self { store, endpoints, default_port, headers: HeaderMap::new() }))
+        };
+        let local = |store| new(store, Endpoints::default(), None);
         let Some((scheme, rest)) = text.split_once(':') else { return Ok(None) };
         let default_port = match scheme {
             "exec" | "sqlite" if rest.trim().is_empty() => {
@@ -53,53 +79,78 @@ impl Target {
                 ));
             }
             _ if !rest.starts_with("//") => return Ok(None),
-            "redis" => 6379,
+            "s3" => {
+                let (bucket, endpoints, default_port) = s3::Bucket::parse(text)?;
+                return new(ForeignStore::S3(bucket), endpoints, Some(default_port));
+            }
+            "consul" => 8500,
             "etcd" => 2379,
+            "http" => 80,
+            "https" => 443,
+            "memcached" => 11211,
+            "nats" => 4222,
             "postgres" | "postgresql" => 5432,
+            "redis" => 6379,
             _ => {
                 return Err(Error::invalid(format!(
-                    "{scheme}://: no driver; use redis://, etcd://, postgres://, sqlite:PATH or \
-                     exec:COMMAND"
+                    "{scheme}://: no driver; use s3://, http://, https://, consul://, etcd://, \
+                     memcached://, nats://, postgres://, redis://, sqlite:PATH or exec:COMMAND"
                 )));
             }
         };
-        Self::parse_url(scheme, text, default_port).map(Some)
+
+        let url = Url::parse(text)?;
+        let endpoints = url.endpoints(default_port)?;
+        let store = match scheme {
+            "consul" => ForeignStore::Consul,
+            "etcd" => ForeignStore::Etcd,
+            "http" | "https" => ForeignStore::Http(url),
+            "memcached" => ForeignStore::Memcached,
+            "nats" => ForeignStore::Nats(url),
+            "redis" => ForeignStore::Redis(url),
+            _ => {
+                ForeignStore::Postgres(Box::new(text.parse().map_err(|error| url.invalid(&error))?))
+            }
+        };
+        new(store, endpoints, Some(default_port))
     }
 
-    fn parse_url(scheme: &str, text: &str, default_port: u16) -> Result<Self> {
-        // The error omits the URL, which may contain a password.
-        let invalid = |error: &dyn std::fmt::Display| {
-            Error::invalid(format!("{scheme}://: {error}; write {scheme}://HOST:PORT"))
-        };
-        let text = if text.ends_with("://") { format!("{text}127.0.0.1") } else { text.to_owned() };
-        let url: Uri = text.parse().map_err(|error| invalid(&error))?;
-        let authority = url.authority().map_or("", |authority| authority.as_str());
-        let (credentials, host_and_port) = authority.rsplit_once('@').unwrap_or(("", authority));
-        let host = url.host().filter(|host| !host.is_empty()).ok_or_else(|| invalid(&"no host"))?;
-        let port = match host_and_port.strip_prefix(host).and_then(|rest| rest.strip_prefix(':')) {
-            Some(port) => port.parse().map_err(|_| invalid(&"invalid port"))?,
-            None => default_port,
-        };
+    /// Adds an endpoint of the same store.
+    pub fn add_endpoint(&mut self, text: &str) -> Result<()> {
+        if matches!(self.store, ForeignStore::Sqlite(_)) {
+            return Err(Error::invalid("--endpoint: SQLite has no server"));
+        }
+        let invalid = |problem| Error::invalid(format!("--endpoint: {problem}; write HOST:PORT"));
+        self.endpoints.0.push(Endpoint::parse(text, self.default_port).map_err(invalid)?);
+        Ok(())
+    }
 
-        let store = match scheme {
-            "redis" => {
-                let (user, password) = credentials.split_once(':').unwrap_or(("", credentials));
-                let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
-                let database = url.path().trim_start_matches('/').to_owned();
-                let (user, password) = (decode(user), decode(password));
-                ForeignStore::Redis(redis::Login { user, password, database })
-            }
-            "etcd" => ForeignStore::Etcd,
-            _ => ForeignStore::Postgres(Box::new(text.parse().map_err(|error| invalid(&error))?)),
+    /// Adds a header, given as `NAME: VALUE`, to each request.
+    pub fn add_header(&mut self, text: &str) -> Result<()> {
+        use ForeignStore::{Consul, Etcd, Http, S3};
+        if !matches!(self.store, Consul | Etcd | Http(_) | S3(_)) {
+            return Err(Error::invalid("--header: this target does not use HTTP"));
+        }
+        let parse = |(name, value): (&str, &str)| {
+            Some((
+                name.trim().parse::<hyper::header::HeaderName>().ok()?,
+                value.trim().parse().ok()?,
+            ))
         };
-        Ok(Self { store, address: Some(format!("{host}:{port}")) })
+        let header = text.split_once(':').and_then(parse);
+        let (name, value) =
+            header.ok_or_else(|| Error::invalid("--header: write 'NAME: VALUE'"))?;
+        self.headers.append(name, value);
+        Ok(())
     }
 
     /// Opens the driver. If `is_starting`, the server gets some time to accept connections.
-    pub async fn open(&self, is_starting: bool) -> Result<Arc<dyn Driver>> {
+    ///
+    /// The driver passes the problems that the user should see at once to `warn`.
+    pub async fn open(&self, is_starting: bool, warn: fn(&str)) -> Result<Arc<dyn Driver>> {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
-            match within(2 * START_TIMEOUT, self.open_once()).await {
+            match within(2 * START_TIMEOUT, self.open_once(warn)).await {
                 Err(error) if is_starting && !is_fatal(&error) && Instant::now() < deadline => {
                     sleep(RETRY_PAUSE).await;
                 }
@@ -108,22 +159,29 @@ impl Target {
         }
     }
 
-    async fn open_once(&self) -> Result<Arc<dyn Driver>> {
-        let address = self.address.clone().unwrap_or_default();
+    async fn open_once(&self, warn: fn(&str)) -> Result<Arc<dyn Driver>> {
+        let endpoints = self.endpoints.clone();
+        let http =
+            |uses_tls| http::Server::new(self.endpoints.clone(), uses_tls, self.headers.clone());
         Ok(match self.store.clone() {
-            ForeignStore::Redis(login) => Arc::new(redis::Redis { address, login }),
-            ForeignStore::Etcd => Arc::new(etcd::Etcd { address }),
+            ForeignStore::Consul => Arc::new(consul::Consul { server: http(false)? }),
+            ForeignStore::Etcd => Arc::new(etcd::Etcd::new(http(false)?)),
+            ForeignStore::Exec(command) => {
+                Arc::new(exec::Exec::open(command, endpoints, warn).await?)
+            }
+            ForeignStore::Http(url) => {
+                Arc::new(etags::Objects::at_url(http(url.scheme == "https")?, &url, warn).await?)
+            }
+            ForeignStore::Memcached => Arc::new(memcached::Memcached { endpoints }),
+            ForeignStore::Nats(url) => Arc::new(nats::Nats::new(endpoints, url)?),
             ForeignStore::Postgres(config) => {
-                Arc::new(sql_table::SqlTable::in_postgres(address, config).await?)
+                Arc::new(sql_table::SqlTable::in_postgres(endpoints, config).await?)
+            }
+            ForeignStore::Redis(url) => Arc::new(redis::Redis { endpoints, url }),
+            ForeignStore::S3(bucket) => {
+                Arc::new(etags::Objects::in_bucket(http(bucket.uses_tls)?, bucket))
             }
             ForeignStore::Sqlite(path) => Arc::new(sql_table::SqlTable::in_sqlite(path).await?),
-            ForeignStore::Exec(command) => Arc::new(exec::Exec::open(command).await?),
         })
     }
-}
-
-async fn connect_tcp(address: &str) -> Result<TcpStream> {
-    let stream = TcpStream::connect(address).await.map_err(unavailable)?;
-    stream.set_nodelay(true).map_err(unavailable)?;
-    Ok(stream)
 }

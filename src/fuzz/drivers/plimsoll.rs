@@ -18,6 +18,8 @@ use crate::fuzz::driver::{
     Capabilities, Connection, Driver, Expiry, entry_answer, page_answer, unsupported, value_number,
     version_from_number,
 };
+use crate::fuzz::promise::{Promise, Promises};
+use crate::fuzz::workloads::CROWD_SIZE;
 use crate::keyspace::Keyspace;
 use crate::store::{
     Backend, Consistency, Info, MemoryOptions, MemoryStore, RaftStore, ResolvedWrite, StoreHandle,
@@ -97,19 +99,41 @@ impl Driver for PlimsollDriver {
             (None, Some(_)) => PARALLEL_PROGRAMS_IN_CLUSTER,
             (None, None) => PARALLEL_PROGRAMS,
         };
-        Capabilities {
-            conditions: self.info.conditional_put,
-            transactions: self.info.transact,
-            listing: self.info.list,
-            expiry: self.info.ttl.then_some(expiry),
-            rejects_foreign_versions: self.info.conditional_put,
-            is_linearizable: self.info.consistency != Consistency::Eventual,
+        let Info { conditional_put, transact, list, ttl, consistency, .. } = *self.info;
+        let mut store = Capabilities {
+            promises: Promises::of(&[Promise::Programs])
+                .and_if(
+                    consistency != Consistency::Eventual,
+                    &[Promise::Durability, Promise::FreshReads],
+                )
+                .and_if(transact, &[Promise::Transactions])
+                .and_if(list, &[Promise::Lists]),
+            rejects_foreign_versions: conditional_put,
             parallel_programs,
+            ..Capabilities::CONDITIONS_ONLY
+        };
+        if conditional_put {
+            store.promises = store.with(&[Promise::Fencing]).promises.and(Promises::CONDITIONS);
         }
+        if ttl { store.with_expiry(expiry) } else { store }
     }
 
-    async fn connect(&self) -> Result<Box<dyn Connection>> {
-        Ok(Box::new(self.clone()))
+    async fn connect(&self, client: usize) -> Result<Box<dyn Connection>> {
+        let mut connection = self.clone();
+        // Some clients have a session of their own, each of which prefers another node.
+        if let Some((options, _)) = &mut connection.remote
+            && let count @ 2.. = options.addresses.len()
+            && (1..=CROWD_SIZE).contains(&client)
+        {
+            options.addresses.rotate_left(client % count);
+            connection.store = watch::Sender::new(self.store());
+            connection.replace_shared_client();
+        }
+        Ok(Box::new(connection))
+    }
+
+    async fn server_version(&self) -> Option<String> {
+        self.remote.is_none().then(|| format!("Plimsoll {}", env!("CARGO_PKG_VERSION")))
     }
 
     fn advance_clock(&self, milliseconds: u64) {

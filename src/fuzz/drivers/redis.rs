@@ -1,46 +1,32 @@
 //! Driver for Redis. It has TTLs and conditions: `SET NX`, and a script that compares the value.
 
 use async_trait::async_trait;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::TcpStream;
 
-use super::connect_tcp;
+use super::url::Url;
+use super::wire::{Endpoints, Lines};
 use crate::check::history::{PutRequest, Request, ReturnValue};
 use crate::entry::{Condition, Version};
 use crate::error::{Error, Result};
 use crate::fuzz::driver::{
-    Capabilities, Connection, Driver, Expiry, answer_from_value, unavailable, unsupported,
-    value_number, version_number,
+    Capabilities, Connection, Driver, Expiry, answer_from_value, unsupported, value_number,
+    version_number, without_effect,
 };
 
 /// Script that runs the command in its other arguments if the key has the value `ARGV[1]`.
 const IF_VALUE_EQUALS: &str =
     "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call(unpack(ARGV, 2)) end";
-const LINE_BYTES_MAX: u64 = 4_096;
 
 pub struct Redis {
-    pub address: String,
-    pub login: Login,
+    pub endpoints: Endpoints,
+    /// Names the login, and the database in its path.
+    pub url: Url,
 }
 
-/// Parts of a Redis URL. An empty text means that the URL lacks the part.
-#[derive(Clone)]
-pub struct Login {
-    pub user: String,
-    pub password: String,
-    pub database: String,
-}
-
-#[async_trait]
-impl Driver for Redis {
-    fn capabilities(&self) -> Capabilities {
-        let expiry = Some(Expiry::in_real_time(200, 0));
-        Capabilities { expiry, parallel_programs: 16, ..Capabilities::CONDITIONS_ONLY }
-    }
-
-    async fn connect(&self) -> Result<Box<dyn Connection>> {
-        let mut connection = RedisConnection(BufReader::new(connect_tcp(&self.address).await?));
-        let Login { user, password, database } = &self.login;
+impl Redis {
+    async fn open(&self, client: usize) -> Result<RedisConnection> {
+        let mut connection =
+            RedisConnection(Lines::connect(self.endpoints.of_client(client)).await?);
+        let Url { user, password, path: database, .. } = &self.url;
         if !password.is_empty() {
             let user = if user.is_empty() { "default" } else { user };
             connection.send(&words(&["AUTH", user, password])).await?;
@@ -48,11 +34,33 @@ impl Driver for Redis {
         if !database.is_empty() {
             connection.send(&words(&["SELECT", database])).await?;
         }
-        Ok(Box::new(connection))
+        // No report may show the password.
+        connection.take_transcript();
+        Ok(connection)
     }
 }
 
-struct RedisConnection(BufReader<TcpStream>);
+#[async_trait]
+impl Driver for Redis {
+    fn capabilities(&self) -> Capabilities {
+        let store = Capabilities::CONDITIONS_ONLY.with_expiry(Expiry::in_real_time(200, 0));
+        Capabilities { parallel_programs: 16, endpoints: self.endpoints.count(), ..store }
+    }
+
+    async fn connect(&self, client: usize) -> Result<Box<dyn Connection>> {
+        Ok(Box::new(self.open(client).await?))
+    }
+
+    async fn server_version(&self) -> Option<String> {
+        let info = self.open(0).await.ok()?.send(&words(&["INFO", "server"])).await.ok()??;
+        let version = |(name, field)| {
+            Some(format!("{name} {}", info.lines().find_map(|it| it.strip_prefix(field))?))
+        };
+        [("Valkey", "valkey_version:"), ("Redis", "redis_version:")].into_iter().find_map(version)
+    }
+}
+
+struct RedisConnection(Lines);
 
 #[async_trait]
 impl Connection for RedisConnection {
@@ -74,6 +82,10 @@ impl Connection for RedisConnection {
             _ => return Err(unsupported(request)),
         };
         answer_from_value(request, value)
+    }
+
+    fn take_transcript(&mut self) -> String {
+        self.0.transcript.take()
     }
 }
 
@@ -108,26 +120,22 @@ impl RedisConnection {
         for word in command {
             message += &format!("${}\r\n{word}\r\n", word.len());
         }
-        self.0.write_all(message.as_bytes()).await.map_err(unavailable)?;
+        let shown =
+            |word: &String| if word.contains(' ') { format!("{word:?}") } else { word.clone() };
+        self.0
+            .send(&message, Some(&command.iter().map(shown).collect::<Vec<_>>().join(" ")))
+            .await?;
 
-        let line = self.read_line().await?;
+        let line = self.0.read_line().await?;
         match line.split_at_checked(1) {
             Some(("$", "-1")) => Ok(None),
-            // The text follows its length. Our values contain no line breaks.
-            Some(("$", _length)) => self.read_line().await.map(Some),
+            Some(("$", length)) => {
+                Ok(Some(String::from_utf8_lossy(&self.0.read_block(length).await?).into_owned()))
+            }
             Some(("+" | ":", text)) => Ok(Some(text.to_owned())),
             Some(("-", message)) => Err(error_from_reply(message)),
             _ => Err(Error::invalid(format!("the server is not Redis: it replied {line:?}"))),
         }
-    }
-
-    async fn read_line(&mut self) -> Result<String> {
-        let mut line = Vec::new();
-        let mut limited = (&mut self.0).take(LINE_BYTES_MAX);
-        limited.read_until(b'\n', &mut line).await.map_err(unavailable)?;
-        let text =
-            line.strip_suffix(b"\r\n").ok_or_else(|| unavailable("the connection has closed"))?;
-        Ok(String::from_utf8_lossy(text).into_owned())
     }
 }
 
@@ -137,6 +145,7 @@ fn error_from_reply(message: &str) -> Error {
         Some("NOAUTH" | "WRONGPASS" | "NOPERM") => Error::permission_denied(text),
         // For example, a disabled command, or a key that belongs to another node of a cluster.
         Some("ERR" | "MOVED") => Error::invalid(text),
+        Some("READONLY" | "LOADING") => without_effect(text),
         _ => Error::unavailable(text),
     }
 }

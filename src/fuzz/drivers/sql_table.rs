@@ -9,7 +9,7 @@ use rusqlite::OptionalExtension as _;
 use tokio_postgres::NoTls;
 use tokio_postgres::types::{ToSql, Type};
 
-use super::connect_tcp;
+use super::wire::{Endpoints, Transcript};
 use crate::check::history::{Request, ReturnValue};
 use crate::entry::Condition;
 use crate::error::{Error, Result};
@@ -24,7 +24,7 @@ pub struct SqlTable {
 }
 
 enum Database {
-    Postgres { address: String, config: Box<tokio_postgres::Config> },
+    Postgres { endpoints: Endpoints, config: Box<tokio_postgres::Config> },
     Sqlite { path: String },
 }
 
@@ -42,8 +42,11 @@ struct Statement {
 }
 
 impl SqlTable {
-    pub async fn in_postgres(address: String, config: Box<tokio_postgres::Config>) -> Result<Self> {
-        Self::create(Database::Postgres { address, config }).await
+    pub async fn in_postgres(
+        endpoints: Endpoints,
+        config: Box<tokio_postgres::Config>,
+    ) -> Result<Self> {
+        Self::create(Database::Postgres { endpoints, config }).await
     }
 
     pub async fn in_sqlite(path: String) -> Result<Self> {
@@ -53,7 +56,7 @@ impl SqlTable {
     async fn create(database: Database) -> Result<Self> {
         let table = format!("plimsoll_fuzz_{:08x}", fastrand::u32(..));
         let sql = format!("CREATE TABLE {table} (name TEXT PRIMARY KEY, value BIGINT NOT NULL)");
-        database.connect().await?.query(Statement { sql, ..Statement::default() }).await?;
+        database.connect(0).await?.query(Statement { sql, ..Statement::default() }).await?;
         Ok(Self { database, table })
     }
 }
@@ -61,18 +64,40 @@ impl SqlTable {
 #[async_trait]
 impl Driver for SqlTable {
     fn capabilities(&self) -> Capabilities {
-        Capabilities::CONDITIONS_ONLY
+        let endpoints = match &self.database {
+            Database::Postgres { endpoints, .. } => endpoints.count(),
+            Database::Sqlite { .. } => 1,
+        };
+        Capabilities { endpoints, ..Capabilities::CONDITIONS_ONLY }
     }
 
-    async fn connect(&self) -> Result<Box<dyn Connection>> {
-        let connection = self.database.connect().await?;
-        Ok(Box::new(TableConnection { connection, table: self.table.clone() }))
+    async fn connect(&self, client: usize) -> Result<Box<dyn Connection>> {
+        let connection = self.database.connect(client).await?;
+        Ok(Box::new(TableConnection {
+            connection,
+            table: self.table.clone(),
+            transcript: Transcript::default(),
+        }))
+    }
+
+    async fn server_version(&self) -> Option<String> {
+        match self.database.connect(0).await.ok()? {
+            SqlConnection::Postgres(client) => {
+                let row = client
+                    .query_typed("SELECT current_setting('server_version')", &[])
+                    .await
+                    .ok()?
+                    .pop()?;
+                Some(format!("PostgreSQL {}", row.try_get::<_, &str>(0).ok()?))
+            }
+            SqlConnection::Sqlite(_) => Some(format!("SQLite {}", rusqlite::version())),
+        }
     }
 
     async fn close(&self) -> Result<()> {
         let sql = format!("DROP TABLE {}", self.table);
         let drop_table = async {
-            self.database.connect().await?.query(Statement { sql, ..Statement::default() }).await
+            self.database.connect(0).await?.query(Statement { sql, ..Statement::default() }).await
         };
         let with_table = |error: Error| error.context(format_args!("table {} remains", self.table));
         within(CONNECT_TIMEOUT, drop_table).await.map(drop).map_err(with_table)
@@ -82,13 +107,24 @@ impl Driver for SqlTable {
 struct TableConnection {
     connection: SqlConnection,
     table: String,
+    transcript: Transcript,
 }
 
 #[async_trait]
 impl Connection for TableConnection {
     async fn execute(&mut self, request: &Request) -> Result<ReturnValue> {
-        let value = self.connection.query(statement_for(request, &self.table)?).await?;
+        let statement = statement_for(request, &self.table)?;
+        let Statement { sql, key, numbers } = &statement;
+        self.transcript
+            .sent(format!("{sql} -- with {:?}, {numbers:?}", key.as_deref().unwrap_or_default()));
+        let value = self.connection.query(statement).await?;
+        self.transcript
+            .received(value.map_or_else(|| "no row".to_owned(), |value| value.to_string()));
         answer_from_value(request, value)
+    }
+
+    fn take_transcript(&mut self) -> String {
+        self.transcript.take()
     }
 }
 
@@ -121,10 +157,10 @@ fn statement_for(request: &Request, table: &str) -> Result<Statement> {
 }
 
 impl Database {
-    async fn connect(&self) -> Result<SqlConnection> {
+    async fn connect(&self, client: usize) -> Result<SqlConnection> {
         match self {
-            Self::Postgres { address, config } => {
-                let stream = connect_tcp(address).await?;
+            Self::Postgres { endpoints, config } => {
+                let stream = endpoints.of_client(client).connect().await?;
                 let (client, traffic) =
                     config.connect_raw(stream, NoTls).await.map_err(from_postgres)?;
                 tokio::spawn(traffic);

@@ -8,6 +8,7 @@ mod proxy;
 mod server;
 
 use std::fmt;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clap::ValueEnum as _;
@@ -15,6 +16,7 @@ use fastrand::Rng;
 use tokio::time::sleep;
 
 use super::driver::{CALL_TIMEOUT, Driver, wait_until_available};
+use super::totals::Totals;
 use crate::client::ClientOptions;
 use crate::error::{Error, Result};
 pub use proxy::Proxy;
@@ -27,6 +29,7 @@ const NETWORK_FAULT_MS: std::ops::Range<u64> = 100..300;
 const OVERLOAD_TIME: Duration = Duration::from_millis(800);
 /// Time after which a client gives up a call that should outlast a fault.
 const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(12);
+const REPORTED_LOG_LINES: usize = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Fault {
@@ -81,8 +84,9 @@ pub struct Injector {
 }
 
 impl Injector {
-    pub const fn is_enabled(&self) -> bool {
-        !self.kinds.is_empty()
+    /// Returns the end of the output of each server.
+    pub(super) fn server_logs(&self) -> Vec<String> {
+        self.servers.iter().map(|server| server.last_lines(REPORTED_LOG_LINES)).collect()
     }
 
     /// Returns the time limit for calls that should outlast a fault. Only Plimsoll's client retries
@@ -96,10 +100,22 @@ impl Injector {
     }
 
     /// Injects a fault, and returns when the store answers again.
-    pub(super) async fn inject(&mut self, fault: Fault, driver: &dyn Driver) -> Result<()> {
+    pub(super) async fn inject(
+        &mut self,
+        fault: Fault,
+        driver: &dyn Driver,
+        totals: &Totals,
+    ) -> Result<()> {
         // No seed could repeat the timing of a real server.
         let mut rng = Rng::new();
         self.check_servers_run()?;
+        if fault.needs_proxy() {
+            let effect = fault.to_possible_value().and_then(|value| value.get_help().cloned());
+            totals.record_event(format!(
+                "a proxy starts the fault {fault}: {}",
+                effect.unwrap_or_default()
+            ));
+        }
         match fault {
             Fault::Delay | Fault::Cut | Fault::DropAnswer | Fault::LateRequest => {
                 let time = Duration::from_millis(rng.u64(NETWORK_FAULT_MS));
@@ -115,18 +131,52 @@ impl Injector {
                 };
                 disturb_during(&self.proxies, fault, evict).await?;
             }
-            Fault::Kill => self.random_server(&mut rng).kill_and_restart()?,
+            Fault::Kill => return self.kill(false, || {}, driver, totals).await,
             Fault::Pause => {
                 // Some pauses outlast the time limit of a call, whose write then takes effect late.
                 let time = CALL_TIMEOUT.mul_f64(0.3 + rng.f64());
-                self.random_server(&mut rng).pause_for(time).await;
+                let index = rng.usize(..self.servers.len());
+                totals.record_event(format!("server {} is paused with SIGSTOP", index + 1));
+                self.servers[index].pause_for(time).await;
             }
         }
-        self.while_servers_run(wait_until_available(driver)).await
+        self.end_fault(driver, totals, false).await
     }
 
-    fn random_server(&mut self, rng: &mut Rng) -> &mut Server {
-        rng.choice(&mut self.servers).expect("a process fault has a server")
+    /// Kills one random server or all of them, and starts them again. Returns when the store answers.
+    pub(super) async fn kill(
+        &mut self,
+        kills_all: bool,
+        on_kill: impl FnOnce(),
+        driver: &dyn Driver,
+        totals: &Totals,
+    ) -> Result<()> {
+        self.check_servers_run()?;
+        let one = fastrand::usize(..self.servers.len());
+        let victims = if kills_all { 0..self.servers.len() } else { one..one + 1 };
+        // A server that still ran could save its data while another one is being killed.
+        for index in victims.clone() {
+            self.servers[index].freeze();
+            totals.record_event(format!(
+                "server {} is killed with SIGKILL, and started again",
+                index + 1
+            ));
+        }
+        on_kill();
+        self.servers[victims].iter_mut().try_for_each(Server::kill_and_restart)?;
+        self.end_fault(driver, totals, true).await
+    }
+
+    async fn end_fault(
+        &mut self,
+        driver: &dyn Driver,
+        totals: &Totals,
+        has_restarted: bool,
+    ) -> Result<()> {
+        let available = self.while_servers_run(wait_until_available(driver, has_restarted)).await;
+        totals.record_event("the fault is over, and the store answers reads".to_owned());
+        totals.faults.fetch_add(1, Ordering::Relaxed);
+        available
     }
 
     /// Waits for a future, but fails as soon as a server ends by itself.

@@ -1,19 +1,22 @@
 //! A server process that a run has started with a shell command.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use tempfile::TempDir;
 
 use crate::error::{Error, Result};
-use crate::fuzz::process_group::{Signal, shell_command, signal_group, stop_all_groups};
+use crate::fuzz::process_group::{
+    Signal, adopt_orphans, reap_group, shell_command, signal_group, stop_all_groups,
+};
 use crate::quote::{shell_path, visible};
 
 /// Number of lines of a server's output that an error shows.
 const SHOWN_LOG_LINES: usize = 5;
 const LOG_FILE: &str = "output.log";
+const LOG_TAIL_BYTES: u64 = 16 << 10;
 
 /// A running server. Dropping it kills the server, and removes its data.
 pub struct Server {
@@ -59,13 +62,28 @@ impl Server {
     /// Fails with the end of the server's output if the server has ended by itself.
     pub(super) fn check_runs(&mut self) -> Result<()> {
         let Ok(Some(status)) = self.process.try_wait() else { return Ok(()) };
-        let log = fs::read(self.folder.path().join(LOG_FILE)).unwrap_or_default();
-        let lines: Vec<_> = log.trim_ascii().split(|byte| *byte == b'\n').map(visible).collect();
-        let last_lines = lines[lines.len().saturating_sub(SHOWN_LOG_LINES)..].join("\n");
+        let last_lines = self.last_lines(SHOWN_LOG_LINES);
         Err(Error::invalid(format!(
             "--start: the server has ended ({status}); it must stay in the foreground. Its last \
              output:\n{last_lines}"
         )))
+    }
+
+    /// Returns the end of what the server has printed, also before its restarts.
+    pub(super) fn last_lines(&self, count: usize) -> String {
+        let mut log = Vec::new();
+        _ = File::open(self.folder.path().join(LOG_FILE)).and_then(|mut file| {
+            file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(LOG_TAIL_BYTES)))?;
+            file.take(LOG_TAIL_BYTES).read_to_end(&mut log)
+        });
+        let lines = log.trim_ascii().split(|byte| *byte == b'\n');
+        let lines: Vec<_> = lines.map(|line| visible(line.trim_ascii_end())).collect();
+        lines[lines.len().saturating_sub(count)..].join("\n")
+    }
+
+    /// Stops the server until it is killed.
+    pub(super) fn freeze(&self) {
+        stop_all_groups(self.process.id());
     }
 
     fn kill(&mut self) {
@@ -73,17 +91,20 @@ impl Server {
         let is_running = matches!(self.process.try_wait(), Ok(None));
         let id = self.process.id();
         let mut groups = if is_running { stop_all_groups(id) } else { vec![id] };
+        adopt_orphans(true);
         groups.retain(|group| signal_group(*group, Signal::Kill));
         let _ = self.process.wait();
 
         // The shell may end before its children, which still hold the server's port and files.
         for _ in 0..500 {
+            groups.iter().for_each(|group| reap_group(*group));
             groups.retain(|group| signal_group(*group, Signal::Kill));
             if groups.is_empty() {
                 break;
             }
             std::thread::sleep(Duration::from_millis(2));
         }
+        adopt_orphans(false);
     }
 }
 
@@ -94,7 +115,7 @@ impl Drop for Server {
 }
 
 fn spawn(command: &str, folder: &TempDir) -> io::Result<Child> {
-    let log = File::create(folder.path().join(LOG_FILE))?;
+    let log = File::options().create(true).append(true).open(folder.path().join(LOG_FILE))?;
     shell_command(command).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()
 }
 
@@ -130,6 +151,6 @@ mod tests {
         server.pause_for(Duration::ZERO).await;
         wait_until(|| state(&child) == 'S').await;
         drop(server);
-        wait_until(|| state(&child) == 'Z').await;
+        assert!(!fs::exists(format!("/proc/{child}")).unwrap(), "the child is a zombie");
     }
 }

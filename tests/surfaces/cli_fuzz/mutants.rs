@@ -61,7 +61,9 @@ const INVISIBLE_BUGS: [(&str, &[&str]); 5] = [
 fn steps_to_show(bug: &str, folder: &TempDir, arguments: &[String]) -> u64 {
     let mut fuzz = Command::new(PLIMSOLL);
     // The run ends at its first failure. The long time is for a busy machine.
-    fuzz.args(["fuzz", "--json", "--for", "120s"]).args(arguments).env(mutant::VARIABLE, bug);
+    fuzz.args(["fuzz", "--json", "--for", "120s", "--promise", "programs"])
+        .args(arguments)
+        .env(mutant::VARIABLE, bug);
     let output = fuzz.current_dir(folder).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "not caught: {bug}: {output:?}");
 

@@ -1,0 +1,107 @@
+//! The file of `--report`: each violation, for a maintainer of the store who does not know Plimsoll.
+
+use super::report::Report;
+use crate::cli::args::FuzzArgs;
+use crate::error::{Error, Result};
+use crate::fuzz::Failure;
+use crate::fuzz::drivers::without_secrets;
+use crate::quote::visible;
+
+/// Writes the file that `--report` names, if any.
+pub fn write_markdown(args: &FuzzArgs, text: impl FnOnce() -> String) -> Result<()> {
+    let Some(path) = &args.report else { return Ok(()) };
+    std::fs::write(path, text())
+        .map_err(|error| Error::invalid(format!("--report {}: {error}", path.display())))
+}
+
+pub fn about_error(message: &str) -> String {
+    format!("# The store was not tested\n\n{}", block(message))
+}
+
+pub fn about_run(report: &Report) -> String {
+    let target = without_secrets(&report.args.target);
+    let server = report.server.unwrap_or(&target);
+    let mut page = format!("# Test of {}: {}\n\n", inline(server), report.verdict());
+    page += "`plimsoll fuzz` sends requests to a key-value store from several clients, and checks the \
+             answers against common promises. It sends each request once, without retries. A violation \
+             is a bug only if the store's documentation makes that promise.\n\n";
+
+    let mut set_up = vec![format!("target: {target}")];
+    set_up.push(format!("server: {}", report.server.unwrap_or("does not name its version")));
+    set_up.extend(report.args.endpoints.iter().map(|endpoint| format!("endpoint: {endpoint}")));
+    let starts = (1..).zip(&report.args.start_commands);
+    set_up.extend(starts.map(|(number, command)| format!("start of server {number}: {command}")));
+    if set_up.iter().any(|line| line.contains("{dir}")) {
+        set_up.push("{dir} is an empty folder, which the server keeps across restarts".to_owned());
+    }
+    page += &block(&set_up.join("\n"));
+
+    page += "\n| promise | verdict | evidence |\n|---|---|---|\n";
+    for finding in &report.findings {
+        let (promise, verdict) = (finding.promise.sentence(), finding.verdict);
+        page += &format!("| {promise} | {verdict} | {} |\n", inline(&finding.text));
+    }
+    for failure in &report.evidence.failures {
+        page += &about_failure(report, failure);
+    }
+    page
+}
+
+fn about_failure(report: &Report, failure: &Failure) -> String {
+    let promise = failure.promise;
+    let mut text = format!("\n## Violated: {promise}\n\n**Promise:** {}\n\n", promise.sentence());
+    text += &format!("**What happened:** {}.\n\n", inline(&failure.contradiction.sentence));
+    text += &format!("**How often:** {}.\n\n", inline(&report.evidence.finding(promise).text));
+    text += "### Requests and responses\n\nTimes are seconds since the start of the test. A line with `>` \
+             was sent, and one with `<` was received.\n\n";
+    text += &block(&timeline(failure));
+    for (number, log) in (1..).zip(&failure.server_logs) {
+        let log = if log.is_empty() { "(none)" } else { log };
+        text += &format!("\n### End of the output of server {number}\n\n{}", block(log));
+    }
+    text + &format!("\n### How to repeat it\n\n{}", block(&report.repeat_command(failure)))
+}
+
+/// Lists the calls and the faults in the order of their start.
+fn timeline(failure: &Failure) -> String {
+    let seconds = |time_us: u64| format!("{:.6}", time_us as f64 / 1e6);
+    let mut entries = Vec::new();
+    for (number, call) in (1..).zip(&failure.contradiction.calls) {
+        let (from, to) = (seconds(call.sent_us), seconds(call.answered_us));
+        let mut entry = format!("{from} to {to}, call {number}, client {}: ", call.client);
+        entry += &match call.transcript.as_str() {
+            "" => format!("{} -> {}", call.request, call.result),
+            _ => call.summary(),
+        };
+        entry.extend(call.transcript.lines().map(|line| format!("\n    {line}")));
+        entries.push((call.sent_us, entry));
+    }
+    for event in &failure.events {
+        entries.push((event.at_us, format!("{}: {}", seconds(event.at_us), event.text)));
+    }
+    entries.sort();
+    entries.into_iter().map(|(_, entry)| entry).collect::<Vec<_>>().join("\n\n")
+}
+
+/// Puts text into a code block that it cannot end.
+fn block(text: &str) -> String {
+    let longest_run = text.split(|character| character != '`').map(str::len).max().unwrap_or(0);
+    let fence = "`".repeat(longest_run.max(2) + 1);
+    format!("{fence}text\n{}\n{fence}\n", visible(text.as_bytes()))
+}
+
+/// Escapes text for one line of Markdown.
+fn inline(text: &str) -> String {
+    let mut escaped = String::new();
+    for character in visible(text.as_bytes()).chars() {
+        match character {
+            '\n' => escaped.push(' '),
+            '<' => escaped += "&lt;",
+            '\\' | '`' | '*' | '_' | '[' | ']' | '>' | '|' | '&' | '#' | '~' | '$' | '@' => {
+                escaped.extend(['\\', character]);
+            }
+            _ => escaped.push(character),
+        }
+    }
+    escaped
+}

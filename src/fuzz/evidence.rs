@@ -1,0 +1,110 @@
+//! Collects the evidence for each promise, and turns it into verdicts.
+//!
+//! A promise holds only if the situation that decides it has occurred often enough. A store that
+//! is slow, or answers nothing, violates nothing, and must not pass for that reason.
+
+use std::collections::BTreeMap;
+
+use super::promise::{Promise, Promises, Standard};
+use super::results::Failure;
+
+#[derive(Debug, Default)]
+pub struct Evidence {
+    tallies: BTreeMap<Promise, Tally>,
+    /// The first failure of each violated promise, in the order in which they were found.
+    pub failures: Vec<Failure>,
+    /// The error that has ended the run after a violation.
+    pub error: Option<String>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Tally {
+    /// Number of deciding situations, including those that violated the promise.
+    pub situations: u64,
+    pub violations: u64,
+    /// Reason why the latest attempt has decided nothing.
+    pub doubt: String,
+    pub obstacle: Option<Obstacle>,
+}
+
+/// Reason why a run does not aim at a promise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// Neither the store nor the user claims the promise.
+    NotClaimed(&'static str),
+    /// The set-up cannot test the promise.
+    SetUp(&'static str),
+    /// The set-up could test the promise, but an option limits the run.
+    Limit(&'static str),
+}
+
+impl Obstacle {
+    pub const fn reason(self) -> &'static str {
+        let (Self::NotClaimed(reason) | Self::SetUp(reason) | Self::Limit(reason)) = self;
+        reason
+    }
+}
+
+/// The verdict on a promise.
+pub struct Finding {
+    pub promise: Promise,
+    /// `holds`, `violated` or `not tested`.
+    pub verdict: &'static str,
+    pub situations: u64,
+    pub violations: u64,
+    /// The evidence in words, or the reason why there is too little.
+    pub text: String,
+    pub obstacle: Option<Obstacle>,
+}
+
+impl Finding {
+    pub const NOT_TESTED: &str = "not tested";
+
+    /// Returns true if the set-up could have tested the promise, and the run has not.
+    pub fn is_missing(&self) -> bool {
+        self.verdict == Self::NOT_TESTED && matches!(self.obstacle, None | Some(Obstacle::Limit(_)))
+    }
+}
+
+impl Evidence {
+    pub(super) fn tally(&mut self, promise: Promise) -> &mut Tally {
+        self.tallies.entry(promise).or_default()
+    }
+
+    pub(super) fn violated(&self) -> Promises {
+        Promises::of(&self.failures.iter().map(|failure| failure.promise).collect::<Vec<_>>())
+    }
+
+    /// Keeps a failure if it is the first of its promise.
+    pub(super) fn add_failure(&mut self, failure: Failure) {
+        if !self.violated().has(failure.promise) {
+            self.failures.push(failure);
+        }
+    }
+
+    pub fn finding(&self, promise: Promise) -> Finding {
+        let untouched = Tally::default();
+        let Tally { situations, violations, doubt, obstacle } =
+            self.tallies.get(&promise).unwrap_or(&untouched);
+        let Standard { situations: name, needed, .. } = promise.standard();
+        let failure = self.failures.iter().find(|failure| failure.promise == promise);
+        let (verdict, text) = match (failure, obstacle) {
+            (Some(Failure { frequency: Some(frequency), .. }), _) => {
+                ("violated", frequency.clone())
+            }
+            (Some(_), _) => ("violated", format!("{violations} of {situations} {name}")),
+            (None, _) if *violations > 0 => {
+                ("violated", "a program violates another promise".to_owned())
+            }
+            (None, Some(obstacle)) => (Finding::NOT_TESTED, obstacle.reason().to_owned()),
+            (None, None) if *situations >= needed => ("holds", format!("{situations} {name}")),
+            (None, None) => {
+                let doubt = Some(doubt).filter(|doubt| !doubt.is_empty()).or(self.error.as_ref());
+                let why = doubt.map_or("the time was over; raise --for", String::as_str);
+                (Finding::NOT_TESTED, format!("only {situations} of {needed} {name}: {why}"))
+            }
+        };
+        let violations = (*violations).max(failure.is_some().into());
+        Finding { promise, verdict, situations: *situations, violations, text, obstacle: *obstacle }
+    }
+}

@@ -1,0 +1,87 @@
+//! The counts of a whole run, its clock, and its recent faults.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio::time::Instant;
+
+use super::answers::Answers;
+
+/// Number of recent beginnings and ends of faults that a run remembers.
+const EVENTS_MAX: usize = 200;
+
+/// Counts of a run so far.
+#[derive(Debug, Default)]
+pub struct Totals {
+    started: Start,
+    /// Number of programs that have passed or failed.
+    pub programs: AtomicU64,
+    /// Number of programs whose run proved nothing.
+    pub undecided: AtomicU64,
+    pub calls: AtomicU64,
+    pub unknown_outcomes: AtomicU64,
+    pub faults: AtomicU64,
+    /// Duration of the run, in microseconds. It is 0 until the last program has ended.
+    pub elapsed_us: AtomicU64,
+    /// Time before the first program, in microseconds.
+    pub workloads_us: AtomicU64,
+    /// Reason why the latest undecided program is undecided.
+    pub undecided_reason: Mutex<String>,
+    /// Error of the latest call without an answer.
+    pub last_problem: Mutex<String>,
+    pub answers: Answers,
+    pub has_leftover_keys: AtomicBool,
+    events: Mutex<VecDeque<Event>>,
+}
+
+#[derive(Debug)]
+struct Start(Instant);
+
+impl Default for Start {
+    fn default() -> Self {
+        Self(Instant::now())
+    }
+}
+
+/// The beginning or the end of a fault.
+#[derive(Clone, Debug)]
+pub struct Event {
+    pub at_us: u64,
+    pub text: String,
+}
+
+impl Totals {
+    /// Returns the time since the start of the run, in microseconds.
+    pub(super) fn now_us(&self) -> u64 {
+        self.started.0.elapsed().as_micros() as u64
+    }
+
+    pub(super) fn record_problem(&self, message: &str) {
+        message.clone_into(&mut lock(&self.last_problem));
+    }
+
+    pub(super) fn record_undecided(&self, reason: String) {
+        self.undecided.fetch_add(1, Ordering::Relaxed);
+        *lock(&self.undecided_reason) = reason;
+    }
+
+    pub(super) fn record_event(&self, text: String) {
+        let mut events = lock(&self.events);
+        if events.len() == EVENTS_MAX {
+            events.pop_front();
+        }
+        events.push_back(Event { at_us: self.now_us(), text });
+    }
+
+    /// Returns the events since a time, and the last two before it.
+    pub(super) fn events_since(&self, start_us: u64) -> Vec<Event> {
+        let events = lock(&self.events);
+        let earlier = events.partition_point(|event| event.at_us < start_us);
+        events.range(earlier.saturating_sub(2)..).cloned().collect()
+    }
+}
+
+pub fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}

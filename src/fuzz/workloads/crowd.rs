@@ -1,0 +1,213 @@
+//! The clients of the workloads. They call in turn, or are released at the same moment.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tokio::sync::Barrier;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use crate::check::history::Request;
+use crate::entry::{Condition, Key, Operation, PutOptions, Ttl, Version};
+use crate::error::{Error, Result};
+use crate::fuzz::client::{Client, Exchange};
+use crate::fuzz::driver::{Capabilities, Driver, START_TIMEOUT, operations_of};
+use crate::fuzz::promise::{Promise, Promises};
+use crate::fuzz::results::Contradiction;
+use crate::fuzz::totals::{Totals, lock};
+
+/// Reason why a round of a workload has ended early.
+pub enum Stop {
+    /// The round decides nothing, for the given reason.
+    Undecided(String),
+    /// The run cannot continue.
+    Failed(Error),
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+pub type Round<T = ()> = Result<T, Stop>;
+
+pub struct Crowd {
+    pub driver: Arc<dyn Driver>,
+    pub store: Capabilities,
+    pub totals: Arc<Totals>,
+    pub clients: Vec<Client>,
+    /// The promises that the store makes and has not violated. A round relies only on these, so
+    /// that it does not blame its own promise for the violation of another one.
+    pub trusted: Promises,
+    /// Number of the current round of its workload, from 0.
+    pub round: usize,
+    /// Start of the keys of the current round.
+    pub key_prefix: String,
+    /// The deciding situations of the current round, each with its contradiction if there is one.
+    pub situations: Vec<(Promise, Option<Contradiction>)>,
+    pub written_keys: BTreeSet<Key>,
+}
+
+impl Crowd {
+    pub fn key(&self, name: impl std::fmt::Display) -> Key {
+        key_in(&self.key_prefix, name)
+    }
+
+    /// Sends a request. The client that has the given turn differs from round to round.
+    pub async fn call(&mut self, turn: usize, request: Request) -> Round<Exchange> {
+        let index = (self.round + turn) % self.clients.len();
+        self.remember_keys(&request);
+        let call = self.clients[index].call(request).await?;
+        if call.is_answered() { Ok(call) } else { Err(self.unanswered()) }
+    }
+
+    /// Sends a write that prepares the deciding situation, and returns it with its version.
+    pub async fn prepare(&mut self, turn: usize, write: Request) -> Round<(Exchange, Version)> {
+        let call = self.call(turn, write).await?;
+        if !call.is_ok() {
+            return Err(Stop::Undecided(format!("the store rejected `{}`", call.request)));
+        }
+        let version = call.entry().map_or(Version::Unversioned, |(_, version)| version);
+        Ok((call, version))
+    }
+
+    pub fn unanswered(&self) -> Stop {
+        Stop::Undecided(format!("the store did not answer: {}", lock(&self.totals.last_problem)))
+    }
+
+    /// Releases all clients at the same moment, and returns the calls of each.
+    ///
+    /// `script` gets the turn of a client and its calls so far, and returns its next request.
+    pub async fn together(
+        &mut self,
+        script: impl Fn(usize, &[Exchange]) -> Option<Request> + Send + Sync + 'static,
+    ) -> Result<Vec<Vec<Exchange>>> {
+        let count = self.clients.len();
+        let shared = Arc::new((script, Barrier::new(count)));
+        let mut tasks = JoinSet::new();
+        for (index, mut client) in self.clients.drain(..).enumerate() {
+            let turn = (index + count - self.round % count) % count;
+            let shared = Arc::clone(&shared);
+            client.is_racing = true;
+            tasks.spawn(async move {
+                let (script, barrier) = &*shared;
+                let mut calls = Vec::new();
+                barrier.wait().await;
+                while let Some(request) = script(turn, &calls) {
+                    match client.call(request).await {
+                        Ok(call) => calls.push(call),
+                        Err(error) => return (turn, client, Err(error)),
+                    }
+                }
+                client.is_racing = false;
+                (turn, client, Ok(calls))
+            });
+        }
+
+        let mut ended = tasks.join_all().await;
+        ended.sort_by_key(|(turn, ..)| *turn);
+        let (clients, calls): (_, Vec<_>) = ended.into_iter().map(|(_, a, b)| (a, b)).unzip();
+        self.clients = clients;
+        self.clients.sort_by_key(|client| client.number);
+        let calls: Vec<Vec<Exchange>> = calls.into_iter().collect::<Result<_>>()?;
+        calls.iter().flatten().for_each(|call| self.remember_keys(&call.request));
+        Ok(calls)
+    }
+
+    /// Deals out the requests to the clients by turn, and returns the calls in the same order.
+    pub async fn spread(&mut self, requests: Vec<Request>) -> Result<Vec<Exchange>> {
+        let (count, total) = (self.clients.len(), requests.len());
+        let script = move |turn, calls: &[_]| requests.get(turn + count * calls.len()).cloned();
+        let calls = self.together(script).await?;
+        let mut calls: Vec<_> = calls.into_iter().map(Vec::into_iter).collect();
+        Ok((0..total).filter_map(|index| calls[index % count].next()).collect())
+    }
+
+    /// Like [`Self::spread`], but repeats each request until a recovering store answers it.
+    pub async fn spread_until_answered(&mut self, requests: Vec<Request>) -> Round<Vec<Exchange>> {
+        let (count, total) = (self.clients.len(), requests.len());
+        let deadline = Instant::now() + START_TIMEOUT;
+        let script = move |turn: usize, calls: &[Exchange]| {
+            let is_failing = calls.last().is_some_and(|call| !call.is_answered());
+            let answered = calls.iter().filter(|call| call.is_answered()).count();
+            let request = requests.get(turn + count * answered)?;
+            (!is_failing || Instant::now() < deadline).then(|| request.clone())
+        };
+        let calls = self.together(script).await?;
+        let answered = |calls: Vec<_>| calls.into_iter().filter(Exchange::is_answered);
+        let mut calls: Vec<_> = calls.into_iter().map(answered).collect();
+        let calls: Option<_> = (0..total).map(|index| calls[index % count].next()).collect();
+        calls.ok_or_else(|| self.unanswered())
+    }
+
+    /// Counts a deciding situation in which the store has kept a promise.
+    pub fn keeps(&mut self, promise: Promise) {
+        self.situations.push((promise, None));
+    }
+
+    /// Counts a deciding situation in which the calls violate a promise.
+    pub fn violates<'a>(
+        &mut self,
+        promise: Promise,
+        sentence: String,
+        calls: impl IntoIterator<Item = &'a Exchange>,
+    ) {
+        let mut calls: Vec<_> = calls.into_iter().cloned().collect();
+        calls.sort_by_key(|call| call.sent_us);
+        let lines = (0..calls.len()).map(|index| Exchange::line(&calls, index)).collect();
+        let wrong_call = calls.len() - 1;
+        let contradiction =
+            Contradiction { sentence, lines, calls, wrong_call, is_key_absent: false };
+        self.situations.push((promise, Some(contradiction.without_key_prefix(&self.key_prefix))));
+    }
+
+    fn remember_keys(&mut self, request: &Request) {
+        let puts =
+            operations_of(request).into_iter().filter(|it| matches!(it, Operation::Put { .. }));
+        self.written_keys.extend(puts.map(|put| put.key().clone()));
+    }
+
+    /// Deletes the keys of all rounds so far.
+    pub async fn delete_keys(&mut self) -> Result<()> {
+        let keys: Vec<_> = std::mem::take(&mut self.written_keys).into_iter().collect();
+        let deletes: Vec<_> = keys.iter().map(|key| Request::delete(key.clone(), None)).collect();
+        let (count, total, can_delete) = (self.clients.len(), keys.len(), self.store.deletes);
+        // A client stops at its second error, because each one may take a whole timeout.
+        let script = move |turn: usize, calls: &[Exchange]| {
+            let answered = calls.iter().filter(|call| call.is_answered()).count();
+            let may_continue = can_delete && calls.len() - answered < 2;
+            deletes.get(turn + count * answered).filter(|_| may_continue).cloned()
+        };
+        let calls = self.together(script).await?;
+        if calls.iter().flatten().filter(|call| call.is_answered()).count() < total {
+            self.totals.has_leftover_keys.store(true, Ordering::Relaxed);
+        }
+        keys.iter().for_each(|key| self.driver.forget(key));
+        Ok(())
+    }
+}
+
+pub fn key_in(prefix: &str, name: impl std::fmt::Display) -> Key {
+    Key::new(&format!("{prefix}{name}")).expect("the keys of workloads are short")
+}
+
+/// Returns a put. The values of one key must differ, because each value identifies its write.
+pub fn put(key: &Key, value: usize, condition: Condition) -> Request {
+    put_for(key, value, condition, 0)
+}
+
+/// Returns a put with a TTL, unless `ttl_ms` is 0.
+pub fn put_for(key: &Key, value: usize, condition: Condition, ttl_ms: u64) -> Request {
+    let ttl = Ttl::from_ms(ttl_ms).expect("the TTL is short");
+    Request::put(
+        key.clone(),
+        crate::value::Value::from(value as i64),
+        PutOptions { ttl, condition },
+    )
+}
+
+pub fn get(key: &Key) -> Request {
+    Request::Get(key.clone())
+}

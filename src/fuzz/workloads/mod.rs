@@ -1,0 +1,257 @@
+//! Workloads, each of which creates the situation that decides a promise, round after round.
+//!
+//! Random programs meet such a situation too rarely: two clients seldom create the same key in the
+//! same microsecond, and a kill seldom follows a write at once.
+//!
+//! The workloads share the time, so a slow one starves no other. A violation ends only the
+//! workload of its own promise, and only after a few more rounds have shown how often it occurs.
+
+mod conditions;
+mod crowd;
+mod expiry;
+mod kill;
+mod race;
+mod reads;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::client::Client;
+use super::driver::Driver;
+use super::evidence::Evidence;
+use super::faults::{Fault, Injector};
+use super::promise::{Promise, Promises};
+use super::results::Failure;
+use super::totals::Totals;
+use crate::entry::Condition;
+use crate::error::Result;
+use crowd::{Crowd, Round, Stop, get, put};
+
+/// Number of clients that take part in a race.
+pub const CROWD_SIZE: usize = 16;
+/// Least time limit of a call. No fault is active, so a late answer is better than none.
+pub const PATIENCE: Duration = Duration::from_secs(10);
+/// Number of violations after which further rounds would tell nothing new.
+const VIOLATIONS_MAX: u64 = 5;
+/// Number of undecided rounds in a row after which a workload gives up.
+const UNDECIDED_ROUNDS_MAX: u32 = 20;
+/// A race gets this many times the time of another workload, because its bugs are the rarest.
+const RACE_SHARE: u32 = 5;
+const KEYS_PER_CLEANUP: usize = 256;
+
+/// Times at which the workloads end.
+pub struct Deadlines {
+    /// End of the rounds for promises that already have a verdict.
+    pub wanted: Instant,
+    /// End of all rounds.
+    pub needed: Instant,
+    /// True if the workloads use all the time, however much evidence they have.
+    pub is_time_the_goal: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Urgency {
+    /// A promise of the workload has no verdict yet.
+    Needed,
+    /// More rounds could reveal a rare violation, or show how often one occurs.
+    Wanted,
+}
+
+struct Workload {
+    /// The promises that its rounds decide. The first one names the workload.
+    promises: Vec<Promise>,
+    rounds: usize,
+    undecided_rounds: u32,
+    /// Time that it has used, divided by its share.
+    cost: Duration,
+}
+
+/// Runs the workloads of a run.
+pub struct Workloads<'a> {
+    pub driver: &'a Arc<dyn Driver>,
+    pub totals: &'a Arc<Totals>,
+    pub key_prefix: &'a str,
+    /// The promises that the store makes, according to its driver and the user.
+    pub claimed: Promises,
+    pub deadlines: Deadlines,
+    pub is_interrupted: &'a AtomicBool,
+}
+
+impl Workloads<'_> {
+    /// Collects evidence for each promise that has no obstacle. Returns the clients for further use.
+    pub async fn run(
+        &self,
+        clients: Vec<Client>,
+        evidence: &mut Evidence,
+        faults: &mut Injector,
+    ) -> Result<Vec<Client>> {
+        let may_kill = clients.len() > 1
+            && faults.kinds.contains(&Fault::Kill)
+            && self.claimed.has(Promise::Durability);
+        let mut workloads = choose_workloads(evidence, may_kill);
+        if workloads.is_empty() {
+            return Ok(clients);
+        }
+        let mut crowd = Crowd {
+            driver: Arc::clone(self.driver),
+            store: self.driver.capabilities(),
+            totals: Arc::clone(self.totals),
+            clients,
+            trusted: self.claimed,
+            round: 0,
+            key_prefix: self.key_prefix.to_owned(),
+            situations: Vec::new(),
+            written_keys: BTreeSet::new(),
+        };
+        warm_up(&mut crowd).await?;
+
+        for number in 0_u64.. {
+            let open =
+                workloads.iter_mut().filter_map(|it| Some((self.urgency(it, evidence)?, it)));
+            let Some((_, workload)) = open.min_by_key(|(urgency, it)| (*urgency, it.cost)) else {
+                break;
+            };
+            crowd.trusted = self.claimed.without(evidence.violated());
+            crowd.round = workload.rounds;
+            crowd.key_prefix = format!("{}r{number}-", self.key_prefix);
+
+            let started = Instant::now();
+            let round = self.run_round(workload, &mut crowd, faults).await;
+            let is_race = matches!(workload.promises[0], Promise::Create | Promise::CompareAndSet);
+            workload.cost += started.elapsed() / if is_race { RACE_SHARE } else { 1 };
+            workload.rounds += 1;
+            self.record(workload, &mut crowd, evidence, faults);
+            match round {
+                Ok(()) => {
+                    workload.undecided_rounds = 0;
+                    workload
+                        .promises
+                        .iter()
+                        .for_each(|promise| evidence.tally(*promise).doubt.clear());
+                }
+                Err(Stop::Failed(error)) => return Err(error),
+                Err(Stop::Undecided(reason)) => {
+                    workload.undecided_rounds += 1;
+                    for promise in &workload.promises {
+                        evidence.tally(*promise).doubt = reason.replace(&crowd.key_prefix, "");
+                    }
+                }
+            }
+            if crowd.written_keys.len() >= KEYS_PER_CLEANUP {
+                crowd.delete_keys().await?;
+            }
+        }
+        crowd.delete_keys().await?;
+        Ok(crowd.clients)
+    }
+
+    /// Returns how much a workload needs another round, or None if it has ended.
+    fn urgency(&self, workload: &Workload, evidence: &mut Evidence) -> Option<Urgency> {
+        let now = Instant::now();
+        let has_given_up = workload.undecided_rounds >= UNDECIDED_ROUNDS_MAX;
+        if now >= self.deadlines.needed
+            || has_given_up
+            || self.is_interrupted.load(Ordering::Relaxed)
+        {
+            return None;
+        }
+        let urgency = |promise: &Promise| {
+            let (tally, standard) = (evidence.tally(*promise), promise.standard());
+            let has_enough = tally.situations >= standard.needed;
+            let is_wanted = match tally.violations {
+                _ if tally.obstacle.is_some() => false,
+                0 if !has_enough => return Some(Urgency::Needed),
+                0 => tally.situations < standard.wanted || self.deadlines.is_time_the_goal,
+                violations => !has_enough && violations < VIOLATIONS_MAX,
+            };
+            (is_wanted && now < self.deadlines.wanted).then_some(Urgency::Wanted)
+        };
+        workload.promises.iter().filter_map(urgency).min()
+    }
+
+    async fn run_round(
+        &self,
+        workload: &Workload,
+        crowd: &mut Crowd,
+        faults: &mut Injector,
+    ) -> Round {
+        let time_left = self.deadlines.needed.saturating_duration_since(Instant::now());
+        match workload.promises[0] {
+            promise @ (Promise::Create | Promise::CompareAndSet) => {
+                race::race(crowd, promise).await
+            }
+            Promise::OldVersion => conditions::require_old_version(crowd).await,
+            Promise::AbsentKey => conditions::require_version_of_absent_key(crowd).await,
+            Promise::ConditionalDelete => conditions::delete_conditionally(crowd).await,
+            Promise::Fencing => conditions::compare_versions(crowd).await,
+            Promise::Transactions => conditions::race_transactions(crowd).await,
+            Promise::NoEarlyExpiry | Promise::NoLateExpiry => {
+                expiry::watch_entries(crowd, workload.undecided_rounds, time_left).await
+            }
+            Promise::LongTtl => expiry::hold_locks(crowd, time_left).await,
+            Promise::Durability => kill::kill_during_writes(crowd, faults).await,
+            Promise::FreshReads => reads::read_after_writes(crowd).await,
+            Promise::Lists => reads::list_after_writes(crowd).await,
+            Promise::Programs => unreachable!("programs have no workload"),
+        }
+    }
+
+    /// Moves the situations of a round into the evidence.
+    fn record(
+        &self,
+        workload: &Workload,
+        crowd: &mut Crowd,
+        evidence: &mut Evidence,
+        faults: &Injector,
+    ) {
+        let has_killed = workload.promises[0] == Promise::Durability;
+        for (promise, contradiction) in crowd.situations.drain(..) {
+            let tally = evidence.tally(promise);
+            if tally.obstacle.is_some() {
+                continue;
+            }
+            tally.situations += 1;
+            let Some(contradiction) = contradiction else { continue };
+            tally.violations += 1;
+            if tally.violations == 1 {
+                evidence.add_failure(Failure {
+                    promise,
+                    program: promise.example().parse().expect("the examples are programs"),
+                    frequency: None,
+                    faults: if has_killed { vec![Fault::Kill] } else { Vec::new() },
+                    events: self.totals.events_since(contradiction.calls[0].sent_us),
+                    contradiction,
+                    server_logs: faults.server_logs(),
+                    found_after_us: self.totals.now_us(),
+                });
+            }
+        }
+    }
+}
+
+/// Returns the workloads in the order of their first rounds: a workload that relies on a promise
+/// follows the workload of that promise, and those that wait come last.
+fn choose_workloads(evidence: &mut Evidence, may_kill: bool) -> Vec<Workload> {
+    use Promise::*;
+    let quick = [FreshReads, Create, CompareAndSet, AbsentKey, OldVersion, ConditionalDelete];
+    let quick = quick.into_iter().chain([Fencing, Lists, Transactions]);
+    let mut groups: Vec<_> = quick.map(|promise| vec![promise]).collect();
+    // A lock must also outlast a kill, so then only the rounds with a kill count for it.
+    groups.push(if may_kill { vec![Durability, LongTtl] } else { vec![LongTtl] });
+    groups.push(vec![NoEarlyExpiry, NoLateExpiry]);
+    groups.retain(|group| group.iter().any(|promise| evidence.tally(*promise).obstacle.is_none()));
+    let workload =
+        |promises| Workload { promises, rounds: 0, undecided_rounds: 0, cost: Duration::ZERO };
+    groups.into_iter().map(workload).collect()
+}
+
+/// Connects all clients, so that they can start together. Some stores also stall at their first write.
+async fn warm_up(crowd: &mut Crowd) -> Result<()> {
+    let key = crowd.key("warm");
+    crowd.spread(vec![put(&key, 1, Condition::None)]).await?;
+    crowd.spread(vec![get(&key); crowd.clients.len()]).await.map(drop)
+}

@@ -1,0 +1,143 @@
+//! Tests the built-in drivers against real servers.
+
+use std::fs;
+use std::process::Command;
+
+use tempfile::tempdir;
+
+use super::promises::violated;
+use super::{PLIMSOLL, fuzz, fuzz_error, is_installed, new_cluster};
+use crate::support::ports::free_ports;
+
+const MINIO: &str = "MINIO_ROOT_USER=dummy MINIO_ROOT_PASSWORD=dummy/secret MINIO_UPDATE=off \
+                     MINIO_BROWSER=off MINIO_CALLHOME_ENABLE=off exec minio server --certs-dir certs";
+
+#[test]
+fn memcached_expires_entries_early_and_keeps_its_conditions() {
+    if !is_installed("memcached") {
+        return;
+    }
+    let (folder, port) = (tempdir().unwrap(), free_ports(1));
+    let url = format!("memcached://127.0.0.1:{port}");
+    let start = format!("--start=exec memcached -u nobody -l 127.0.0.1 -p {port} -U 0");
+    let report = fuzz(&folder, &[&url, &start, "--promise=no-early-expiry"], 1);
+    assert!(report["server"].as_str().unwrap().starts_with("memcached 1."), "{report}");
+    fuzz(&folder, &[&url, &start, "--not-promised=no-early-expiry,durability", "--for=2s"], 0);
+}
+
+#[test]
+fn nats_passes_with_a_token() {
+    if !is_installed("nats-server") {
+        return;
+    }
+    let (folder, port) = (tempdir().unwrap(), free_ports(1));
+    let start =
+        format!("--start=exec nats-server -a 127.0.0.1 -p {port} --auth secret -js -sd {{dir}}");
+    let url = format!("nats://secret@127.0.0.1:{port}");
+    fuzz(&folder, &[&url, &start, "--for=2s", "--faults=drop-answer,late-request"], 0);
+    let error = fuzz_error(&folder, &[&url.replace("secret", "wrong"), &start]);
+    assert!(error.contains("Authorization Violation") && !error.contains("wrong"), "{error}");
+}
+
+#[test]
+fn consul_deletes_an_absent_key_on_a_condition() {
+    if !is_installed("consul") {
+        return;
+    }
+    let (folder, port) = (tempdir().unwrap(), free_ports(3));
+    let start = format!(
+        "--start=exec consul agent -dev -log-level warn -bind 127.0.0.1 -http-port {port} -dns-port -1 \
+         -grpc-port -1 -server-port {} -serf-lan-port {} -serf-wan-port -1 -hcl disable_update_check=true",
+        port + 1,
+        port + 2
+    );
+    let url = format!("consul://127.0.0.1:{port}");
+    fuzz(&folder, &[&url, &start, "--promise=absent-key"], 1);
+    fuzz(
+        &folder,
+        &[&url, &start, "--not-promised=absent-key,durability", "--faults=cut", "--for=3s"],
+        0,
+    );
+}
+
+#[test]
+fn minio_ignores_two_conditions_and_needs_a_signature_and_trust() {
+    if !is_installed("minio") || !is_installed("openssl") {
+        return;
+    }
+    let (folder, port) = (tempdir().unwrap(), free_ports(1));
+    let certificate = "mkdir certs && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
+                       -subj /CN=test -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE \
+                       -keyout certs/private.key -out certs/public.crt";
+    assert!(
+        Command::new("sh")
+            .args(["-c", certificate])
+            .current_dir(&folder)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    let start = format!("--start={MINIO} --address 127.0.0.1:{port} {{dir}}");
+    let url = format!("s3://dummy:dummy%2Fsecret@127.0.0.1:{port}/test/a%20b?tls=true");
+    assert!(fuzz_error(&folder, &[&url, &start]).contains("SSL_CERT_FILE"));
+
+    fs::copy(folder.path().join("certs/public.crt"), folder.path().join("trusted.pem")).unwrap();
+    let promises = "--promise=absent-key,conditional-delete,lists";
+    let report = fuzz(&folder, &[&url, &start, promises, "--for=3s", "--report=bugs.md"], 1);
+    assert_eq!(violated(&report), ["absent-key", "conditional-delete"]);
+    assert_ne!(report["promises"]["lists"]["situations"], 0, "{report}");
+    let page = fs::read_to_string(folder.path().join("bugs.md")).unwrap();
+    assert!(
+        page.contains("> if-match: \"") && page.contains("> authorization: (hidden)"),
+        "{page}"
+    );
+    let error = fuzz_error(&folder, &[&url.replace("%2Fsecret", "wrong"), &start]);
+    assert!(error.contains("SignatureDoesNotMatch"), "{error}");
+}
+
+#[test]
+fn json_api_passes_on_two_endpoints() {
+    let folder = tempdir().unwrap();
+    let cluster = new_cluster(&folder, 3);
+    let starts = cluster.iter().filter(|argument| argument.contains(PLIMSOLL));
+    let hosts: Vec<_> =
+        cluster.iter().filter_map(|it| it.strip_prefix("--cluster=127.0.0.1:")).collect();
+    let port = |node: usize| hosts[node].parse::<u16>().unwrap() + 2;
+    let url = format!(
+        "http://127.0.0.1:{},127.0.0.1:{}/v1/stores/app:deployments/entries",
+        port(0),
+        port(1)
+    );
+    let arguments =
+        [&url, "--for=3s", "--faults=drop-answer"].into_iter().chain(starts.map(String::as_str));
+    let report = fuzz(&folder, &arguments.collect::<Vec<_>>(), 0);
+    assert_ne!(report["promises"]["fresh-reads"]["situations"], 0, "{report}");
+}
+
+#[test]
+fn new_leader_of_etcd_may_renew_a_lease() {
+    if !is_installed("etcd") {
+        return;
+    }
+    // The server starts again during the first wait, and so begins a new term.
+    let (folder, port) = (tempdir().unwrap(), free_ports(2));
+    let url = format!("127.0.0.1:{port}");
+    let etcd = format!(
+        "etcd --data-dir {{dir}} --listen-client-urls http://{url} --advertise-client-urls http://{url} \
+         --listen-peer-urls http://127.0.0.1:{}",
+        port + 1
+    );
+    let start = format!(
+        "--start={etcd} & until curl -s {url}/v3/lease/leases -d {{}} | grep -q ID; do sleep 0.1; done; \
+         sleep 1; kill -9 $!; wait; exec {etcd}"
+    );
+    let url = format!("etcd://{url}");
+    let options = ["--faults=none", "--program=put-ttl a; wait; get a", "--for=1s"];
+    let error = fuzz_error(&folder, &[&[&*url, &start], &options[..]].concat());
+    // On a busy machine, the read may come before the server is back.
+    assert!(
+        error.contains("a new leader has renewed") || error.contains("did not answer"),
+        "{error}"
+    );
+}
