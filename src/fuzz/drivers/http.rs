@@ -1,5 +1,6 @@
 //! HTTP/1.1 for the drivers, with or without TLS. No request is ever sent twice.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,6 +11,7 @@ use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
 
 use super::url::{is_secret_name, without_secrets};
@@ -36,7 +38,7 @@ impl Server {
         HttpConnection {
             endpoint: self.endpoints.of_client(client).clone(),
             server: self.clone(),
-            sender: None,
+            link: None,
             transcript: Transcript::default(),
         }
     }
@@ -58,8 +60,14 @@ fn tls_connector() -> Result<TlsConnector> {
 pub struct HttpConnection {
     server: Server,
     endpoint: Endpoint,
-    sender: Option<SendRequest<Full<Bytes>>>,
+    link: Option<Link>,
     pub transcript: Transcript,
+}
+
+/// An open connection, and the task that reads and writes it.
+struct Link {
+    sender: SendRequest<Full<Bytes>>,
+    traffic: JoinHandle<hyper::Result<()>>,
 }
 
 impl HttpConnection {
@@ -89,16 +97,25 @@ impl HttpConnection {
         self.transcript.sent(request.body());
 
         // A server may close the connection after any response.
-        let is_open = match &mut self.sender {
-            Some(sender) => sender.ready().await.is_ok(),
+        let is_open = match &mut self.link {
+            Some(link) => link.sender.ready().await.is_ok(),
             None => false,
         };
         if !is_open {
-            self.sender = Some(self.open().await?);
+            self.link = Some(self.open().await?);
         }
-        let sender = self.sender.as_mut().expect("the connection is open");
-        let response = sender.send_request(request.map(Full::new)).await.map_err(unavailable)?;
-        let (head, body) = response.into_parts();
+        let link = self.link.as_mut().expect("the connection is open");
+        let mut response = pin!(link.sender.send_request(request.map(Full::new)));
+        let response = tokio::select! {
+            response = &mut response => response,
+            _ = &mut link.traffic => {
+                // hyper fails a request that was queued while its connection closed only when the
+                // sender is dropped.
+                self.link = None;
+                response.await
+            }
+        };
+        let (head, body) = response.map_err(unavailable)?.into_parts();
         self.transcript.received(head.status.to_string() + &header_lines(&head.headers));
         let body =
             Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(unavailable)?.to_bytes();
@@ -106,7 +123,7 @@ impl HttpConnection {
         Ok(Response::from_parts(head, body))
     }
 
-    async fn open(&self) -> Result<SendRequest<Full<Bytes>>> {
+    async fn open(&self) -> Result<Link> {
         let stream = self.endpoint.connect().await?;
         let Some(tls) = &self.server.tls else { return handshake(stream).await };
         let name = ServerName::try_from(self.endpoint.host().to_owned());
@@ -126,15 +143,12 @@ impl HttpConnection {
     }
 }
 
-async fn handshake(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-) -> Result<SendRequest<Full<Bytes>>> {
+async fn handshake(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Result<Link> {
     // Some small servers know the names of headers only with capital letters.
     let mut builder = http1::Builder::new();
     let handshake = builder.title_case_headers(true).handshake(TokioIo::new(stream));
     let (sender, traffic) = handshake.await.map_err(without_effect)?;
-    tokio::spawn(traffic);
-    Ok(sender)
+    Ok(Link { sender, traffic: tokio::spawn(traffic) })
 }
 
 fn header_lines(headers: &HeaderMap) -> String {

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use hyper::HeaderMap;
 use tokio::time::{Instant, sleep};
 
-use super::driver::{Driver, RETRY_PAUSE, START_TIMEOUT, is_fatal, within};
+use super::driver::{CONNECT_TIMEOUT, Driver, RETRY_PAUSE, START_TIMEOUT, is_fatal, within};
 use crate::error::{Error, Result};
 pub use plimsoll::PlimsollDriver;
 use url::Url;
@@ -149,8 +149,11 @@ impl Target {
     /// The driver passes the problems that the user should see at once to `warn`.
     pub async fn open(&self, is_starting: bool, warn: fn(&str)) -> Result<Arc<dyn Driver>> {
         let deadline = Instant::now() + START_TIMEOUT;
+        // A server that starts may lose a request, which must leave time for another attempt.
+        let is_repeated = is_starting && !matches!(self.store, ForeignStore::Exec(_));
+        let time_limit = if is_repeated { CONNECT_TIMEOUT } else { 2 * START_TIMEOUT };
         loop {
-            match within(2 * START_TIMEOUT, self.open_once(warn)).await {
+            match within(time_limit, self.open_once(warn)).await {
                 Err(error) if is_starting && !is_fatal(&error) && Instant::now() < deadline => {
                     sleep(RETRY_PAUSE).await;
                 }

@@ -84,9 +84,9 @@ fn minio_ignores_two_conditions_and_needs_a_signature_and_trust() {
 
     fs::copy(folder.path().join("certs/public.crt"), folder.path().join("trusted.pem")).unwrap();
     let promises = "--promise=absent-key,conditional-delete,lists";
-    let report = fuzz(&folder, &[&url, &start, promises, "--for=3s", "--report=bugs.md"], 1);
+    let report = fuzz(&folder, &[&url, &start, promises, "--report=bugs.md"], 1);
     assert_eq!(violated(&report), ["absent-key", "conditional-delete"]);
-    assert_ne!(report["promises"]["lists"]["situations"], 0, "{report}");
+    assert_eq!(report["promises"]["lists"]["verdict"], "holds", "{report}");
     let page = fs::read_to_string(folder.path().join("bugs.md")).unwrap();
     assert!(
         page.contains("> if-match: \"") && page.contains("> authorization: (hidden)"),
@@ -109,10 +109,30 @@ fn json_api_passes_on_two_endpoints() {
         port(0),
         port(1)
     );
-    let arguments =
-        [&url, "--for=3s", "--faults=drop-answer"].into_iter().chain(starts.map(String::as_str));
-    let report = fuzz(&folder, &arguments.collect::<Vec<_>>(), 0);
-    assert_ne!(report["promises"]["fresh-reads"]["situations"], 0, "{report}");
+    let arguments: Vec<_> = [&url].into_iter().chain(starts).map(String::as_str).collect();
+    fuzz(&folder, &[&arguments[..], &["--for=3s", "--faults=drop-answer"]].concat(), 0);
+    let report = fuzz(&folder, &[&arguments[..], &["--promise=fresh-reads"]].concat(), 0);
+    assert_eq!(report["promises"]["fresh-reads"]["verdict"], "holds", "{report}");
+}
+
+#[test]
+fn starting_server_may_leave_its_first_request_unanswered() {
+    if !is_installed("python3") {
+        return;
+    }
+    let (folder, port) = (tempdir().unwrap(), free_ports(1));
+    let server = format!(
+        r#"import socket, time
+listener = socket.create_server(("127.0.0.1", {port}))
+ignored, (second, _) = listener.accept(), listener.accept()
+second.recv(9999)
+second.sendall(b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n")
+time.sleep(60)"#
+    );
+    fs::write(folder.path().join("server.py"), server).unwrap();
+    let url = format!("http://127.0.0.1:{port}");
+    let error = fuzz_error(&folder, &[&url, "--start=exec python3 server.py"]);
+    assert!(error.contains("403 Forbidden"), "{error}");
 }
 
 #[test]
