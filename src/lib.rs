@@ -36,9 +36,11 @@
 //! | `raft`, `crdt`, `gossip` | the protocols, without IO |
 //! | `node`, `http` | the networked node; its metrics and health checks |
 //! | `grpc` | a server for other languages: gRPC, and JSON over HTTP |
+//! | `simulation` | hooks with which the simulators lower limits; programs do not need it |
 //! | `cli` | the program `plimsoll` |
 //!
-//! The default features are `cli`, `serde` and `blocking`, which together include all others.
+//! The default features are `cli`, `serde` and `blocking`, which together include all others
+//! except `simulation`.
 
 // The groups follow the layers of the architecture. A module imports only from lower layers.
 cfg_if::cfg_if! {

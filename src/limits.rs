@@ -6,7 +6,50 @@
 //! The state machine depends on some of these constants, so all nodes of a cluster must have the same.
 //! Limits that a configuration sets, such as `max_size`, apply before a command enters the log.
 
+#[cfg(feature = "simulation")]
+#[doc(hidden)]
+pub mod simulated;
+
 pub use crate::old_names::limits::*;
+
+/// Returns the value of a limit. A simulator may have lowered it.
+macro_rules! limit {
+    ($name:ident) => {{
+        #[cfg(feature = "simulation")]
+        let value = $crate::limits::simulated::value(stringify!($name), $name);
+        #[cfg(not(feature = "simulation"))]
+        let value = $name;
+        value
+    }};
+}
+
+/// Returns a condition that is true when a limit or timeout takes effect. A simulator counts that.
+macro_rules! crossed {
+    ($name:ident, $is_crossed:expr) => {{
+        let (_, is_crossed) = ($name, $is_crossed);
+        #[cfg(feature = "simulation")]
+        if is_crossed {
+            $crate::limits::simulated::count(stringify!($name));
+        }
+        is_crossed
+    }};
+}
+
+/// Returns `amount > LIMIT`, with [`limit`] and [`crossed`].
+macro_rules! exceeds {
+    ($amount:expr, $name:ident) => {
+        $crate::limits::crossed!($name, $amount > $crate::limits::limit!($name))
+    };
+}
+
+/// Returns `amount >= LIMIT`, with [`limit`] and [`crossed`].
+macro_rules! reaches {
+    ($amount:expr, $name:ident) => {
+        $crate::limits::crossed!($name, $amount >= $crate::limits::limit!($name))
+    };
+}
+
+pub(crate) use {crossed, exceeds, limit, reaches};
 
 /// Maximum length of a key, in bytes of UTF-8.
 pub const KEY_BYTES_MAX: usize = 1_024;
@@ -56,6 +99,11 @@ pub const SESSION_REPLIES_MAX: u64 = 1_024;
 
 /// Maximum revision in a snapshot: half of `u64::MAX`, so that later writes cannot overflow it.
 pub const REVISION_MAX: u64 = u64::MAX >> 1;
+
+/// Greatest fencing token at which a restored cluster continues.
+///
+/// Seven trillion further tokens stay below 2^53, up to which JavaScript and LuaJIT count exactly.
+pub const RESTORED_TOKEN_MAX: u64 = 9_000_000_000_000_000;
 
 /// Maximum number of revisions that a store keeps for watches.
 pub const HISTORY_REVISIONS_MAX: usize = 8_192;
@@ -183,13 +231,16 @@ pub const SANDBOX_FORMAT_ARGUMENTS_MAX: usize = 64;
 pub const SANDBOX_DATE_FORMAT_BYTES_MAX: usize = 256;
 
 /// Maximum number of requests that wait at a Raft node. Further requests fail.
-pub const RAFT_REQUESTS_MAX: usize = if IS_SIMULATION { 256 } else { 4_096 };
+pub const RAFT_REQUESTS_MAX: usize = 4_096;
+
+/// Time without progress of a disk or of replication after which a node is not ready, in milliseconds.
+pub const NODE_STALL_MS_MAX: u64 = 5_000;
 
 /// Maximum number of simultaneous disk writes of a Raft node.
 pub const RAFT_UNSYNCED_WRITES_MAX: usize = 8;
 
 /// Maximum size of the log entries in one Raft message, in bytes. A larger entry is sent alone.
-pub const RAFT_MESSAGE_BYTES_MAX: u64 = if IS_SIMULATION { 8 << 10 } else { 1 << 20 };
+pub const RAFT_MESSAGE_BYTES_MAX: u64 = 1 << 20;
 
 /// Maximum number of unacknowledged messages from a leader to one member.
 pub const RAFT_INFLIGHT_MESSAGES_MAX: usize = 64;
@@ -294,10 +345,10 @@ pub const HANDSHAKE_MS_MAX: u64 = 5_000;
 pub const GREETING_TEXT_BYTES_MAX: usize = 1_024;
 
 /// Maximum number of messages that wait at a node. Further senders wait.
-pub const NODE_INBOX_MAX: usize = if IS_SIMULATION { 64 } else { 4_096 };
+pub const NODE_INBOX_MAX: usize = 4_096;
 
 /// Maximum number of calls in the inbox of a node's CRDT replicas. Further callers wait for room.
-pub const CRDT_INBOX_MAX: usize = if IS_SIMULATION { 64 } else { 4_096 };
+pub const CRDT_INBOX_MAX: usize = 4_096;
 
 /// Maximum number of CRDT namespaces for which a node announces its `durable` setting.
 ///
@@ -306,7 +357,7 @@ pub const CRDT_CLAIMS_MAX: usize = 64;
 
 /// Maximum size of the messages in the inbox of a node's CRDT replicas, in bytes. The node drops
 /// further messages, and their senders repeat them.
-pub const CRDT_INBOX_BYTES_MAX: usize = if IS_SIMULATION { 128 << 10 } else { 64 << 20 };
+pub const CRDT_INBOX_BYTES_MAX: usize = 64 << 20;
 
 /// Size of the records that a durable replica writes and syncs together, in bytes. A single record
 /// can be larger.
@@ -322,31 +373,31 @@ pub const CRDT_SNAPSHOT_BYTES_MIN: u64 = 4 << 20;
 
 /// Maximum number of connections to each address of a node. It is lower if the process cannot open
 /// enough files. The node closes further connections.
-pub const CONNECTIONS_MAX: usize = if IS_SIMULATION { 64 } else { 4_096 };
+pub const CONNECTIONS_MAX: usize = 4_096;
 
 /// Maximum size of the send queue for one member, in bytes.
 ///
 /// The node drops messages that do not fit. The protocols retransmit lost messages.
-pub const LINK_BYTES_MAX: usize = if IS_SIMULATION { 40 << 10 } else { 64 << 20 };
+pub const LINK_BYTES_MAX: usize = 64 << 20;
 
 /// Maximum time that a request of a client waits at a node, in milliseconds. A longer timeout
 /// counts as this.
 pub const CLIENT_TIMEOUT_MS_MAX: u64 = 600_000;
 
 /// Maximum number of unanswered requests on a client connection. Further requests wait.
-pub const CLIENT_REQUESTS_MAX: usize = if IS_SIMULATION { 16 } else { 1_024 };
+pub const CLIENT_REQUESTS_MAX: usize = 1_024;
 
 /// Maximum size of the unanswered requests on a client connection, in bytes. Further requests wait.
-pub const CLIENT_REQUEST_BYTES_MAX: usize = if IS_SIMULATION { 32 << 10 } else { 16 << 20 };
+pub const CLIENT_REQUEST_BYTES_MAX: usize = 16 << 20;
 
 /// Maximum size of the unsent responses on a client connection, in bytes. Further requests wait.
-pub const CLIENT_ANSWER_BYTES_MAX: usize = if IS_SIMULATION { 32 << 10 } else { 16 << 20 };
+pub const CLIENT_ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// Maximum number of watches on a client connection. Further watches fail.
-pub const CLIENT_WATCHES_MAX: usize = if IS_SIMULATION { 8 } else { 1_024 };
+pub const CLIENT_WATCHES_MAX: usize = 1_024;
 
 /// Size of the unread changes of a watch at which the node pauses it, in bytes.
-pub const CLIENT_WATCH_BYTES_MAX: usize = if IS_SIMULATION { 16 << 10 } else { 8 << 20 };
+pub const CLIENT_WATCH_BYTES_MAX: usize = 8 << 20;
 
 /// Maximum number of simultaneous backups of a node by clients. Further backups fail.
 pub const CLIENT_BACKUPS_MAX: usize = 2;
@@ -442,7 +493,3 @@ pub const LOG_LINES_MAX: usize = 4_096;
 
 /// Maximum size of a batch in the write-ahead log, in bytes.
 pub const BATCH_BYTES_MAX: usize = 1 << 30;
-
-/// True in builds of the simulator. They use small limits for queues and connections, so that short
-/// runs reach these limits.
-const IS_SIMULATION: bool = cfg!(small_limits);

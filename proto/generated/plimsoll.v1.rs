@@ -365,7 +365,7 @@ pub struct InfoResponse {
 pub struct StatusRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusResponse {
-    /// True if the node knows a leader, or needs no cluster. The health service reports the same.
+    /// True if the node knows a leader and makes progress, or needs no cluster. The health service reports the same.
     #[prost(bool, tag = "1")]
     pub ready: bool,
     /// Name of this node. Empty without a cluster.

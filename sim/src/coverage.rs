@@ -4,9 +4,14 @@
 //! every [`Situation`] and every combination of operation and outcome ([`Cell`]).
 //! A count of zero after many seeds is an error of the simulator.
 
-use crate::clients::table::{CELLS, Cell};
+pub mod table;
+
+use plimsoll::limits::simulated::ByLimit;
+
 use crate::faults::FaultKind;
+use crate::limits::{self, RAFT, REPLICAS, never_crossed};
 pub use crate::old_names::Mark;
+use table::{CELLS, Cell};
 
 macro_rules! situations {
     ($($(#[doc = $doc:literal])* $name:ident = $text:literal,)+) => {
@@ -145,6 +150,8 @@ pub struct Coverage {
     operations: Vec<u64>,
     /// Number of runs for each combination of a fault and an event, such as a crash and a snapshot.
     pairs: Vec<u64>,
+    /// Number of times that each limit of the engine was crossed.
+    pub(crate) crossed_limits: ByLimit,
 }
 
 impl Default for Coverage {
@@ -153,6 +160,7 @@ impl Default for Coverage {
             faults: vec![0; FaultKind::ALL.len()],
             situations: vec![0; Situation::ALL.len()],
             operations: vec![0; CELLS],
+            crossed_limits: ByLimit::new(),
             pairs: vec![0; FaultKind::ALL.len() * Situation::ALL.len()],
         }
     }
@@ -201,6 +209,7 @@ impl Coverage {
         add_counts(&mut self.faults, &run.faults);
         add_counts(&mut self.situations, &run.situations);
         add_counts(&mut self.operations, &run.operations);
+        limits::add(&mut self.crossed_limits, &run.crossed_limits);
 
         // Count each pair of a fault (such as a crash) and a situation (such as a change of leader)
         // that occurred in this run.
@@ -214,11 +223,12 @@ impl Coverage {
 
     /// Lists everything that never occurred in the simulations.
     ///
-    /// The list covers kinds of faults, client operations, and situations such as a leader change.
+    /// The list covers kinds of faults, limits, client operations, and situations such as a leader change.
     #[must_use]
     pub fn find_all_gaps(&self) -> Vec<String> {
         let expects_operations = true;
-        self.find_gaps(|_fault| true, |_situation| true, expects_operations)
+        let limits = never_crossed(&[RAFT, REPLICAS].concat(), &self.crossed_limits);
+        [self.find_gaps(|_fault| true, |_situation| true, expects_operations), limits].concat()
     }
 
     /// Lists what the simulations were expected to test, but never did.
@@ -308,6 +318,11 @@ impl Coverage {
         text += "situations\n";
         for &situation in Situation::ALL {
             text += &format!("  {:>9}  {}\n", self.situation_count(situation), situation.as_str());
+        }
+
+        text += "limits\n";
+        for (name, count) in &self.crossed_limits {
+            text += &format!("  {count:>9}  {name}\n");
         }
 
         // Each cell is one kind of operation with one outcome, such as a `put` that has a conflict.

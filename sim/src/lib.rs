@@ -12,6 +12,10 @@
 //! A [`scenario`] sets the rates of the faults and the parts of a node that take part. The seed of
 //! a run determines all [`choices`], such as message delays and faults.
 //!
+//! Imports point one way. From the bottom: `names`, `rng`, `packet`; `faults`, `trace`, `coverage`;
+//! `scenario`, `choices`; `promises`, `report`, `replica_workload`; `world`; `clients`; `runner`,
+//! `production`; `cli`.
+//!
 //! `docs/simulation.md` explains the simulator. Its examples run as tests of this crate.
 //!
 //! The cfg `madsim` adds a second simulator, `production`. It runs the complete production node on
@@ -31,12 +35,15 @@ pub mod clients;
 pub mod convergence;
 pub mod coverage;
 pub mod faults;
+mod limits;
 mod names;
 mod old_names;
+mod packet;
 mod panics;
 #[cfg(madsim)]
 pub mod production;
 pub mod promises;
+mod replica_workload;
 pub mod report;
 pub mod rng;
 pub mod runner;

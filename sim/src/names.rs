@@ -7,8 +7,8 @@ use std::fmt;
 
 use plimsoll::raft::RaftId;
 
-use crate::world::host_of;
-
+/// Width of the lowest field of a Raft id, in bits. This field identifies the simulated computer.
+pub(crate) const HOST_BITS: u32 = 8;
 /// Maximum number of nodes in a simulated cluster.
 pub(crate) const NODES_MAX: u8 = 8;
 /// Highest number of a simulated node's disk. The first disk is number 1, its replacement 2.
@@ -50,7 +50,7 @@ impl fmt::Display for MemberName {
 fn decode_node_and_disk(id: u64) -> Option<(NodeName, u64)> {
     // The lowest byte is the index of the node. The higher bytes count the disks that it has had.
     let node_index = host_of(RaftId(id));
-    let disk_number = id >> 8;
+    let disk_number = id >> HOST_BITS;
     let is_simulated_id = node_index < NODES_MAX && (1..=DISK_NUMBER_MAX).contains(&disk_number);
     is_simulated_id.then_some((NodeName(node_index), disk_number))
 }
@@ -70,10 +70,25 @@ pub(crate) fn parse_node(text: &str) -> Result<u8, String> {
     index.map_err(|_| format!("{text:?} is not the name of a node, such as n0"))
 }
 
+/// Returns the Raft id of the node on a simulated computer.
+///
+/// A node that loses its disk must rejoin as a new member, so the id includes the disk's number.
+/// The computer's first disk is number 1.
+#[must_use]
+pub const fn raft_id(host_index: u8, disk_number: u64) -> RaftId {
+    RaftId((disk_number << HOST_BITS) | (host_index as u64 + 1))
+}
+
+/// Returns the index of the simulated computer that runs the node with this Raft id.
+#[must_use]
+pub const fn host_of(id: RaftId) -> u8 {
+    // The low byte of the id is the index of the host plus one.
+    ((id.0 & 0xff) as u8).wrapping_sub(1)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::world::raft_id;
 
     #[test]
     fn member_is_named_after_its_node() {

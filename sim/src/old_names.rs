@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use plimsoll::crdt::StartOptions;
 
 use crate::choices::{Choices, Schedule, Subject};
-use crate::clients::table::Cell;
 use crate::convergence::repair::{Repair, ReplicaPair};
 use crate::convergence::swarm::Swarm;
+use crate::coverage::table::Cell;
 use crate::coverage::{Coverage, Situation};
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::Rng;
@@ -21,6 +21,9 @@ use crate::world::HostClock;
 // Programs may import the variants of these enums, which a type alias does not allow.
 pub use crate::coverage::Situation as Mark;
 pub use crate::trace::EventKind as What;
+
+// `promises` re-exports this trait.
+pub use crate::world::Invariant;
 
 /// Deprecated alias of [`RunOptions`].
 #[deprecated(note = "renamed to `RunOptions`")]
@@ -296,6 +299,12 @@ impl Swarm {
     pub fn start_of(&self, id: u64, number: u64) -> StartOptions {
         self.start_parameters(id, number)
     }
+}
+
+/// Command line of `cargo madsim`, at the path where programs expect it.
+#[cfg(madsim)]
+pub mod production_cli {
+    pub use crate::cli::production::main;
 }
 
 /// Old module paths, kept for compatibility. The root of the crate re-exports them.

@@ -11,12 +11,15 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use plimsoll::limits::simulated;
+
 use crate::choices::Schedule;
 use crate::clients::Clients;
 use crate::clients::locks::{self, LockClients};
 use crate::clients::scripted::ScriptedClient;
 use crate::coverage::Coverage;
 use crate::faults::Rates;
+use crate::limits;
 #[allow(deprecated)]
 pub use crate::old_names::Manner;
 pub use crate::panics::quiet_panics;
@@ -137,14 +140,6 @@ pub struct Report {
 }
 
 impl Report {
-    pub(crate) const fn simulated_time(&self) -> Duration {
-        self.simulated
-    }
-
-    pub(crate) const fn real_time(&self) -> Duration {
-        self.wall
-    }
-
     /// Creates the report of a finished simulation. `world` is the simulated cluster.
     fn from_world(
         world: &World,
@@ -300,12 +295,18 @@ fn run_on_this_thread(
     let plan = job.plan();
     let trace_filter = options.trace_filter();
 
+    let lowered = limits::draw(plan.natural, limits::of_scenario(&plan.scenario));
+    let lowered_text = limits::describe(&lowered);
+    simulated::start(lowered);
+
     let clients = new_workload(&plan);
     let mut world = World::new(plan, job.fault_source(), clients, trace_filter)
         .expect("a new cluster violates no invariant");
     prepare(&mut world);
-    let result = world.run();
-    report_end_of_run(&world, result, started_at)
+    let result = world.run().map_err(|violation| violation.with_details(&lowered_text));
+    let mut report = report_end_of_run(&world, result, started_at);
+    report.coverage.crossed_limits = simulated::finish();
+    report
 }
 
 /// Returns the report of a finished run. `started_at` is the real time at which its setup began.
@@ -322,7 +323,16 @@ fn report_end_of_run(
     if let Err(violation) = &mut result {
         let timestamp_replacements = Replacements::for_timestamps_since(WALL_START_MS);
         violation.details = timestamp_replacements.apply(&violation.details);
-        failure = Some(Failure::from_world(world, violation, &timestamp_replacements));
+        failure = Some(Failure::from_trace(
+            world.trace(),
+            world.time(),
+            world.is_over(),
+            violation,
+            |note| {
+                timestamp_replacements.apply(&note.format_line(|payload| world.describe(payload)))
+            },
+            world.overview().lines().map(str::to_owned).collect(),
+        ));
     }
     Report::from_world(world, result, failure, real_time)
 }

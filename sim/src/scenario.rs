@@ -15,13 +15,14 @@ mod rates;
 use plimsoll::limits::RAFT_SNAPSHOT_KEPT_BYTES;
 
 use crate::coverage::Situation;
-use crate::faults::{FaultKind, Rates};
+use crate::faults::{Aim, FaultKind, Rates};
 use crate::rng::Rng;
 pub(crate) use plan::Parts;
 pub use plan::{HOSTS_MAX, Plan};
 use rates::{
     CALM, CLOCKS, CRASHES, CRDT, DISKS, ELECTIONS, FOUNDING, LAGGARDS, LOCKS, LOST_MAJORITY,
-    MEMBERSHIP, NETWORK, NON_NETWORK, RACES, REPLICAS_ONLY, RESTARTS, TTL, UPGRADE,
+    MEMBERSHIP, NETWORK, NON_NETWORK, OUTAGES, POWER_FAILURES, RACES, REPLICAS_ONLY, RESTARTS, TTL,
+    UPGRADE,
 };
 
 /// Constant mixed into a simulation's seed to derive a separate seed for its settings.
@@ -76,7 +77,34 @@ impl Scenario {
             ),
             build("locks", "clients compete for a lock", LOCKS, overrides::several_nodes),
             build("upgrade", "nodes get a newer release", UPGRADE, overrides::membership_changes),
+            build("outages", "faults outlast all timeouts", OUTAGES, overrides::slow_snapshots)
+                .aimed_at(Aim::LongOutages),
+            build(
+                "power-failures",
+                "disks fail in segment changes and recoveries",
+                POWER_FAILURES,
+                overrides::tiny_segments,
+            )
+            .aimed_at(Aim::SegmentChanges),
+            build(
+                "limits",
+                "the limits of Raft are small",
+                &raft_faults,
+                overrides::mix_all_features,
+            ),
+            build(
+                "crdt-limits",
+                "the limits of the replicas are small",
+                CRDT,
+                overrides::switch_to_crdt,
+            )
+            .aimed_at(Aim::LongOutages),
         ]
+    }
+
+    const fn aimed_at(mut self, aim: Aim) -> Self {
+        self.rates.aim = aim;
+        self
     }
 
     /// Returns the built-in scenario with this name.

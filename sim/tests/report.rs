@@ -39,8 +39,10 @@ fn word_after<'a>(text: &'a str, before: &str) -> &'a str {
 fn every_cluster_mutant_is_caught() {
     // A run of `upgrade` is long, so the search starts at a seed that is known to find the bug.
     let scenarios = BTreeMap::from([
+        ("cluster id is saved before the first snapshot", ("founding", 1)),
         ("format switches without the learners", ("upgrade", 16)),
         ("new leader forgets the format", ("upgrade", 3)),
+        ("queued replica records count as durable", ("crdt", 1)),
         ("recovery returns to an earlier term", ("lost-majority", 1)),
         ("replicated deadline is rounded up", ("crdt", 1)),
         ("response from before a restart is accepted", ("disks", 1)),

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::limits::{CLIENT_SESSIONS_MAX, SESSION_REPLIES_MAX};
+use crate::limits::{CLIENT_SESSIONS_MAX, SESSION_REPLIES_MAX, limit};
 
 pub use crate::old_names::check::session::*;
 
@@ -70,7 +70,7 @@ impl<R: Clone> Sessions<R> {
             Session { retry_floor: 0, replies: BTreeMap::new(), last_access: self.access_clock };
         self.sessions.insert(name, session);
 
-        if self.sessions.len() > CLIENT_SESSIONS_MAX {
+        if self.sessions.len() > limit!(CLIENT_SESSIONS_MAX) {
             let oldest = self.sessions.iter().min_by_key(|(_, session)| session.last_access);
             let (&oldest_name, _) = oldest.expect("at least one session exists");
             self.sessions.remove(&oldest_name);
@@ -95,7 +95,7 @@ impl<R: Clone> Sessions<R> {
         if seq < session.retry_floor {
             return Admission::Refused(SessionRejection::TooLow);
         }
-        if seq - session.retry_floor >= SESSION_REPLIES_MAX {
+        if seq - session.retry_floor >= limit!(SESSION_REPLIES_MAX) {
             return Admission::Refused(SessionRejection::TooHigh);
         }
 

@@ -191,6 +191,7 @@ async fn execute(command: Command) -> Exit {
         Command::Backup(args) => admin::backup(args).await,
         Command::Restore(args) => admin::restore(&args),
         Command::Recover(args) => admin::recover(&args),
+        Command::RepairClock(args) => admin::repair_clock(args).await,
         Command::Bench(args) => bench::bench(args).await,
         Command::Node(args) => node::node(args).await,
         Command::Init(args) => init::init(&args),

@@ -2,6 +2,8 @@
 //!
 //! The node reports its state through its log.
 
+use std::path::PathBuf;
+
 use super::args::NodeArgs;
 use super::log::Log;
 use super::output::error_text;
@@ -40,7 +42,7 @@ async fn run(args: NodeArgs) -> Result<Exit, Error> {
     };
     let node = node.handle().clone();
     let options = engine.config().cluster().expect("its node was opened");
-    let server = match start_server(&engine).await {
+    let server = match start_server(&engine, args.config).await {
         Ok(server) => server,
         Err(error) => {
             engine.close().await;
@@ -70,9 +72,9 @@ async fn run(args: NodeArgs) -> Result<Exit, Error> {
 }
 
 /// Starts the server for gRPC and JSON, if the configuration has one.
-async fn start_server(engine: &Plimsoll) -> Result<Option<Server>, Error> {
+async fn start_server(engine: &Plimsoll, config: PathBuf) -> Result<Option<Server>, Error> {
     let Some(options) = engine.config().grpc() else { return Ok(None) };
-    Server::start(engine, options).await.map(Some)
+    Server::start_with_config(engine, options, Some(config)).await.map(Some)
 }
 
 /// Raises the soft limit on open files, which is often only 1,024, towards the hard limit.

@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use super::{BACKOFF_MAX, BACKOFF_MIN};
+use super::{BACKOFF_MAX, BACKOFF_MIN, CONNECT_TIMEOUT};
+use crate::limits::{crossed, reaches};
 use crate::transport::TransportError;
 
 /// Backoff state of a client: its failed attempts to connect, and the pause before the next one.
@@ -39,6 +40,7 @@ impl ConnectAttempts {
         if self.is_round_over {
             self.failures.clear();
         }
+        crossed!(CONNECT_TIMEOUT, matches!(error, TransportError::Timeout { .. }));
         self.failures.push((address.to_owned(), error));
 
         // As long as the round has untried addresses, there is no reason to wait.
@@ -56,6 +58,7 @@ impl ConnectAttempts {
         // Otherwise, pause before the next round, and back off exponentially.
         let pause = self.next_pause;
         self.next_pause = (2 * pause).min(BACKOFF_MAX);
+        reaches!(pause, BACKOFF_MAX);
         NextAttempt::AfterPause(pause)
     }
 

@@ -37,12 +37,30 @@ pub struct Backup {
 
 impl Backup {
     pub(super) async fn start_download(options: &ClientOptions, timeout: Duration) -> Result<Self> {
-        let deadline = deadline_after(timeout);
-        let mut connection = connect_to_any(options, deadline).await?;
+        let connection = connect_to_any(options, deadline_after(timeout)).await?;
+        Self::request(connection, ClientRequest::Backup, timeout)
+    }
 
+    /// Starts to download the entries of the durable CRDT stores. Returns None for an older node.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn of_replica(
+        client: &super::Client,
+        timeout: Duration,
+    ) -> Result<Option<Self>> {
+        let connection = connect_to_any(&client.shared.options, deadline_after(timeout)).await?;
+        let is_supported = connection.receiver.format > crate::kv::FIRST_FORMAT;
+        is_supported
+            .then(|| Self::request(connection, ClientRequest::ReplicaBackup, timeout))
+            .transpose()
+    }
+
+    fn request(
+        mut connection: Connection,
+        request: ClientRequest,
+        timeout: Duration,
+    ) -> Result<Self> {
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        let frame =
-            ClientFrame::Request { id: REQUEST_ID, timeout_ms, request: ClientRequest::Backup };
+        let frame = ClientFrame::Request { id: REQUEST_ID, timeout_ms, request };
         connection.sender.push(&frame.encode()).map_err(|error| interrupted_error(&error))?;
         Ok(Self {
             connection,

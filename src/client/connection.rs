@@ -28,7 +28,7 @@ use super::pending::{PendingRequest, PendingRequests, ResponseSender};
 use super::{BACKOFF_MAX, BACKOFF_MIN, ClientOptions, KEEPALIVE_PERIOD, SILENCE_MAX};
 use crate::error::Outcome;
 use crate::kv::FIRST_FORMAT;
-use crate::limits::CLIENT_WATCH_BYTES_MAX;
+use crate::limits::{CLIENT_WATCH_BYTES_MAX, crossed, exceeds, reaches};
 use crate::protocol::{
     ClientFrame, ClientRequest, ClientResponse, GOODBYE_ID, NodeFrame, time_left,
 };
@@ -255,7 +255,10 @@ impl ConnectionTask {
                     let Ok(()) = sender.push(&ClientFrame::Alive.encode()) else { return Ok(()) };
                     ConnectionVerdict::Keep
                 }
-                () = sleep_until(last_received + SILENCE_MAX) => ConnectionVerdict::SwitchNodeNow,
+                () = sleep_until(last_received + SILENCE_MAX) => {
+                    crossed!(SILENCE_MAX, true);
+                    ConnectionVerdict::SwitchNodeNow
+                }
             };
 
             match verdict {
@@ -312,7 +315,7 @@ impl ConnectionTask {
             sender.push(&ClientFrame::Cancel(id).encode())?;
         }
 
-        while sender.buffered() < SEND_BUFFER_BYTES_MAX
+        while !reaches!(sender.buffered(), SEND_BUFFER_BYTES_MAX)
             && let Some(id) = self.unsent_requests.pop_front()
         {
             // The request may have been canceled, or may have timed out.
@@ -409,7 +412,7 @@ impl ConnectionTask {
         // Queue the response for the watch's reader, and count the bytes that it has yet to read.
         let response_bytes = response.approximate_bytes();
         let unread_before = unread_bytes.fetch_add(response_bytes, Ordering::Relaxed);
-        let is_reader_too_slow = unread_before + response_bytes > CLIENT_WATCH_BYTES_MAX;
+        let is_reader_too_slow = exceeds!(unread_before + response_bytes, CLIENT_WATCH_BYTES_MAX);
         let is_reader_gone = responses.send(response).is_err();
 
         if is_reader_gone || is_reader_too_slow {
@@ -445,7 +448,7 @@ impl ConnectionTask {
             // If the connected node got the request but didn't respond in time, we ask it to
             // cancel the request, and switch to another node for later requests.
             let is_node_too_slow = was_sent && self.is_connected;
-            if is_node_too_slow {
+            if crossed!(RESPONSE_GRACE_PERIOD, is_node_too_slow) {
                 self.cancellations_to_send.push(id);
                 verdict = ConnectionVerdict::SwitchNodeAfterDraining;
             }

@@ -34,7 +34,7 @@ use crate::entry::{ListQuery, Version};
 use crate::error::{Error, Outcome, Result};
 use crate::keyspace::Keyspace;
 use crate::kv::{Command, MachinePage, QualifiedKey, Record};
-use crate::limits::{CLIENT_REQUESTS_MAX, CLIENT_TIMEOUT_MS_MAX, KEY_BYTES_MAX};
+use crate::limits::{CLIENT_REQUESTS_MAX, CLIENT_TIMEOUT_MS_MAX, KEY_BYTES_MAX, crossed, limit};
 use crate::protocol::{
     AppliedWrite, ClientRequest, ClientResponse, NodeStatus, Read, ReadPosition, rejection_for,
     time_left,
@@ -165,7 +165,7 @@ impl Client {
             observer,
             main_task: OnceLock::new(),
             replica_task: OnceLock::new(),
-            request_permits: Semaphore::new(CLIENT_REQUESTS_MAX),
+            request_permits: Semaphore::new(limit!(CLIENT_REQUESTS_MAX)),
             next_request_id: AtomicU64::new(1),
         };
         Self { shared: Arc::new(shared) }
@@ -328,7 +328,7 @@ impl Client {
         }
     }
 
-    /// Starts a backup of all data, on a separate connection.
+    /// Starts a backup of all Raft stores, on a separate connection.
     ///
     /// The backup must start within `timeout`. Each call of [`Backup::next`] has the same time
     /// limit.
@@ -400,6 +400,7 @@ impl Client {
 
     /// Waits until the client may start another request. Returns None if the deadline passes first.
     async fn acquire_permit(&self, deadline: Instant) -> Option<SemaphorePermit<'_>> {
+        crossed!(CLIENT_REQUESTS_MAX, self.shared.request_permits.available_permits() == 0);
         let acquire = self.shared.request_permits.acquire();
         let acquired = tokio::time::timeout(time_left(deadline), acquire).await.ok()?;
         acquired.ok()

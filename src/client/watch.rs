@@ -20,6 +20,7 @@ use crate::entry::Version;
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::kv::RevisionChange;
+use crate::limits::reaches;
 use crate::protocol::{ClientRequest, ClientResponse};
 
 /// Minimum time between two restarts of an interrupted watch.
@@ -112,7 +113,10 @@ impl ClientWatch {
                 }
                 ClientResponse::Watching { .. } => {}
                 // Drop the stream, so that `next_response` restarts the watch.
-                ClientResponse::Failed(_temporary_failure) => self.stream = None,
+                ClientResponse::Failed(_temporary_failure) => {
+                    reaches!(self.next_restart_at.elapsed() + RESTART_PERIOD, RESTART_TIMEOUT);
+                    self.stream = None;
+                }
                 permanent_error => {
                     return Err(self.end_with_error(response_to_error(permanent_error)));
                 }

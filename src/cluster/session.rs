@@ -29,6 +29,9 @@ use crate::kv::{
 use crate::protocol::{AppliedWrite, time_left};
 use crate::raft::{ClientSession, Failure};
 
+/// Ten years. A longer timeout, such as `Duration::MAX`, counts as this.
+const TIMEOUT_WITHOUT_OVERFLOW: Duration = Duration::from_hours(87_600);
+
 /// Connection to a cluster that executes each write exactly once.
 pub struct ClusterSession {
     access: ClusterAccess,
@@ -72,7 +75,7 @@ impl ClusterSession {
     /// If the outcome is unknown, `details.operation` contains the id of the write for
     /// [`ClusterSession::resolve`].
     pub async fn write(&self, action: Action, timeout: Duration) -> Result<CommandResult> {
-        let deadline = Instant::now() + timeout;
+        let deadline = Instant::now() + timeout.min(TIMEOUT_WITHOUT_OVERFLOW);
         // The client session can expire at any time. Then start over in a new session.
         loop {
             self.open_if_needed(deadline).await?;
@@ -97,7 +100,7 @@ impl ClusterSession {
         write_id: &str,
         timeout: Duration,
     ) -> Result<(Action, CommandResult)> {
-        let deadline = Instant::now() + timeout;
+        let deadline = Instant::now() + timeout.min(TIMEOUT_WITHOUT_OVERFLOW);
 
         // Resend the write with its original sequence number, so that it executes at most once.
         let unresolved = self.unresolved_write(write_id);
@@ -114,12 +117,13 @@ impl ClusterSession {
         // reply, and this reply may be wrong.
         let mut state = self.lock_state();
         let is_first_reply = state.unresolved.remove(write_id).is_some();
-        if !is_first_reply {
+        // Newer writes may also have taken its place in the session while this copy was on its way.
+        if !is_first_reply || is_rejected(&reply, RejectionReason::SequenceTooLow) {
             return Err(forgotten_error(write_id));
         }
 
         // The saved replies are also lost when the client session expires.
-        if is_session_expired(&reply) {
+        if is_rejected(&reply, RejectionReason::SessionExpired) {
             state.expire(stamp.session);
             return Err(session_expired_error());
         }
@@ -195,7 +199,9 @@ impl ClusterSession {
             self.access.write(command, time_left(deadline)).await;
 
         match answer {
-            Ok(AppliedWrite { reply, .. }) if is_session_expired(&reply) => {
+            Ok(AppliedWrite { reply, .. })
+                if is_rejected(&reply, RejectionReason::SessionExpired) =>
+            {
                 self.lock_state().expire(stamp.session);
                 // If the write was sent twice, the first copy may have been executed before the
                 // session expired.
@@ -279,12 +285,8 @@ impl fmt::Debug for ClusterSession {
     }
 }
 
-/// Returns true if the cluster has rejected a write because it no longer knows the client session.
-fn is_session_expired(reply: &CommandResult) -> bool {
-    matches!(
-        reply,
-        CommandResult::Refused(Rejection { reason: RejectionReason::SessionExpired, .. })
-    )
+fn is_rejected(reply: &CommandResult, expected: RejectionReason) -> bool {
+    matches!(reply, CommandResult::Refused(Rejection { reason, .. }) if *reason == expected)
 }
 
 fn session_expired_error() -> Error {

@@ -36,7 +36,7 @@ use super::trie_comparison::TrieComparison;
 use super::write_id_set::WriteIdSet;
 use crate::hlc::HybridTime;
 use crate::kv::QualifiedKey;
-use crate::limits::CRDT_TRIE_NODES_PER_MESSAGE_MAX;
+use crate::limits::{CRDT_CHUNK_BYTES, CRDT_TRIE_NODES_PER_MESSAGE_MAX, crossed, limit, reaches};
 
 /// Progress of a replica that copies its missing entries from another replica, the *server*.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -124,8 +124,9 @@ impl Exchange {
 
             // Send hashes from our Merkle trie, to find the keys that the server has deleted.
             Phase::CompareKeys(comparison) => {
-                let node_hashes =
-                    comparison.next_nodes(own_state.map.trie(), CRDT_TRIE_NODES_PER_MESSAGE_MAX);
+                let node_hashes = comparison
+                    .next_nodes(own_state.map.trie(), limit!(CRDT_TRIE_NODES_PER_MESSAGE_MAX));
+                reaches!(node_hashes.len(), CRDT_TRIE_NODES_PER_MESSAGE_MAX);
                 ExchangeQuery::Nodes(node_hashes)
             }
 
@@ -280,8 +281,11 @@ impl Exchange {
         };
 
         // Descend further into the parts of the server's Merkle trie that differ from ours.
-        let server_leaves =
-            comparison.handle_nodes(own_trie, CRDT_TRIE_NODES_PER_MESSAGE_MAX, server_nodes);
+        let server_leaves = comparison.handle_nodes(
+            own_trie,
+            limit!(CRDT_TRIE_NODES_PER_MESSAGE_MAX),
+            server_nodes,
+        );
         let is_comparison_over = comparison.is_over();
 
         // A leaf lists the server's keys under one path. Check our entries against that list.
@@ -431,7 +435,8 @@ pub(super) fn respond(
 /// Returns the nodes of the hash trie whose hashes differ from the requester's hashes.
 fn differing_nodes(trie: &Trie, requester_hashes: Vec<(TriePath, u128)>) -> ExchangeData {
     let mut differing = Vec::new();
-    for (path, requester_hash) in requester_hashes.into_iter().take(CRDT_TRIE_NODES_PER_MESSAGE_MAX)
+    for (path, requester_hash) in
+        requester_hashes.into_iter().take(limit!(CRDT_TRIE_NODES_PER_MESSAGE_MAX))
     {
         if let Some(node) = trie.node_if_different(path, requester_hash) {
             differing.push((path, node));
@@ -455,7 +460,7 @@ fn next_chunk(
     // Fill the chunk. The last entry may overflow it, so even a huge entry gets sent.
     let mut entries = Vec::new();
     let mut bytes = 0;
-    while bytes < chunk_bytes
+    while !crossed!(CRDT_CHUNK_BYTES, bytes >= chunk_bytes)
         && let Some(entry) = unsent.next()
     {
         bytes += entry.key_bytes().len() + entry.size();

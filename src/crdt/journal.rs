@@ -11,7 +11,7 @@ use imbl::Vector;
 
 use super::rule::MemberList;
 use super::saved_state::SavedState;
-use crate::limits::CRDT_PENDING_RECORDS_MAX;
+use crate::limits::{CRDT_PENDING_RECORDS_MAX, reaches};
 
 /// Tracks which changes to a CRDT replica are already on disk, and which are still being saved.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -49,7 +49,7 @@ impl Journal {
         // We keep one state for each record that is still being written to disk. If there are too
         // many, let the changes accumulate for a later record.
         let records_being_written = self.pending.len();
-        if records_being_written >= CRDT_PENDING_RECORDS_MAX {
+        if reaches!(records_being_written, CRDT_PENDING_RECORDS_MAX) {
             return None;
         }
         // If nothing has changed, no record is needed.

@@ -17,7 +17,8 @@
 //! | 11, 12 | `accepts_sender`, `set_member_list` |
 //!
 //! The model `collection` searches the same rules exhaustively, for a single key and few writes. Most
-//! methods of [`ReplicaState`] have a counterpart in `models/src/collection/rule.rs`.
+//! methods of [`ReplicaState`] have a counterpart in `models/src/collection/rule.rs`, and
+//! `models/tests/replay` checks that both behave alike.
 //!
 //! This module handles no messages. `exchange.rs` decides when an exchange is complete, and
 //! `rule/joining.rs` when a replica that started without its data has joined.
@@ -264,7 +265,6 @@ impl ReplicaState {
         deleted_on_server: &Vector<Entry>,
     ) {
         // We've finished copying entries from another replica, the server.
-        self.record_reported_restarts(server_report);
         self.exchanged_with.insert(server_report.from.member);
 
         // If we must ignore the server's entries, then we haven't caught up with it.

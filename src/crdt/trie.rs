@@ -21,6 +21,7 @@ use super::entry::{Entry, HashedEntry};
 use super::trie_node::{BITS_PER_LEVEL, Changes, Content, Node, SubtreeStats, child_index};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::kv::QualifiedKey;
+use crate::limits::exceeds;
 
 /// Number of children per branch when replicas compare their Merkle tries: one per hex digit.
 pub const FANOUT: usize = 16;
@@ -123,7 +124,7 @@ impl Trie {
         }
 
         // Describe a small subtree by its keys, and a large subtree by the hashes of its children.
-        if subtree.entry_count <= LEAF_KEYS_MAX || path.depth == DEPTH_MAX {
+        if !exceeds!(subtree.entry_count, LEAF_KEYS_MAX) || path.depth == DEPTH_MAX {
             let keys = self.entries(path).into_iter().map(Entry::key).collect();
             return Some(TrieNode::Leaf(keys));
         }

@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 use triomphe::Arc;
 
 use super::entry::{Entry, HashedEntry};
+use crate::limits::{exceeds, limit};
 
 /// Number of key hash bits that each level of the trie uses to choose a child.
 pub(super) const BITS_PER_LEVEL: u8 = 2;
@@ -97,7 +98,7 @@ impl Node {
                 let child = &mut children[child_index(key_hash, depth)];
                 Self::update_entry(child, key_hash, to_remove, to_insert, depth + 1);
                 // Collapse a small subtree into one bucket, to save memory.
-                if node.stats.entry_count < BRANCH_ENTRIES_MIN {
+                if node.stats.entry_count < limit!(BRANCH_ENTRIES_MIN) {
                     node.content = Content::Bucket(node.entries().into_iter().cloned().collect());
                 }
             }
@@ -105,7 +106,7 @@ impl Node {
                 let old_entry = to_remove.map(|old| old.entry);
                 let new_entry = to_insert.map(|new| new.entry);
                 replace_in_bucket(entries, old_entry, new_entry);
-                if entries.len() > BUCKET_ENTRIES_MAX && depth < DEPTH_MAX {
+                if exceeds!(entries.len(), BUCKET_ENTRIES_MAX) && depth < DEPTH_MAX {
                     node.content = split_bucket(entries, depth);
                 }
             }

@@ -9,6 +9,7 @@ use triomphe::Arc;
 
 use super::entry::Entry;
 use super::stamp::{Author, WriteId};
+use crate::limits::{limit, reaches};
 
 /// Maximum number of entries in a block.
 const BLOCK_ENTRIES_MAX: usize = 32;
@@ -51,7 +52,7 @@ impl WriteIndex {
             && old.write_id() == id
         {
             *old = entry;
-        } else if block.len() < BLOCK_ENTRIES_MAX {
+        } else if !reaches!(block.len(), BLOCK_ENTRIES_MAX) {
             block.insert(position, entry);
             self.len += 1;
         } else if belongs_at_end {
@@ -59,7 +60,7 @@ impl WriteIndex {
             self.insert_into_next_or_new_block(entry);
         } else {
             // Split the full block, and try again.
-            let second_half = block.split_off(BLOCK_ENTRIES_MAX / 2);
+            let second_half = block.split_off(limit!(BLOCK_ENTRIES_MAX) / 2);
             self.blocks.insert(second_half[0].write_id(), Arc::new(second_half));
             self.insert(entry);
         }
@@ -90,7 +91,7 @@ impl WriteIndex {
     /// The block must have room, and must hold writes of the replica that made the write `id`.
     fn take_next_block_with_room(&mut self, id: WriteId) -> Option<Arc<Vec<Entry>>> {
         let (&next_start, next_block) = self.blocks.get_next(&id)?;
-        if next_start.author != id.author || next_block.len() >= BLOCK_ENTRIES_MAX {
+        if next_start.author != id.author || next_block.len() >= limit!(BLOCK_ENTRIES_MAX) {
             return None;
         }
         self.blocks.remove(&next_start)
@@ -150,7 +151,7 @@ impl WriteIndex {
         // Move the entries into the previous block if they fit. Otherwise, put this block back,
         // unless it is empty and can simply be discarded.
         if let Some((_, previous)) = previous_block
-            && previous.len() + block.len() <= BLOCK_ENTRIES_MAX
+            && previous.len() + block.len() <= limit!(BLOCK_ENTRIES_MAX)
         {
             previous.extend(block.iter().cloned());
         } else if !block.is_empty() {

@@ -22,6 +22,7 @@ use super::message::Incoming;
 use super::pusher::Pusher;
 use crate::clock::Now;
 use crate::crdt::{Author, Body, Envelope, MemberId, MemberList, Replica, WriteIdSet};
+use crate::limits::{exceeds, limit};
 
 /// Duration of a gossip round in milliseconds. A replica announces its recent writes once a round.
 const GOSSIP_ROUND_MS: u64 = 200;
@@ -165,7 +166,8 @@ impl Disseminator {
         // Garbage-collect the tombstones of deletes that all members have received.
         if now_ms >= self.tombstone_gc_due_ms {
             self.tombstone_gc_due_ms = now_ms + TOMBSTONE_GC_INTERVAL_MS;
-            self.replica.drop_tombstones(TOMBSTONES_PER_GC_MAX, context.now);
+            exceeds!(self.replica.map().tombstones_len(), TOMBSTONES_PER_GC_MAX);
+            self.replica.drop_tombstones(limit!(TOMBSTONES_PER_GC_MAX), context.now);
         }
 
         self.push_new_writes(context);

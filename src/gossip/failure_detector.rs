@@ -20,7 +20,7 @@ use foca::{Config, Foca, NoCustomBroadcast, Notification, PeriodicParams, Runtim
 use super::peer::{Peer, PeerCodec};
 use super::random::Random;
 use crate::crdt::MemberId;
-use crate::limits::{GOSSIP_PACKET_BYTES_MAX, GOSSIP_PEERS_MAX};
+use crate::limits::{GOSSIP_PACKET_BYTES_MAX, GOSSIP_PEERS_MAX, crossed};
 
 /// Interval in milliseconds at which this node pings another one.
 const PING_INTERVAL_MS: u64 = 1_000;
@@ -223,6 +223,7 @@ impl SwimRuntime {
             return;
         }
 
+        crossed!(SUSPICION_TIMEOUT_MS, !is_up);
         let node = KnownPeer { peer: peer.clone(), is_up, since_ms: self.now_ms };
         self.peers.insert(peer.id, node);
     }

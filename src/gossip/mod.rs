@@ -10,7 +10,7 @@
 //! # Duties of the caller
 //! 1. **Save what the replicas need.** Points 1 to 5 and 8 in [`crate::crdt`] apply. Use
 //!    [`Node::poll_record`], [`Node::handle_durable`], [`Node::wanted_reservation`] and
-//!    [`Node::reserve`].
+//!    [`Node::reserve`], or let `folder::Persister` call them.
 //! 2. **Drive the node.** Call [`Node::tick`] at the time that [`Node::due_ms`] returns. After each call
 //!    to the node, send all messages from [`Node::poll_transmit`]. They may be lost, repeated, reordered
 //!    and late.
@@ -34,6 +34,8 @@ mod call_context;
 mod dissemination;
 mod failure_detector;
 mod fetcher;
+#[doc(hidden)]
+pub mod folder;
 mod lag;
 mod message;
 mod node;

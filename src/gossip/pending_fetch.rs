@@ -5,6 +5,7 @@
 //! estimates in reliable transport protocols", 1987).
 
 use crate::crdt::{MemberId, WriteIdSet};
+use crate::limits::{crossed, limit, reaches};
 
 const TIMEOUT_MS_MIN: u64 = 500;
 const TIMEOUT_MS_MAX: u64 = 8_000;
@@ -64,19 +65,23 @@ impl PendingFetch {
         self.retries = 0;
     }
 
-    pub const fn has_timed_out(&self, now_ms: u64) -> bool {
-        now_ms >= self.sent_ms + self.timeout_ms
+    pub fn has_timed_out(&self, now_ms: u64) -> bool {
+        crossed!(TIMEOUT_MS_MIN, now_ms >= self.sent_ms + self.timeout_ms)
     }
 
-    pub const fn may_retry(&self) -> bool {
-        let retries_max = if self.has_responded { RETRIES_MAX_AFTER_RESPONSE } else { RETRIES_MAX };
-        self.retries < retries_max
+    pub fn may_retry(&self) -> bool {
+        if self.has_responded {
+            !reaches!(self.retries, RETRIES_MAX_AFTER_RESPONSE)
+        } else {
+            !reaches!(self.retries, RETRIES_MAX)
+        }
     }
 
     /// Records that the request was sent again, and increases the timeout by half.
     pub fn record_retry(&mut self, now_ms: u64) {
         self.sent_ms = now_ms;
         self.retries += 1;
-        self.timeout_ms = (self.timeout_ms + self.timeout_ms / 2).min(TIMEOUT_MS_MAX);
+        self.timeout_ms = (self.timeout_ms + self.timeout_ms / 2).min(limit!(TIMEOUT_MS_MAX));
+        reaches!(self.timeout_ms, TIMEOUT_MS_MAX);
     }
 }

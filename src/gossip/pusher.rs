@@ -12,7 +12,7 @@ use super::call_context::CallContext;
 use super::message::Outgoing;
 use super::recent_writes::{RecentWrites, announcement_rounds, split_into_messages};
 use crate::crdt::{MemberId, PushedWrite, Replica, WriteIdSet};
-use crate::limits::GOSSIP_PUSHED_BYTES_MAX;
+use crate::limits::{GOSSIP_PUSHED_BYTES_MAX, exceeds};
 
 /// Minimum interval between two batches of new writes, in milliseconds.
 const PUSH_INTERVAL_MS: u64 = 10;
@@ -162,7 +162,7 @@ impl Pusher {
         }
 
         // Large writes are too costly to push. Members see their ids, and fetch them instead.
-        let is_small = |write: &PushedWrite| write.entry.size() <= GOSSIP_PUSHED_BYTES_MAX;
+        let is_small = |write: &PushedWrite| !exceeds!(write.entry.size(), GOSSIP_PUSHED_BYTES_MAX);
         let (small_writes, large_writes): (Vec<_>, Vec<_>) = writes.into_iter().partition(is_small);
         if !large_writes.is_empty() {
             self.schedule_sending_all_write_ids();

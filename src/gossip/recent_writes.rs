@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use super::FANOUT;
 use crate::crdt::{PushedWrite, WriteId, WriteIdSet};
-use crate::limits::{CRDT_CHUNK_BYTES, GOSSIP_CACHE_BYTES_MAX};
+use crate::limits::{CRDT_CHUNK_BYTES, GOSSIP_CACHE_BYTES_MAX, exceeds};
 
 /// Number of extra gossip rounds for which a write stays cached, to serve late requests.
 ///
@@ -39,7 +39,7 @@ impl RecentWrites {
             self.writes.push_back(CachedWrite { write, rounds_left });
         }
 
-        while self.total_bytes > GOSSIP_CACHE_BYTES_MAX
+        while exceeds!(self.total_bytes, GOSSIP_CACHE_BYTES_MAX)
             && let Some(oldest) = self.writes.pop_front()
         {
             self.total_bytes -= approximate_size(&oldest.write);
@@ -112,7 +112,7 @@ pub(super) fn split_into_messages(mut writes: &[PushedWrite]) -> Vec<&[PushedWri
         let mut bytes = 0;
         let fits = |write: &&PushedWrite| {
             bytes += approximate_size(write);
-            bytes <= CRDT_CHUNK_BYTES
+            !exceeds!(bytes, CRDT_CHUNK_BYTES)
         };
         let count = writes.iter().take_while(fits).count().max(1);
         let (chunk, rest) = writes.split_at(count);

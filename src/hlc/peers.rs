@@ -9,7 +9,7 @@
 //! one. So a successor is chosen from the messages that arrive in the second half of its lifetime.
 
 use crate::clock::{Now, UnixMillis};
-use crate::limits::CLOCK_REPORT_MS_MAX;
+use crate::limits::{CLOCK_REPORT_MS_MAX, exceeds, limit};
 
 /// Estimates of other nodes' wall clocks, to detect a wrong local clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -103,7 +103,7 @@ impl PeerReports {
         }
 
         // A slow clock never exceeds its best report, so keep a recent report as the successor.
-        let expires_soon = self.best.age_ms(now) > CLOCK_REPORT_MS_MAX / 2;
+        let expires_soon = self.best.age_ms(now) > limit!(CLOCK_REPORT_MS_MAX) / 2;
         if expires_soon && self.successor.is_none_or(is_exceeded) {
             self.successor = Some(report);
         }
@@ -123,7 +123,7 @@ impl Report {
     /// Returns the current time of the reported clock, or None if the report has expired.
     fn estimate(&self, now: Now) -> Option<UnixMillis> {
         let age_ms = self.age_ms(now);
-        if age_ms > CLOCK_REPORT_MS_MAX {
+        if exceeds!(age_ms, CLOCK_REPORT_MS_MAX) {
             return None;
         }
         Some(self.wall.after(age_ms))

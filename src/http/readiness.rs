@@ -73,6 +73,11 @@ impl Readiness {
 
 /// Executes an empty read. It succeeds after a majority has confirmed the leader.
 async fn read_from(node: &NodeHandle) -> CheckResult {
+    // The read does not touch the disk of the CRDT replicas.
+    let health = *node.health.borrow();
+    if let Some(problem) = health.problem().filter(|_| health.is_disk_stalled) {
+        return Err(problem.to_owned());
+    }
     let read = node.request(Request::Read, READ_TIMEOUT);
     match timeout(Duration::from_millis(HTTP_PROBE_MS_MAX), read).await {
         Ok(Ok(_)) => Ok(()),

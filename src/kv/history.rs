@@ -14,7 +14,7 @@ use super::key::QualifiedKey;
 use super::record::{Record, byte_string_len, encoded_len};
 use crate::codec::varint_len;
 use crate::entry::{Entry, Event, EventKind};
-use crate::limits::{HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX};
+use crate::limits::{HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX, exceeds};
 
 /// Changes that one command made to the entries. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,7 +139,8 @@ impl History {
     }
 
     fn exceeds_limits(&self) -> bool {
-        self.changes.len() > HISTORY_REVISIONS_MAX || self.size_bytes > HISTORY_BYTES_MAX
+        exceeds!(self.changes.len(), HISTORY_REVISIONS_MAX)
+            || exceeds!(self.size_bytes, HISTORY_BYTES_MAX)
     }
 
     fn remove_oldest(&mut self) {

@@ -20,7 +20,7 @@ use super::record::Record;
 use super::session::{CachedResult, ClientSession};
 use crate::clock::UnixMillis;
 use crate::entry::{EventKind, Version};
-use crate::limits::{REMOVALS_MAX, TTL_MS_MAX};
+use crate::limits::{REMOVALS_MAX, TTL_MS_MAX, limit};
 
 /// Result of checking an invariant of a decoded snapshot.
 pub(super) type Validation = Result<(), InvalidSnapshot>;
@@ -118,7 +118,7 @@ impl StateMachine {
             CommandResult::Written(write) => self.check_write_results(std::slice::from_ref(write)),
             CommandResult::Transacted(writes) => self.check_write_results(writes),
             CommandResult::Advanced(expired_entries_removed) => require(
-                *expired_entries_removed <= REMOVALS_MAX,
+                *expired_entries_removed <= limit!(REMOVALS_MAX),
                 InvalidSnapshot::should_have("a removal count within the limit"),
             ),
             CommandResult::SessionOpened(child_id) => {

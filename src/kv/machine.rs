@@ -26,7 +26,7 @@ use super::writes_hash::WritesHash;
 use crate::clock::UnixMillis;
 use crate::codec::Writer;
 use crate::entry::{Condition, EventKind, Version};
-use crate::limits::REMOVALS_MAX;
+use crate::limits::{REMOVALS_MAX, limit, reaches};
 
 /// Replicated key-value state machine. Cloning takes constant time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -199,8 +199,9 @@ impl StateMachine {
     /// Removes at most [`REMOVALS_MAX`] entries per call, so that the state machine is never busy
     /// for long.
     fn remove_expired(&mut self) -> Vec<KeyEvent> {
-        let expired = self.entries.expired(self.log_time).take(REMOVALS_MAX);
+        let expired = self.entries.expired(self.log_time).take(limit!(REMOVALS_MAX));
         let keys: Vec<_> = expired.cloned().collect();
+        reaches!(keys.len(), REMOVALS_MAX);
         for key in &keys {
             self.entries.remove(key);
         }

@@ -14,7 +14,7 @@ use super::page::{KeyPage, PageQuery};
 use super::record::Record;
 use crate::clock::UnixMillis;
 use crate::entry::ListQuery;
-use crate::limits::REMOVALS_MAX;
+use crate::limits::{REMOVALS_MAX, limit};
 
 /// Page of the keys and records that [`StateMachine::list`] returns.
 pub type MachinePage = KeyPage<Arc<Record>>;
@@ -137,7 +137,7 @@ impl StateMachine {
         };
 
         // One command can only remove the first `REMOVALS_MAX` expired keys.
-        let removable_keys = self.entries.expired(now).take(REMOVALS_MAX);
+        let removable_keys = self.entries.expired(now).take(limit!(REMOVALS_MAX));
         let freed_keys = removable_keys.filter(|key| !is_put_back(key));
 
         // To save time, we stop counting as soon as we have enough.

@@ -22,7 +22,7 @@ use super::wire::{decode_result, encode_result, encode_session_id};
 use super::writes_hash::WritesHash;
 use crate::clock::UnixMillis;
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::limits::{CLIENT_SESSIONS_MAX, SESSION_REPLIES_MAX};
+use crate::limits::{CLIENT_SESSIONS_MAX, SESSION_REPLIES_MAX, exceeds, limit};
 
 /// Byte that announces the hash of a cached result. No encoded result starts with it.
 const HASH_FOLLOWS: u8 = 0xff;
@@ -71,7 +71,7 @@ impl Sessions {
     /// Opens a session. If there are too many, the least recently used one is evicted.
     pub fn open(&mut self, id: SessionId) {
         self.upsert(id, ClientSession::opened_at(id.index));
-        if self.sessions.len() > CLIENT_SESSIONS_MAX {
+        if exceeds!(self.sessions.len(), CLIENT_SESSIONS_MAX) {
             self.evict_least_recently_used();
         }
     }
@@ -168,8 +168,8 @@ impl ClientSession {
     }
 
     /// Returns true if `seq` is in the range of sequence numbers that the client may currently use.
-    pub const fn is_in_window(&self, seq: u64) -> bool {
-        seq >= self.min_retry_seq && seq - self.min_retry_seq < SESSION_REPLIES_MAX
+    pub fn is_in_window(&self, seq: u64) -> bool {
+        seq >= self.min_retry_seq && seq - self.min_retry_seq < limit!(SESSION_REPLIES_MAX)
     }
 
     /// Removes the oldest cached result, if the client will no longer retry its command.

@@ -37,7 +37,7 @@ use super::wire::{
 };
 use crate::clock::UnixMillis;
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::limits::{CLIENT_SESSIONS_MAX, REVISION_MAX};
+use crate::limits::{CLIENT_SESSIONS_MAX, REVISION_MAX, limit, reaches};
 
 #[cfg(test)]
 mod tests;
@@ -45,7 +45,7 @@ mod tests;
 const MAGIC: &[u8] = b"PLIMKV";
 const DIGEST_BYTES: usize = 16;
 /// Target size of the chunks in which a snapshot is encoded, in bytes.
-const CHUNK_BYTES: usize = 64 << 10;
+const SNAPSHOT_PART_BYTES: usize = 64 << 10;
 
 // Lower limits for the size of encoded items, in bytes. If the rest of a snapshot is too short for
 // a number of items, the decoder rejects that number.
@@ -167,6 +167,27 @@ impl StateMachine {
         let history = History::starting_after(machine.revision);
         Ok(Self { epoch, sessions: Sessions::default(), history, ..machine })
     }
+
+    /// Lets a state machine that was just restored continue after a greater revision.
+    #[cfg(feature = "node")]
+    pub(crate) fn skip_to_revision(&mut self, revision: u64) {
+        self.revision = self.revision.max(revision);
+        self.history = History::starting_after(self.revision);
+    }
+
+    /// Sets back the log time of a state machine that was just restored. Each entry keeps the time
+    /// that it has left.
+    #[cfg(feature = "cli")]
+    pub(crate) fn set_time_back(&mut self, now: UnixMillis) {
+        let step_ms = self.log_time.0.saturating_sub(now.0);
+        self.log_time.0 -= step_ms;
+        for (key, record) in self.entries.clone().iter() {
+            let Some(deadline) = record.deadline else { continue };
+            let deadline = Some(UnixMillis(deadline.0.saturating_sub(step_ms).max(1)));
+            let moved = super::Record::new(key, record.value.clone(), record.version, deadline);
+            self.entries.insert(key, Arc::new(moved));
+        }
+    }
 }
 
 /// Iterator over the parts of an encoded snapshot.
@@ -191,8 +212,8 @@ impl Iterator for SnapshotParts {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        // Encode the next chunk of the snapshot. Its last entry may overshoot `CHUNK_BYTES`.
-        let mut writer = Writer::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 4);
+        // Encode the next chunk of the snapshot. Its last entry may overshoot `SNAPSHOT_PART_BYTES`.
+        let mut writer = Writer::with_capacity(SNAPSHOT_PART_BYTES + SNAPSHOT_PART_BYTES / 4);
         let start = match &self.progress {
             Progress::NotStarted => {
                 self.state_machine.encode_header(&mut writer);
@@ -229,7 +250,7 @@ fn encode_entries(
     for (key, record) in entries.range(start) {
         encode_key(writer, key);
         encode_record(writer, record);
-        if writer.len() >= CHUNK_BYTES {
+        if reaches!(writer.len(), SNAPSHOT_PART_BYTES) {
             // This chunk of the snapshot is full. The next chunk resumes after this key.
             return Some(key.clone());
         }
@@ -275,7 +296,7 @@ fn encode_sessions(writer: &mut Writer, sessions: &Sessions) {
 fn decode_sessions(reader: &mut Reader) -> Decoded<Sessions> {
     // Reject a count of sessions that could not fit into the remaining bytes.
     let count = reader.count(MIN_BYTES_PER_SESSION, "the number of sessions")?;
-    if count > CLIENT_SESSIONS_MAX {
+    if count > limit!(CLIENT_SESSIONS_MAX) {
         return Err(reader.expected("a session count within the limit"));
     }
 

@@ -1,7 +1,11 @@
 //! Runs the blocking operations of a [`Storage`] outside the threads of the async runtime.
 
-use tokio::task::spawn_blocking;
+use std::sync::Arc;
 
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::options::NodeObserver;
 use crate::storage::{Disk, Storage, StorageError};
 
 /// Wrapper that runs the blocking operations of a storage on a separate thread, one at a time.
@@ -10,11 +14,29 @@ use crate::storage::{Disk, Storage, StorageError};
 /// dropped there, and the wrapper stays empty.
 pub(super) struct AsyncStorage<D> {
     storage: Option<Storage<D>>,
+    /// Source of the latency of a simulated disk. None in production.
+    observer: Option<Arc<dyn NodeObserver>>,
 }
 
 impl<D: Disk + Send + 'static> AsyncStorage<D> {
-    pub const fn new(storage: Storage<D>) -> Self {
-        Self { storage: Some(storage) }
+    pub fn new(storage: Storage<D>, observer: Option<Arc<dyn NodeObserver>>) -> Self {
+        Self { storage: Some(storage), observer }
+    }
+
+    /// Returns a future that runs disk work on a separate thread, beside the other operations.
+    ///
+    /// A simulated latency passes here, when the work is fixed, so that new work arrives during it.
+    pub fn job<T: Send + 'static, F: FnOnce() -> Result<T, StorageError> + Send + 'static>(
+        &self,
+        work: F,
+    ) -> impl Future<Output = Result<T, String>> + Send + use<D, T, F> {
+        let latency = self.observer.as_ref().map(|observer| observer.disk_wait());
+        async move {
+            if let Some(latency) = latency {
+                sleep(latency).await;
+            }
+            run_blocking(work).await
+        }
     }
 
     /// Returns the storage, for calls that do not touch the disk.
@@ -42,7 +64,7 @@ impl<D: Disk + Send + 'static> AsyncStorage<D> {
         // even if the operation fails. Only a panic or the end of the runtime loses it.
         let mut storage =
             self.storage.take().expect("every earlier operation has returned the storage");
-        let task = run_blocking(move || {
+        let task = self.job(move || {
             let result = operation(&mut storage);
             Ok((storage, result))
         });

@@ -1,21 +1,34 @@
-//! Reads backup files, and starts a new cluster from a backup or from one member of a lost cluster.
-//!
-//! Format of a backup file:
+//! Format of backup files, with the primitives of [`crate::codec`]:
 //!
 //! ```text
-//! "PLIMBK"  format version: byte  snapshot of the state machine  xxh3 of all before: fixed
+//! "PLIMBK"  format version: byte
+//! <entries of the durable CRDT stores, each: key, value, deadline: optional>
+//! snapshot of the state machine
+//! <size of the entries: fixed>
+//! xxh3 of all before: fixed
 //! ```
+//!
+//! Only version 2 has the parts in angle brackets. A backup without such entries has version 1.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::storage_error;
+use crate::clock::UnixMillis;
+use crate::codec::{DecodeError, Reader, Writer};
+use crate::crdt;
 use crate::error::{Error, Result};
-use crate::raft::{self, ClusterId, Identity, Member, Recovery};
-use crate::storage::{Disk, Recovered, Storage, StorageOptions};
+use crate::kv::QualifiedKey;
+use crate::kv::wire::{decode_key, decode_value};
+use crate::value::Encoded;
 
-/// First bytes of every backup file: the file signature "PLIMBK", then the format version 1.
+/// First bytes of a backup of only the Raft stores: the signature "PLIMBK", then the format version 1.
 pub const BACKUP_HEAD: &[u8] = b"PLIMBK\x01";
+
+/// First bytes of a backup that also has entries of CRDT stores.
+pub(crate) const BACKUP_HEAD_WITH_REPLICA: &[u8] = b"PLIMBK\x02";
+
+/// Key, value and deadline of an entry in a CRDT store.
+pub(crate) type ReplicaEntry = (QualifiedKey, Encoded, Option<UnixMillis>);
 
 /// File signature of a backup of any format version.
 const SIGNATURE: &[u8] = b"PLIMBK";
@@ -27,11 +40,16 @@ const CHECKSUM_BYTES: usize = 8;
 const COMPRESSION_FORMATS: [(&[u8], &str); 4] =
     [(b"\x1f\x8b", "gzip"), (b"\x28\xb5\x2f\xfd", "zstd"), (b"\xfd7zXZ", "xz"), (b"BZh", "bzip2")];
 
-/// Returns the snapshot of the state machine in a backup file.
+/// Returns the snapshot of the state machine in a backup file, without the entries of CRDT stores.
 ///
 /// # Errors
-/// `INVALID` if the bytes are not a complete, undamaged backup of this format version.
+/// `INVALID` if the bytes are not a complete, undamaged backup of a known format version.
 pub fn read_backup(bytes: &Bytes) -> Result<Bytes> {
+    read_whole_backup(bytes).map(|(snapshot, _)| snapshot)
+}
+
+/// Returns the snapshot of the state machine and the entries of CRDT stores in a backup file.
+pub(crate) fn read_whole_backup(bytes: &Bytes) -> Result<(Bytes, Vec<ReplicaEntry>)> {
     let invalid = |why: &str| Err(Error::invalid(format!("cannot read the backup: {why}")));
 
     // A backup consists of a head (signature and format version), a snapshot, and a checksum.
@@ -46,7 +64,7 @@ pub fn read_backup(bytes: &Bytes) -> Result<Bytes> {
     if !bytes.starts_with(SIGNATURE) {
         return invalid("it is not a backup of Plimsoll");
     }
-    if !bytes.starts_with(BACKUP_HEAD) {
+    if !bytes.starts_with(BACKUP_HEAD) && !bytes.starts_with(BACKUP_HEAD_WITH_REPLICA) {
         return invalid("it has an unknown format version; use a newer release of Plimsoll");
     }
 
@@ -58,94 +76,35 @@ pub fn read_backup(bytes: &Bytes) -> Result<Bytes> {
     if bytes[checksum_start..] != xxh3_64(&bytes[..checksum_start]).to_be_bytes() {
         return invalid("it is incomplete or damaged; copy it again");
     }
-    Ok(bytes.slice(BACKUP_HEAD.len()..checksum_start))
-}
-
-/// Restores a backup into an empty data directory, as a new cluster with `member` as its only
-/// member.
-///
-/// `snapshot` is the result of [`read_backup`]. `cluster` is the id of the new cluster, and `epoch`
-/// becomes part of every key's version. Both must be fresh random numbers, so that neither nodes
-/// nor clients mistake the new cluster for the old one.
-///
-/// # Errors
-/// Fails with `INVALID` if the directory is not empty, or if `snapshot` is invalid. Also fails if
-/// the disk cannot be read or written.
-pub fn restore_to<D: Disk>(
-    disk: D,
-    member: Member,
-    snapshot: Bytes,
-    cluster: ClusterId,
-    epoch: u64,
-) -> Result<()> {
-    let (storage, old_data) = open(disk)?;
-    if old_data.identity.is_some() || old_data.snapshot.is_some() {
-        return Err(Error::invalid("the data directory is not empty; restore into a new one"));
+    let content = bytes.slice(BACKUP_HEAD.len()..checksum_start);
+    if bytes.starts_with(BACKUP_HEAD) {
+        return Ok((content, Vec::new()));
     }
-
-    // `cluster` and `epoch` are random ids that set the new cluster apart from the old one.
-    let identity = Identity::new(member.id);
-    let new_cluster = raft::restore(&identity, member, snapshot, cluster, epoch)
-        .map_err(|error| Error::invalid(error.to_string()))?;
-    save_new_cluster(storage, new_cluster)
+    let parts = content.split_last_chunk().and_then(|(parts, size)| {
+        let (entries, snapshot) =
+            parts.split_at_checked(u64::from_be_bytes(*size).try_into().ok()?)?;
+        Some((
+            content.slice_ref(snapshot),
+            decode_replica_entries(content.slice_ref(entries)).ok()?,
+        ))
+    });
+    parts.map_or_else(|| invalid("its entries of CRDT stores are damaged"), Ok)
 }
 
-/// Starts a new cluster with the data of one member, and returns this member. Use it only if a
-/// majority of the old cluster is lost for good.
-///
-/// The new cluster rejects messages from the other old members. `cluster` is the id of the new
-/// cluster, and `epoch` becomes part of every key's version. Both must be fresh random numbers, so
-/// that neither nodes nor clients mistake the new cluster for the old one.
-///
-/// # Errors
-/// Fails with `INVALID` if the directory does not belong to a member of a cluster. Also fails if
-/// the disk cannot be read or written.
-pub fn recover_alone<D: Disk>(disk: D, cluster: ClusterId, epoch: u64) -> Result<Member> {
-    // When most members of a cluster are lost for good, a survivor can start a new cluster from its
-    // own data. First find out from the data directory which member the survivor is.
-    let (storage, old_data) = open(disk)?;
-    let Some(identity) = readable_identity(&old_data) else {
-        return Err(Error::invalid("the data directory does not belong to a cluster"));
-    };
-    let Some(survivor) = raft::own_member(&identity, &old_data) else {
-        return Err(Error::invalid(
-            "the data directory does not belong to a member: the node never joined the cluster, or \
-             was removed from it",
-        ));
-    };
-
-    // Keep the data, but make the survivor the only member. `cluster` and `epoch` are fresh random
-    // ids, so that neither old members nor clients mistake the new cluster for the old one.
-    let new_cluster =
-        raft::force_new_cluster(&identity, survivor.clone(), old_data, cluster, epoch)
-            .map_err(|error| Error::invalid(error.to_string()))?;
-    save_new_cluster(storage, new_cluster)?;
-    Ok(survivor)
+/// Appends a live entry of a CRDT replica to a backup.
+pub(super) fn encode_replica_entry(writer: &mut Writer, entry: &crdt::Entry) {
+    writer.bytes(entry.key_bytes());
+    writer.bytes(entry.value().expect("a live entry has a value").as_bytes());
+    writer.optional(entry.deadline().map(|deadline| deadline.0));
 }
 
-/// Returns the node's identity from its data directory, or None if it is missing or unreadable.
-fn readable_identity(stored: &Recovered) -> Option<Identity> {
-    let bytes = stored.identity.clone()?;
-    Identity::decode(bytes).ok()
-}
-
-/// Opens a data directory, and returns the data that it contains.
-fn open<D: Disk>(disk: D) -> Result<(Storage<D>, Recovered)> {
-    Storage::open(disk, StorageOptions::default()).map_err(|error| storage_error(&error))
-}
-
-/// Writes the initial data of a new cluster to a node's data directory.
-///
-/// The node's identity, which contains the new cluster id, is written last. A crash therefore never
-/// leaves the new cluster id on disk without the snapshot and the log.
-fn save_new_cluster<D: Disk>(mut storage: Storage<D>, recovery: Recovery) -> Result<()> {
-    let Recovery { snapshot: (meta, bytes), batch, identity } = recovery;
-    let saved = storage
-        .save_snapshot(meta, &bytes)
-        .and_then(|()| storage.write(&batch))
-        .and_then(|()| storage.sync())
-        .and_then(|()| storage.save_identity(&identity.encode()));
-    saved.map_err(|error| storage_error(&error))
+fn decode_replica_entries(bytes: Bytes) -> Result<Vec<ReplicaEntry>, DecodeError> {
+    let (mut reader, mut entries) = (Reader::new(bytes), Vec::new());
+    while reader.remaining() > 0 {
+        let (key, value) = (decode_key(&mut reader)?, decode_value(&mut reader)?);
+        entries.push((key, value, reader.optional("a deadline")?.map(UnixMillis)));
+    }
+    Ok(entries)
 }
 
 #[cfg(test)]

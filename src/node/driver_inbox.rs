@@ -38,6 +38,8 @@ pub(super) enum Input {
     Status(oneshot::Sender<DetailedStatus>),
     /// The background task that runs the CRDT replicas has failed. Contains the error message.
     ReplicasFailed(String),
+    /// The node is about to stop. The driver drops the sender once the cluster no longer needs it as leader.
+    HandOver(oneshot::Sender<()>),
     Stop,
 }
 

@@ -43,6 +43,7 @@ pub(super) struct RaftEvents {
     /// True if this node has already warned that it became leader while the voters' clocks were too
     /// far apart.
     has_warned_about_clocks: bool,
+    was_log_time_ahead: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -66,6 +67,7 @@ impl RaftEvents {
             was_removed: false,
             was_clock_wrong: false,
             has_warned_about_clocks: false,
+            was_log_time_ahead: false,
         }
     }
 
@@ -154,6 +156,18 @@ impl RaftEvents {
 
         self.log_if_clock_became_wrong_or_right(node.is_clock_wrong(now));
         self.warn_once_if_elected_despite_clock_skew(&status);
+    }
+
+    /// Warns once if the log time is far ahead of this node's clock, so that deadlines look late.
+    pub fn check_log_time(&mut self, node: &Node, now: Now, clock_bound_ms: u64) {
+        let lead_ms = node.machine().log_time().0.saturating_sub(now.wall.0);
+        if lead_ms > 2 * clock_bound_ms && !self.was_log_time_ahead {
+            let (node, seconds) = (&self.name, lead_ms / 1_000);
+            let fix = "if the clock is right now, stop the node and run plimsoll repair-clock";
+            warn!(target: CLOCK, node, seconds, fix, "the Raft stores are ahead of the clock");
+            self.was_log_time_ahead = true;
+        }
+        self.was_log_time_ahead &= lead_ms > 0;
     }
 
     /// Logs a message if this node's clock has just become wrong, or has just become right again.

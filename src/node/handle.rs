@@ -17,8 +17,10 @@ use crate::raft::{Failure, FailureReason, Request, Success};
 
 use super::driver_inbox::{DetailedStatus, Input, PendingRequest};
 use super::format::FormatPhase;
+use super::health::Health;
 use super::metrics::Metrics;
 use super::replica_driver::CrdtHandle;
+use crate::limits::{NODE_INBOX_MAX, crossed};
 
 /// Handle of a running node. Clones refer to the same node.
 #[derive(Clone)]
@@ -27,6 +29,7 @@ pub struct NodeHandle {
     pub(super) crdt: CrdtHandle,
     pub(super) published: watch::Receiver<PublishedState>,
     pub(super) format_phase: watch::Receiver<FormatPhase>,
+    pub(crate) health: watch::Receiver<Health>,
     /// Monotonic clock of the node.
     pub(super) monotonic: Arc<dyn Clock>,
     pub(super) metrics: Arc<Metrics>,
@@ -81,6 +84,7 @@ impl NodeHandle {
 
         // Queue the request for the Raft task. If that fails, the request has had no effect.
         let input = Input::Request(PendingRequest { request, deadline_ms, response_sender });
+        crossed!(NODE_INBOX_MAX, self.inbox.capacity() == 0);
         match tokio::time::timeout(timeout, self.inbox.send(input)).await {
             Err(_timed_out) => return Err(Failure::without_effect(FailureReason::Busy)),
             Ok(Err(_inbox_closed)) => return Err(Failure::without_effect(FailureReason::Stopped)),

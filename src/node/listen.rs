@@ -27,12 +27,12 @@ use super::owned_task::OwnedTask;
 use super::replica_driver::ClusterMembers;
 use crate::fork::Marked;
 use crate::kv::NEWEST_FORMAT;
-use crate::limits::{CONNECTIONS_MAX, HANDSHAKE_MS_MAX};
-use crate::transport::{FrameReceiver, Greeting, Role, Secret, accept, turn_away};
+use crate::limits::{CONNECTIONS_MAX, HANDSHAKE_MS_MAX, crossed, limit, reaches};
+use crate::transport::{FrameReceiver, Greeting, Role, Secret, TransportError, accept, turn_away};
 
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(HANDSHAKE_MS_MAX);
 /// This node closes an incoming connection from a peer if nothing arrives for this long.
-const SILENCE_TIMEOUT: Duration = KEEPALIVE_INTERVAL.saturating_mul(4);
+const PEER_SILENCE_TIMEOUT: Duration = KEEPALIVE_INTERVAL.saturating_mul(4);
 /// Maximum number of rejected connections to which the node is sending a "busy" notice at one time.
 ///
 /// Beyond this limit, the node closes excess connections without a notice.
@@ -81,9 +81,9 @@ impl WarningLimiter {
 impl Acceptor {
     /// Accepts and serves connections in an endless loop. Dropping the future closes all of them.
     pub async fn run(self, listener: Marked<TcpListener>) {
-        let connections_max = max_connections(max_open_files());
+        let connections_max = max_connections(max_open_files()).min(limit!(CONNECTIONS_MAX));
         let connection_permits = Arc::new(Semaphore::new(connections_max));
-        let busy_notice_permits = Arc::new(Semaphore::new(BUSY_NOTICES_MAX));
+        let busy_notice_permits = Arc::new(Semaphore::new(limit!(BUSY_NOTICES_MAX)));
         let mut tasks: Vec<OwnedTask> = Vec::new();
         loop {
             let Ok((stream, from)) = listener.accept().await else {
@@ -106,9 +106,13 @@ impl Acceptor {
             // Over the limit. Send a busy notice, so that a client tries another node at once.
             let why = format!("all {connections_max} connections are in use");
             self.report_rejection(ConnectionRejection::Full, from, &why);
+            crossed!(CONNECTIONS_MAX, true);
+            crossed!(BUSY_NOTICES_MAX, busy_notice_permits.available_permits() == 0);
             if let Ok(permit) = Arc::clone(&busy_notice_permits).try_acquire_owned() {
                 tasks.push(OwnedTask::spawn(async move {
+                    let started = Instant::now();
                     turn_away(stream, BUSY_NOTICE_TIMEOUT).await;
+                    reaches!(started.elapsed(), BUSY_NOTICE_TIMEOUT);
                     drop(permit);
                 }));
             }
@@ -123,6 +127,7 @@ impl Acceptor {
         let connection = match accepting.await {
             Ok(connection) => connection,
             Err(error) => {
+                crossed!(HANDSHAKE_MS_MAX, matches!(error, TransportError::Timeout { .. }));
                 let why = error.to_string();
                 return self.report_rejection(ConnectionRejection::Handshake, from, &why);
             }
@@ -226,8 +231,9 @@ impl Acceptor {
 
 /// Receives the next frame. Returns None if the connection has ended, failed or gone silent.
 async fn next_frame(receiver: &mut FrameReceiver) -> Option<Bytes> {
-    let received = timeout(SILENCE_TIMEOUT, receiver.receive()).await.ok()?;
-    received.ok().flatten()
+    let received = timeout(PEER_SILENCE_TIMEOUT, receiver.receive()).await;
+    crossed!(PEER_SILENCE_TIMEOUT, received.is_err());
+    received.ok()?.ok().flatten()
 }
 
 /// Returns the maximum number of connections per listening socket.

@@ -17,7 +17,7 @@ use super::namespace_settings::{PackedSetting, published_settings};
 use super::options::NodeOptions;
 use crate::codec::{Reader, Writer};
 use crate::error::{Error, Result};
-use crate::limits::GOSSIP_METADATA_BYTES_MAX;
+use crate::limits::{GOSSIP_ADDRESS_BYTES_MAX, GOSSIP_METADATA_BYTES_MAX};
 use crate::protocol::{Decoded, read_flag};
 use crate::raft::RaftId;
 
@@ -113,7 +113,7 @@ impl PublishedMetadata {
     /// Returns the metadata that a node with these options publishes.
     ///
     /// # Errors
-    /// `INVALID` if the metadata is too long for a gossip message.
+    /// `INVALID` if the metadata or the address is too long for a gossip message.
     pub fn from_options(options: &NodeOptions) -> Result<Self> {
         let metadata = Self {
             name: options.name.clone(),
@@ -130,6 +130,11 @@ impl PublishedMetadata {
                  metadata, at most {GOSSIP_METADATA_BYTES_MAX} are possible"
             );
             return Err(Error::invalid(message).with_detail("field", "cluster.name"));
+        }
+        if options.address().len() > GOSSIP_ADDRESS_BYTES_MAX {
+            let message =
+                format!("the advertised address is longer than {GOSSIP_ADDRESS_BYTES_MAX} bytes");
+            return Err(Error::invalid(message).with_detail("limit", GOSSIP_ADDRESS_BYTES_MAX));
         }
         Ok(metadata)
     }

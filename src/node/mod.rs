@@ -9,6 +9,7 @@
 //!
 //! - `options`, `metrics` and `events`: the settings of a node, and records of what happens.
 //! - `format`: the format version of the cluster.
+//! - `health`: whether the disks and the replication make progress.
 //! - `metadata`: what nodes publish about themselves, for example whether they may vote.
 //! - `membership`: rules by which the leader adds, promotes and demotes members.
 //! - `driver_inbox` and `frames`: messages to the driver, and messages to other nodes.
@@ -43,6 +44,7 @@ mod events;
 mod format;
 mod frames;
 mod handle;
+mod health;
 mod links;
 mod listen;
 #[cfg(feature = "store")]
@@ -56,6 +58,7 @@ mod owned_task;
 mod raft_driver;
 mod replica_driver;
 pub(crate) mod replica_requests;
+mod restore;
 mod saved;
 mod unanswered;
 
@@ -63,24 +66,29 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tracing::info;
 
 use crate::crdt::MemberId;
 use crate::error::{Error, ErrorKind, Result};
 use crate::fork::Marked;
-use crate::limits::{CLIENT_BACKUPS_MAX, NODE_INBOX_MAX};
+use crate::limits::{CLIENT_BACKUPS_MAX, NODE_INBOX_MAX, limit};
 use crate::raft::{ClusterId, Identity, RaftId};
 use crate::storage::{DiskErrorKind, Recovered, SharedDisk, Storage, StorageError, StorageOptions};
 use crate::transport::{Greeting, Role};
 
-pub use backup::{BACKUP_HEAD, read_backup, recover_alone, restore_to};
+pub use backup::{BACKUP_HEAD, read_backup};
+#[cfg(feature = "cli")]
+pub(crate) use backup::{BACKUP_HEAD_WITH_REPLICA, read_whole_backup};
 pub use driver_inbox::DetailedStatus;
 use driver_inbox::Input;
 use events::NODE;
 use format::FormatPhase;
 pub use handle::{NodeHandle, PublishedState};
+#[cfg(feature = "store")]
+pub(crate) use health::Health;
+use health::HealthMonitor;
 use links::Links;
 use listen::Acceptor;
 #[cfg(feature = "grpc")]
@@ -98,8 +106,13 @@ pub use options::{NetworkOptions, NodeObserver, NodeOptions};
 use raft_driver::Driver;
 use replica_driver::ClusterMembers;
 pub use replica_driver::CrdtHandle;
+#[cfg(feature = "cli")]
+pub(crate) use replica_driver::rebuild_replica;
 #[cfg(feature = "store")]
 pub(crate) use replica_driver::rejection_error;
+#[cfg(feature = "cli")]
+pub(crate) use restore::NewCluster;
+pub use restore::{recover_alone, restore_to};
 pub use saved::{SavedMachine, read_machine, read_replica};
 
 pub use crate::old_names::node::*;
@@ -188,15 +201,20 @@ impl ClusterNode {
     ) -> Result<Self> {
         let Disks { raft, crdt } = disks;
         let metadata = PublishedMetadata::from_options(&options)?.encode();
+        let mut monitor = HealthMonitor::default();
+        let disk_timer = monitor.watch_disk(&raft, "Raft log");
         let (storage, recovered, identity) = open_storage(raft, options.storage, random.id).await?;
         let own_id = MemberId(identity.id.0);
         let replica_disk = match crdt {
-            Some(disk) => Some(replica_driver::open_disk(disk, &options, own_id).await?),
+            Some(disk) => {
+                let timer = monitor.watch_disk(&disk, "CRDT replicas");
+                Some(replica_driver::open_disk(disk, timer, &options, &identity).await?)
+            }
             None => None,
         };
 
         // Requests wait in these channels until the tasks of the node run.
-        let (inbox, inputs) = mpsc::channel(NODE_INBOX_MAX);
+        let (inbox, inputs) = mpsc::channel(limit!(NODE_INBOX_MAX));
         let published = watch::Sender::new(PublishedState::empty());
         let format_phase = watch::Sender::new(FormatPhase::at_start(recovered.identity.as_deref()));
         let (crdt, channels) =
@@ -206,6 +224,7 @@ impl ClusterNode {
             crdt,
             published: published.subscribe(),
             format_phase: format_phase.subscribe(),
+            health: monitor.health.subscribe(),
             monotonic: Arc::clone(&options.monotonic),
             metrics: Arc::default(),
             backup_permits: Arc::new(Semaphore::new(CLIENT_BACKUPS_MAX)),
@@ -237,6 +256,8 @@ impl ClusterNode {
             inbox: inputs,
             state_sender: published,
             format_phase,
+            monitor,
+            disk_timer,
             known_formats: BTreeMap::new(),
             random,
             gossip,
@@ -253,8 +274,13 @@ impl ClusterNode {
         &self.handle
     }
 
-    /// Stops the node after all queued writes are durable.
+    /// Stops the node after all queued writes are durable. A leader first hands over its role.
     pub async fn close(&self) {
+        // The driver drops the sender when another member leads, or when none can.
+        let (done, handed_over) = oneshot::channel();
+        _ = self.handle.inbox.send(Input::HandOver(done)).await;
+        _ = handed_over.await;
+
         // Close the CRDT replicas before the listeners, so that other nodes can still fetch the
         // latest writes while the replicas close.
         self.handle.crdt.close().await;

@@ -95,7 +95,7 @@ pub trait NodeObserver: Send + Sync {
     ) {
     }
 
-    /// Returns the simulated disk latency, for which the node waits before each disk write.
+    /// Returns the simulated disk latency, for which the node waits in each operation of its storage.
     fn disk_wait(&self) -> Duration;
 
     /// Returns true if the simulated network carries messages to an address, false to drop them.

@@ -14,6 +14,7 @@ use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::gossip::ReplicaKind;
 use crate::keyspace::Keyspace;
 use crate::kv::{KeyPage, PageQuery, QualifiedKey};
+use crate::limits::exceeds;
 use crate::protocol::{ClientResponse, ReplicaRequest, ReplicaWriteResult};
 use crate::raft::{Failure, FailureReason};
 
@@ -123,7 +124,7 @@ pub(crate) async fn read_page(
     // A scan is slow if it skips many keys. It skips tombstones, and a filter may reject any key.
     let map = replica.map();
     let worst_case_skipped_keys = if filter.is_some() { map.len() } else { map.tombstones_len() };
-    let is_scan_short = worst_case_skipped_keys <= INLINE_SKIPPED_KEYS_MAX;
+    let is_scan_short = !exceeds!(worst_case_skipped_keys, INLINE_SKIPPED_KEYS_MAX);
 
     let passes_filter = move |key: &str| match &filter {
         Some(accepts_key) => accepts_key(key),

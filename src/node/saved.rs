@@ -3,10 +3,10 @@
 //! The reader replays the log into its own state machine or CRDT replica. Another process may run
 //! the node at the same time.
 
-use super::replica_driver::read_durable_replica;
 use super::{saved_identity, storage_error};
-use crate::crdt::{self, Incarnation, Replica, SavedState, StartOptions};
+use crate::crdt::{self, Replica, StartOptions};
 use crate::error::{Error, Result};
+use crate::gossip::folder::FolderContents;
 use crate::kv::StateMachine;
 use crate::raft::load_single_node_state;
 use crate::storage::{Disk, Storage, StorageOptions};
@@ -55,13 +55,16 @@ pub fn read_machine(disk: impl Disk) -> Result<SavedMachine> {
 /// # Errors
 /// Fails if the directory has another format version, is damaged, or cannot be read.
 pub fn read_replica(disk: impl Disk, options: crdt::Options) -> Result<Option<Replica>> {
-    let saved = read_durable_replica(disk, options.clock_bound_ms)?;
-    let Some((metadata, saved_state)) = saved else { return Ok(None) };
+    let opened = Storage::open(disk, StorageOptions::default());
+    let (_, recovered) = opened.map_err(|error| storage_error(&error))?;
+    let contents = FolderContents::read_of_any_member(recovered, options.clock_bound_ms)?;
+    let Some(FolderContents { metadata, log }) = contents else { return Ok(None) };
+    let Some(saved_state) = log.saved_state else { return Ok(None) };
 
     let start_options = StartOptions {
         member: metadata.member,
         // We only read the replica, so its count of starts does not increase.
-        number: saved_start_number(&saved_state),
+        number: log.incarnation,
         members: metadata.member_list,
         // Write timestamps up to this time are reserved, and may already be in use.
         reserved: metadata.reserved_until,
@@ -70,13 +73,4 @@ pub fn read_replica(disk: impl Disk, options: crdt::Options) -> Result<Option<Re
         options,
     };
     Ok(Some(Replica::resume(start_options, saved_state)))
-}
-
-/// Returns the start number to use when loading a saved CRDT replica.
-///
-/// A node numbers its starts 1, 2, 3, and so on. The replica's "incarnation" is the number of the
-/// last start at which the replica was new or may have lost data.
-fn saved_start_number(saved_state: &SavedState) -> u64 {
-    let Incarnation(start_number) = saved_state.author().incarnation;
-    start_number
 }

@@ -29,6 +29,7 @@ const TRANSFER_LEADERSHIP: u8 = 7;
 const BACKUP: u8 = 8;
 const READ_WITH_POSITION: u8 = 9;
 const REPLICA: u8 = 10;
+const REPLICA_BACKUP: u8 = 11;
 
 /// Minimum encoded size of a membership change, in bytes.
 const CHANGE_BYTES_MIN: usize = 9;
@@ -64,6 +65,8 @@ pub enum ClientRequest {
     Transfer(RaftId),
     /// Request for a backup: a snapshot of the state machine.
     Backup,
+    /// Request for the entries of the durable CRDT replica. It needs format version 2.
+    ReplicaBackup,
     /// Request to read or write a CRDT replica.
     Replica(ReplicaKind, ReplicaRequest),
 }
@@ -155,6 +158,7 @@ impl ClientRequest {
                 writer.fixed(new_leader.0);
             }
             Self::Backup => writer.byte(BACKUP),
+            Self::ReplicaBackup => writer.byte(REPLICA_BACKUP),
             Self::Replica(kind, request) => {
                 writer.byte(REPLICA);
                 request.encode_into(*kind, writer);
@@ -182,6 +186,7 @@ impl ClientRequest {
             CHANGE_MEMBERS => Self::Change(decode_member_changes(reader)?),
             TRANSFER_LEADERSHIP => Self::Transfer(RaftId::read(reader)?),
             BACKUP => Self::Backup,
+            REPLICA_BACKUP => Self::ReplicaBackup,
             REPLICA => {
                 let (kind, request) = ReplicaRequest::decode_from(reader)?;
                 Self::Replica(kind, request)

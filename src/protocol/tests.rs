@@ -122,6 +122,7 @@ fn client_frames() -> Vec<(&'static str, ClientFrame)> {
         ("change", request(ClientRequest::Change(changes))),
         ("transfer", request(ClientRequest::Transfer(RaftId(0xe5)))),
         ("backup", request(ClientRequest::Backup)),
+        ("replica backup", request(ClientRequest::ReplicaBackup)),
         ("get of replica", to_replica(ReplicaKind::Volatile, ReplicaRequest::Get(key("k")))),
         ("has of replica", to_replica(ReplicaKind::Durable, ReplicaRequest::Has(key("k")))),
         ("page of replica", to_replica(ReplicaKind::Volatile, replica_page)),

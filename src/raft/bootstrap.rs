@@ -28,6 +28,8 @@
 //! 3. When [`Bootstrap::initial_state`] returns a snapshot, save the snapshot first and then the
 //!    identity. Then create the node with [`Node::new`](super::Node::new). If the node must join an
 //!    existing cluster instead, [`Bootstrap::status`] returns `Join`.
+//!
+//! The production node and the simulator get the writes of 2 and 3 from `Bootstrap::poll_write`.
 
 mod peers;
 
@@ -39,7 +41,7 @@ use super::identity::{BootstrapAgreement, Identity};
 use super::{ClusterId, Member, Now};
 use crate::clock::UnixMillis;
 use crate::limits::RAFT_FOUNDERS_MAX;
-use crate::storage::SnapshotMeta;
+use crate::storage::{Disk, SnapshotMeta, Storage, StorageError};
 
 pub use peers::Hello;
 use peers::{Peers, ReceivedHello};
@@ -63,6 +65,33 @@ pub struct Bootstrap {
     identity_to_save: Option<Identity>,
     /// Messages that [`Bootstrap::poll_transmit`] returns next, each with its receiver.
     unsent_hellos: VecDeque<(Member, Hello)>,
+    /// True once the caller has fetched the write that makes this node part of a cluster.
+    has_ended: bool,
+}
+
+/// State that a node must make durable before its bootstrap continues or ends.
+#[derive(Clone, Debug)]
+pub enum BootstrapWrite {
+    /// The node agrees to form a cluster. [`Bootstrap::handle_saved`] follows the write.
+    Agreement(Identity),
+    /// The node forms a cluster with this first snapshot, and then starts from its storage.
+    NewCluster(Identity, SnapshotMeta, Bytes),
+    /// The node starts from its storage, and then asks this member to let it join.
+    Join(Identity, Member),
+}
+
+impl BootstrapWrite {
+    /// Makes the state durable.
+    pub fn save<D: Disk>(&self, storage: &mut Storage<D>) -> Result<(), StorageError> {
+        // Save the snapshot first. Otherwise, a crash could leave us with the id of a cluster but
+        // without its data.
+        if let Self::NewCluster(_, meta, snapshot) = self {
+            storage.save_snapshot(*meta, snapshot)?;
+        }
+        let (Self::Agreement(identity) | Self::NewCluster(identity, ..) | Self::Join(identity, _)) =
+            self;
+        storage.save_identity(&identity.encode())
+    }
 }
 
 /// Settings of a founder: a node that forms a new cluster together with others.
@@ -106,6 +135,10 @@ pub enum BootstrapStatus {
 }
 
 impl Bootstrap {
+    /// Time after which a production node gives up on a silent peer, in milliseconds.
+    #[doc(hidden)]
+    pub const PEER_TIMEOUT_MS: u64 = 2_000;
+
     /// Prepares this node to form a new cluster of `founder_count` nodes, including itself.
     ///
     /// The caller supplies two random numbers: a cluster id, and an *epoch* that makes the versions
@@ -155,6 +188,7 @@ impl Bootstrap {
             agreement_being_saved: None,
             identity_to_save: None,
             unsent_hellos: VecDeque::new(),
+            has_ended: false,
         }
     }
 
@@ -222,6 +256,25 @@ impl Bootstrap {
     /// must save the file so that the promise survives a crash.
     pub fn poll_save(&mut self) -> Option<Identity> {
         self.identity_to_save.take()
+    }
+
+    /// Returns the next state to save. Returns None until the previous write has ended.
+    #[doc(hidden)]
+    pub fn poll_write(&mut self, now: Now) -> Option<BootstrapWrite> {
+        if self.has_ended {
+            return None;
+        }
+        if self.agreement_being_saved.is_some() {
+            return self.poll_save().map(BootstrapWrite::Agreement);
+        }
+        let write = if let BootstrapStatus::Join { cluster, via } = self.status(now) {
+            BootstrapWrite::Join(self.identity.as_member_of(cluster), via)
+        } else {
+            let (identity, meta, snapshot) = self.initial_state()?;
+            BootstrapWrite::NewCluster(identity, meta, snapshot)
+        };
+        self.has_ended = true;
+        Some(write)
     }
 
     /// Returns the data that this node needs to start as a member of the new cluster: its own

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::kv::{SessionId, SessionStamp};
-use crate::limits::SESSION_REPLIES_MAX;
+use crate::limits::{SESSION_REPLIES_MAX, reaches};
 
 /// Assigns sequence numbers to the writes of one client. A retried write keeps its number, so the
 /// cluster executes it only once.
@@ -96,7 +96,7 @@ impl ClientSession {
     fn make_room_for_write(&mut self) -> Result<()> {
         // The cluster stores a limited number of replies: one for each of our writes, starting at
         // the oldest write that we may still retry.
-        while self.stored_reply_count() >= SESSION_REPLIES_MAX {
+        while reaches!(self.stored_reply_count(), SESSION_REPLIES_MAX) {
             let oldest = self.retryable_writes.first_entry().expect("a full session has a write");
             if *oldest.get() == WriteState::Running {
                 return Err(too_many_writes());

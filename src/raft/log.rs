@@ -18,6 +18,7 @@ use super::message::SnapshotId;
 use super::state::SnapshotState;
 use crate::clock::UnixMillis;
 use crate::kv::LogEntry;
+use crate::limits::{RAFT_MESSAGE_BYTES_MAX, crossed};
 use crate::storage::{HardState, StoredEntry};
 
 /// Log entries of a node since its last compaction.
@@ -298,7 +299,7 @@ impl Storage for Log {
         for index in low..high {
             let entry = self.entry(index).expect("the index is within the log");
             bytes += entry_bytes(entry) as u64;
-            if bytes > bytes_max && !entries.is_empty() {
+            if crossed!(RAFT_MESSAGE_BYTES_MAX, bytes > bytes_max && !entries.is_empty()) {
                 break;
             }
             entries.push(entry.clone());

@@ -52,6 +52,8 @@
 mod bootstrap;
 mod client;
 mod clock;
+#[doc(hidden)]
+pub mod disk;
 mod identity;
 mod log;
 mod message;
@@ -69,6 +71,8 @@ use std::fmt;
 use crate::codec::{DecodeError, Reader};
 
 pub use crate::clock::Now;
+#[doc(hidden)]
+pub use bootstrap::BootstrapWrite;
 pub use bootstrap::{Bootstrap, BootstrapStatus, Hello};
 pub use client::ClientSession;
 pub use identity::{BootstrapAgreement, Identity};

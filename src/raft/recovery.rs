@@ -9,7 +9,8 @@
 //!
 //! Restoring a backup works in the same way, with the state machine from the backup.
 //!
-//! Acknowledged writes that never reached the survivor are lost.
+//! Acknowledged writes that never reached the survivor are lost. This module has no clock, so the
+//! revisions continue where the data ends; `src/node/restore.rs` moves them past the lost ones.
 
 use bytes::Bytes;
 use raft::eraftpb::EntryType;
@@ -40,6 +41,16 @@ pub struct Recovery {
 }
 
 impl Recovery {
+    /// Changes the state machine with which the new cluster starts.
+    #[cfg(feature = "node")]
+    pub(crate) fn change_machine<T>(&mut self, change: impl FnOnce(&mut StateMachine) -> T) -> T {
+        let bytes = std::mem::take(&mut self.snapshot.1);
+        let mut state = SnapshotState::decode(bytes).expect("the snapshot was just encoded");
+        let result = change(&mut state.machine);
+        self.snapshot.1 = state.encode();
+        result
+    }
+
     fn from_snapshot(
         contents: &SnapshotState,
         hard_state: HardState,

@@ -46,7 +46,9 @@ pub(super) struct Caller {
     pub key_queues: KeyQueues,
     /// Stores that the actor has opened, by id.
     handles: RwLock<HashMap<String, StoreHandle>>,
-    actor_id: String,
+    pub actor: Actor,
+    /// True once the server no longer accepts the token of this caller.
+    pub is_revoked: watch::Sender<bool>,
     shared: Arc<Shared>,
 }
 
@@ -73,6 +75,7 @@ struct OpenWatch {
     /// For a Raft store, the stores whose status shows whether the node still has a leader.
     cluster: Option<Stores>,
     stopped: watch::Receiver<()>,
+    is_revoked: watch::Receiver<bool>,
     _permit: OwnedSemaphorePermit,
     _counted: GaugeGuard,
 }
@@ -112,9 +115,9 @@ impl Shared {
 
 impl Caller {
     pub fn new(stores: &Stores, actor: Actor, shared: Arc<Shared>) -> Self {
-        let actor_id = actor.id().to_owned();
-        let (stores, key_queues) = (stores.as_actor(actor), KeyQueues::default());
-        Self { stores, key_queues, handles: RwLock::default(), actor_id, shared }
+        let is_revoked = watch::Sender::new(false);
+        let (stores, key_queues) = (stores.as_actor(actor.clone()), KeyQueues::default());
+        Self { stores, key_queues, handles: RwLock::default(), actor, is_revoked, shared }
     }
 
     /// Returns a store with the permissions of the actor.
@@ -131,7 +134,7 @@ impl Caller {
     /// Opens a session in a store, and returns the text with which its request ids start.
     pub async fn open_session(&self, store: &str) -> Result<String> {
         let session = self.store(store).await?.open_session().await?;
-        Ok(self.shared.signer.sign(session, SessionOwner { actor: &self.actor_id, store }))
+        Ok(self.shared.signer.sign(session, SessionOwner { actor: self.actor.id(), store }))
     }
 
     /// Executes a put or a delete.
@@ -168,7 +171,7 @@ impl Caller {
         request_id: Option<&str>,
     ) -> Result<Vec<OperationResult>, CallError> {
         let handle = self.store(store).await?;
-        let owner = SessionOwner { actor: &self.actor_id, store };
+        let owner = SessionOwner { actor: self.actor.id(), store };
         let stamp = request_id.map(|id| self.shared.signer.stamp(id, owner)).transpose()?;
         let transaction = handle.transact_in_session(stamp, operations, shapes);
         if stamp.is_none() {
@@ -201,6 +204,7 @@ impl Caller {
             watch: store.watch(&query).await?,
             cluster: (store.backend() == Backend::KvRaft).then(|| self.stores.clone()),
             stopped: self.shared.stopped.clone(),
+            is_revoked: self.is_revoked.subscribe(),
             _permit: permit,
             _counted: self.shared.metrics.watches.hold(),
         };
@@ -216,10 +220,14 @@ impl Caller {
 impl OpenWatch {
     async fn next(&mut self) -> Result<Option<Change>> {
         let next = tokio::select! {
-            next = self.watch.next(Some(PROGRESS_PERIOD)) => next,
+            biased;
+            Ok(_) = self.is_revoked.wait_for(|is_revoked| *is_revoked) => {
+                Err(unauthenticated("the token was removed or changed; watch again with a valid one"))
+            }
             _ = self.stopped.changed() => {
                 Err(Error::unavailable("the server is stopping; resume the watch on another node"))
             }
+            next = self.watch.next(Some(PROGRESS_PERIOD)) => next,
         };
         match next {
             Err(error) if error.kind() == ErrorKind::Timeout => {}
@@ -231,7 +239,7 @@ impl OpenWatch {
             && !cluster.status().await?.ready
         {
             return Err(Error::unavailable(
-                "the node has no leader; resume the watch on another node",
+                "the node has no leader, or makes no progress; resume the watch on another node",
             ));
         }
         Ok(Some(self.progress()))
@@ -312,6 +320,10 @@ impl From<Error> for CallError {
     fn from(error: Error) -> Self {
         Self { is_retryable: error.retryable(), error }
     }
+}
+
+pub(super) fn unauthenticated(message: &str) -> Error {
+    Error::permission_denied(message).with_detail("reason", "unauthenticated")
 }
 
 /// Returns the number in a version that can serve as a fencing token, or 0 if it has none.

@@ -50,7 +50,7 @@ struct Connection {
 /// Serves connections until the channel `stopped` closes, and then waits until they have ended.
 pub(super) async fn serve(
     listener: Marked<TcpListener>,
-    tls: Option<TlsAcceptor>,
+    tls: watch::Receiver<Option<TlsAcceptor>>,
     router: Router,
     mut stopped: watch::Receiver<()>,
 ) {
@@ -76,9 +76,9 @@ pub(super) async fn serve(
         });
         let connection = Connection { router: Arc::clone(&router), peer, stopped: stopped.clone() };
         if connection.peer.rejection.is_none() {
-            served.spawn(connection.run(stream, tls.clone()));
+            served.spawn(connection.run(stream, tls.borrow().clone()));
         } else if rejected.len() < REJECTIONS_MAX {
-            rejected.spawn(timeout(REJECTION_TIME, connection.run(stream, tls.clone())));
+            rejected.spawn(timeout(REJECTION_TIME, connection.run(stream, tls.borrow().clone())));
         }
     }
     drop(listener);

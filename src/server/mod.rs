@@ -25,11 +25,14 @@
 //! 4. `caller` executes the request on a [`StoreHandle`], which checks the permissions. It uses
 //!    `request_ids` for a write that the client may repeat.
 //! 5. `report` counts the call, and logs it.
+//!
+//! `credentials` picks up a renewed certificate and changed tokens while the server runs.
 
 mod budget;
 mod caller;
 mod connections;
 mod cors;
+mod credentials;
 mod executor;
 mod grpc;
 mod json;
@@ -56,6 +59,7 @@ pub mod proto {
 }
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio::net::TcpListener;
@@ -70,10 +74,10 @@ use crate::fork::Marked;
 use crate::store::StoreHandle;
 use caller::Shared;
 use cors::Origins;
+use credentials::{Credentials, Sources};
 use report::Reporter;
 use router::Router;
 use stores::Stores;
-use tokens::Tokens;
 
 /// Running server. Dropping it starts to close it.
 #[derive(Debug)]
@@ -96,7 +100,16 @@ impl Server {
     /// - `UNAVAILABLE` if the address is in use.
     /// - Any error from opening the node.
     pub async fn start(engine: &Plimsoll, options: &GrpcOptions) -> Result<Self> {
-        Self::serve(Stores::Engine(engine.clone()), options).await
+        Self::start_with_config(engine, options, None).await
+    }
+
+    /// Like [`Server::start`], but also follows the list of tokens in the file that has the options.
+    pub(crate) async fn start_with_config(
+        engine: &Plimsoll,
+        options: &GrpcOptions,
+        config: Option<PathBuf>,
+    ) -> Result<Self> {
+        Self::serve(Stores::Engine(engine.clone()), options, config).await
     }
 
     /// Serves one store, such as your own implementation. All clients get the rights of the handle.
@@ -104,17 +117,18 @@ impl Server {
     /// # Errors
     /// As [`Server::start`].
     pub async fn start_with_store(store: StoreHandle, options: &GrpcOptions) -> Result<Self> {
-        Self::serve(Stores::One(store), options).await
+        Self::serve(Stores::One(store), options, None).await
     }
 
-    async fn serve(stores: Stores, options: &GrpcOptions) -> Result<Self> {
+    async fn serve(stores: Stores, options: &GrpcOptions, config: Option<PathBuf>) -> Result<Self> {
         options.check()?;
         let origins = Origins(options.origins()?);
         let node = stores.node_name();
-        let tls = options.tls.as_ref().map(|files| tls::acceptor(files, &node)).transpose()?;
         let (running, stopped) = watch::channel(());
         let cluster_secret = stores.cluster_secret()?;
-        let tokens = Tokens::read(&options.tokens, cluster_secret.as_ref())?;
+        let sources =
+            Sources { options: options.clone(), config, cluster_secret: cluster_secret.clone() };
+        let credentials = Credentials::read(sources, &node)?;
 
         let cannot_listen = |error: std::io::Error| {
             Error::unavailable(format!("cannot listen on {} for gRPC: {error}", options.address))
@@ -131,13 +145,15 @@ impl Server {
             _ => Arc::default(),
         };
         let shared = Shared::new(cluster_secret.as_ref(), Arc::clone(&metrics), stopped.clone())?;
-        let callers = tokens.into_callers(&stores, &Arc::new(shared));
+        let tls = credentials.tls.subscribe();
+        let (callers, follow_files) = credentials.follow(stores.clone(), Arc::new(shared));
         let (services, report_health) = grpc::Services::new(stores).await;
         let router = Router::new(callers, origins, services, Reporter::new(node, metrics));
         let task = tokio::spawn(async move {
             tokio::select! {
                 () = connections::serve(listener, tls, router, stopped) => {}
                 () = report_health => {}
+                never = follow_files => match never {},
             }
         });
         Ok(Self { address, running, task })

@@ -14,8 +14,8 @@ use crate::kv::{SessionId, SessionStamp};
 use crate::limits::SERVER_REQUEST_IDS_MAX;
 use crate::transport::Secret;
 
-/// Signs sessions, and checks request ids.
-pub(super) struct SessionSigner(hmac::Key);
+/// Signs sessions with its first key, and accepts the request ids of all its keys.
+pub(super) struct SessionSigner(Vec<hmac::Key>);
 
 /// Actor and store for which a session is valid.
 #[derive(Clone, Copy)]
@@ -27,16 +27,19 @@ pub(super) struct SessionOwner<'a> {
 impl SessionSigner {
     /// Creates a signer. Without the secret of a cluster, its sessions end with the server.
     pub fn new(cluster_secret: Option<&Secret>) -> Result<Self> {
-        let key = match cluster_secret {
-            Some(secret) => Ok(hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes())),
-            None => hmac::Key::generate(hmac::HMAC_SHA256, &ring::rand::SystemRandom::new()),
-        };
-        key.map(Self).map_err(|_| Error::unavailable("the system provides no random numbers"))
+        if let Some(secret) = cluster_secret {
+            return Ok(Self(
+                secret.all().map(|it| hmac::Key::new(hmac::HMAC_SHA256, it)).collect(),
+            ));
+        }
+        let key = hmac::Key::generate(hmac::HMAC_SHA256, &ring::rand::SystemRandom::new());
+        key.map(|key| Self(vec![key]))
+            .map_err(|_| Error::unavailable("the system provides no random numbers"))
     }
 
     /// Returns the text of a session, as the client uses it in its request ids.
     pub fn sign(&self, session: SessionId, owner: SessionOwner<'_>) -> String {
-        let signature = self.signature(session, owner);
+        let signature = Self::signature(&self.0[0], session, owner);
         format!("{:x}-{:x}-{signature:032x}", session.epoch, session.index)
     }
 
@@ -47,7 +50,7 @@ impl SessionSigner {
                 "the request id is not SESSION/NUMBER; open a session, and number your writes",
             ));
         };
-        if signature != self.signature(session, owner) {
+        if !self.0.iter().any(|key| signature == Self::signature(key, session, owner)) {
             // The server may have issued the session before a restart, and executed this write.
             let error = Error::unavailable(
                 "the session of the request id is for another store, actor or server; read the \
@@ -60,10 +63,14 @@ impl SessionSigner {
         Ok(SessionStamp { session, seq, low: seq.saturating_sub(SERVER_REQUEST_IDS_MAX - 1) })
     }
 
-    fn signature(&self, session: SessionId, SessionOwner { actor, store }: SessionOwner) -> u128 {
+    fn signature(
+        key: &hmac::Key,
+        session: SessionId,
+        SessionOwner { actor, store }: SessionOwner,
+    ) -> u128 {
         let SessionId { epoch, index } = session;
         let message = format!("plimsoll session {epoch} {index} {store:?} {actor:?}");
-        let tag = hmac::sign(&self.0, message.as_bytes());
+        let tag = hmac::sign(key, message.as_bytes());
         u128::from_be_bytes(*tag.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
     }
 }

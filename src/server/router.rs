@@ -9,6 +9,7 @@ use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
 use hyper::{HeaderMap, Method, Request, Response};
+use tokio::sync::watch;
 use tonic::body::Body;
 
 use super::budget::{Budget, Reservation};
@@ -25,7 +26,7 @@ const CALL_BYTES: usize = 16 << 10;
 
 /// Handler for all requests of a server.
 pub(super) struct Router {
-    callers: Callers,
+    callers: watch::Receiver<Callers>,
     origins: Origins,
     grpc: grpc::Services,
     pub reporter: Arc<Reporter>,
@@ -44,7 +45,7 @@ pub(super) struct Peer {
 
 impl Router {
     pub fn new(
-        callers: Callers,
+        callers: watch::Receiver<Callers>,
         origins: Origins,
         grpc: grpc::Services,
         reporter: Arc<Reporter>,
@@ -104,7 +105,7 @@ impl Router {
         if let Some(page) = json::documentation(&request) {
             return Ok(page);
         }
-        if matches!(self.callers, Callers::Anonymous(_)) {
+        if matches!(*self.callers.borrow(), Callers::Anonymous(_)) {
             self.origins.reject_foreign_page(request.headers())?;
         }
         let (caller, budget) = (self.find_caller(request.headers(), peer)?, &peer.budget);
@@ -117,7 +118,7 @@ impl Router {
     fn find_caller(&self, headers: &HeaderMap, peer: &Peer) -> Result<Arc<Caller>> {
         let report =
             |_: &_| self.reporter.rejected_token(peer.address, bearer_token(headers).is_none());
-        self.callers.find(headers).inspect_err(report)
+        self.callers.borrow().find(headers).inspect_err(report)
     }
 }
 

@@ -1,16 +1,16 @@
 //! Finds the actor of a request by its bearer token.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use hyper::HeaderMap;
 use hyper::header::AUTHORIZATION;
 use ring::digest::{SHA256, digest};
 
-use super::caller::{Caller, Shared};
+use super::caller::{Caller, Shared, unauthenticated};
 use super::stores::Stores;
 use crate::config::TokenFile;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::policy::Actor;
 use crate::transport::Secret;
 
@@ -22,52 +22,79 @@ pub(super) enum Callers {
     ByToken(HashMap<Vec<u8>, Arc<Caller>>),
 }
 
-/// Actors by the hash of their token.
-pub(super) struct Tokens(HashMap<Vec<u8>, Actor>);
+/// Content of the token files.
+#[derive(Default, PartialEq)]
+pub(super) struct Tokens {
+    /// Actors by the hash of their token.
+    actors: HashMap<Vec<u8>, Actor>,
+    /// One message for each file that is invalid, and for each token that is not unique.
+    pub problems: Vec<String>,
+}
 
 impl Tokens {
-    /// Reads the token files. Fails if a file is invalid, or its token is not unique.
-    pub fn read(tokens: &[TokenFile], cluster_secret: Option<&Secret>) -> Result<Self> {
-        let invalid = |message| Error::invalid(message).with_detail("field", "cluster.grpc.tokens");
-        let mut by_token = HashMap::new();
-        for TokenFile { actor, file } in tokens {
-            let token = Secret::from_file(file).map_err(|error| invalid(error.to_string()))?;
-            // The secret of the cluster would let the actor bypass all policies.
-            let is_cluster_secret = cluster_secret.map(hash) == Some(hash(&token));
-            if is_cluster_secret || by_token.insert(hash(&token), actor.clone()).is_some() {
-                return Err(invalid(format!(
+    /// Reads the token files, and leaves out the tokens that have a problem.
+    pub fn read(files: &[TokenFile], cluster_secret: Option<&Secret>) -> Self {
+        let mut tokens = Self::default();
+        // The secret of the cluster would let the actor bypass all policies.
+        let mut taken: HashSet<_> =
+            cluster_secret.iter().flat_map(|it| it.all()).map(hash).collect();
+        for TokenFile { actor, file } in files {
+            let read =
+                Secret::from_file(file).map_err(|error| tokens.problems.push(error.to_string()));
+            for hash in read.iter().flat_map(Secret::valid).map(hash) {
+                if taken.insert(hash.clone()) {
+                    tokens.actors.insert(hash, actor.clone());
+                    continue;
+                }
+                tokens.actors.remove(&hash);
+                tokens.problems.push(format!(
                     "the token in {} is also another token or the cluster's secret; create a new \
                      one with: openssl rand -hex 32",
                     file.display()
-                )));
+                ));
             }
         }
-        Ok(Self(by_token))
-    }
-
-    pub fn into_callers(self, stores: &Stores, shared: &Arc<Shared>) -> Callers {
-        let caller = |actor: Actor| Arc::new(Caller::new(stores, actor, Arc::clone(shared)));
-        if self.0.is_empty() {
-            return Callers::Anonymous(caller(Actor::anonymous()));
-        }
-        Callers::ByToken(self.0.into_iter().map(|(hash, actor)| (hash, caller(actor))).collect())
+        tokens
     }
 }
 
 impl Callers {
+    /// Accepts exactly these tokens from now on, and ends the watches of all other callers.
+    ///
+    /// Without any token, the server then accepts nobody: removing one must never open it to all.
+    pub fn replace(&mut self, tokens: &Tokens, stores: &Stores, shared: &Arc<Shared>) {
+        let mut former = match self {
+            Self::Anonymous(caller) => HashMap::from([(Vec::new(), Arc::clone(caller))]),
+            Self::ByToken(callers) => std::mem::take(callers),
+        };
+        let is_unchanged = |hash: &_, caller: &mut Arc<Caller>| {
+            tokens.actors.get::<Vec<u8>>(hash) == Some(&caller.actor)
+        };
+        let mut callers: HashMap<_, _> = former.extract_if(is_unchanged).collect();
+        for (hash, actor) in &tokens.actors {
+            let new = || Arc::new(Caller::new(stores, actor.clone(), Arc::clone(shared)));
+            callers.entry(hash.clone()).or_insert_with(new);
+        }
+        former.values().for_each(|caller| _ = caller.is_revoked.send_replace(true));
+        *self = Self::ByToken(callers);
+    }
+
     /// Returns the caller that has sent a request with these headers.
     pub fn find(&self, headers: &HeaderMap) -> Result<Arc<Caller>> {
         let by_token = match self {
             Self::Anonymous(caller) => return Ok(Arc::clone(caller)),
             Self::ByToken(by_token) => by_token,
         };
-        let rejection =
-            |message| Error::permission_denied(message).with_detail("reason", "unauthenticated");
         let Some(token) = bearer_token(headers) else {
-            return Err(rejection("no bearer token; send the header authorization: Bearer TOKEN"));
+            return Err(unauthenticated(
+                "no bearer token; send the header authorization: Bearer TOKEN",
+            ));
         };
-        let caller = Secret::parse(token).ok().and_then(|token| by_token.get(&hash(&token)));
-        caller.cloned().ok_or_else(|| rejection("unknown token; use one of cluster.grpc.tokens"))
+        let caller =
+            Secret::parse(token).ok().and_then(|token| by_token.get(&hash(token.as_bytes())));
+        caller
+            .cloned()
+            .ok_or_else(|| unauthenticated("unknown token; use one of cluster.grpc.tokens"))
     }
 }
 
@@ -77,6 +104,6 @@ pub(super) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then_some(token)
 }
 
-fn hash(token: &Secret) -> Vec<u8> {
-    digest(&SHA256, token.as_bytes()).as_ref().to_vec()
+fn hash(token: &[u8; 32]) -> Vec<u8> {
+    digest(&SHA256, token).as_ref().to_vec()
 }

@@ -62,6 +62,11 @@ pub trait Disk {
     /// Fails if the sync fails. It is then unknown which names are durable, even if a later sync
     /// succeeds.
     fn sync_names(&mut self) -> Result<(), DiskError>;
+
+    /// Returns the place of the files for log messages, such as the path of their folder.
+    fn location(&self) -> Option<String> {
+        None
+    }
 }
 
 /// Syncs the folder, which makes the creation, renaming and removal of files durable.

@@ -208,6 +208,12 @@ impl<D: Disk> Storage<D> {
         SnapshotSaver { disk: self.disk.beside() }
     }
 
+    /// Returns a saver that borrows the disk, for a caller without threads.
+    #[doc(hidden)]
+    pub const fn borrowed_snapshot_saver(&mut self) -> SnapshotSaver<&mut D> {
+        SnapshotSaver { disk: &mut self.disk }
+    }
+
     /// Returns a handle that preallocates a spare segment (the next log file) on another thread.
     /// Returns None if no spare is needed yet.
     ///

@@ -24,7 +24,7 @@ use super::disk::{Disk, SECTOR_BYTES, sync_folder};
 use super::recovery::{RecoveredLog, Segment};
 use super::sector::{self, BatchAddress};
 use super::segment::{FIRST_BATCH_SECTOR, FIRST_SEGMENT, Header, segment_name};
-use crate::limits::BATCH_BYTES_MAX;
+use crate::limits::{BATCH_BYTES_MAX, SEGMENT_BYTES, crossed};
 
 /// Write-ahead log of a Raft member, open for appending.
 #[derive(Debug, Default)]
@@ -126,7 +126,7 @@ impl Wal {
         assert!(bytes.len() <= BATCH_BYTES_MAX, "the caller keeps batches within their limit");
 
         let batch_sectors = sector::sectors_needed(bytes.len()) as u32;
-        if !self.has_room_for(batch_sectors) {
+        if crossed!(SEGMENT_BYTES, !self.has_room_for(batch_sectors)) {
             self.start_next_segment(disk, batch_sectors)?;
         }
         self.append(disk, bytes.as_slice())?;

@@ -108,6 +108,10 @@ impl FsDisk {
 }
 
 impl Disk for FsDisk {
+    fn location(&self) -> Option<String> {
+        Some(self.folder.display().to_string())
+    }
+
     fn names(&self) -> Result<Vec<String>, DiskError> {
         let mut names = sorted_names(&self.folder)?;
         names.retain(|name| name != LOCK_FILE);

@@ -34,7 +34,7 @@ use crate::kv::{
     Action, Command, CommandResult, QualifiedKey, SessionId, SessionStamp, StateMachine, Write,
     WriteResult,
 };
-use crate::node::{GaugeGuard, NodeHandle, PublishedState};
+use crate::node::{GaugeGuard, Health, NodeHandle, PublishedState};
 use crate::policy::{Permission, Rights, Subject};
 use crate::raft::Failure;
 use crate::value::{Shape, Value};
@@ -125,7 +125,13 @@ impl RaftStore {
 
         // The node's metrics count the watch as open for as long as this guard lives.
         let metrics_guard = node.metrics().track_open_watch();
-        Ok(Watch::new(LocalChangeSource { state_updates, cursor, _metrics_guard: metrics_guard }))
+        let health = node.health.clone();
+        Ok(Watch::new(LocalChangeSource {
+            state_updates,
+            health,
+            cursor,
+            _metrics_guard: metrics_guard,
+        }))
     }
 
     /// Watches the state machine of a remote node.
@@ -323,6 +329,7 @@ async fn read_current_state_machine(node: &NodeHandle) -> Result<StateMachine> {
 struct LocalChangeSource {
     /// Channel on which the node publishes its latest state machine.
     state_updates: watch::Receiver<PublishedState>,
+    health: watch::Receiver<Health>,
     cursor: WatchCursor,
     /// Guard that counts this watch in the node's metric of open watches.
     _metrics_guard: GaugeGuard,
@@ -355,7 +362,19 @@ impl ChangeSource for LocalChangeSource {
                 if let Some(change) = self.next_available()? {
                     return Ok(change);
                 }
-                self.state_updates.changed().await.map_err(|_node_dropped| closed_error())?;
+                // A watch outlasts a time without a leader, but a disk may hang for good.
+                let is_stuck = |health: &Health| health.is_behind && health.is_disk_stalled;
+                tokio::select! {
+                    biased;
+                    changed = self.state_updates.changed() => {
+                        changed.map_err(|_node_dropped| closed_error())?;
+                    }
+                    Ok(health) = self.health.wait_for(is_stuck) => {
+                        let problem = health.problem().unwrap_or_default();
+                        let message = format!("{problem}; resume the watch on another node");
+                        return Err(Error::unavailable(message));
+                    }
+                }
             }
         })
     }

@@ -27,7 +27,7 @@ use super::error::TransportError;
 use super::greeting::{GREETING_BYTES_MAX, Greeting};
 use super::receiver::FrameReceiver;
 use super::record::new_pair;
-use super::secret::Secret;
+use super::secret::{Key, Secret};
 use super::sender::FrameSender;
 use crate::kv::{FIRST_FORMAT, NEWEST_FORMAT};
 use crate::limits::HANDSHAKE_MS_MAX;
@@ -148,7 +148,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Streams<R, W> {
     ) -> Result<StatelessTransportState, TransportError> {
         // Send the preamble (protocol name and version) and the first key exchange message.
         let preamble = preamble(format);
-        let mut noise = noise_builder(&preamble, secret)
+        let mut noise = noise_builder(&preamble, secret.as_bytes())
             .build_initiator()
             .map_err(|_| TransportError::Random)?;
         let mut hello = [0; PREAMBLE_BYTES + KEY_EXCHANGE_BYTES];
@@ -193,14 +193,19 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Streams<R, W> {
         }
 
         // Read the first key exchange message. Only the same secret can authenticate it.
-        let mut noise = noise_builder(&received, secret)
-            .build_responder()
-            .map_err(|_| TransportError::Random)?;
         let hello: [u8; KEY_EXCHANGE_BYTES] = self.read().await?;
-        if noise.read_message(&hello, &mut []).is_err() {
-            self.reject(&response_header(format, RESULT_WRONG_SECRET)).await;
-            return Err(TransportError::Secret);
-        }
+        let mut keys = secret.valid();
+        let mut noise = loop {
+            let Some(key) = keys.next() else {
+                self.reject(&response_header(format, RESULT_WRONG_SECRET)).await;
+                return Err(TransportError::Secret);
+            };
+            let noise = noise_builder(&received, key).build_responder();
+            let mut noise = noise.map_err(|_| TransportError::Random)?;
+            if noise.read_message(&hello, &mut []).is_ok() {
+                break noise;
+            }
+        };
 
         // Accept the peer, and send the second key exchange message.
         let mut response = [0; RESPONSE_HEADER_BYTES + KEY_EXCHANGE_BYTES];
@@ -289,11 +294,11 @@ fn preamble(format: u8) -> [u8; PREAMBLE_BYTES] {
     preamble
 }
 
-fn noise_builder<'a>(preamble: &'a [u8; PREAMBLE_BYTES], secret: &'a Secret) -> Builder<'a> {
+fn noise_builder<'a>(preamble: &'a [u8; PREAMBLE_BYTES], secret: &'a Key) -> Builder<'a> {
     let pattern = PATTERN.parse().expect("the pattern is well formed");
     Builder::new(pattern)
         .prologue(preamble)
-        .and_then(|builder| builder.psk(0, secret.as_bytes()))
+        .and_then(|builder| builder.psk(0, secret))
         .expect("prologue and secret are given once")
 }
 

@@ -138,7 +138,8 @@ pub(crate) async fn connect_within(
     greeting: &Greeting,
 ) -> Result<Connection, TransportError> {
     let timeout = limits.attempt;
-    let connect_in = |format| async move {
+    let connect_in = |format, key| async move {
+        let secret = &Secret::from_bytes(key);
         let stream = dial(address, limits).await?;
         if let Some(limit) = limits.unacknowledged {
             // Systems without this option only take longer to detect a dead connection.
@@ -151,12 +152,18 @@ pub(crate) async fn connect_within(
         Ok(connection.await?.marked(socket))
     };
     let connection = async {
-        match connect_in(*formats.end()).await {
-            Err(TransportError::Version { peer }) if formats.contains(&peer) => {
-                connect_in(peer).await
+        for key in secret.valid() {
+            let result = match connect_in(*formats.end(), *key).await {
+                Err(TransportError::Version { peer }) if formats.contains(&peer) => {
+                    connect_in(peer, *key).await
+                }
+                result => result,
+            };
+            if !matches!(result, Err(TransportError::Secret)) {
+                return result;
             }
-            result => result,
         }
+        Err(TransportError::Secret)
     };
     let after_ms = timeout.as_millis() as u64;
     let timed_out = TransportError::Timeout { doing: "connecting to the peer", after_ms };

@@ -1,5 +1,8 @@
 //! The secret that all nodes and clients of a cluster share.
 //!
+//! While the secret changes, its file has a second line with another valid secret. Afterwards, a
+//! line `retired SECRET` keeps the client sessions valid that the old one has signed.
+//!
 //! Invariant: only [`Secret::to_hex`] returns the secret. `Debug` and errors never contain it.
 
 use std::fmt;
@@ -27,7 +30,15 @@ const FILE_BYTES_MAX: u64 = 4_096;
 /// # Ok::<(), plimsoll::transport::SecretError>(())
 /// ```
 #[derive(Clone)]
-pub struct Secret([u8; SECRET_BYTES]);
+pub struct Secret {
+    first: Key,
+    /// Another secret with which a connection can be opened.
+    second: Option<Key>,
+    /// Former secret, which opens no connection.
+    retired: Option<Key>,
+}
+
+pub(super) type Key = [u8; SECRET_BYTES];
 
 /// Error of [`Secret::parse`] and [`Secret::from_file`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +68,7 @@ impl Secret {
     /// Creates a secret from random bytes.
     #[must_use]
     pub const fn from_bytes(bytes: [u8; SECRET_BYTES]) -> Self {
-        Self(bytes)
+        Self { first: bytes, second: None, retired: None }
     }
 
     /// Parses 64 hexadecimal digits. Ignores white space and a byte order mark around them.
@@ -66,10 +77,12 @@ impl Secret {
     /// [`SecretError::Malformed`] for any other text.
     pub fn parse(text: &str) -> Result<Self, SecretError> {
         let digits = text.trim_start_matches(BYTE_ORDER_MARK).trim();
-        read_hex(digits).map(Self).ok_or(SecretError::Malformed { file: None })
+        read_hex(digits).map(Self::from_bytes).ok_or(SecretError::Malformed { file: None })
     }
 
     /// Reads a secret from a file. Only the owner and the group of the file may have access to it.
+    ///
+    /// While the secret of a cluster changes, the file may have a second valid one on its next line.
     ///
     /// # Errors
     /// If the file is unreadable, grants permissions to other users, or does not contain a secret.
@@ -85,17 +98,46 @@ impl Secret {
         opened.take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(unreadable)?;
         let malformed = SecretError::Malformed { file: Some(file.to_owned()) };
         let text = str::from_utf8(&bytes).map_err(|_| malformed.clone())?;
-        Self::parse(text).map_err(|_| malformed)
+        Self::parse_lines(text).ok_or(malformed)
+    }
+
+    fn parse_lines(text: &str) -> Option<Self> {
+        let is_blank = |it: char| it.is_whitespace() || it == BYTE_ORDER_MARK;
+        let lines = text.split(['\r', '\n']).map(|line| line.trim_matches(is_blank));
+        let (mut valid, mut retired) = (Vec::new(), Vec::new());
+        for line in lines.filter(|line| !line.is_empty()) {
+            match line.strip_prefix("retired") {
+                Some(digits) => retired.push(read_hex(digits.trim_start())?),
+                None => valid.push(read_hex(line)?),
+            }
+        }
+        let (first, second) = (*valid.first()?, valid.get(1).copied());
+        (valid.len() <= 2 && retired.len() <= 1).then(|| Self {
+            first,
+            second,
+            retired: retired.pop(),
+        })
     }
 
     /// Returns the secret as 64 hexadecimal digits.
     #[must_use]
     pub fn to_hex(&self) -> String {
-        self.0.iter().map(|byte| format!("{byte:02x}")).collect()
+        self.first.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
     pub(crate) const fn as_bytes(&self) -> &[u8; SECRET_BYTES] {
-        &self.0
+        &self.first
+    }
+
+    /// Returns the secrets that are valid, in the order of their file.
+    pub(crate) fn valid(&self) -> impl Iterator<Item = &Key> {
+        std::iter::once(&self.first).chain(&self.second)
+    }
+
+    /// Returns the valid secrets, and then the retired one.
+    #[cfg_attr(not(feature = "grpc"), allow(dead_code))]
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Key> {
+        self.valid().chain(&self.retired)
     }
 }
 
@@ -125,7 +167,10 @@ impl fmt::Display for SecretError {
                     Some(file) => write!(f, "{} does not contain a secret", file.display())?,
                     None => f.write_str("this is not a secret")?,
                 }
-                f.write_str(": a secret is 32 random bytes, as 64 hexadecimal digits")
+                f.write_str(": a secret is 32 random bytes, as 64 hexadecimal digits")?;
+                let lines =
+                    "; a file has one or two such lines, and at most one line `retired SECRET`";
+                f.write_str(if file.is_some() { lines } else { "" })
             }
         }
     }
@@ -195,6 +240,24 @@ mod tests {
             [hex.replacen('a', "+", 1), hex.replacen("ab", "ä", 1), hex.replacen("ab", "é", 2)]
         {
             assert!(Secret::parse(&text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn file_has_two_valid_secrets_and_a_retired_one_at_most() {
+        let [a, b, c] = [1, 2, 3].map(|byte| Secret::from_bytes([byte; SECRET_BYTES]).to_hex());
+        let secret =
+            Secret::parse_lines(&format!("{a}\r\nretired {b}\r\n\r\n\u{feff}{c}")).unwrap();
+        assert!(secret.valid().map(|key| key[0]).eq([1, 3]));
+        assert!(secret.all().map(|key| key[0]).eq([1, 3, 2]));
+        for text in [
+            format!("retired {a}"),
+            format!("{a}\nretired"),
+            format!("{a}\n{b}\n{c}"),
+            format!("{a}\nretired {b}\nretired {c}"),
+            format!("{a}\n# {b}"),
+        ] {
+            assert!(Secret::parse_lines(&text).is_none(), "{text}");
         }
     }
 

@@ -10,6 +10,8 @@ repeat
 until value or time.now() - start < ttl / 2
 print("before:", has, value)
 time.sleep(ttl + 0.04)
+-- The time of a Raft store advances with its commits, and the leader's own may be slow.
+if cache:info().backend == "kv.raft" then cache:set("long", "still there", 60) end
 print("get:", select(2, cache:get("short")):kind())
 print("entry:", select(2, cache:entry("short")):kind())
 print("has:", cache:has("short"))

@@ -5,9 +5,9 @@ local function take(who, ttl)
   print(who .. ":", entry and "holds it" or err:kind())
   return entry
 end
-local first = take("one", 0.04)
+local first = take("one", 1)
 take("two", 60)
-time.sleep(0.08)
+time.sleep(1.04)
 local second = take("two", 60)
 -- The first holder woke up late: its token is no longer that of the lock.
 print("late release:", select(2, cache:delete("lock:job", {if_version = first.version})):kind())

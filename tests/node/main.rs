@@ -15,6 +15,8 @@ mod http;
 mod lifecycle;
 mod logs;
 mod membership;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod operations;
 mod own_writes;
 mod ports;
 mod processes;

@@ -330,7 +330,7 @@ fn command_line_works_with_a_cluster() {
     let saved = ["copy", "crdt-durable:carts", "carts-saved"];
     assert!(processes.cli(&saved).0);
     let (is_done, text) = processes.cli(&["backup", "b.plimsoll"]);
-    assert!(is_done && text.contains("no data of store.kv.crdt"), "{text}");
+    assert!(is_done && !text.contains("warning"), "{text}");
     (0..NODES).for_each(|node| processes.kill(node));
     restore(&mut processes);
     recover(&mut processes);
@@ -396,6 +396,7 @@ fn restore(processes: &mut Processes) {
     processes.serves();
     assert_eq!(processes.cli(&["get", "deployments", "web"]), (true, "v1\n".to_owned()));
     assert_eq!(processes.cli(&["get", "carts-saved", "k"]), (true, "v\n".to_owned()));
+    prints(processes, &["get", "crdt-durable:carts", "k"], |text| text == "v\n");
     prints(processes, &["member", "list"], |text| text.matches("voter").count() >= 2);
 }
 

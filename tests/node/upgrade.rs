@@ -71,6 +71,9 @@ fn cluster_switches_after_its_last_member_is_upgraded() {
         cluster.lead(2 * node);
         cluster.assert_document_becomes(PLAIN);
     }
+    let warns =
+        |node| cluster.succeed(node, &["backup", "saved"]).contains("no data of store.kv.crdt");
+    assert!(warns(2) && !warns(0), "only the older node can't send its CRDT stores");
     cluster.become_equal();
     assert!(!cluster.logs().contains(SWITCHED));
 

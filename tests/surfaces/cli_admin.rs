@@ -16,6 +16,7 @@ use crate::executables::write_executable;
 use crate::support::false_node::FalseNode;
 
 const ASK_BACKUP: u8 = 8;
+const ASK_REPLICA_BACKUP: u8 = 11;
 const CHUNK: u8 = 9;
 const BACKUP_END: u8 = 10;
 
@@ -65,6 +66,9 @@ impl Source {
     fn new(chunks: usize, ends: bool) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
         let node = runtime.block_on(FalseNode::start(move |_, id, ask| match ask {
+            [ASK_REPLICA_BACKUP] => {
+                vec![[&[1, id, BACKUP_END, 0][..], &xxh3_64(b"").to_be_bytes()].concat()]
+            }
             [ASK_BACKUP] => {
                 let digest = xxh3_64("all".repeat(chunks).as_bytes()).to_be_bytes();
                 let length = u8::try_from(3 * chunks).unwrap();

@@ -12,7 +12,7 @@ const CHUNK: u8 = 9;
 const BACKUP_END: u8 = 10;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn complete_backup_succeeds_even_if_later_requests_fail() {
+async fn backup_fails_if_the_node_does_not_send_its_crdt_stores() {
     let node = FalseNode::start(|_, id, ask| match ask {
         [ASK_BACKUP] => {
             let end = [&[1, id, BACKUP_END, 3][..], &xxh3_64(b"all").to_be_bytes()].concat();
@@ -29,7 +29,6 @@ async fn complete_backup_succeeds_even_if_later_requests_fail() {
     backup.args(["backup", "b.plimsoll", "--cluster", &node.address, "--secret-file", "secret"]);
     backup.current_dir(folder.path()).env_remove("PLIMSOLL_CONFIG");
     let ran = tokio::task::spawn_blocking(move || backup.output().unwrap()).await.unwrap();
-    assert!(ran.status.success(), "{ran:?}");
-    assert!(String::from_utf8_lossy(&ran.stdout).contains("b.plimsoll: "), "{ran:?}");
-    assert!(folder.path().join("b.plimsoll").exists());
+    assert_eq!(ran.status.code(), Some(3), "{ran:?}");
+    assert!(!folder.path().join("b.plimsoll").exists());
 }

@@ -20,7 +20,7 @@ async function main() {
   });
 
   const operations = {
-    hello: async () => ({ conditions: true, transactions: true, list: true, ttl_ms: 300, late_ms: 300 }),
+    hello: async () => ({ conditions: true, transactions: true, list: true, ttl_ms: 300, late_ms: 2000 }),
     async get({ key }) {
       const entry = await store.entry(key);
       return entry ? toItem(entry) : { value: null };

@@ -31,7 +31,8 @@ def arguments(request: dict[str, Any]) -> dict[str, Any]:
 def answer(request: dict[str, Any]) -> dict[str, Any]:
     match request["op"]:
         case "hello":
-            return {"conditions": True, "transactions": True, "list": True, "ttl_ms": 200}
+            # An entry of a Raft store expires with the first commit after its deadline (docs/design/time.md).
+            return {"conditions": True, "transactions": True, "list": True, "ttl_ms": 200, "late_ms": 2000}
         case "get":
             entry = store.entry(request["key"])
             return described(entry) if entry else {"value": None}

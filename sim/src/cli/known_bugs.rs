@@ -1,21 +1,30 @@
 //! Facts about the deliberate bugs: which scenario finds each bug, and which bugs no scenario finds.
 
 /// Name of the simulation scenario in which the nodes run CRDT replicas instead of Raft.
-pub(super) const CRDT_SCENARIO: &str = "crdt";
+const CRDT_SCENARIO: &str = "crdt";
+
+/// The only bug of `bugs/replicas` that is in the core. The others are in the tasks of the node.
+const RESUMES_AFTER_DISK_FAILURE: &str = "durable replica resumes after its disk has failed";
 
 /// Maps the name of a deliberate bug to the simulation scenario that finds the bug fastest.
 const FASTEST_SCENARIOS: &[(&str, &str)] = &[
+    ("aborted snapshot transfer is not reported", "outages"),
+    ("cluster id is saved before the first snapshot", "founding"),
     ("cluster starts before all have pledged", "founding"),
     ("configuration missing in the snapshot", "membership"),
     ("damaged batch is dropped as incomplete", "disks"),
     ("dropped read is not issued again", "calm"),
+    (RESUMES_AFTER_DISK_FAILURE, "crdt"),
     ("format switches without the learners", "upgrade"),
+    ("history is never compacted", "limits"),
     ("leader forgets the last log time", "clocks"),
     ("membership change sent before it is durable", "membership"),
     ("new leader forgets the format", "upgrade"),
     ("new leader trusts its own clock", "clocks"),
     ("node pledges twice", "founding"),
+    ("one command removes all expired entries", "limits"),
     ("pledge sent before it is durable", "founding"),
+    ("queued replica records count as durable", "crdt"),
     ("recovered batch is not written again", "disks"),
     ("recovered log is not synced", "restarts"),
     ("recovery returns to an earlier term", "lost-majority"),
@@ -66,11 +75,6 @@ pub(super) const INVISIBLE_BUGS: &[InvisibleBug] = &[
         test: CRDT_TEST,
     },
     InvisibleBug {
-        name: "history is never compacted",
-        why_invisible: "it only uses more memory",
-        test: MACHINE_TEST,
-    },
-    InvisibleBug {
         name: "interrupted removal of a batch is not repeated",
         why_invisible: "it needs a failed removal, a process crash and a power failure in a row",
         test: STORAGE_TEST,
@@ -78,11 +82,6 @@ pub(super) const INVISIBLE_BUGS: &[InvisibleBug] = &[
     InvisibleBug {
         name: "log time goes back",
         why_invisible: "a leader's timestamps are never before log time",
-        test: MACHINE_TEST,
-    },
-    InvisibleBug {
-        name: "one command removes all expired entries",
-        why_invisible: "the clients never use a thousand keys",
         test: MACHINE_TEST,
     },
     InvisibleBug {
@@ -97,7 +96,7 @@ pub(super) const INVISIBLE_BUGS: &[InvisibleBug] = &[
     },
     InvisibleBug {
         name: "unresolved commands have no limit",
-        why_invisible: "a client never has a thousand unresolved writes",
+        why_invisible: "the clients keep within that limit by themselves",
         test: MACHINE_TEST,
     },
     InvisibleBug {
@@ -132,19 +131,29 @@ pub(super) fn scenario_that_finds_bug_fastest(bug: &str) -> Option<&'static str>
     if is_crdt_bug(bug) {
         return Some(CRDT_SCENARIO);
     }
-    #[cfg(deliberate_bugs)]
-    if plimsoll::mutant::LOCK.contains(&bug) {
-        return Some(crate::clients::locks::SCENARIO);
+
+    if let Some((_, scenario)) = FASTEST_SCENARIOS.iter().find(|(name, _)| *name == bug) {
+        return Some(scenario);
     }
-    let (_, scenario) = FASTEST_SCENARIOS.iter().find(|(name, _)| *name == bug)?;
-    Some(scenario)
+    #[cfg(deliberate_bugs)]
+    for (bugs, scenario) in [
+        (plimsoll::mutant::LIMITS, "limits"),
+        (plimsoll::mutant::PERSISTENCE, "power-failures"),
+        (plimsoll::mutant::LOCK, crate::clients::locks::SCENARIO),
+    ] {
+        if bugs.contains(&bug) {
+            return Some(scenario);
+        }
+    }
+    None
 }
 
 /// Returns the names of the deliberate bugs in the code that `cargo sim` runs.
 #[cfg(deliberate_bugs)]
 pub(super) fn all_bugs() -> Vec<&'static str> {
-    use plimsoll::mutant::{BOOTSTRAP, CLUSTER, CRDT, GOSSIP, LOCK, MACHINE, RAFT, STORAGE};
-    [RAFT, BOOTSTRAP, STORAGE, MACHINE, CLUSTER, CRDT, GOSSIP, LOCK].concat()
+    use plimsoll::mutant::*;
+    let replicas = [CRDT, GOSSIP, &[RESUMES_AFTER_DISK_FAILURE]].concat();
+    [RAFT, BOOTSTRAP, STORAGE, MACHINE, CLUSTER, LIMITS, PERSISTENCE, &replicas, LOCK].concat()
 }
 
 #[cfg(not(deliberate_bugs))]

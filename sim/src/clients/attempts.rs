@@ -9,9 +9,9 @@ use plimsoll::raft::{Request, RequestId};
 
 use super::operation::{GeneratedOperation, OperationGenerator};
 use super::recording::Purpose;
-use super::table::CoverageCategory;
 use super::{Clients, PendingOperation, PendingRequest, RequestOrigin, wake_client_at};
 use crate::choices::Subject;
+use crate::coverage::table::CoverageCategory;
 use crate::coverage::{Coverage, Situation};
 use crate::rng::Rng;
 use crate::scenario::Plan;

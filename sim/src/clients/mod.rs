@@ -19,7 +19,7 @@
 //! `operation` generates random operations, `attempts` sends and repeats them, and `responses`
 //! handles the results. `recording` records and checks the history. `outside` serves the *remote*
 //! clients of the production simulator, which send their operations over the network themselves.
-//! `replicas` is the separate workload of the CRDT replicas, and `scripted` that of a script.
+//! `scripted` is the workload of a script. The CRDT replicas have their own, `replica_workload`.
 
 mod attempts;
 pub(crate) mod locks;
@@ -27,10 +27,8 @@ mod operation;
 #[cfg(madsim)]
 pub(crate) mod outside;
 mod recording;
-pub(crate) mod replicas;
 mod responses;
 pub(crate) mod scripted;
-pub mod table;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,13 +41,14 @@ use plimsoll::kv::{Action, SessionStamp, StateMachine};
 use plimsoll::raft::{AppliedCommand, ClientSession, RequestId, Response, StateChange};
 
 use crate::coverage::Situation;
-use crate::promises::{LINEARIZABLE, Violation};
+pub use crate::coverage::table;
+use crate::coverage::table::CoverageCategory;
+use crate::promises::{LINEARIZABLE, Violation, check_idle_session};
 use crate::scenario::Plan;
 use crate::world::{Context, Summary, Workload};
 use attempts::{TIMEOUT_CHECK_INTERVAL_US, random_node};
 use operation::{Keys, KnownVersions};
 use recording::{ClientHistory, HistoryVerdict, Purpose};
-use table::CoverageCategory;
 use watch::Watch;
 
 /// Boundary between the ids of client timers and the ids of retry timers.
@@ -404,6 +403,12 @@ impl Workload for Clients {
 
     fn finish(&mut self) -> Result<Summary, Violation> {
         let verdict = self.history.check().map_err(|details| LINEARIZABLE.broken(details))?;
+
+        if self.pending() == 0 {
+            for (index, client) in self.clients.iter().enumerate() {
+                check_idle_session(index, &client.session)?;
+            }
+        }
 
         // Operations with a definite result count as verified, unless the check proved nothing.
         let verified_count = match verdict {

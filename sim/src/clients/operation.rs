@@ -12,7 +12,7 @@ use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{Action, QualifiedKey, Write};
 use plimsoll::value::{Encoded, Value};
 
-use super::table::{CoverageCategory, Method, Variant};
+use crate::coverage::table::{CoverageCategory, Method, Variant};
 use crate::rng::Rng;
 use crate::scenario::Plan;
 

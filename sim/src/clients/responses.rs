@@ -2,12 +2,12 @@
 
 use plimsoll::error::{ErrorKind, Outcome};
 use plimsoll::history::recorder::answers;
-use plimsoll::kv::CommandResult;
+use plimsoll::kv::{CommandResult, RejectionReason};
 use plimsoll::raft::{self, Failure, RequestId, Response};
 
-use super::table::CoverageCategory;
 use super::{Clients, PendingOperation, RequestOrigin, state_machine_of};
 use crate::coverage::Situation;
+use crate::coverage::table::CoverageCategory;
 use crate::world::Context;
 
 impl Clients {
@@ -116,6 +116,12 @@ impl Clients {
         reply: &CommandResult,
         context: &mut Context<'_>,
     ) {
+        // Newer writes have taken the place of this one in the session while it was on its way.
+        if matches!(reply, CommandResult::Refused(it) if it.reason == RejectionReason::SequenceTooLow)
+        {
+            return self.give_up_with_unknown_outcome(&write, context);
+        }
+
         // The reply contains the write's result, unless the client's session has expired.
         let request = &self.history.call(write.history_index).request;
         let Some(result) = answers::from_reply(request, reply) else {

@@ -14,7 +14,7 @@ use plimsoll::raft::{Request, RequestId, Response};
 
 use super::recording::{ClientHistory, UNKNOWN_NODE};
 use super::state_machine_of;
-use super::table::{CoverageCategory, Method, Variant};
+use crate::coverage::table::{CoverageCategory, Method, Variant};
 use crate::coverage::{Coverage, Situation};
 use crate::world::Context;
 

@@ -245,13 +245,25 @@ pub struct Rates {
     ///
     /// The probability applies to each message, disk operation or time slot, depending on the kind.
     per_million: Vec<(FaultKind, u32)>,
+    pub(crate) aim: Aim,
+}
+
+/// Way in which a scenario makes its faults harder than usual.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Aim {
+    #[default]
+    None,
+    /// Some faults last longer than any timeout of the engine.
+    LongOutages,
+    /// Disks fail while the log changes its segment, and again soon after the recovery.
+    SegmentChanges,
 }
 
 impl Rates {
     /// Returns fault rates that are all 0, so that no fault ever occurs.
     #[must_use]
     pub const fn none() -> Self {
-        Self { per_million: Vec::new() }
+        Self { per_million: Vec::new(), aim: Aim::None }
     }
 
     /// Sets the probability of a kind of fault, in parts per million.
@@ -281,7 +293,7 @@ impl Rates {
     /// 2012).
     #[must_use]
     pub fn draw_subset(&self, rng: &mut Rng) -> Self {
-        Self { per_million: draw_rates(&self.per_million, rng) }
+        Self { per_million: draw_rates(&self.per_million, rng), aim: self.aim }
     }
 }
 

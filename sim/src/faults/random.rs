@@ -5,7 +5,7 @@
 //! of each seed.
 
 use super::links::{link, links_between};
-use super::{Fault, FaultKind, Rates};
+use super::{Aim, Fault, FaultKind, Rates};
 use crate::rng::Rng;
 
 /// Kinds of faults that can begin in a time slot. A slot is a short interval of simulated time.
@@ -41,6 +41,8 @@ const FIFTY_PERCENT: u32 = 500_000;
 const LEADER_AS_VICTIM_PER_MILLION: u32 = 400_000;
 /// Probability, in parts per million, that a crashed node crashes again soon after its restart.
 const REPEATED_CRASH_PER_MILLION: u32 = 300_000;
+/// Probability that a fault of [`Aim::LongOutages`] is long, in parts per million.
+const LONG_OUTAGE_PER_MILLION: u32 = 250_000;
 /// Probability that a clock-drift fault resets the clock to the correct rate, in parts per million.
 const ZERO_DRIFT_PER_MILLION: u32 = 200_000;
 /// Maximum drift of a simulated clock, in parts per million: it runs up to 2% fast or slow.
@@ -108,7 +110,7 @@ pub(crate) fn draw_slot_fault(
     let fault = Fault { node: victim, ..Fault::new(kind) };
 
     // Choose the remaining parameters, which depend on the kind of fault.
-    Some(match kind {
+    let fault = match kind {
         // These faults are three kinds of network partition.
         FaultKind::Partition | FaultKind::OneWay | FaultKind::Bridge => {
             let duration_ms = rng.pick(&[300, 1_000, 2_000, 4_000]);
@@ -118,6 +120,12 @@ pub(crate) fn draw_slot_fault(
         // These faults delay the messages on a link.
         FaultKind::Clog | FaultKind::SlowLink => draw_delay_parameters(fault, node_count, rng),
         _ => draw_host_fault_parameters(fault, rng),
+    };
+    let is_long = rates.aim == Aim::LongOutages && rng.chance(LONG_OUTAGE_PER_MILLION);
+    Some(if is_long && fault.for_ms > 0 {
+        fault.lasting(rng.between(5_000, 25_000))
+    } else {
+        fault
     })
 }
 

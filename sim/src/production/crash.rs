@@ -6,7 +6,7 @@
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::storage::StorageOptions;
 
-use super::disk::{CrashKind, HostDisk};
+use super::disk::{CrashKind, HostDisk, last_log_index};
 use super::event_log::EventKind;
 use super::hosts::Host;
 use super::state::SharedState;
@@ -61,7 +61,7 @@ impl SharedState {
 
             // Pending requests and the in-memory replica die with the process.
             state.deadlines.remove_requests_to(host_index);
-            state.lose_replica(host_index, ReplicaKind::Volatile);
+            state.replica_checker.lose_replica(host_index, ReplicaKind::Volatile);
             state.event_log.add(Some(host_index), EventKind::Major, format_args!("{description}"));
         }
 
@@ -100,8 +100,8 @@ fn crash_disks(disks: [&HostDisk; 2], data_loss: DataLoss) -> CrashKind {
 /// An unreadable log counts as index 0.
 fn last_log_indexes(host: &Host, options: StorageOptions) -> LastLogIndexes {
     LastLogIndexes {
-        raft_log: host.raft_disk.last_log_index(options).unwrap_or(0),
-        replica_log: host.replica_disk.last_log_index(options).unwrap_or(0),
+        raft_log: last_log_index(host.raft_disk.copy(), options),
+        replica_log: last_log_index(host.replica_disk.copy(), options),
     }
 }
 

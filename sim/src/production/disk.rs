@@ -1,7 +1,7 @@
 //! In-memory disk of a simulated host. It survives the end of the process that uses it.
 //!
-//! Operations take no simulated time. The node's observer (see `observer`) delays each batch of
-//! writes instead.
+//! Operations take no simulated time. The node lets the latency of its observer pass around each
+//! job of its storage instead, so that new work arrives while a batch is on its way to the disk.
 //!
 //! A *crash seed* is a random number that decides whether the power fails, and which unsynced data
 //! then survives.
@@ -45,16 +45,18 @@ impl HostDisk {
         self.lock().lose_unsynced();
     }
 
-    /// Returns the last index of the log on this disk, or None if the log cannot be recovered.
-    pub fn last_log_index(&self, options: StorageOptions) -> Option<u64> {
-        // Opening a storage can write to its disk, so open a copy without faults.
+    /// Returns a copy without faults. Opening a storage can write to its disk, so checks use this.
+    pub fn copy(&self) -> MemDisk {
         let mut disk = self.lock().clone();
         disk.end_faults();
-        let (_, recovered) = Storage::open(disk, options).ok()?;
+        disk
+    }
 
-        // Without log entries, the log ends at the snapshot.
-        let snapshot_index = recovered.snapshot.map_or(0, |(meta, _)| meta.index);
-        Some(recovered.entries.last().map_or(snapshot_index, |entry| entry.index))
+    /// Returns a copy of what would survive every power failure.
+    pub fn synced_copy(&self) -> MemDisk {
+        let mut disk = self.copy();
+        disk.lose_unsynced();
+        disk
     }
 
     /// Makes this disk fail after the given number of further operations, such as writes and syncs.
@@ -79,6 +81,13 @@ impl HostDisk {
     fn lock(&self) -> MutexGuard<'_, MemDisk> {
         self.0.lock().expect("the lock is not poisoned")
     }
+}
+
+/// Returns the last index of the log on a disk, or 0 if the log cannot be recovered.
+pub(super) fn last_log_index(disk: MemDisk, options: StorageOptions) -> u64 {
+    let Ok((_, recovered)) = Storage::open(disk, options) else { return 0 };
+    let snapshot_index = recovered.snapshot.map_or(0, |(meta, _)| meta.index);
+    recovered.entries.last().map_or(snapshot_index, |entry| entry.index)
 }
 
 impl SharedDisk for HostDisk {

@@ -10,7 +10,7 @@ use std::fmt;
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::state::{now, now_us};
+use super::runtime::{now, now_us};
 use crate::promises::Violation;
 use crate::report::Failure;
 use crate::report::text::Replacements;

@@ -14,7 +14,7 @@ macro_rules! fault_kinds {
     ) => {
         /// Kind of fault that the simulator injects.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub(super) enum FaultKind {
+        pub(crate) enum FaultKind {
             $($(#[doc = $doc])+ $name,)+
         }
 
@@ -62,6 +62,16 @@ fault_kinds! {
     FullDisk, report_name: "full-disk", chance_ppm_per_100_ms: 4_000;
     /// A host loses both disks. It restarts with empty ones, and joins the cluster as a new node.
     LostDisk, report_name: "lost-disk", chance_ppm_per_100_ms: 2_500;
+    /// A host crashes, and its disk fails while the node recovers or soon afterwards.
+    CrashInRecovery, report_name: "kill-in-recovery", chance_ppm_per_100_ms: 5_000;
+    /// An operation of a disk takes longer than a node may be without progress.
+    HangDisk, report_name: "hang", chance_ppm_per_100_ms: 2_000;
+    /// A host or client is cut off for longer than any timeout of its connections.
+    Blackout, report_name: "blackout", chance_ppm_per_100_ms: 1_200;
+    /// The cluster evicts the sessions of clients that wait for the responses to their writes.
+    EndSessions, report_name: "end-sessions", chance_ppm_per_100_ms: 15_000;
+    /// A node receives more requests, watches, backups and connections than it may accept.
+    Flood, report_name: "flood", chance_ppm_per_100_ms: 3_000;
     /// A node is down for so long that the leader may demote it from voter to learner.
     ///
     /// Occurs only in runs with automatic membership changes.

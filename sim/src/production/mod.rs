@@ -6,17 +6,21 @@
 //! history and the invariants are those of `cargo sim`. Some clients use the shipped
 //! `plimsoll::client::Client`, with its sessions and watches, over the network.
 //!
+//! Each module imports only those that come after it in this list:
 //! - `run` simulates one seed, from the start of the cluster to the final checks.
-//! - `state` holds the state that the hosts and the clients of a run share; `deadlines` checks that
-//!   requests end in time, and `event_log` keeps the trace.
-//! - `hosts` starts the simulated processes, and `crash` ends them. Each host has a `disk`, a
-//!   `clock` and an `observer` of its node.
+//! - `replica_clients` and `replica_calls` carry the operations of [`crate::replica_workload`] to
+//!   the CRDT replicas.
+//! - `remote_clients` use the shipped client.
+//! - `lifecycle` starts the nodes, and `crash` ends them. Each node has an `observer`.
+//! - `replica_checks` checks what the replicas do, and `durability` what the disks would keep in a
+//!   power failure.
+//! - `state` holds the state that the hosts and the clients of a run share.
+//! - `replica_checker` records the writes to the replicas, `deadlines` the unfinished requests, and
+//!   `event_log` the trace.
+//! - `hosts` are the simulated computers, each with a `disk` and a `clock`.
+//! - `faults` lists the kinds of faults and their rates, and `membership` the rules for voters.
+//! - `runtime` creates processes and tells the simulated time.
 //! - `proxy` forwards the connections between hosts and from clients to hosts.
-//! - `faults` lists the kinds of faults and their rates.
-//! - `remote_clients` and `remote_watches` use the shipped client.
-//! - `replica_clients` and `replica_calls` carry the operations of [`crate::clients::replicas`] to
-//!   the CRDT replicas, which `replica_checker` observes.
-//! - `cli` is the command line.
 //!
 //! Each source of randomness mixes a *salt* of its own into the seed, so that its choices do not
 //! depend on those of the other sources.
@@ -24,20 +28,25 @@
 //! This simulator looks for bugs around the Raft engine and observes nodes only from outside.
 //! [`crate::world`] tests the engine itself: it is much faster and inspects the state inside nodes.
 
-pub mod cli;
 mod clock;
 mod crash;
 mod deadlines;
 mod disk;
+mod durability;
 mod event_log;
-mod faults;
+pub(crate) mod faults;
 mod hosts;
+mod lifecycle;
+mod membership;
 mod observer;
 mod proxy;
 mod remote_clients;
-mod remote_watches;
 mod replica_calls;
-mod replica_checker;
+pub(crate) mod replica_checker;
+mod replica_checks;
 mod replica_clients;
-mod run;
+pub(crate) mod run;
+mod runtime;
 mod state;
+
+pub use crate::old_names::production_cli as cli;

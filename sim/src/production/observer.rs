@@ -9,11 +9,14 @@ use plimsoll::crdt::{MemberId, MemberList, Replica, WriteResult};
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::QualifiedKey;
 use plimsoll::node::NodeObserver;
-use plimsoll::raft::StateChange;
+use plimsoll::raft::{AppliedCommand, StateChange};
 use plimsoll::value::Encoded;
 
-use super::state::SharedState;
+use super::durability::DURABILITY_CHECK_PERIOD;
+use super::event_log::EventKind;
+use super::state::{RunState, SharedState};
 use crate::rng::Rng;
+use crate::world::Workload;
 
 /// Observer that a simulated node calls as it runs. It reports the node's state changes to the
 /// invariant checks. It also simulates disk latency.
@@ -35,7 +38,11 @@ pub(super) struct HostObserver {
 
 impl NodeObserver for HostObserver {
     fn progress(&self, change: &StateChange) {
-        self.shared.handle_state_change(self.host_index, change);
+        // Every node applies every command. The flag lets the clients record a command only once.
+        let is_first_to_apply = self.shared.lock().record_state_change(self.host_index, change);
+        self.shared.notify_clients(|clients, context| {
+            clients.progress(self.host_index, change, is_first_to_apply, context);
+        });
     }
 
     fn replica_written(
@@ -62,5 +69,32 @@ impl NodeObserver for HostObserver {
         let write_us = Rng::for_purpose(self.latency_seed, batch)
             .between(self.disk_latency_us_min, self.disk_latency_us_max);
         Duration::from_micros(write_us + self.disk_delay_us.load(Ordering::Relaxed))
+    }
+}
+
+impl RunState {
+    /// Records and checks that a node has applied a command or installed a snapshot. Returns true
+    /// if the node is the first to apply the command.
+    fn record_state_change(&mut self, node: u8, change: &StateChange) -> bool {
+        match change {
+            StateChange::Applied(command) => {
+                let AppliedCommand { index, term, .. } = **command;
+                let is_first = !self.applied_commands.contains(index);
+                let text = format_args!("applies index {index} of term {term}");
+                self.event_log.add(Some(node), EventKind::Applied(index), text);
+                let result = self.applied_commands.record_and_check(node, command);
+                self.record_any_violation(result);
+                if is_first && index.is_multiple_of(DURABILITY_CHECK_PERIOD) {
+                    self.check_entry_is_durable(node, index);
+                }
+                is_first
+            }
+            StateChange::Installed { index } => {
+                let text = format_args!("installs a snapshot up to index {index}");
+                self.event_log.add(Some(node), EventKind::Major, text);
+                self.check_snapshot_is_durable(node, *index);
+                false
+            }
+        }
     }
 }

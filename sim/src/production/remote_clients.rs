@@ -8,29 +8,36 @@
 //! *write id*, with which the client *resolves* the write: it asks for the outcome until the
 //! outcome is known.
 //!
-//! `remote_watches` contains the watches, which run beside the operations.
+//! `watches` contains the watches, which run beside the operations.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use madsim::time::sleep;
 use plimsoll::check::history::{CallResult, LogPosition, Request, ReturnValue};
-use plimsoll::client::{Client, ClientOptions, OperationPosition, PositionRecorder};
+use plimsoll::client::{
+    Client, ClientObserver, ClientOptions, OperationPosition, PositionRecorder,
+};
 use plimsoll::cluster::{ClusterAccess, ClusterSession};
 use plimsoll::error::{Error, ErrorKind, Outcome};
 use plimsoll::history::recorder::answers;
-use plimsoll::kv::{Action, CommandResult, QualifiedKey, SessionId, SessionStamp};
+use plimsoll::kv::{Action, Command, CommandResult, QualifiedKey, SessionId, SessionStamp};
+use plimsoll::protocol::{AppliedWrite, ReadPosition};
 
 use super::event_log::EventKind;
 use super::hosts::secret;
 use super::proxy::{Endpoint, client_proxy_address, raft_client_endpoint};
-use super::remote_watches::Watcher;
-use super::state::{RunState, SharedState, create_process, spawn_in};
+use super::runtime::{create_process, spawn_in};
+use super::state::{RunState, SharedState};
 use crate::clients::outside::RemoteOperation;
 use crate::promises::{FAILED_RETRY_LEAVES_OUTCOME_UNKNOWN, VALID_RESPONSE, Violation};
 use crate::rng::Rng;
 use crate::scenario::Plan;
 use crate::world::Workload;
+
+mod watches;
+
+use watches::Watcher;
 
 /// Arbitrary constant that is mixed into the simulation's seed to get a seed for each client.
 const SEED_SALT: u64 = 0x6361_6c6c_6572_7300;
@@ -51,17 +58,35 @@ const RETRY_BACKOFF_MAX_AFTER_REPAIR_MS: u64 = 300;
 pub(super) const TIMEOUT_MIN_MS: u64 = 500;
 
 /// Simulated client that runs in its own process and connects to the nodes over the network.
-pub(super) struct RemoteClient {
-    pub shared: SharedState,
-    pub index: u8,
-    pub client: Client,
-    session: ClusterSession,
+struct RemoteClient {
+    shared: SharedState,
+    index: u8,
+    client: Client,
+    session: Arc<ClusterSession>,
     /// Receives the Raft log position of each operation that this client completes.
     ///
     /// It holds only the latest position, so [`Self::await_response`] takes it at once.
-    position_recorder: Arc<PositionRecorder>,
+    position_recorder: Arc<Recorder>,
     /// Seed for the random choices of this client.
-    pub seed: u64,
+    seed: u64,
+}
+
+/// Observer of a client that also keeps the stamp of a write that the cluster has rejected.
+#[derive(Default)]
+struct Recorder {
+    positions: PositionRecorder,
+    last_stamp: Mutex<Option<SessionStamp>>,
+}
+
+impl ClientObserver for Recorder {
+    fn applied(&self, command: &Command, applied: &AppliedWrite) {
+        *self.last_stamp.lock().expect("a panic ends the run") = command.session;
+        self.positions.applied(command, applied);
+    }
+
+    fn read(&self, position: ReadPosition) {
+        self.positions.read(position);
+    }
 }
 
 /// Returns the options of a simulated client that reaches all hosts through the proxy.
@@ -89,6 +114,7 @@ impl SharedState {
 
             // Run each of the client's watches, and the client itself, as tasks in its process.
             let client = Arc::new(RemoteClient::new(self.clone(), index, endpoint, &state));
+            state.remote_sessions.push((index, Arc::clone(&client.session)));
             for watch in watches.iter().filter(|watch| watch.client == index) {
                 spawn_in(process, Watcher::new(Arc::clone(&client), watch.clone()).run());
             }
@@ -101,12 +127,12 @@ impl RemoteClient {
     fn new(shared: SharedState, index: u8, endpoint: Endpoint, locked_state: &RunState) -> Self {
         // Create the real client under test. It records the Raft log position of each operation.
         let options = client_options(endpoint, locked_state.host_count());
-        let position_recorder = Arc::new(PositionRecorder::default());
+        let position_recorder = Arc::new(Recorder::default());
         let client = Client::with_observer(options, position_recorder.clone());
 
         // Writes go through a session, so that a retried write executes only once.
-        let session = ClusterSession::new(ClusterAccess::Client(client.clone()));
-        let seed = client_seed(&locked_state.plan, index);
+        let session = Arc::new(ClusterSession::new(ClusterAccess::Client(client.clone())));
+        let seed = locked_state.plan.fault_free_seed() ^ SEED_SALT ^ u64::from(index);
         Self { shared, index, client, session, position_recorder, seed }
     }
 
@@ -163,7 +189,9 @@ impl RemoteClient {
         let (response, position) = self.await_response(&describe(operation), timeout, call).await;
         match response {
             // The linearizability check needs the Raft log position at which the read was executed.
-            Ok(result) => self.finish_with_read_position(operation, result, log_position(position)),
+            Ok(result) => {
+                self.finish_with_read_position(operation, result, position.map(|it| it.label))
+            }
             Err(error) => self.handle_failure(operation, &error),
         }
     }
@@ -179,7 +207,7 @@ impl RemoteClient {
         let result = self.await_and_check_timing(description, timeout, call).await;
 
         // The call has recorded its Raft log position. Take it before another call overwrites it.
-        let position = self.position_recorder.take();
+        let position = self.position_recorder.positions.take();
         (result, position)
     }
 
@@ -228,6 +256,12 @@ impl RemoteClient {
         {
             self.record_unknown_outcome(&mut operation, write_id);
             self.resolve_unknown_outcome(operation, write_id).await;
+        } else if has_reason(&error, "session_expired") && error.outcome() == Some(Outcome::Unknown)
+        {
+            let stamp = *self.position_recorder.last_stamp.lock().expect("a panic ends the run");
+            let stamp = stamp.expect("the cluster has just rejected this write");
+            self.shared.lock().clients.record_remote_stamp(&mut operation, stamp);
+            self.finish(&operation, CallResult::Unknown);
         } else {
             self.handle_failure(&operation, &error);
         }
@@ -410,7 +444,7 @@ impl RemoteClient {
 
     /// Awaits a call to the cluster, and fails the simulation if the call overruns its timeout or
     /// times out early.
-    pub async fn await_and_check_timing<T>(
+    async fn await_and_check_timing<T>(
         &self,
         description: &str,
         timeout: Duration,
@@ -419,7 +453,7 @@ impl RemoteClient {
         // The call must enforce its own timeout. The simulation fails if it is still pending long
         // after its deadline.
         let full_description = format!("{description} of client {}", self.index);
-        let deadline_id = self.shared.lock().track_call_deadline(full_description, timeout);
+        let deadline_id = self.shared.lock().deadlines.add_call(full_description, timeout);
         let result = call.await;
 
         // The simulation also fails if the call has reported a timeout before its deadline.
@@ -429,18 +463,9 @@ impl RemoteClient {
     }
 }
 
-/// Derives a separate random seed for each remote client from the seed of the run.
-fn client_seed(plan: &Plan, client_index: u8) -> u64 {
-    plan.fault_free_seed() ^ SEED_SALT ^ u64::from(client_index)
-}
-
 /// Returns a random pause between two bursts of operations: 50 % to 150 % of `average_ms`.
 pub(super) fn draw_burst_pause(rng: &mut Rng, average_ms: u64) -> Duration {
     Duration::from_millis(rng.between(average_ms / 2, average_ms * 3 / 2))
-}
-
-fn log_position(position: Option<OperationPosition>) -> Option<LogPosition> {
-    position.map(|position| position.label)
 }
 
 fn describe(operation: &RemoteOperation) -> String {
@@ -474,8 +499,10 @@ fn malformed_write_id(request: u64, write_id: &str) -> Violation {
 fn is_client_timeout(error: &Error) -> bool {
     match error.kind() {
         ErrorKind::Timeout => true,
-        // An error with a reason comes from a node, so the client has not given up.
-        ErrorKind::Unavailable => error.detail("reason").is_none(),
+        // These errors come from a node, so the client has not given up.
+        ErrorKind::Unavailable => {
+            error.detail("reason").is_none() && !error.message().contains("too busy")
+        }
         _ => false,
     }
 }

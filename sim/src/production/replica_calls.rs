@@ -10,6 +10,7 @@ use plimsoll::cluster::{ClusterAccess, Replicas};
 use plimsoll::crdt::VisibleValue;
 use plimsoll::entry::ListQuery;
 use plimsoll::error::{Error, ErrorKind, Outcome};
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{KeyPage, QualifiedKey};
 use plimsoll::protocol::ReplicaWriteResult;
@@ -17,13 +18,15 @@ use plimsoll::value::Encoded;
 use tokio::sync::oneshot;
 
 use super::deadlines::DeadlineId;
+use super::durability::DURABILITY_CHECK_PERIOD;
 use super::event_log::EventKind;
 use super::proxy::{Endpoint, Proxy};
 use super::remote_clients::is_temporary;
-use super::state::{REFUSAL_DELAY, SharedState, spawn_in};
-use crate::clients::replicas::ReadSource;
-use crate::clients::replicas::requests::{Change, Operation, ReplicaRequest};
+use super::runtime::spawn_in;
+use super::state::{REFUSAL_DELAY, SharedState};
 use crate::promises::VALID_RESPONSE;
+use crate::replica_workload::ReadSource;
+use crate::replica_workload::requests::{Change, Operation, ReplicaRequest};
 
 const NO_KEY_FILTER: Option<fn(&str) -> bool> = None;
 
@@ -190,6 +193,13 @@ impl ReplicaCall {
         let result = write_log.check_acknowledgement(key, value, (stamp, deadline));
         state.record_any_violation(result);
 
+        if let Route::Local { host_index } = self.route
+            && self.operation.replica_kind == ReplicaKind::Durable
+            && self.operation.number.is_multiple_of(DURABILITY_CHECK_PERIOD)
+        {
+            state.check_replica_write_is_durable(host_index, key, stamp);
+        }
+
         // This client's later reads from the same replica must return nothing older.
         state.replica_workload.record_seen_write(self.operation, source, key, stamp);
         CallStatus::Succeeded
@@ -296,7 +306,7 @@ impl ReplicaCall {
             // request can't time out, so its deadline has to take the host into account.
             Route::Local { host_index } => state.track_request_deadline(host_index, timeout),
             // A remote client has its own process, and must keep its deadline whatever hosts do.
-            Route::Remote { .. } => state.track_call_deadline(self.describe(), timeout),
+            Route::Remote { .. } => state.deadlines.add_call(self.describe(), timeout),
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Runs the clients of the CRDT replicas. Each client performs the operations of
-//! [`crate::clients::replicas`], one call at a time.
+//! [`crate::replica_workload`], one call at a time.
 //!
 //! *Local* clients call the node of a host from within its process, and now and then switch to
 //! another host. *Remote* clients use the library's [`Client`] in processes of their own, and stay
@@ -20,8 +20,9 @@ use super::proxy::{
 };
 use super::remote_clients::{CLIENT_START_MS, TIMEOUT_MIN_MS, client_options, draw_burst_pause};
 use super::replica_calls::{CallStatus, ReplicaCall, Route};
-use super::state::{SharedState, create_process, now_us, spawn_in};
-use crate::clients::replicas::requests::{Change, Operation, ReplicaRequest, unique_value};
+use super::runtime::{create_process, now_us, spawn_in};
+use super::state::SharedState;
+use crate::replica_workload::requests::{Change, Operation, ReplicaRequest, unique_value};
 use crate::rng::Rng;
 use crate::scenario::Plan;
 

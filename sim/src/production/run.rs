@@ -12,7 +12,8 @@
 //!
 //! `setup` derives the settings from the seed. `inject`, `network_faults` and `membership_faults`
 //! begin the faults, and `membership_rules` checks the leader's own membership changes. `recovery`,
-//! `convergence` and `small_faults` contain the final checks, and `report` reports the result.
+//! `convergence`, `small_faults`, `load` and `operations` contain the final checks, and `report` reports the
+//! result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -28,11 +29,13 @@ use super::crash::DataLoss;
 use super::event_log::EventKind;
 use super::faults::{FaultKind, FaultRates};
 use super::hosts::{Host, HostRole, ProcessState};
+use super::membership::MembershipRules;
 use super::proxy::{
     Link, OPERATOR, PROXY_IP, Proxy, client_listen_address, client_proxy_address,
     member_listen_address,
 };
-use super::state::{SharedState, create_process, now, now_us, spawn_in};
+use super::runtime::{create_process, now, now_us, spawn_in};
+use super::state::SharedState;
 use crate::promises::Violation;
 use crate::rng::Rng;
 use crate::scenario::Plan;
@@ -41,19 +44,20 @@ use crate::world::{Summary, Workload};
 
 mod convergence;
 mod inject;
+mod load;
 mod membership_faults;
 mod membership_rules;
 mod network_faults;
+mod operations;
 mod recovery;
 mod report;
 mod setup;
 mod small_faults;
 
 use membership_rules::MembershipMonitor;
-pub(super) use membership_rules::MembershipRules;
-pub(super) use report::{Report, run};
+pub(crate) use report::{Report, run};
 use setup::draw_remote_clients;
-pub(super) use setup::has_automatic_membership;
+pub(crate) use setup::has_automatic_membership;
 
 /// Length of one step of the simulation. New faults begin only between two steps.
 const TIME_SLOT: Duration = Duration::from_millis(100);
@@ -102,6 +106,8 @@ enum ScheduledEvent {
     Resume(u8),
     /// Ends the network partition with this id.
     EndPartition(u64),
+    /// Closes the connections that the network partition with this id blocks.
+    CutPartition(u64),
     /// Ends the fault that blocks the network traffic of this simulated process.
     UnblockTraffic(ProcessId),
     /// Shuts down the host with this index, after its node was removed from the cluster.
@@ -135,7 +141,6 @@ struct HelperProcesses {
 
 impl HelperProcesses {
     fn create() -> Self {
-        // madsim, the simulated runtime, calls a process a "node".
         let runtime = Handle::current();
         Self {
             clients: runtime.create_node().name("clients").build().id(),
@@ -228,12 +233,18 @@ impl Run {
         self.check_no_replica_call_is_pending()?;
         self.expect_stable_voters().await?;
         self.expect_tolerance_of_small_faults().await?;
+        let summary = self.check_history()?;
+        self.expect_full_capacity().await?;
+        self.expect_tolerance_of_operations().await?;
+        Ok(summary)
+    }
 
-        // Finally, check that the history of all clients is linearizable.
+    /// Checks that the history of all clients is linearizable.
+    fn check_history(&self) -> Result<Summary, Violation> {
         let mut state = self.shared.lock();
         state.event_log.add(None, EventKind::Major, format_args!("end of the run"));
         state.is_checking_history = true;
-        state.clients.finish()
+        state.clients.finish().inspect(|_| state.is_checking_history = false)
     }
 
     /// Lets the cluster work for 100 ms. Then checks the invariants, and handles the scheduled
@@ -366,8 +377,7 @@ impl Run {
     /// Schedules a host's node to start as soon as possible. The simulator handles scheduled events
     /// every 100 ms.
     fn start_node_soon(&mut self, host_index: u8) {
-        let delay_ms = 0;
-        self.schedule(delay_ms, ScheduledEvent::StartNode(host_index));
+        self.schedule(0, ScheduledEvent::StartNode(host_index));
     }
 
     /// Schedules an event to happen after `delay_ms`. It can be up to 100 ms late, because the

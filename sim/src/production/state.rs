@@ -15,32 +15,30 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use madsim::runtime::Handle;
 use madsim::task::NodeId as ProcessId;
-use madsim::time::{TimeHandle, sleep};
+use madsim::time::sleep;
 use plimsoll::clock::UnixMillis;
+use plimsoll::cluster::ClusterSession;
 use plimsoll::entry::Version;
 use plimsoll::kv::StateMachine;
 use plimsoll::limits::CRDT_CLOCK_BOUND_MS_DEFAULT;
 use plimsoll::node::NodeHandle;
-use plimsoll::raft::{
-    AppliedCommand, Failure, FailureReason, RaftId, Request, RequestId, Response, StateChange,
-    Success,
-};
+use plimsoll::raft::{Failure, FailureReason, RaftId, Request, RequestId, Response, Success};
 
 use super::clock::correct_wall_time;
-use super::deadlines::Deadlines;
+use super::deadlines::{DeadlineId, Deadlines};
 use super::event_log::{EventKind, EventLog};
 use super::faults::FaultKind;
 use super::hosts::{Host, HostAndDisks, HostRole};
-use super::proxy::{Endpoint, ip_address};
+use super::membership::MembershipRules;
+use super::proxy::Endpoint;
 use super::replica_checker::ReplicaChecker;
-use super::run::MembershipRules;
+use super::runtime::{now_us, spawn_in};
 use crate::choices::Choices;
 use crate::clients::Clients;
-use crate::clients::replicas::ReplicaWorkload;
 use crate::coverage::Coverage;
 use crate::promises::{AppliedCommands, Violation};
+use crate::replica_workload::ReplicaWorkload;
 use crate::scenario::Plan;
 use crate::trace::Filter;
 use crate::world::{ClientAction, Context, Nodes, Workload};
@@ -75,9 +73,11 @@ pub(super) struct RunState {
     pub removed_hosts: Vec<u8>,
     /// Network endpoint and simulated process of each client that connects over the network.
     pub remote_clients: Vec<(Endpoint, ProcessId)>,
+    /// Index and session of each remote client of the Raft store.
+    pub remote_sessions: Vec<(u8, Arc<ClusterSession>)>,
     /// True once all faults are repaired, at the end of the run.
     pub are_faults_repaired: bool,
-    applied_commands: AppliedCommands,
+    pub applied_commands: AppliedCommands,
     /// First invariant violation found. It ends the simulation after the current 100 ms step.
     pub violation: Option<Violation>,
     /// Id of the simulated process that runs the clients' timers.
@@ -107,8 +107,7 @@ impl SharedState {
         client_process: ProcessId,
         trace_filter: Option<Filter>,
     ) -> Self {
-        let max_clock_skew_ms = CRDT_CLOCK_BOUND_MS_DEFAULT;
-        let replica_checker = ReplicaChecker::new(hosts.len(), max_clock_skew_ms);
+        let replica_checker = ReplicaChecker::new(hosts.len(), CRDT_CLOCK_BOUND_MS_DEFAULT);
         Self(Arc::new(Mutex::new(RunState {
             // The clients.
             clients: Clients::new(&plan),
@@ -116,6 +115,7 @@ impl SharedState {
             random_choices: random_client_choices(&plan),
             client_process,
             remote_clients: Vec::new(),
+            remote_sessions: Vec::new(),
             request_count: 0,
             watch_versions: BTreeMap::new(),
 
@@ -155,16 +155,12 @@ impl SharedState {
 
     /// Delivers an event to the simulated clients, then sends their requests and sets their timers.
     pub fn notify_clients(&self, deliver_event: impl FnOnce(&mut Clients, &mut Context<'_>)) {
-        // The simulated clients do no IO. They react to the event with actions, which we perform.
         let actions = self.lock().deliver_event_to_clients(deliver_event);
         for action in actions {
             match action {
-                // A client sets a timer. The token tells the client later which timer has fired.
                 ClientAction::Wake { at_us, token } => self.schedule_wake_up(at_us, token),
-                // A client sends a request to a node, and waits up to `timeout_ms` for a response.
                 ClientAction::Ask { node, id, request, timeout_ms } => {
-                    let timeout = Duration::from_millis(timeout_ms);
-                    self.send_request(node, id, request, timeout);
+                    self.send_request(node, id, request, Duration::from_millis(timeout_ms));
                 }
             }
         }
@@ -183,7 +179,10 @@ impl SharedState {
     /// Sends the request of a client to a node. The client receives the response later.
     fn send_request(&self, node: u8, id: RequestId, request: Request, timeout: Duration) {
         let mut state = self.lock();
-        let text = format_args!("receives request {}: {}", id.0, state.describe_request(id));
+        // Each read and write has a description. All other requests change the cluster itself.
+        let description = state.clients.describe(id);
+        let description = description.as_deref().unwrap_or("change the cluster");
+        let text = format_args!("receives request {}: {description}", id.0);
         state.event_log.add(Some(node), EventKind::Request(id.0), text);
 
         // A node that is down refuses the request. It has no process, so use that of the clients.
@@ -228,29 +227,6 @@ impl SharedState {
         let response = Response { request: id, result };
         self.notify_clients(|clients, context| clients.respond(node, response, context));
     }
-
-    /// Records that a node has applied a command or installed a snapshot, and notifies the
-    /// simulated clients.
-    pub fn handle_state_change(&self, node: u8, change: &StateChange) {
-        let is_first_to_apply = match change {
-            StateChange::Applied(command) => {
-                let mut state = self.lock();
-                let is_first = !state.applied_commands.contains(command.index);
-                state.record_applied_command(node, command);
-                is_first
-            }
-            StateChange::Installed { index: snapshot_index } => {
-                let text = format_args!("installs a snapshot up to index {snapshot_index}");
-                self.lock().event_log.add(Some(node), EventKind::Major, text);
-                false
-            }
-        };
-
-        // Every node applies every command. The flag lets the clients record a command only once.
-        self.notify_clients(|clients, context| {
-            clients.progress(node, change, is_first_to_apply, context);
-        });
-    }
 }
 
 impl RunState {
@@ -266,11 +242,6 @@ impl RunState {
         u8::try_from(self.hosts.len()).expect("a run has few hosts")
     }
 
-    fn is_host(&self, endpoint: Endpoint) -> bool {
-        // The endpoint of a host is its index. Clients have higher numbers.
-        endpoint < self.host_count()
-    }
-
     /// Returns the longest time that a simulated client waits for a response, in milliseconds.
     pub const fn client_timeout_ms(&self) -> u64 {
         self.plan.patience_ms
@@ -283,13 +254,11 @@ impl RunState {
         &mut self.clients
     }
 
-    /// Lets the simulated clients react to an event, and collects their actions. An action sends a
-    /// request or sets a timer.
+    /// Lets the simulated clients react to an event, and collects their actions.
     fn deliver_event_to_clients(
         &mut self,
         deliver_event: impl FnOnce(&mut Clients, &mut Context<'_>),
     ) -> Vec<ClientAction> {
-        // The clients do no IO. They add each request to send and each timer to set to this list.
         let mut actions = Vec::new();
         let mut context = Context {
             actions: &mut actions,
@@ -305,33 +274,36 @@ impl RunState {
         actions
     }
 
-    /// Describes a client's request for the event log.
-    fn describe_request(&self, id: RequestId) -> String {
-        // Each read and write has a description. All other requests change the cluster itself.
-        self.clients.describe(id).unwrap_or_else(|| "change the cluster".to_owned())
-    }
-
     /// Logs a node's response to a request, and checks that it has not timed out early.
     fn record_response(&mut self, node: u8, id: RequestId, result: &Result<Success, Failure>) {
         // A node reports a timeout as `NoLeader` if it knew no leader when the deadline passed.
         let has_timed_out = result.as_ref().is_err_and(|failure| {
             matches!(failure.reason, FailureReason::Timeout | FailureReason::NoLeader)
         });
-        self.untrack_request_deadline(id, has_timed_out);
+        self.untrack_and_check_deadline(DeadlineId::Request(id), has_timed_out);
 
         let text = format_args!("responds to request {}: {}", id.0, describe_result(result));
         self.event_log.add(Some(node), EventKind::Request(id.0), text);
     }
 
-    /// Records a command that a node has applied, and checks that other nodes applied the same at
-    /// that index.
-    fn record_applied_command(&mut self, node: u8, applied: &AppliedCommand) {
-        let AppliedCommand { index, term, .. } = *applied;
-        let text = format_args!("applies index {index} of term {term}");
-        self.event_log.add(Some(node), EventKind::Applied(index), text);
+    /// Starts tracking the deadline of a request to a node.
+    pub fn track_request_deadline(&mut self, node: u8, timeout: Duration) -> DeadlineId {
+        let id = self.next_request_id();
+        self.deadlines.add_request(id, node, timeout);
+        DeadlineId::Request(id)
+    }
 
-        let result = self.applied_commands.record_and_check(node, applied);
+    /// Stops tracking a finished operation. If the operation has timed out, checks that its
+    /// deadline had really passed.
+    pub fn untrack_and_check_deadline(&mut self, id: DeadlineId, has_timed_out: bool) {
+        let result = self.deadlines.remove(id, has_timed_out);
         self.record_any_violation(result);
+    }
+
+    /// Returns an error if a response is overdue, or if an invariant violation has been recorded.
+    pub fn check_violations(&mut self) -> Result<(), Violation> {
+        self.deadlines.check_none_is_overdue(&self.hosts)?;
+        self.violation.take().map_or(Ok(()), Err)
     }
 
     /// Records the violation of an invariant, which fails the run. Only the first one is kept.
@@ -354,6 +326,7 @@ impl RunState {
         self.clients = Clients::new(&self.plan);
         self.replica_workload = ReplicaWorkload::new(&self.plan);
         self.applied_commands = AppliedCommands::default();
+        self.remote_sessions.clear();
         self.event_log.clear();
     }
 
@@ -373,8 +346,8 @@ impl RunState {
         let is_frequent = matches!(kind, FaultKind::TruncateConnection | FaultKind::CutConnections);
         let event_kind = if is_frequent { EventKind::Normal } else { EventKind::Major };
 
-        // The affected endpoint is a host or a client. The log assigns events only to hosts.
-        let host_index = endpoint.filter(|endpoint| self.is_host(*endpoint));
+        // The log assigns events only to hosts. Clients have higher endpoints.
+        let host_index = endpoint.filter(|endpoint| *endpoint < self.host_count());
         let separator = if details.is_empty() { "" } else { " " };
         let text = format_args!("fault: {}{separator}{details}", kind.as_str());
         self.event_log.add(host_index, event_kind, text);
@@ -423,30 +396,4 @@ fn describe_result(result: &Result<Success, Failure>) -> String {
         Ok(other) => format!("{other:?}"),
         Err(failure) => format!("{failure}, outcome {}", failure.outcome.as_str()),
     }
-}
-
-/// Creates a simulated process with the IP address of a host or client.
-pub(super) fn create_process(name: &str, endpoint: Endpoint) -> ProcessId {
-    Handle::current().create_node().name(name).ip(ip_address(endpoint)).build().id()
-}
-
-/// Restarts a simulated process. The process then has no tasks.
-pub(super) fn restart_process(process: ProcessId) {
-    Handle::current().restart(process);
-}
-
-/// Spawns a task in a simulated process. The task ends when the process is killed.
-pub(super) fn spawn_in(process: ProcessId, task: impl Future<Output = ()> + Send + 'static) {
-    let process = Handle::current().get_node(process).expect("the process exists");
-    drop(process.spawn(task));
-}
-
-/// Returns the simulated time since the start of the run.
-pub(super) fn now() -> Duration {
-    TimeHandle::current().elapsed()
-}
-
-/// Returns the simulated time since the start of the run in microseconds.
-pub(super) fn now_us() -> u64 {
-    u64::try_from(now().as_micros()).expect("the simulated time fits into 64 bits")
 }

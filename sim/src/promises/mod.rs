@@ -1,10 +1,10 @@
 //! Promises (invariants) that the simulator checks.
 //!
-//! A [`Promise`] has a name and one sentence; [`PROMISES`] lists them. A promise's name in a
-//! failure report is the name of its file: "one leader" is `raft/one_leader.rs`. The file holds the
-//! promise, its check and the state that only this check needs. Each folder's `mod.rs` holds the
-//! shared state and the order of the checks. If a check needs the state of the world or of the
-//! clients, the promise's file names the place of the check.
+//! A [`Promise`] has a name and one sentence; [`PROMISES`] lists them. A promise with a long
+//! check has a file of its name: "one leader" is `raft/one_leader.rs`. The file holds the promise,
+//! its check and the state that only this check needs. Each folder's `mod.rs` holds the shared
+//! state, the order of the checks, and the promises that the world or the clients check; the
+//! comment of such a promise names the place of the check.
 //!
 //! - `raft`: terms, logs and elections.
 //! - `membership`: changes of the voters.
@@ -13,9 +13,9 @@
 //! - `machine`, `expiry`: the replicated state machine and the expiry of its entries.
 //! - `node`: panics, stops and unanswered requests.
 //! - `healing`: the recovery of Raft after all faults are repaired.
+//! - `temporary_errors_end`: leaks.
 //! - `replicas`: CRDT replicas.
 //! - `locks`: the holders of a lock.
-//! - `linearizable`, `repeatable`: the run as a whole.
 //! - `production`: promises that only `cargo madsim` checks. [`PROMISES`] omits them.
 //!
 //! After each step, the simulator reports to the `Checker` what the step changed: a node wrote an
@@ -31,7 +31,6 @@ mod durability;
 mod expiry;
 mod first_seen;
 mod healing;
-mod linearizable;
 mod locks;
 mod machine;
 mod membership;
@@ -39,14 +38,13 @@ mod node;
 #[cfg(madsim)]
 mod production;
 mod raft;
-mod repeatable;
 mod replicas;
+mod temporary_errors_end;
 
 use std::fmt;
 use std::panic::Location;
 
-use crate::world::World;
-
+pub use crate::old_names::Invariant;
 pub(crate) use checker::Checker;
 pub(crate) use durability::DurableState;
 pub(crate) use durability::damage_is_refused::{check_damaged_snapshots, undetected_damage};
@@ -57,38 +55,37 @@ pub(crate) use durability::storage_opens::{disk_does_not_open, start_violation};
 pub(crate) use expiry::ExpiryConditions;
 pub(crate) use expiry::correct_timestamps::check_newest_timestamp;
 pub(crate) use expiry::exact_deadline::check_deadline;
-pub(crate) use healing::converged_after_healing::{CONVERGED_AFTER_HEALING, check_matches_leader};
-pub(crate) use healing::founded_after_healing::FOUNDED_AFTER_HEALING;
-pub(crate) use healing::leader_after_healing::LEADER_AFTER_HEALING;
-pub(crate) use healing::removed_node_knows::{REMOVED_NODE_IS_NO_VOTER, check_removed_node};
-pub(crate) use healing::resolved_after_healing::{
-    RESOLVED_AFTER_HEALING, check_operations_resolved,
+pub(crate) use healing::{
+    CONVERGED_AFTER_HEALING, FOUNDED_AFTER_HEALING, LEADER_AFTER_HEALING, REMOVED_NODE_IS_NO_VOTER,
+    RESOLVED_AFTER_HEALING, check_matches_leader, check_operations_resolved, check_removed_node,
 };
-pub(crate) use linearizable::LINEARIZABLE;
 pub(crate) use locks::{HolderId, LockChecker};
 pub(crate) use machine::equal_digests::SAME_STATE_ON_ALL_NODES;
 pub(crate) use machine::recomputed_digests::check_recomputed;
-pub(crate) use node::no_panic::NO_PANIC;
-pub(crate) use node::node_lives::{NO_UNEXPECTED_STOP, STORAGE_FAILED, check_node_lives};
-pub(crate) use node::operation_ends::OPERATION_ENDS;
-pub(crate) use node::reads_are_answered::READS_SERVED;
+pub(crate) use node::{
+    NO_PANIC, NO_UNEXPECTED_STOP, OPERATION_ENDS, READS_SERVED, STORAGE_FAILED, check_node_lives,
+};
 #[cfg(madsim)]
 pub(crate) use production::*;
 pub(crate) use raft::LastCheck;
 pub(crate) use raft::elections_have_a_cause::{CampaignMonitor, ELECTIONS_HAVE_A_CAUSE};
 pub(crate) use raft::known_format::{check_readable_by_older_node, check_switched};
 pub(crate) use raft::log_matching::EntryFingerprint;
-pub(crate) use repeatable::REPEATABLE;
-pub(crate) use replicas::clocks_reject_for_a_reason::REJECTION_IS_JUSTIFIED;
+pub(crate) use replicas::acknowledged_is_kept::check_record_is_synced;
 pub(crate) use replicas::no_alarm::{NO_INTERNAL_ERRORS, check_error_counters};
-pub(crate) use replicas::one_clock_expires_nothing::NO_EARLY_CRDT_EXPIRY;
 pub(crate) use replicas::reads_the_newest::ClockReadings;
 pub(crate) use replicas::reads_what_was_written::READS_WHAT_WAS_WRITTEN;
 pub(crate) use replicas::rejected_write_has_no_effect::{PutResults, ValueId};
 pub(crate) use replicas::seen_after_healing::{SEEN_AFTER_HEALING, check_sees_members};
 pub(crate) use replicas::serves_after_healing::AVAILABLE_AFTER_HEALING;
-pub(crate) use replicas::unjoined_replica_ignores_pushes::UNJOINED_REPLICA_IGNORES_PUSHES;
-pub(crate) use replicas::{MembersAndClocks, ReplicaChanges, WriteLog};
+pub(crate) use replicas::{
+    MembersAndClocks, NO_EARLY_CRDT_EXPIRY, REJECTION_IS_JUSTIFIED, ReplicaChanges,
+    UNJOINED_REPLICA_IGNORES_PUSHES, WriteLog,
+};
+
+pub(crate) use temporary_errors_end::{
+    TEMPORARY_ERRORS_END, check_compacted, check_idle_node, check_idle_session,
+};
 
 /// A promise that the system must always keep (an invariant), with its name and description.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -141,23 +138,20 @@ impl fmt::Display for Violation {
     }
 }
 
-/// A custom invariant that the simulator checks after every step.
-pub trait Invariant {
-    /// Returns the name and the description of this invariant, for failure reports.
-    fn promise(&self) -> Promise;
+/// Without it, a client could read an outdated value or lose an acknowledged write.
+/// `sim/src/clients` records the history, and checks it at the end of a run.
+pub(crate) const LINEARIZABLE: Promise = Promise {
+    name: "linearizable",
+    sentence: "a single order of all operations, consistent with real time, explains every response and \
+               watch event",
+};
 
-    /// Checks the invariant against the current state of the simulated cluster.
-    ///
-    /// # Errors
-    /// Returns a description of the violation. If the description contains words such as `step 12`,
-    /// `request 7` or `index 40`, the failure report also lists the related events.
-    fn check(&mut self, world: &World) -> Result<(), String>;
-
-    /// Returns the location of this check for failure reports. The default is the name of the type.
-    fn location(&self) -> &'static str {
-        std::any::type_name::<Self>()
-    }
-}
+/// Without it, a seed could not reproduce a failure. The runner runs each seed twice, and compares
+/// the hashes of the two runs.
+pub(crate) const REPEATABLE: Promise = Promise {
+    name: "repeatable",
+    sentence: "two runs of the same seed have exactly the same effects",
+};
 
 /// All invariants that `cargo sim` checks by default. To check more, implement [`Invariant`].
 pub const PROMISES: &[Promise] = &[
@@ -198,6 +192,7 @@ pub const PROMISES: &[Promise] = &[
     LEADER_AFTER_HEALING,
     RESOLVED_AFTER_HEALING,
     CONVERGED_AFTER_HEALING,
+    TEMPORARY_ERRORS_END,
     LINEARIZABLE,
     locks::ONE_LOCK_HOLDER,
     locks::TOKENS_GROW,
@@ -215,6 +210,7 @@ pub const PROMISES: &[Promise] = &[
     READS_WHAT_WAS_WRITTEN,
     replicas::reads_the_newest::READS_THE_NEWEST,
     replicas::rejected_write_has_no_effect::REJECTED_HAS_NO_EFFECT,
+    replicas::rejected_write_has_no_effect::PUT_HAPPENS_ONCE,
     NO_EARLY_CRDT_EXPIRY,
     NO_INTERNAL_ERRORS,
     REJECTION_IS_JUSTIFIED,

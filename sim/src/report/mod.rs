@@ -11,9 +11,7 @@ pub(crate) mod timeline;
 use std::fmt::Display;
 
 use crate::promises::Violation;
-use crate::trace::SimTime;
-use crate::world::World;
-use text::Replacements;
+use crate::trace::{Note, SimTime, Trace};
 use timeline::{Event, NumbersInViolation};
 
 /// Description of a failed simulation: when it failed, the relevant events, and the state of each node.
@@ -30,30 +28,20 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Creates the failure report of a simulated cluster (`world`) that has violated an invariant.
-    pub(crate) fn from_world(
-        world: &World,
+    /// Creates the report of a violation from the trace of its run.
+    pub(crate) fn from_trace(
+        trace: &Trace,
+        time: SimTime,
+        is_whole_run: bool,
         violation: &Violation,
-        replacements: &Replacements,
+        format_note: impl Fn(&Note) -> String,
+        nodes: Vec<String>,
     ) -> Self {
-        let trace = world.trace().notes();
-        let events: Vec<_> = trace.iter().map(Event::from).collect();
-        let format_event = |position: usize| {
-            let line = trace[position].format_line(|payload| world.describe(payload));
-            replacements.apply(&line) // Makes ids and timestamps readable.
-        };
-
-        // The violation's text mentions the relevant events by number, as in "request 17".
+        let notes = trace.notes();
+        let events: Vec<_> = notes.iter().map(Event::from).collect();
         let mentioned = NumbersInViolation::in_text(&violation.details);
-        let node_states = world.overview().lines().map(str::to_owned).collect();
-        Self::with_relevant_events(
-            world.time(),
-            &events,
-            &mentioned,
-            world.is_over(),
-            format_event,
-            node_states,
-        )
+        let format_event = |position: usize| format_note(&notes[position]);
+        Self::with_relevant_events(time, &events, &mentioned, is_whole_run, format_event, nodes)
     }
 
     /// Creates a failure report, keeping only the events that help to explain the violated invariant.

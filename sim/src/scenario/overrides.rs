@@ -58,6 +58,18 @@ pub(super) fn frequent_snapshots(plan: &mut Plan, rng: &mut Rng) {
     plan.chunk_bytes = rng.pick(&[128, 512]);
 }
 
+/// Makes snapshot transfers so slow that outages begin during them.
+pub(super) fn slow_snapshots(plan: &mut Plan, rng: &mut Rng) {
+    frequent_snapshots(plan, rng);
+    plan.chunk_bytes = 128;
+}
+
+/// Gives a segment room for two to six batches.
+pub(super) fn tiny_segments(plan: &mut Plan, rng: &mut Rng) {
+    small_segments(plan, rng);
+    plan.segment_bytes = rng.pick(&[2 * KIB, 4 * KIB]);
+}
+
 pub(super) fn contended_keys(plan: &mut Plan, rng: &mut Rng) {
     plan.keys = rng.between(1, 2);
     plan.condition_percent = 90;

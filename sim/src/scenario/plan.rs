@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use plimsoll::limits::RAFT_LOG_BYTES_MAX;
+use plimsoll::limits::{RAFT_LOG_BYTES_MAX, simulated};
 use plimsoll::raft::Options;
 use plimsoll::storage::StorageOptions;
 
@@ -216,7 +216,11 @@ impl Plan {
             election_ticks: to_usize(self.election_ticks),
             clock_bound_ms: self.clock_bound_ms,
             snapshot_threshold: self.snapshot_threshold,
-            log_bytes_max: if self.snapshot_threshold == 1 { 0 } else { RAFT_LOG_BYTES_MAX },
+            log_bytes_max: if self.snapshot_threshold == 1 {
+                0
+            } else {
+                simulated::value("RAFT_LOG_BYTES_MAX", RAFT_LOG_BYTES_MAX)
+            },
             chunk_bytes: to_usize(self.chunk_bytes),
             snapshot_kept_bytes: self.snapshot_kept_bytes,
             ..Options::default()

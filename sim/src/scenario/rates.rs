@@ -97,6 +97,21 @@ pub(super) const LAGGARDS: &[(FaultKind, RatePerMillion)] = &[
     (F::SlowLink, 8_000),
 ];
 
+/// Faults of the scenario `outages`, some of which last up to 25 seconds.
+pub(super) const OUTAGES: &[(FaultKind, RatePerMillion)] = &[
+    (F::Pause, 8_000),
+    (F::Crash, 6_000),
+    (F::Partition, 10_000),
+    (F::OneWay, 4_000),
+    (F::SlowDisk, 3_000),
+    (F::DiskFull, 1_500),
+    (F::Drop, 30_000),
+];
+
+/// Faults of the scenario `power-failures`. Its segments are so small that many writes change them.
+pub(super) const POWER_FAILURES: &[(FaultKind, RatePerMillion)] =
+    &[(F::CrashInWrite, 4_000), (F::SyncError, 800), (F::Crash, 10_000), (F::DiskFull, 2_000)];
+
 /// Faults of the scenario `ttl`: leaders change and clocks jump while entries expire.
 pub(super) const TTL: &[(FaultKind, RatePerMillion)] = &[
     (F::Transfer, 25_000),

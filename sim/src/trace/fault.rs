@@ -3,9 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::faults::links::{link, links_between};
 use crate::faults::{Fault, FaultKind};
 use crate::names::{NODES_MAX, NodeName};
-use crate::world::{link, links_between};
 
 /// Displays a fault in plain words, such as `n1 pauses for 4s`.
 pub(super) struct FaultText(pub Fault);

@@ -4,8 +4,9 @@ use std::fmt;
 
 use plimsoll::raft::{Body, Envelope, Hello, RaftId};
 
-use crate::names::NodeName;
-use crate::world::{RaftPacket, hello_fingerprint, host_of};
+use crate::names::{NodeName, host_of};
+use crate::packet::RaftPacket;
+use crate::rng::mix;
 
 /// A message between Raft nodes, reduced to the few fields that the simulator's trace records.
 #[derive(Clone, Copy, Debug)]
@@ -290,4 +291,16 @@ impl fmt::Display for CrdtMessage {
         write!(f, "{} from {} to {}", self.kind, NodeName(from), NodeName(to))?;
         self.write_contents(f)
     }
+}
+
+/// Returns a short hash of a `Hello`, the message with which nodes find each other.
+///
+/// The simulator uses the hash to check that the same seed always produces the same messages.
+fn hello_fingerprint(hello: &Hello) -> u64 {
+    let cluster_id = hello.cluster.map_or(0, |cluster| cluster.0);
+    let pledge_hash = match &hello.pledge {
+        Some(pledge) => pledge.cluster.0 ^ pledge.at.0,
+        None => 0,
+    };
+    mix(cluster_id).wrapping_add(pledge_hash)
 }

@@ -18,6 +18,8 @@ use crate::names::NodeName;
 #[allow(deprecated)]
 pub use crate::old_names::{Said, Saying, What};
 
+/// Unix time at which each simulation starts, in milliseconds.
+pub const WALL_START_MS: u64 = 1_700_000_000_000;
 /// Maximum number of events in a trace; the oldest are dropped first.
 const EVENTS_MAX: usize = 500_000;
 /// Number of events that few runs exceed. A run of one simulated minute has about 100,000.

@@ -7,8 +7,7 @@
 use plimsoll::clock::UnixMillis;
 use plimsoll::raft::Now;
 
-/// Unix time at which each simulation starts, in milliseconds.
-pub const WALL_START_MS: u64 = 1_700_000_000_000;
+use crate::trace::WALL_START_MS;
 
 const MILLION: i64 = 1_000_000;
 

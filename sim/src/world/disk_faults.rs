@@ -1,12 +1,11 @@
-//! Faults of a simulated disk: failed syncs, power failures and corrupt sectors.
+//! Delays and faults of a simulated disk: failed syncs, power failures and corrupt sectors.
 //!
 //! A *crash seed* decides whether a crash ends only the process or the power fails too, and which
 //! unsynced data survives a power failure. The same seed repeats a crash exactly.
 
 use plimsoll::storage::{Disk, MemDisk, SECTOR_BYTES, Storage, StorageOptions, UnsyncedChange};
 
-use super::Host;
-use crate::faults::{Fault, FaultKind, Rates};
+use crate::faults::{Aim, Fault, FaultKind, Rates};
 use crate::rng::Rng;
 
 /// Leading hex digits of the random seeds with which a crash kills only the process.
@@ -33,6 +32,11 @@ pub(crate) const DOWN_MIN_MS: u64 = 300;
 /// Maximum time for which a node stays down after a storage failure, in milliseconds.
 const DOWN_MAX_MS: u64 = 3_000;
 
+/// Delay before a write starts on a healthy disk, in microseconds.
+const WRITE_DELAY_US: u64 = 30;
+/// Saving a snapshot takes this many times as long as a sync.
+pub(crate) const SNAPSHOT_DURATION_FACTOR: u64 = 4;
+
 /// Effect of a crash on the disk of a host.
 pub(crate) struct DiskCrash {
     /// Seed that decides which unsynced changes survive a power failure.
@@ -49,20 +53,27 @@ pub(super) fn draw_sync_error_or_power_failure(
     rate_factor: u32,
     rng: &mut Rng,
 ) -> Option<Fault> {
-    // The sync may return an error, which takes the node down for a while.
     let sync_error_factor = rate_factor.min(SYNC_ERROR_FACTOR_MAX);
     if rng.chance(rates.per_million(FaultKind::SyncError) * sync_error_factor) {
         let down_ms = rng.between(DOWN_MIN_MS, DOWN_MAX_MS);
         return Some(Fault::new(FaultKind::SyncError).lasting(down_ms).with_crash_seed(rng.next()));
     }
 
-    // Or the node may crash in the middle of the write, because the power fails.
     if rng.chance(rates.per_million(FaultKind::CrashInWrite) * rate_factor) {
         let down_ms = rng.between(DOWN_MIN_MS, DOWN_MAX_MS);
         let operations_until_crash = rng.below(POWER_FAILURE_WINDOW_OPERATIONS);
         let fault =
             Fault::new(FaultKind::CrashInWrite).with_operations_until_crash(operations_until_crash);
-        return Some(fault.lasting(down_ms).with_crash_seed(rng.next()));
+        let fault = fault.lasting(down_ms).with_crash_seed(rng.next());
+        if rates.aim != Aim::SegmentChanges {
+            return Some(fault);
+        }
+        // A segment change takes more operations than a write. If only the process ends, the power
+        // often fails soon after its restart.
+        let process_only = rng.pick(&[0, 0xf << 60]);
+        let fault =
+            fault.with_operations_until_crash(rng.below(2 * POWER_FAILURE_WINDOW_OPERATIONS));
+        return Some(fault.lasting(DOWN_MIN_MS).with_crash_seed(fault.crash_seed() | process_only));
     }
     None
 }
@@ -81,40 +92,11 @@ pub(crate) fn arm_disk_fault(disk: &mut MemDisk, fault: Fault) {
 
 /// Cancels a power failure that [`arm_disk_fault`] has prepared.
 pub(super) fn cancel_power_failure(disk: &mut MemDisk) {
-    let unlimited_operations = u64::MAX;
-    disk.stop_after(unlimited_operations);
+    disk.stop_after(u64::MAX);
 }
 
 pub(super) fn is_power_failure(disk_fault: Option<Fault>) -> bool {
     disk_fault.is_some_and(|fault| fault.kind == FaultKind::CrashInWrite)
-}
-
-impl Host {
-    /// Simulates the effect of a crash on the host's disk: a power failure may lose unsynced data.
-    pub(super) fn crash_disk(&mut self, crash_seed: u64) -> DiskCrash {
-        let has_misdirected_write = self.raft.damage.has_misdirected_write;
-
-        // Raft and the CRDT replicas each have a folder on the disk. Close both without a sync.
-        let raft_folder = self.raft.close_storage();
-        let replica_folder = self.replicas.disk.close();
-        let raft_folder_before = raft_folder.clone(); // For failure reports.
-
-        // Decide whether the power fails, or only the process dies. After a write to a wrong file
-        // offset, we always cut the power, so that this write is either durable or gone.
-        let is_power_lost = has_misdirected_write
-            || loses_power(raft_folder, crash_seed)
-            || loses_power(replica_folder, crash_seed);
-        crash_folder(raft_folder, crash_seed, is_power_lost);
-        crash_folder(replica_folder, crash_seed, is_power_lost);
-        DiskCrash { seed: crash_seed, is_power_lost, raft_folder_before }
-    }
-
-    /// Cancels any injected power failure that is still waiting to strike this host's disk.
-    pub(super) fn cancel_power_failures(&mut self) {
-        for storage in self.open_storages() {
-            cancel_power_failure(storage.disk_mut());
-        }
-    }
 }
 
 /// Simulates a process crash on a disk with one folder. Returns true if the power fails too.
@@ -125,7 +107,7 @@ pub(crate) fn crash_and_maybe_lose_power(disk: &mut MemDisk, crash_seed: u64) ->
     is_power_lost
 }
 
-fn crash_folder(folder: &mut MemDisk, crash_seed: u64, is_power_lost: bool) {
+pub(super) fn crash_folder(folder: &mut MemDisk, crash_seed: u64, is_power_lost: bool) {
     if is_power_lost {
         cut_power(folder, crash_seed);
     } else {
@@ -134,18 +116,12 @@ fn crash_folder(folder: &mut MemDisk, crash_seed: u64, is_power_lost: bool) {
     }
 }
 
-fn loses_power(folder: &MemDisk, crash_seed: u64) -> bool {
+pub(super) fn loses_power(folder: &MemDisk, crash_seed: u64) -> bool {
     // After a failed folder sync, a real file system is read-only until the computer reboots.
     let must_reboot = folder.has_folder_sync_failed();
-    must_reboot || seed_chooses_power_failure(crash_seed)
-}
-
-/// Decides from a random seed whether a crash is a power failure (true) or a killed process.
-fn seed_chooses_power_failure(crash_seed: u64) -> bool {
     // The first hex digit of the random seed decides. 13 of the 16 digits mean a power failure.
-    const BITS_PER_HEX_DIGIT: u32 = 4;
-    let first_hex_digit = crash_seed >> (u64::BITS - BITS_PER_HEX_DIGIT);
-    !PROCESS_ONLY_CRASH_DIGITS.contains(&first_hex_digit)
+    let first_hex_digit = crash_seed >> (u64::BITS - 4);
+    must_reboot || !PROCESS_ONLY_CRASH_DIGITS.contains(&first_hex_digit)
 }
 
 /// Tries to open a storage, and returns the disk with the partial writes of the failed attempt.
@@ -190,7 +166,6 @@ pub(super) fn corrupt_log_sector(disk: &mut MemDisk, seed: u64) -> Option<String
         return None;
     }
 
-    // Flip random bits in a random sector.
     let mut rng = Rng::new(seed);
     let position = usize::try_from(rng.below(sectors.len() as u64)).expect("an index fits usize");
     let (file, sector) = &sectors[position];
@@ -218,23 +193,8 @@ pub(super) fn written_log_sectors(disk: &MemDisk) -> Vec<(String, usize)> {
     written
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A power failure that we inject into the start of a CRDT replica must strike during that
-    /// start, because the simulator does not cancel it afterwards.
-    #[test]
-    fn power_failure_strikes_before_the_shortest_start_of_replicas_ends() {
-        let start = |disk: &mut MemDisk| {
-            Storage::open(disk, StorageOptions::default())?.0.save_identity(b"metadata")
-        };
-        let mut disk = MemDisk::new();
-        start(&mut disk).unwrap();
-
-        let operations_before = disk.operations();
-        start(&mut disk).unwrap();
-        let operations = disk.operations() - operations_before;
-        assert!(operations >= POWER_FAILURE_WINDOW_OPERATIONS, "{operations} operations");
-    }
+/// Returns the delay before a simulated disk write begins, in microseconds.
+pub(crate) const fn write_delay_us(slow_disk_delay_us: u64) -> u64 {
+    // A slow disk mainly affects syncs, so a write gets only a quarter of the extra delay.
+    WRITE_DELAY_US + slow_disk_delay_us / 4
 }

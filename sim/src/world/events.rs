@@ -1,4 +1,4 @@
-//! Queue of the events in a simulated cluster.
+//! Events of a simulated cluster, and their queue.
 //!
 //! Simulated time jumps from one event to the next, so that idle time costs nothing. Events with
 //! the same time occur in the order in which they were scheduled. Equal runs therefore process the
@@ -7,10 +7,13 @@
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 
-use super::network::Packet;
-use super::raft::{RaftEvent, RaftProcessEvent};
-use super::replicas::{ReplicaEvent, ReplicaProcessEvent};
+use plimsoll::raft::{RaftId, Request, RequestId};
+
+use super::gossip_packet::GossipPacket;
 use crate::faults::{Fault, FaultKind};
+use crate::names::host_of;
+use crate::packet::RaftPacket;
+use crate::replica_workload::requests::{Operation, ReplicaRequest};
 
 /// Index of a computer in the simulated cluster, from 0.
 pub(super) type HostIndex = u8;
@@ -65,15 +68,137 @@ impl ProcessEvent {
     pub const fn is_disk_operation(&self) -> bool {
         match self {
             Self::Start | Self::Resume | Self::Crash(_) => false,
-            Self::Raft(event) => event.is_disk_operation(),
-            Self::Replicas(event) => event.is_disk_operation(),
+            Self::Raft(event) => {
+                !matches!(event, RaftProcessEvent::Tick | RaftProcessEvent::Unreachable { .. })
+            }
+            Self::Replicas(event) => !matches!(event, ReplicaProcessEvent::Tick { .. }),
         }
+    }
+}
+
+/// Message on the network.
+#[derive(Clone, Debug)]
+pub(super) enum Packet {
+    Raft(RaftPacket),
+    Gossip(Box<GossipPacket>),
+}
+
+impl Packet {
+    /// Returns the index of the host that the message is sent to.
+    pub const fn receiver(&self) -> u8 {
+        match self {
+            Self::Raft(packet) => host_of(packet.to()),
+            Self::Gossip(packet) => packet.receiver(),
+        }
+    }
+}
+
+/// Event of the Raft simulation that is not tied to one process, so a crash does not cancel it.
+#[derive(Debug)]
+pub(crate) enum RaftEvent {
+    /// A request arrives at a node.
+    ReceiveRequest { node: HostIndex, request: Box<SentRequest> },
+    /// A timer of the simulated clients fires. `token` identifies the timer.
+    WorkloadTimer { token: u32 },
+    /// The operator, a simulated administrator, replaces damaged disks and adds or removes members.
+    RunOperator,
+    /// The simulator checks that the cluster has elected a leader since all faults ended.
+    ExpectLeader,
+    /// The simulator checks that all client operations have finished.
+    ExpectOperationsFinished,
+    /// The simulator checks that all members have the same state.
+    ExpectSameState,
+}
+
+/// Event for one running Raft node. The event is dropped if the node crashes first.
+#[derive(Debug)]
+pub(crate) enum RaftProcessEvent {
+    /// The node receives its periodic timer tick.
+    Tick,
+    /// The node learns that `peer` has refused its connection.
+    Unreachable { peer: RaftId },
+    /// The node writes its next batch of log entries to disk.
+    WriteBatch,
+    /// The node syncs the batch that it has written.
+    SyncBatch,
+    /// The node saves a snapshot of its state machine.
+    SaveSnapshot,
+    /// The node saves its progress in the bootstrap of a cluster.
+    SaveBootstrapState,
+}
+
+/// Request that is on its way to a node.
+#[derive(Debug)]
+pub(crate) struct SentRequest {
+    pub id: RequestId,
+    pub request: Request,
+    /// Time within which the node must respond, in milliseconds.
+    pub timeout_ms: u64,
+}
+
+impl From<RaftEvent> for Event {
+    fn from(event: RaftEvent) -> Self {
+        Self::Raft(event)
+    }
+}
+
+impl From<RaftProcessEvent> for ProcessEvent {
+    fn from(event: RaftProcessEvent) -> Self {
+        Self::Raft(event)
+    }
+}
+
+/// Scheduled event for the CRDT replicas that still happens if a node crashes in the meantime.
+#[derive(Debug)]
+pub(crate) enum ReplicaEvent {
+    /// A client sends several operations at once.
+    ClientBurst { client_index: u8 },
+    /// The request of a client arrives at a node.
+    ReceiveRequest { host_index: u8, operation: Operation, request: Box<ReplicaRequest> },
+    /// A client stops waiting for the response to an operation.
+    ClientTimeout { operation_number: u64 },
+    /// A node receives the newest member list.
+    ReceiveMemberList { host_index: u8 },
+    /// The process of a removed member ends for good.
+    StopRemovedMember { host_index: u8 },
+    /// A wall clock that has jumped is corrected by `by_ms` milliseconds.
+    CorrectClock { host_index: u8, by_ms: i64 },
+    /// The simulator checks that all members see each other as alive.
+    ExpectMembersAlive,
+    /// The simulator checks that all members accept writes again.
+    ExpectWrites,
+    /// The simulator checks that all members have the same data.
+    ExpectConvergence,
+}
+
+/// Scheduled event for one node's CRDT replicas. A crash of the node cancels it.
+#[derive(Debug)]
+pub(crate) enum ReplicaProcessEvent {
+    /// The node fires its expired timers. The tick is ignored if a newer one has been scheduled.
+    Tick { number: u64 },
+    /// The node writes its queued data to disk.
+    DiskWrite,
+    /// The node syncs the data that it has written.
+    DiskSync,
+    /// The node saves a snapshot of its durable replica.
+    SaveSnapshot,
+}
+
+impl From<ReplicaEvent> for Event {
+    fn from(event: ReplicaEvent) -> Self {
+        Self::Replicas(event)
+    }
+}
+
+impl From<ReplicaProcessEvent> for ProcessEvent {
+    fn from(event: ReplicaProcessEvent) -> Self {
+        Self::Replicas(event)
     }
 }
 
 /// Scheduled events, ordered by time.
 #[derive(Debug)]
-pub(crate) struct Queue<E> {
+pub(super) struct Queue<E> {
     heap: BinaryHeap<Reverse<Scheduled<E>>>,
     /// Number of events scheduled so far.
     scheduled_count: u64,

@@ -13,79 +13,68 @@
 //! schedule are therefore identical, and [`World::hash`] covers every effect to prove it. A *crash
 //! seed* decides whether a crash is a power failure, and which unsynced data survives.
 //!
-//! The submodules:
-//! - `run`, `events` and `trace_events` contain the time, the random choices and the trace.
-//! - `host`, `process` and `clock` simulate a computer; `network` and `delivery` connect them.
-//! - `inject` and `disk_faults` inject the faults, and `heal` ends them.
-//! - `raft` and `replicas` drive the two parts of a node, with their clients and their checks.
+//! The submodules, from the bottom:
+//! - `events`, `gossip_packet` and `run` contain the time, the random choices and the trace.
+//! - `clock`, `disk_faults` and `host` simulate a computer; `network` connects the computers.
+//! - `replicas` and `raft` drive the two parts of a node, with their clients and their checks. Each
+//!   has its own state, and borrows the run, the hosts and the network for one call. As in
+//!   production, the Raft part starts the replicas; the replica part never calls the Raft part.
+//! - `process` passes each event to its part. `inject` injects the faults, and repairs them.
 //! - [`script`] runs a given list of events instead of the queue.
 
-mod access;
 mod clock;
-mod delivery;
 mod disk_faults;
 mod events;
-mod heal;
+mod gossip_packet;
 mod host;
 mod inject;
 mod network;
+mod node_set;
 mod process;
 mod raft;
-pub(crate) mod replicas;
+mod replicas;
 mod run;
 pub mod script;
 #[cfg(test)]
 mod tests;
-mod trace_events;
 mod workload;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-
 pub use crate::faults::links::{link, links_between};
-pub use clock::{HostClock, WALL_START_MS};
+pub use crate::names::{host_of, raft_id};
+pub use crate::trace::WALL_START_MS;
+pub use clock::HostClock;
 #[cfg(madsim)]
 pub(crate) use disk_faults::{crash_and_maybe_lose_power, cut_power};
-pub use host::{Host, host_of, raft_id};
+pub use host::Host;
 #[cfg(madsim)]
-pub(crate) use raft::status_text;
-pub(crate) use raft::{RaftPacket, hello_fingerprint};
+pub(crate) use host::raft::status_text;
 pub use run::FaultSource;
 /// Source of the faults in a simulated cluster. This is the former name of [`FaultSource`].
 pub use run::FaultSource as Deviations;
+#[cfg(madsim)]
 pub(crate) use workload::ClientAction;
 pub use workload::{Context, Nodes, Summary, Workload};
 
-use crate::panics;
-use crate::promises::{Invariant, Violation};
-use crate::scenario::Plan;
-use crate::trace::Filter;
-use disk_faults::{
-    DOWN_MIN_MS, DiskCrash, POWER_FAILURE_SEED, RARE_OPERATION_FAULT_FACTOR, arm_disk_fault,
-    disk_after_failed_open,
-};
-use events::{Event, HostIndex, ProcessEvent, Queue};
-use host::Hosts;
-use network::{Network, Packet};
-use raft::{RaftCluster, SNAPSHOT_DURATION_FACTOR, write_delay_us};
-use replicas::ReplicaCluster;
-use run::Run;
-use trace_events::{HashedEvent, WHOLE_CLUSTER};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// Interval at which the simulator decides whether to inject a fault, in microseconds.
-const SLOT_US: u64 = 100_000;
-/// Time between the starts of two members at the beginning of a run, in microseconds.
-const START_INTERVAL_US: u64 = 7_919;
-/// Delay for an event that should happen as soon as possible, in microseconds.
-const SHORTEST_DELAY_US: u64 = 1;
+use crate::choices::Schedule;
+use crate::coverage::Coverage;
+use crate::panics;
+use crate::promises::{Promise, Violation};
+use crate::scenario::Plan;
+use crate::trace::{Filter, Payload, SimTime, Trace};
+use events::{Event, Packet};
+use host::Hosts;
+use network::Network;
+use raft::{RaftCluster, RaftPart};
+use replicas::{ReplicaCluster, ReplicaPart};
+use run::{Run, SLOT_US};
 
 /// Simulated cluster with its network, its clients and its invariant checks.
 pub struct World {
     run: Run,
-    queue: Queue<Event>,
     hosts: Hosts,
     network: Network<Packet>,
-    /// Number of requests sent to the simulated nodes so far. The nth request gets the id n.
-    request_count: u64,
     raft: RaftCluster,
     replicas: ReplicaCluster,
     /// Invariants that the user has added with [`World::add_invariant`].
@@ -109,10 +98,8 @@ impl World {
         // Spare hosts stay idle until a new node joins the cluster.
         let host_count = u8::try_from(plan.nodes + plan.spares).expect("a world has few hosts");
         let mut world = Self {
-            queue: Queue::default(),
             hosts: Hosts::new(host_count),
             network: Network::new(),
-            request_count: 0,
             raft: RaftCluster::new(&plan, workload),
             replicas: ReplicaCluster::new(&plan, host_count),
             custom_invariants: Vec::new(),
@@ -128,22 +115,20 @@ impl World {
     }
 
     fn schedule_first_events(&mut self) {
-        // A node runs a Raft member, CRDT replicas, or both. Raft members start their own replicas.
         if self.run.plan.has_raft() {
-            self.schedule_first_raft_nodes();
+            self.raft_part().schedule_first_raft_nodes();
         } else {
-            self.schedule_first_replica_nodes();
+            self.replica_part().schedule_first_replica_nodes();
         }
         self.copy_raft_members_to_replicas();
 
-        // Start the clients and the faults. All faults end (heal) some time before the run ends.
         if self.run.plan.has_replicas() {
-            self.start_replica_clients();
+            self.replica_part().start_replica_clients();
         }
-        self.schedule_after(SLOT_US, Event::MaybeInjectFault);
-        self.schedule_after(self.run.faults_end_us(), Event::Heal);
+        self.run.schedule_after(SLOT_US, Event::MaybeInjectFault);
+        self.run.schedule_after(self.run.faults_end_us(), Event::Heal);
         if self.run.plan.has_raft() {
-            self.start_raft_clients();
+            self.raft_part().start_raft_clients();
         }
     }
 
@@ -177,13 +162,31 @@ impl World {
     /// # Errors
     /// Returns the invariant that the event violates.
     pub fn step(&mut self) -> Result<bool, Violation> {
-        let Some(event) = self.run.next_event(&mut self.queue) else { return Ok(false) };
+        let Some(event) = self.run.next_event() else { return Ok(false) };
         self.handle_event(event)?;
-        self.inject_pending_majority_loss()?;
-        self.schedule_client_actions();
+        self.raft_part().inject_pending_majority_loss()?;
+        self.raft_part().schedule_client_actions();
         self.copy_raft_members_to_replicas();
         self.check_custom_invariants()?;
         Ok(!self.run.is_over())
+    }
+
+    const fn raft_part(&mut self) -> RaftPart<'_> {
+        let Self { run, hosts, network, raft, replicas, .. } = self;
+        RaftPart { run, hosts, network, raft, replicas }
+    }
+
+    /// Returns the replica part for a call that crashes no process. Others use `with_replicas`.
+    const fn replica_part(&mut self) -> ReplicaPart<'_> {
+        let Self { run, hosts, network, replicas, .. } = self;
+        ReplicaPart { run, hosts, network, replicas }
+    }
+
+    fn with_replicas<T>(
+        &mut self,
+        call: impl FnOnce(&mut ReplicaPart<'_>) -> Result<T, Violation>,
+    ) -> Result<T, Violation> {
+        self.raft_part().with_replicas(call)
     }
 
     fn handle_event(&mut self, event: Event) -> Result<(), Violation> {
@@ -193,15 +196,17 @@ impl World {
             Event::MaybeInjectFault => self.maybe_inject_fault()?,
             Event::EndFault(fault) => self.end_fault(fault),
             Event::Heal => self.heal()?,
-            Event::Raft(event) => self.handle_raft_event(event)?,
-            Event::Replicas(event) => self.handle_replica_event(event)?,
+            Event::Raft(event) => self.raft_part().handle_raft_event(event)?,
+            Event::Replicas(event) => {
+                self.with_replicas(|part| part.handle_replica_event(event))?
+            }
         }
         Ok(())
     }
 
     fn copy_raft_members_to_replicas(&mut self) {
         if self.run.plan.has_raft() && self.run.plan.has_replicas() {
-            self.follow_raft_membership();
+            self.replica_part().follow_raft_membership();
         }
     }
 
@@ -209,7 +214,8 @@ impl World {
         // Each check borrows all of `self`, so we take the list out and put it back afterwards.
         let mut invariants = std::mem::take(&mut self.custom_invariants);
         let result = invariants.iter_mut().try_for_each(|invariant| {
-            invariant.check(self).map_err(|details| violation_of(invariant.as_ref(), details))
+            let result = invariant.check(self);
+            result.map_err(|details| invariant.promise().broken_in(invariant.location(), details))
         });
         self.custom_invariants = invariants;
         result
@@ -226,26 +232,97 @@ impl World {
         Ok(raft_summary.combine(replica_summary))
     }
 
-    fn schedule_after(&mut self, delay_us: u64, event: impl Into<Event>) {
-        self.queue.push(self.run.now_us + delay_us, event.into());
+    /// Returns the current simulated time and the number of the current step.
+    #[must_use]
+    pub const fn time(&self) -> SimTime {
+        self.run.time()
     }
 
-    const fn next_request_number(&mut self) -> u64 {
-        self.request_count += 1;
-        self.request_count
+    /// Returns the data needed to replay this simulation: its settings and all faults so far.
+    #[must_use]
+    pub fn schedule(&self) -> Schedule {
+        self.run.schedule()
+    }
+
+    /// Returns the number of faults that were skipped, for example because their node was down.
+    #[must_use]
+    pub fn skipped(&self) -> usize {
+        self.run.choices.skipped()
+    }
+
+    /// Returns a hash of all simulated events so far.
+    ///
+    /// Two simulations with the same seed must have the same hash.
+    #[must_use]
+    pub const fn hash(&self) -> u64 {
+        self.run.hash
+    }
+
+    /// Returns the number of events processed so far.
+    #[must_use]
+    pub const fn steps(&self) -> u64 {
+        self.run.steps
+    }
+
+    /// Returns the simulated time in microseconds.
+    #[must_use]
+    pub const fn now_us(&self) -> u64 {
+        self.run.now_us
+    }
+
+    /// Returns all simulated computers, including those whose node is not running.
+    #[must_use]
+    pub fn hosts(&self) -> &[Host] {
+        &self.hosts
+    }
+
+    /// Returns how often each kind of fault and each rare case has occurred in this simulation.
+    #[must_use]
+    pub const fn coverage(&self) -> &Coverage {
+        &self.run.coverage
+    }
+
+    /// Returns the list of recent events, for failure reports.
+    #[must_use]
+    pub const fn trace(&self) -> &Trace {
+        &self.run.trace
+    }
+
+    /// Returns true once the simulation has processed its last event.
+    pub(crate) const fn is_over(&self) -> bool {
+        self.run.is_over()
+    }
+
+    /// Describes a client request or a logged command for the trace, or returns None.
+    pub(crate) fn describe(&self, payload: Payload) -> Option<String> {
+        let replica_request = self.replicas.clients.describe_payload(payload);
+        replica_request.or_else(|| self.raft.describe(&self.hosts, payload))
+    }
+
+    /// Describes the state of each node, for failure reports.
+    #[must_use]
+    pub fn overview(&self) -> String {
+        let member_list =
+            self.run.plan.has_replicas().then(|| self.replicas.describe_member_list());
+        let hosts = self.hosts.iter().map(|host| host.describe(self.run.now_us));
+        member_list.into_iter().chain(hosts).collect::<Vec<_>>().join("\n")
     }
 }
 
-/// Creates the violation for a user-defined invariant that has failed.
-fn violation_of(invariant: &dyn Invariant, details: String) -> Violation {
-    invariant.promise().broken_in(invariant.location(), details)
-}
+/// A custom invariant that the simulator checks after every step.
+pub trait Invariant {
+    /// Returns the name and the description of this invariant, for failure reports.
+    fn promise(&self) -> Promise;
 
-/// Result of an attempt to inject a fault into the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Injection {
-    /// The fault has taken effect.
-    Done,
-    /// The fault is not possible in the current state of the cluster, and has changed nothing.
-    Skipped,
+    /// Checks the invariant against the current state of the simulated cluster.
+    ///
+    /// # Errors
+    /// Returns a description of the violation. If the description contains words such as `step 12`,
+    /// `request 7` or `index 40`, the failure report also lists the related events.
+    fn check(&mut self, world: &World) -> Result<(), String>;
+
+    /// Returns the location of this check for failure reports. The default is the name of the type.
+    fn location(&self) -> &'static str {
+        std::any::type_name::<Self>()
+    }
 }

@@ -6,9 +6,9 @@
 
 use std::collections::VecDeque;
 
-use super::host_of;
-use super::raft::RaftPacket;
-use super::replicas::GossipPacket;
+use super::events::{Event, Packet};
+use super::run::Run;
+use crate::choices::Subject;
 use crate::faults::links::{NODES_MAX, has_bit, link_number};
 use crate::faults::{Fault, FaultKind};
 
@@ -18,26 +18,9 @@ const CLOGGED_MESSAGES_MAX: usize = 4_096;
 /// Simulated time at which a message arrives, in microseconds.
 type ArrivalUs = u64;
 
-/// Message on the network.
-#[derive(Clone, Debug)]
-pub(super) enum Packet {
-    Raft(RaftPacket),
-    Gossip(Box<GossipPacket>),
-}
-
-impl Packet {
-    /// Returns the index of the host that the message is sent to.
-    pub const fn receiver(&self) -> u8 {
-        match self {
-            Self::Raft(packet) => host_of(packet.to()),
-            Self::Gossip(packet) => packet.receiver(),
-        }
-    }
-}
-
 /// All links between the nodes, for messages of the type `M`.
 #[derive(Debug)]
-pub(crate) struct Network<M> {
+pub(super) struct Network<M> {
     links: Vec<Link<M>>,
 }
 
@@ -93,11 +76,11 @@ impl<M> Network<M> {
         Self { links: (0..NODES_MAX * NODES_MAX).map(|_| Link::default()).collect() }
     }
 
-    /// Returns the sequence number for the next message from one node to another.
-    pub fn next_message_number(&mut self, from: u8, to: u8) -> u32 {
+    /// Returns the id of the next message on a link. The id seeds the message's delay and fault.
+    pub fn next_message_id(&mut self, from: u8, to: u8) -> Subject {
         let link = self.link_mut(from, to);
         link.sent_count += 1;
-        link.sent_count
+        Subject::Message { from, to, n: link.sent_count }
     }
 
     /// Returns true if a fault makes the link lose all messages.
@@ -118,7 +101,6 @@ impl<M> Network<M> {
         if link.clog_count == 0 {
             return Some(message);
         }
-        // Keep the message until the clog ends, or drop it if the link's buffer is full.
         if link.clogged_messages.len() < CLOGGED_MESSAGES_MAX {
             link.clogged_messages.push_back(message);
         }
@@ -138,7 +120,6 @@ impl<M> Network<M> {
     where
         M: Clone,
     {
-        // Without a fault, the message arrives once, and in the order in which it was sent.
         let link = self.link_mut(from, to);
         let Some(fault) = fault else {
             return vec![(link.arrival_in_order_us(now_us, latency_us), message)];
@@ -148,7 +129,6 @@ impl<M> Network<M> {
         let late_arrival_us = link.arrival_out_of_order_us(now_us, latency_us + fault.delay_us());
         match fault.kind {
             FaultKind::Drop => Vec::new(),
-            // One copy arrives on time, and another one late.
             FaultKind::Duplicate => {
                 let normal_arrival_us = link.arrival_in_order_us(now_us, latency_us);
                 vec![(normal_arrival_us, message.clone()), (late_arrival_us, message)]
@@ -175,7 +155,6 @@ impl<M> Network<M> {
         let mut released = Vec::new();
         for link in self.links_affected_by(fault) {
             match fault.kind {
-                // A clogged link holds its messages back. The last clog to end releases them.
                 FaultKind::Clog => {
                     link.clog_count = link.clog_count.saturating_sub(1);
                     if link.clog_count == 0 {
@@ -215,9 +194,29 @@ impl<M> Network<M> {
     }
 }
 
-impl FaultKind {
-    pub(super) const fn is_network_fault(self) -> bool {
-        self.has_links()
+impl Network<Packet> {
+    /// Schedules the arrival of a packet, unless its link is cut or clogged.
+    ///
+    /// `choose_fault` may then drop, duplicate or delay it.
+    pub fn send(
+        &mut self,
+        run: &mut Run,
+        from: u8,
+        id: Subject,
+        packet: Packet,
+        choose_fault: impl FnOnce(&mut Run) -> Option<Fault>,
+    ) {
+        let to = packet.receiver();
+        if self.is_cut(from, to) {
+            return;
+        }
+        let Some(packet) = self.pass_unless_clogged(from, to, packet) else { return };
+        let fault = if run.have_faults_ended { None } else { choose_fault(run) };
+        let delay_us = run.rng_for(id).between(run.plan.link_us_min, run.plan.link_us_max);
+        for (at_us, packet) in self.plan_deliveries((from, to), packet, run.now_us, delay_us, fault)
+        {
+            run.queue.push(at_us, Event::Deliver(packet));
+        }
     }
 }
 

@@ -1,10 +1,11 @@
-//! Settings, time, random choices and trace of a simulated run.
+//! Settings, time, scheduled events, random choices and trace of a simulated run.
 //!
 //! A run records its events twice. The *trace* lists them for failure reports. The *hash* sums them
-//! up, to show that another run with the same seed does exactly the same.
+//! up, to show that another run with the same seed does exactly the same. Each event
+//! contributes one number to the hash: its *fingerprint*.
 
 use super::disk_faults::draw_sync_error_or_power_failure;
-use super::events::Queue;
+use super::events::{Event, HostIndex, ProcessEvent, ProcessId, Queue};
 use crate::choices::{Choices, Schedule, Subject};
 use crate::coverage::Coverage;
 use crate::faults::links::NO_LINKS;
@@ -12,6 +13,17 @@ use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::{Rng, mix};
 use crate::scenario::{HOSTS_MAX, Plan};
 use crate::trace::{EventKind, Filter, Note, Payload, SimTime, Trace};
+
+/// Passed instead of a host index for an event that concerns the whole cluster.
+pub(super) const WHOLE_CLUSTER: Option<HostIndex> = None;
+/// Interval at which the simulator decides whether to inject a fault, in microseconds.
+pub(super) const SLOT_US: u64 = 100_000;
+/// Time between the starts of two members at the beginning of a run, in microseconds.
+pub(super) const START_INTERVAL_US: u64 = 7_919;
+/// Delay for an event that should happen as soon as possible, in microseconds.
+pub(super) const SHORTEST_DELAY_US: u64 = 1;
+/// Salt that gives Raft different random numbers than the CRDT replicas in the same simulation.
+const RAFT_SALT: u64 = 0x7261_6674;
 
 /// Id of a disk operation: its node and a sequence number.
 type DiskOperationId = Subject;
@@ -26,7 +38,7 @@ pub enum FaultSource {
 }
 
 /// State of a simulated run: its settings, current time, random choices and event trace.
-pub(crate) struct Run {
+pub(super) struct Run {
     pub plan: Plan,
     pub rates: Rates,
     pub choices: Choices,
@@ -39,6 +51,11 @@ pub(crate) struct Run {
     pub slots: u32,
     /// Number of disk operations of each host so far.
     disk_operations: [u32; HOSTS_MAX as usize],
+    pub queue: Queue<Event>,
+    /// Generation of each host's process; see [`ProcessId`].
+    generations: [u32; HOSTS_MAX as usize],
+    /// Number of requests sent to the nodes so far. The nth request gets the id n.
+    pub request_count: u64,
     pub coverage: Coverage,
     pub trace: Trace,
     /// Hash of all simulated events so far. Two simulations with the same seed must have the same
@@ -63,7 +80,6 @@ impl Run {
             FaultSource::Recorded(schedule) => (Choices::replay(&schedule), Rates::none()),
         };
         Self {
-            // The run ends when each enabled part (Raft, CRDT replicas) has done its final check.
             unfinished_parts: u8::from(plan.has_raft()) + u8::from(plan.has_replicas()),
             plan,
             rates,
@@ -72,16 +88,14 @@ impl Run {
             steps: 0,
             slots: 0,
             disk_operations: [0; HOSTS_MAX as usize],
+            queue: Queue::default(),
+            generations: [0; HOSTS_MAX as usize],
+            request_count: 0,
             coverage: Coverage::default(),
             trace: Trace::new(print_filter),
             hash: 0,
             have_faults_ended: false,
         }
-    }
-
-    /// Returns true in the last phase of the run, in which the cluster recovers without faults.
-    pub(super) const fn have_faults_ended(&self) -> bool {
-        self.have_faults_ended
     }
 
     /// Returns the time at which all faults end, in microseconds.
@@ -99,24 +113,53 @@ impl Run {
         self.unfinished_parts == 0
     }
 
-    /// Begins the next time slot, and returns its id.
-    ///
-    /// A slot is a short interval of simulated time in which at most one fault begins.
-    pub(crate) const fn begin_next_time_slot(&mut self) -> Subject {
-        self.slots += 1;
-        Subject::Slot { n: self.slots }
-    }
-
-    /// Takes the next event from the queue, and moves simulated time to it. Returns None after the
-    /// end of the run.
-    pub fn next_event<E>(&mut self, queue: &mut Queue<E>) -> Option<E> {
+    /// Takes the next event, and moves simulated time to it. Returns None after the end of the run.
+    pub fn next_event(&mut self) -> Option<Event> {
         if self.is_over() {
             return None;
         }
-        let (at_us, event) = queue.pop()?;
+        let (at_us, event) = self.queue.pop()?;
         self.now_us = at_us;
         self.steps += 1;
         Some(event)
+    }
+
+    pub fn schedule_after(&mut self, delay_us: u64, event: impl Into<Event>) {
+        self.queue.push(self.now_us + delay_us, event.into());
+    }
+
+    /// Schedules an event for a host's current process. It is dropped if the process ends first.
+    pub fn schedule_for_process(
+        &mut self,
+        host: u8,
+        delay_us: u64,
+        event: impl Into<ProcessEvent>,
+    ) {
+        self.schedule_after(delay_us, Event::Process(self.current_process(host), event.into()));
+    }
+
+    /// Schedules an event for the process that a stopped host will have after its next start.
+    pub fn schedule_for_next_process(&mut self, host: u8, delay_us: u64, event: ProcessEvent) {
+        let process = ProcessId { host, generation: self.current_process(host).generation + 1 };
+        self.schedule_after(delay_us, Event::Process(process, event));
+    }
+
+    pub fn schedule_start(&mut self, host: HostIndex, delay_us: u64) {
+        self.schedule_for_process(host, delay_us, ProcessEvent::Start);
+    }
+
+    pub const fn current_process(&self, host: HostIndex) -> ProcessId {
+        ProcessId { host, generation: self.generations[host as usize] }
+    }
+
+    /// Cancels all events that are scheduled for a host's process, such as ticks or a restart.
+    pub const fn cancel_scheduled_events(&mut self, host: HostIndex) {
+        self.generations[host as usize] += 1;
+    }
+
+    pub const fn next_request_number(&mut self) -> u64 {
+        self.request_count += 1;
+        self.request_count
     }
 
     /// Returns the current simulated time and the number of the current step.
@@ -131,16 +174,12 @@ impl Run {
     }
 
     /// Records an event in the trace, and in the hash that shows whether two runs are identical.
-    ///
-    /// `fingerprint` is a number that represents the event in the hash.
     pub fn record_and_hash(&mut self, node: Option<u8>, event: EventKind, fingerprint: u64) {
         self.add_to_hash(fingerprint);
         self.record(node, event);
     }
 
     /// Records a text in the trace, and in the hash that shows whether two runs are identical.
-    ///
-    /// `fingerprint` is a number that represents the text in the hash.
     pub fn record_text(&mut self, node: Option<u8>, text: &'static str, fingerprint: u64) {
         self.record_and_hash(node, EventKind::Word(text), fingerprint);
     }
@@ -161,7 +200,7 @@ impl Run {
     ///
     /// Leaves the hash of the run unchanged, so use this only if the event's cause is in the hash.
     pub fn record(&mut self, node: Option<u8>, event: EventKind) {
-        let entry = self.new_trace_entry(node, event);
+        let entry = Note { step: self.steps, at_us: self.now_us, node, what: event };
         self.trace.record(entry, |_| None);
     }
 
@@ -177,12 +216,8 @@ impl Run {
     ) {
         self.add_to_hash(fingerprint);
 
-        let entry = self.new_trace_entry(Some(node), event);
+        let entry = Note { step: self.steps, at_us: self.now_us, node: Some(node), what: event };
         self.trace.record(entry, describe_payload);
-    }
-
-    const fn new_trace_entry(&self, node: Option<u8>, event: EventKind) -> Note {
-        Note { step: self.steps, at_us: self.now_us, node, what: event }
     }
 
     /// Adds the end of a network fault or a disk fault to the trace.
@@ -195,11 +230,8 @@ impl Run {
         };
 
         // A network fault affects links rather than a node. Any other fault affects one node.
-        let (node, links) = if kind.is_network_fault() {
-            (None, fault.links())
-        } else {
-            (Some(fault.node), NO_LINKS)
-        };
+        let (node, links) =
+            if kind.has_links() { (None, fault.links()) } else { (Some(fault.node), NO_LINKS) };
         self.record(node, EventKind::FaultEnds { kind, links });
     }
 
@@ -222,11 +254,6 @@ impl Run {
         self.choices.choose_fault(event_id, |rng| choose_at_random(&self.rates, rng))
     }
 
-    /// Returns the time that a message needs on a link without faults, in microseconds.
-    pub fn link_delay_us(&self, message_id: Subject) -> u64 {
-        self.rng_for(message_id).between(self.plan.link_us_min, self.plan.link_us_max)
-    }
-
     /// Returns a random duration for an operation on a healthy disk, in microseconds.
     pub fn disk_duration_us(&self, operation: DiskOperationId) -> u64 {
         self.rng_for(operation).between(self.plan.disk_us_min, self.plan.disk_us_max)
@@ -246,23 +273,17 @@ impl Run {
         operation_id: DiskOperationId,
         rate_factor: u32,
     ) -> Option<Fault> {
-        // The last phase of a run has no faults, so that the cluster can recover.
-        if self.have_faults_ended() {
+        if self.have_faults_ended {
             return None;
         }
 
-        // Decide at random whether the operation fails. `rate_factor` multiplies the usual odds.
         let fault = self.draw_fault(operation_id, |rates, rng| {
             draw_sync_error_or_power_failure(rates, rate_factor, rng)
         })?;
         self.coverage.count_fault(fault.kind);
-        self.trace_disk_fault(node, fault);
-        Some(fault)
-    }
-
-    fn trace_disk_fault(&mut self, node: u8, fault: Fault) {
         // Each disk fault has its own random seed, so the seed can stand for it in the run's hash.
         self.record_and_hash(Some(node), EventKind::Fault(fault), fault.crash_seed());
+        Some(fault)
     }
 
     /// Decides at random whether a node's next disk operation fails. Returns the fault, or None.
@@ -272,4 +293,56 @@ impl Run {
         let operation = self.next_disk_operation(node);
         self.draw_disk_fault(node, operation, rate_factor)
     }
+
+    pub fn trace_failed_start(&mut self, host: HostIndex) {
+        let event = EventKind::Detail("cannot start, because its disk fails or is full");
+        self.record_and_hash(Some(host), event, HashedEvent::FailedStart as u64);
+    }
+
+    pub fn trace_tick(&mut self, host: HostIndex) {
+        self.record_and_hash(Some(host), EventKind::Tick, HashedEvent::Tick as u64);
+    }
+
+    pub fn trace_disk_sync(&mut self, host: HostIndex, write_number: u64) {
+        let event = EventKind::Sync { number: write_number };
+        self.record_and_hash(Some(host), event, write_number);
+    }
+
+    pub fn trace_saved_snapshot(&mut self, host: HostIndex, log_index: u64) {
+        self.record_and_hash(Some(host), EventKind::Snapshot { index: log_index }, log_index);
+    }
+
+    pub fn trace_injected_fault(&mut self, fault: Fault) {
+        self.record_and_hash(WHOLE_CLUSTER, EventKind::Fault(fault), fault.fingerprint());
+    }
+}
+
+/// Fixed numbers for the simulator events that carry no data.
+///
+/// The simulator hashes these numbers to check that two runs with the same seed are identical.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum HashedEvent {
+    DamagedDisk = 1,
+    FailedStart = 2,
+    Tick = 3,
+    Resume = 4,
+    Repair = 5,
+    ReplicaStop = 7,
+}
+
+/// Result of an attempt to inject a fault into the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Injection {
+    /// The fault has taken effect.
+    Done,
+    /// The fault is not possible in the current state of the cluster, and has changed nothing.
+    Skipped,
+}
+
+/// Returns the random number generator for a choice of a Raft member or client.
+///
+/// The numbers are independent of those that the CRDT replicas get for the same `subject`.
+pub(super) fn raft_rng_for(subject: Subject, choices: &Choices, plan: &Plan) -> Rng {
+    let mut rng = choices.rng_for(subject);
+    if plan.has_replicas() { Rng::for_purpose(rng.next(), RAFT_SALT) } else { rng }
 }

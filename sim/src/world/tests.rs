@@ -4,7 +4,9 @@ use std::ops::Range;
 
 use plimsoll::storage::{Disk, MemDisk};
 
-use super::raft::{RaftProcessEvent, raft_rng_for};
+use super::disk_faults::{POWER_FAILURE_SEED, arm_disk_fault};
+use super::events::{ProcessEvent, RaftProcessEvent};
+use super::run::{Injection, raft_rng_for};
 use super::*;
 use crate::choices::Subject;
 use crate::clients::Clients;
@@ -85,10 +87,10 @@ fn armed_power_failure_ends_with_all_other_faults() {
     for storage in world.hosts[0].open_storages() {
         arm_disk_fault(storage.disk_mut(), Fault::new(FaultKind::CrashInWrite));
     }
-    let process = world.hosts[0].current_process();
+    let process = world.run.current_process(0);
     world.heal().unwrap();
     run_for(&mut world, SECOND_US);
-    assert_eq!(world.hosts[0].current_process(), process);
+    assert_eq!(world.run.current_process(0), process);
 }
 
 #[test]
@@ -98,12 +100,12 @@ fn pause_of_any_length_leaves_one_raft_tick_scheduled() {
         world.pause(0, pause_us);
         run_for(&mut world, 2 * SECOND_US);
 
-        let process = world.hosts[0].current_process();
+        let process = world.run.current_process(0);
         let is_tick = |(_, event): &(u64, Event)| match event {
             Event::Process(id, ProcessEvent::Raft(RaftProcessEvent::Tick)) => *id == process,
             _ => false,
         };
-        assert_eq!(std::iter::from_fn(|| world.queue.pop()).filter(is_tick).count(), 1);
+        assert_eq!(std::iter::from_fn(|| world.run.queue.pop()).filter(is_tick).count(), 1);
     }
 }
 
@@ -113,11 +115,11 @@ fn removed_node_stays_down_despite_a_pending_restart() {
     plan.founding = 0;
     let mut world = start_world(plan, Rates::none());
     let removal = Fault { node: 3, ..Fault::new(FaultKind::Remove) };
-    assert!(matches!(world.inject_raft_fault(removal), Ok(Injection::Done)));
+    assert!(matches!(world.raft_part().inject_raft_fault(removal), Ok(Injection::Done)));
 
     // The operator empties the disk 8 s after the removal, while the node is down.
     run_for(&mut world, 7 * SECOND_US);
-    world.crash_and_restart(3, POWER_FAILURE_SEED, 3 * SECOND_US).unwrap();
+    world.raft_part().crash_and_restart(3, POWER_FAILURE_SEED, 3 * SECOND_US).unwrap();
     run_for(&mut world, 4 * SECOND_US);
     assert!(world.hosts[3].has_replacement_disk());
     assert!(!world.hosts[3].is_running());

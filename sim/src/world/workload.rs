@@ -9,7 +9,7 @@ use plimsoll::kv::StateMachine;
 use plimsoll::raft::{AppliedCommand, Node, Request, RequestId, Response, StateChange};
 
 use super::host::Host;
-use super::raft::raft_rng_for;
+use super::run::raft_rng_for;
 use crate::choices::{Choices, Subject};
 use crate::coverage::Coverage;
 use crate::promises::Violation;

@@ -46,7 +46,9 @@ use crate::entry::{
 };
 use crate::error::ErrorKind;
 use crate::keyspace::Keyspace;
-use crate::limits::{HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX, PAGE_BYTES_MAX, REMOVALS_MAX};
+use crate::limits::{
+    HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX, PAGE_BYTES_MAX, REMOVALS_MAX, limit,
+};
 use crate::value::{Encoded, Value};
 
 pub use types::{FullKey, Profile, Rejection, Revision};
@@ -262,7 +264,7 @@ impl Spec {
 
         // A limit keeps a command short, even if many entries expire at the same time.
         expired.sort();
-        expired.truncate(REMOVALS_MAX);
+        expired.truncate(limit!(REMOVALS_MAX));
 
         let mut events = Vec::new();
         for (_, full_key) in expired {
@@ -299,7 +301,9 @@ impl Spec {
         self.history.push_back(revision);
 
         // Only the newest revisions stay in memory, for watches that continue after one of them.
-        while self.history.len() > HISTORY_REVISIONS_MAX || self.history_bytes > HISTORY_BYTES_MAX {
+        while self.history.len() > limit!(HISTORY_REVISIONS_MAX)
+            || self.history_bytes > limit!(HISTORY_BYTES_MAX)
+        {
             let oldest = self.history.pop_front().expect("a history above its limit is not empty");
             self.history_bytes -= revision_bytes(&oldest);
         }

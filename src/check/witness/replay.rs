@@ -25,7 +25,7 @@ use crate::clock::UnixMillis;
 use crate::entry::{Condition, Entry, Event, EventKind, Key, ListQuery, Version};
 use crate::error::ErrorKind;
 use crate::keyspace::Keyspace;
-use crate::limits::{PAGE_BYTES_MAX, REMOVALS_MAX};
+use crate::limits::{PAGE_BYTES_MAX, REMOVALS_MAX, limit};
 
 /// The checker's copy of the store, on which it executes the recorded calls again.
 pub(super) struct Replay<'a> {
@@ -166,7 +166,7 @@ impl<'a> Replay<'a> {
     fn remove_expired(&mut self, step: Step) {
         while let Some(&(deadline, keyspace, key)) = self.deadlines.first()
             && deadline <= self.time
-            && self.pending_changes.len() < REMOVALS_MAX
+            && self.pending_changes.len() < limit!(REMOVALS_MAX)
         {
             self.deadlines.pop_first();
             self.entries_mut(keyspace).remove(key.as_str().as_bytes());

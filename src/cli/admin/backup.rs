@@ -17,9 +17,10 @@ use crate::cli::args::BackupArgs;
 use crate::cli::output::{progress, say, warning};
 use crate::cli::signals::StopSignal;
 use crate::cli::stdout::write_all;
-use crate::client::Client;
+use crate::client::{Backup, Client};
 use crate::error::{Error, Result};
-use crate::node::BACKUP_HEAD;
+use crate::gossip::ReplicaKind;
+use crate::node::{BACKUP_HEAD, BACKUP_HEAD_WITH_REPLICA};
 use crate::protocol::NodeStatus;
 
 /// Runs `plimsoll backup`.
@@ -28,21 +29,9 @@ pub async fn backup(args: BackupArgs) -> Result<Exit> {
     tokio::select! {
         biased;
         // Dropping the future of `write_backup` removes the unfinished file.
-        signal = StopSignal::received() => return Ok(Exit::Stopped(signal)),
-        written = write_backup(&client, &args) => match written? {
-            Exit::Done => {}
-            failed => return Ok(failed),
-        },
+        signal = StopSignal::received() => Ok(Exit::Stopped(signal)),
+        written = write_backup(&client, &args) => written,
     }
-    // Backups omit CRDT data, so warn if the node has any. A failed status request is harmless.
-    let status = client.status(TIMEOUT).await;
-    if status.is_ok_and(|status| has_crdt_entries(&status)) {
-        warning(
-            "the backup has no data of store.kv.crdt; to include a namespace, copy it to store.kv.raft \
-             first: plimsoll copy crdt:NAMESPACE SAVED, or crdt-durable:NAMESPACE if it is durable",
-        );
-    }
-    Ok(Exit::Done)
 }
 
 async fn write_backup(client: &Client, args: &BackupArgs) -> Result<Exit> {
@@ -50,15 +39,10 @@ async fn write_backup(client: &Client, args: &BackupArgs) -> Result<Exit> {
     // Opening a named pipe blocks until the pipe has a reader.
     let opened = tokio::task::spawn_blocking(move || BackupFile::open(&path)).await;
     let (file, target) = opened.map_err(|error| Error::internal(error.to_string()))??;
-    let mut backup = client.backup(TIMEOUT).await?;
     let (chunks, queue) = channel();
     let writer = tokio::task::spawn_blocking(move || write_chunks(file, &queue));
-    while let Some(chunk) = backup.next().await? {
-        // If the writer fails, it drops the queue. Its result below contains the reason.
-        if chunks.send(Some(chunk)).is_err() {
-            break;
-        }
-    }
+    // If the writer fails, it drops the queue. Its result below contains the reason.
+    let has_replica = download(client, |chunk| chunks.send(Some(chunk)).is_ok()).await?;
     // None marks the end. Without it, the writer would report an incomplete backup.
     let _ = chunks.send(None);
     let written = writer.await.map_err(|error| Error::internal(error.to_string()))?;
@@ -73,6 +57,14 @@ async fn write_backup(client: &Client, args: &BackupArgs) -> Result<Exit> {
             } else {
                 say!("{message}")
             }
+            // A failed status request is harmless.
+            if !has_replica && client.status(TIMEOUT).await.is_ok_and(|it| has_durable_entries(&it))
+            {
+                warning(
+                    "the backup has no data of store.kv.crdt, because the node runs an older release; \
+                     upgrade it, or first run plimsoll copy crdt-durable:NAMESPACE SAVED",
+                );
+            }
             Ok(Exit::Done)
         }
         // Unlike in other commands, it is an error if the reader ends early, because the backup is then
@@ -86,12 +78,40 @@ async fn write_backup(client: &Client, args: &BackupArgs) -> Result<Exit> {
     }
 }
 
-/// Writes the header, the chunks and the checksum, and returns the number of bytes.
+/// Passes all of a backup but its checksum to `write`, for as long as that returns true.
+///
+/// Returns false if the node is too old to send its CRDT stores.
+async fn download(client: &Client, write: impl Fn(Bytes) -> bool) -> Result<bool> {
+    let replica = Backup::of_replica(client, TIMEOUT).await?;
+    let has_replica = replica.is_some();
+    let mut replica_bytes = 0;
+    if let Some(mut replica) = replica {
+        while let Some(chunk) = replica.next().await? {
+            if replica_bytes == 0 {
+                write(BACKUP_HEAD_WITH_REPLICA.into());
+            }
+            replica_bytes += chunk.len() as u64;
+            if !write(chunk) {
+                return Ok(true);
+            }
+        }
+    }
+
+    let mut machine = client.backup(TIMEOUT).await?;
+    if replica_bytes == 0 {
+        write(BACKUP_HEAD.into());
+    }
+    while machine.next().await?.is_some_and(&write) {}
+    if replica_bytes > 0 {
+        write(replica_bytes.to_be_bytes().to_vec().into());
+    }
+    Ok(has_replica)
+}
+
+/// Writes the chunks and the checksum, and returns the number of bytes.
 fn write_chunks(mut file: File, queue: &Receiver<Option<Bytes>>) -> io::Result<usize> {
     let mut digest = Xxh3::new();
-    let mut bytes = BACKUP_HEAD.len();
-    digest.update(BACKUP_HEAD);
-    write_all(&mut file, BACKUP_HEAD)?;
+    let mut bytes = 0;
     // None marks the end of the backup. If the queue is closed without it, the backup has failed.
     while let Some(chunk) = queue.recv().map_err(io::Error::other)? {
         digest.update(&chunk);
@@ -107,8 +127,8 @@ fn write_chunks(mut file: File, queue: &Receiver<Option<Bytes>>) -> io::Result<u
     Ok(bytes)
 }
 
-/// Returns true if the CRDT replicas of a node contain any entry.
-fn has_crdt_entries(status: &NodeStatus) -> bool {
-    let mut spaces = status.crdt.iter().flat_map(|crdt| crdt.spaces.values());
-    spaces.any(|space| space.status.registers > space.status.tombstones)
+/// Returns true if the durable CRDT replica of a node contains any entry.
+fn has_durable_entries(status: &NodeStatus) -> bool {
+    let replica = status.crdt.as_ref().and_then(|crdt| crdt.spaces.get(&ReplicaKind::Durable));
+    replica.is_some_and(|replica| replica.status.registers > replica.status.tombstones)
 }

@@ -3,6 +3,7 @@
 mod backup;
 mod backup_file;
 mod members;
+mod repair_clock;
 mod restore;
 mod status;
 mod status_json;
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 pub use backup::backup;
 pub use members::member;
+pub use repair_clock::repair_clock;
 pub use restore::{recover, restore};
 pub use status::status;
 

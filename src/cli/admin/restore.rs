@@ -10,12 +10,14 @@ use crate::cli::Exit;
 use crate::cli::args::{RecoverArgs, RestoreArgs};
 use crate::cli::input::read_file;
 use crate::cli::output::{progress, say};
+use crate::clock::Clock as _;
 use crate::config::{Config, LoadOptions};
 use crate::error::{Error, Result};
-use crate::node::{RandomNumbers, read_backup, recover_alone, restore_to, storage_error};
+use crate::node::{NewCluster, RandomNumbers, read_whole_backup, rebuild_replica, storage_error};
 use crate::raft::Member;
 use crate::storage::StorageError;
-use crate::storage_fs::FsDisk;
+use crate::storage_fs::{FsDisk, is_unused};
+use crate::store::RawWallClock;
 
 /// Runs `plimsoll restore`: creates the data directory of a node from a backup.
 pub fn restore(args: &RestoreArgs) -> Result<Exit> {
@@ -23,16 +25,39 @@ pub fn restore(args: &RestoreArgs) -> Result<Exit> {
     let Some(cluster) = config.cluster() else {
         return Err(Error::invalid("the configuration enables no cluster"));
     };
-    let snapshot = read_backup(&read(&args.file)?)?;
+    let (snapshot, entries) = read_whole_backup(&read(&args.file)?)?;
     // With random ids, no old member and no client mistakes the new cluster for the old one.
     let RandomNumbers { id: member_id, cluster: cluster_id, epoch, .. } =
         RandomNumbers::from_system();
     let address = cluster.membership.advertised().map(|it| it.to_string()).unwrap_or_default();
     let member = Member { id: member_id, name: cluster.name.clone(), address };
-    let folder = raft_folder(&cluster.raft.data_dir);
-    restore_to(open_disk(&folder)?, member, snapshot, cluster_id, epoch)
-        .map_err(|error| error.context(cluster.raft.data_dir.display()))?;
-    say!("{}: {} is the only member of a new cluster", folder.display(), cluster.name);
+    let data_dir = &cluster.raft.data_dir;
+    let (folder, replicas) = (raft_folder(data_dir), replica_folder(data_dir));
+    let mut new = NewCluster::from_backup(open_disk(&folder)?, member, snapshot, cluster_id, epoch)
+        .map_err(|error| error.context(data_dir.display()))?;
+    let last_token = new.raise_tokens(args.tokens.tokens_above)?;
+    // The replica comes first, so that an interrupted restore leaves no cluster that starts without it.
+    if !entries.is_empty() {
+        if !is_unused(&replicas) {
+            return Err(Error::invalid(format!(
+                "{} is not empty; restore into a new data directory",
+                replicas.display()
+            )));
+        }
+        rebuild_replica(
+            open_disk(&replicas)?,
+            &new.recovery.identity,
+            entries,
+            RawWallClock.now(),
+        )?;
+    }
+    save(new, &folder, last_token)
+}
+
+fn save(new: NewCluster<FsDisk>, folder: &Path, last_token: u64) -> Result<Exit> {
+    let member = new.save()?;
+    say!("{}: {} is the only member of a new cluster", folder.display(), member.name);
+    progress(&format!("its fencing tokens are greater than {last_token}"));
     progress("start this node first; the others join it with empty data directories");
     Ok(Exit::Done)
 }
@@ -63,16 +88,19 @@ pub fn recover(args: &RecoverArgs) -> Result<Exit> {
     }
     // The data stays. With new random ids, no other member mistakes the new cluster for the old one.
     let RandomNumbers { cluster: cluster_id, epoch, .. } = RandomNumbers::from_system();
-    let member = recover_alone(open_disk(&folder)?, cluster_id, epoch)?;
-    say!("{}: {} is the only member of a new cluster", folder.display(), member.name);
-    progress("start this node first; the others join it with empty data directories");
-    Ok(Exit::Done)
+    let mut new = NewCluster::from_member(open_disk(&folder)?, cluster_id, epoch)?;
+    let last_token = new.raise_tokens(args.tokens.tokens_above)?;
+    save(new, &folder, last_token)
 }
 
-fn raft_folder(data_dir: &Path) -> PathBuf {
+pub(super) fn replica_folder(data_dir: &Path) -> PathBuf {
+    data_dir.join("_sys").join("kvcrdt")
+}
+
+pub(super) fn raft_folder(data_dir: &Path) -> PathBuf {
     data_dir.join("_sys").join("raft")
 }
 
-fn open_disk(folder: &Path) -> Result<FsDisk> {
+pub(super) fn open_disk(folder: &Path) -> Result<FsDisk> {
     FsDisk::open(folder).map_err(|error| storage_error(&StorageError::Disk(error)))
 }

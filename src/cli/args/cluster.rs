@@ -1,14 +1,15 @@
 //! Arguments of the commands that make, run and manage a cluster.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::builder::{EnumValueParser, TypedValueParser as _};
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
-use super::values::{Trimmed, parse_path, split_list};
+use super::values::{Trimmed, parse_addresses, parse_path, split_list};
 use super::{ClusterArgs, LocationArgs};
-use crate::limits::RAFT_FOUNDERS_MAX;
+use crate::limits::{RAFT_FOUNDERS_MAX, RESTORED_TOKEN_MAX};
 
 /// Arguments of `plimsoll init`.
 #[derive(Debug, Args)]
@@ -16,12 +17,26 @@ pub struct InitArgs {
     /// Number of nodes, from 1 to 16
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = Trimmed(clap::value_parser!(u16).range(1..=INIT_NODES_MAX)))]
     pub nodes: u16,
-    /// First port of the first node. Each node uses four ports, and the next one starts 10 higher
+    /// Machines of a closed cluster with TLS and a token: names or IP addresses, each with its first
+    /// port if that is not --base-port
+    #[arg(long, value_name = "HOST[:PORT],...", conflicts_with = "nodes", value_parser = parse_addresses)]
+    pub hosts: Vec<String>,
+    /// Address on which the nodes of --hosts listen, such as :: for names with IPv6 addresses
+    /// [default: the host's IP address, or 0.0.0.0 for a name]
+    #[arg(long, value_name = "IP", requires = "hosts")]
+    pub bind_addr: Option<IpAddr>,
+    /// First of the four ports of a node. On this machine, each further node starts 10 higher
     #[arg(long, value_name = "PORT", default_value_t = 7946, value_parser = Trimmed(clap::value_parser!(u16).range(1..)))]
     pub base_port: u16,
     /// New or empty folder for the files
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub folder: PathBuf,
+}
+
+impl InitArgs {
+    pub fn each_host(&self) -> impl Iterator<Item = &str> {
+        self.hosts.iter().flat_map(|list| split_list(list))
+    }
 }
 
 /// Arguments of `plimsoll status`.
@@ -99,6 +114,25 @@ pub struct RestoreArgs {
     /// The configuration of the first node of the new cluster. Its data directory must be empty
     #[arg(long, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
     pub config: PathBuf,
+    #[command(flatten)]
+    pub tokens: TokenArgs,
+}
+
+/// Option of the commands that create a cluster from the data of an old one.
+#[derive(Debug, Args)]
+pub struct TokenArgs {
+    /// Make all new fencing tokens greater than N. They are always greater than the clock in
+    /// microseconds, which is enough unless the clock is or was wrong
+    #[arg(long, value_name = "N", value_parser = Trimmed(clap::value_parser!(u64).range(..=RESTORED_TOKEN_MAX)))]
+    pub tokens_above: Option<u64>,
+}
+
+/// Arguments of `plimsoll repair-clock`.
+#[derive(Debug, Args)]
+pub struct RepairClockArgs {
+    /// The configuration of the stopped node. Without it, the data is in .plimsoll/
+    #[arg(long, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
+    pub config: Option<PathBuf>,
 }
 
 /// Arguments of `plimsoll recover`.
@@ -110,6 +144,8 @@ pub struct RecoverArgs {
     /// Confirm that a majority of the members is lost permanently
     #[arg(long)]
     pub force_new_cluster: bool,
+    #[command(flatten)]
+    pub tokens: TokenArgs,
 }
 
 /// Arguments of `plimsoll bench`.
@@ -209,10 +245,21 @@ fn replace_warning_by_warn(part: &str) -> String {
 /// Maximum of `plimsoll init --nodes`. All created nodes bootstrap the cluster together.
 const INIT_NODES_MAX: i64 = RAFT_FOUNDERS_MAX as i64;
 
+pub(super) const REPAIR_CLOCK_COSTS: &str = "\
+Run it only if the clock is right now; otherwise entries expire early once it is.
+
+A node that is alone keeps all entries. Watches and client sessions end, and entries of CRDT
+stores get new versions.
+
+A member of a larger cluster repeats its writes from the future on another member, where they
+replace later ones. At its next start it copies the CRDT stores from the others.";
+
 pub(super) const INIT_EXAMPLES: &str = "\
 Examples:
   plimsoll init --nodes 3 cluster
   sh cluster/start.sh
+  plimsoll init --hosts db1,db2,db3 cluster
 
 The folder has a configuration for each node, the secret that they share, and
-a script that starts them.";
+a script that starts them. With --hosts, it has certificates, a token and a
+systemd unit instead of the script.";

@@ -21,11 +21,11 @@ use crate::json;
 use crate::policy::Actor;
 use crate::quote::{shell_argument, shell_path, shell_word, visible};
 use crate::value::Value;
-use cluster::INIT_EXAMPLES;
 pub use cluster::{
     BackupArgs, BenchArgs, BenchOperation, InitArgs, LogArgs, LogFormat, MemberArgs, MemberCommand,
-    NodeArgs, RecoverArgs, RestoreArgs, StatusArgs,
+    NodeArgs, RecoverArgs, RepairClockArgs, RestoreArgs, StatusArgs,
 };
+use cluster::{INIT_EXAMPLES, REPAIR_CLOCK_COSTS};
 pub use environment::is_set;
 use fuzz::FUZZ_EXAMPLES;
 pub use fuzz::{FaultList, FuzzArgs};
@@ -136,17 +136,20 @@ pub enum Command {
     Status(StatusArgs),
     /// List or change the members of a cluster
     Member(MemberArgs),
-    /// Save the data of all Raft stores of a cluster to a file
+    /// Save the Raft stores and the durable CRDT stores of a cluster to a file
     Backup(BackupArgs),
     /// Create a new cluster from a backup
     Restore(RestoreArgs),
     /// Create a new cluster from one member after a majority was lost permanently
     Recover(RecoverArgs),
+    /// Repair the data of a stopped node that once ran with its clock ahead
+    #[command(after_help = REPAIR_CLOCK_COSTS)]
+    RepairClock(RepairClockArgs),
     /// Run a load test on a store, and print throughput and latencies
     Bench(BenchArgs),
     /// Run a node of a cluster until it is stopped
     Node(NodeArgs),
-    /// Create the files of a cluster whose nodes all run on this machine
+    /// Create the files of a cluster, for this machine or for several
     #[command(after_help = INIT_EXAMPLES)]
     Init(InitArgs),
     /// Check a configuration without opening anything

@@ -71,6 +71,13 @@ impl GrpcOptions {
             "other computers can reach {ip}; add {missing} to cluster.grpc, or listen on 127.0.0.1"
         )))
     }
+
+    /// Returns true if a configuration has failed to load because it lists no token.
+    #[cfg(feature = "grpc")]
+    pub(crate) fn lacks_tokens(error: &Error) -> bool {
+        // The error of a configuration has only the texts of its problems.
+        error.message().contains("tokens to cluster.grpc, or listen")
+    }
 }
 
 /// Reads the section. Returns None if it has no `bind_addr`.

@@ -143,7 +143,8 @@ fn address(value: &FieldValue<'_>, default_port: u16) -> Result<HostAddress> {
 
 fn bind_addr(value: &FieldValue<'_>) -> Result<IpAddr> {
     let text = value.text()?.trim();
-    text.parse().map_err(|_| {
+    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+    bare.parse().map_err(|_| {
         Error::invalid(format!(
             "{text:?} is no IP address; write one of this machine, such as 127.0.0.1, or 0.0.0.0 for \
              all of them"

@@ -31,6 +31,7 @@ use crate::clock::{Now, UnixMillis};
 use crate::entry::Ttl;
 use crate::hlc::{HybridClock, PeerClocks};
 use crate::kv::{KeyRef, QualifiedKey};
+use crate::limits::{CRDT_TOMBSTONES_DEFAULT, crossed};
 use crate::value::Encoded;
 
 /// One node's copy of the replicated map. Cloning is cheap.
@@ -267,7 +268,7 @@ impl Replica {
     /// Rejects a write to a new key if the replica has too many tombstones.
     fn check_tombstone_limit(&self, key: &QualifiedKey) -> Result<(), ReplicaRejection> {
         let is_at_limit = self.state.map.tombstones_len() >= self.options.tombstones_max;
-        if is_at_limit && self.state.map.entry(key).is_none() {
+        if crossed!(CRDT_TOMBSTONES_DEFAULT, is_at_limit) && self.state.map.entry(key).is_none() {
             return Err(ReplicaRejection::Tombstones);
         }
         Ok(())

@@ -15,7 +15,7 @@ use crate::crdt::message::{
 use crate::crdt::rule::MessageKind;
 use crate::crdt::stamp::{Author, MemberId, WriteId};
 use crate::crdt::write_id_set::WriteIdSet;
-use crate::limits::CRDT_REFUSED_MAX;
+use crate::limits::{CRDT_REFUSED_MAX, reaches};
 
 impl Replica {
     /// Handles a message from another replica.
@@ -222,6 +222,9 @@ impl Replica {
         let report = response.server_report();
         self.reject_clients_if_superseded(report);
 
+        // The exchange may never end. Forget the reports of members that have lost their data now.
+        self.state.record_reported_restarts(report);
+
         // If the response has a timestamp too far in the future, our clock rejects it. We then
         // postpone the entries from the future, and merge the rest.
         let clock_update = self.clock.observe(response.latest_time(), now.wall);
@@ -330,7 +333,7 @@ impl Replica {
     /// The entry is requested again once the local clock is close enough to accept the timestamp.
     fn postpone(&mut self, entry: &Entry) {
         let retry_times = &mut self.postponed_writes.retry_times;
-        if retry_times.len() >= CRDT_REFUSED_MAX {
+        if reaches!(retry_times.len(), CRDT_REFUSED_MAX) {
             return;
         }
         let UnixMillis(written_ms) = entry.stamp().time.wall;

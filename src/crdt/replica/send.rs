@@ -7,7 +7,7 @@ use crate::crdt::exchange::Exchange;
 use crate::crdt::message::{Body, Envelope, ExchangeId, PushedWrite};
 use crate::crdt::stamp::{MemberId, WriteId};
 use crate::kv::QualifiedKey;
-use crate::limits::{CRDT_QUEUE_KEYS_MAX, CRDT_QUEUED_IDS_PER_KEY_MAX};
+use crate::limits::{CRDT_QUEUE_KEYS_MAX, CRDT_QUEUED_IDS_PER_KEY_MAX, crossed, limit, reaches};
 
 /// Approximate size in bytes of a [`WriteId`] in a message.
 const WRITE_ID_BYTES: usize = 12;
@@ -166,8 +166,8 @@ impl Replica {
     ) {
         // The queue holds new writes to send to other members. If it is full, we skip the write:
         // the members will fetch it later.
-        let is_queue_full =
-            self.push_queue.len() >= CRDT_QUEUE_KEYS_MAX && !self.push_queue.contains_key(key);
+        let is_queue_full = reaches!(self.push_queue.len(), CRDT_QUEUE_KEYS_MAX)
+            && !self.push_queue.contains_key(key);
         let has_no_peers = self.state.is_only_member();
         if is_queue_full || has_no_peers {
             return;
@@ -177,7 +177,8 @@ impl Replica {
         queued_ids.extend(write_ids);
 
         // Limit the ids per key by discarding the oldest.
-        let excess = queued_ids.len().saturating_sub(CRDT_QUEUED_IDS_PER_KEY_MAX);
+        let excess = queued_ids.len().saturating_sub(limit!(CRDT_QUEUED_IDS_PER_KEY_MAX));
+        crossed!(CRDT_QUEUED_IDS_PER_KEY_MAX, excess > 0);
         queued_ids.drain(..excess);
     }
 

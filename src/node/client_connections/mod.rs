@@ -2,7 +2,7 @@
 //!
 //! A client may send many requests at once. One task reads the connection and starts a task for
 //! each request. `responses` queues and sends their responses; `watching` sends the changes of
-//! a watch.
+//! a watch, and `backups` the parts of a backup.
 //!
 //! Invariants:
 //! 1. The connection is closed if the client sends an invalid frame, sends nothing for some time,
@@ -16,6 +16,7 @@
 //!
 //! The node never repeats a request. The client may do so, on any node.
 
+mod backups;
 mod responses;
 mod watching;
 
@@ -26,9 +27,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout};
-use xxhash_rust::xxh3::Xxh3;
 
 use super::handle::{NodeHandle, PublishedState};
 use super::metrics::ConnectionKind;
@@ -37,8 +36,8 @@ use super::replica_requests;
 use crate::error::{Error, ErrorKind};
 use crate::kv::{Command, FIRST_FORMAT, KeyRef, QualifiedKey, Record, StateMachine};
 use crate::limits::{
-    BACKUP_CHUNK_BYTES, CLIENT_BACKUPS_MAX, CLIENT_REQUEST_BYTES_MAX, CLIENT_REQUESTS_MAX,
-    CLIENT_TIMEOUT_MS_MAX, CLIENT_WATCHES_MAX,
+    CLIENT_REQUEST_BYTES_MAX, CLIENT_REQUESTS_MAX, CLIENT_TIMEOUT_MS_MAX, CLIENT_WATCHES_MAX,
+    crossed, limit,
 };
 use crate::protocol::{
     ClientFrame, ClientRequest, ClientResponse, GOODBYE_ID, Read, ReadPosition, rejection_for,
@@ -127,9 +126,9 @@ impl ClientConnection {
         Self {
             node,
             responses,
-            request_permits: Arc::new(Semaphore::new(CLIENT_REQUESTS_MAX)),
-            byte_permits: Arc::new(Semaphore::new(CLIENT_REQUEST_BYTES_MAX)),
-            watch_permits: Arc::new(Semaphore::new(CLIENT_WATCHES_MAX)),
+            request_permits: Arc::new(Semaphore::new(limit!(CLIENT_REQUESTS_MAX))),
+            byte_permits: Arc::new(Semaphore::new(limit!(CLIENT_REQUEST_BYTES_MAX))),
+            watch_permits: Arc::new(Semaphore::new(limit!(CLIENT_WATCHES_MAX))),
             finished_sender,
             finished_receiver,
             tasks: BTreeMap::new(),
@@ -161,7 +160,10 @@ impl ClientConnection {
                 () = &mut closing => return self.say_goodbye(receiver).await,
                 received = receiver.receive() => received,
                 // Even an idle client sends keepalives, so a silent client is gone.
-                () = sleep_until(last_received + SILENCE_TIMEOUT) => return,
+                () = sleep_until(last_received + SILENCE_TIMEOUT) => {
+                    crossed!(SILENCE_TIMEOUT, true);
+                    return;
+                }
             };
 
             // Stop if the connection has failed, or if the client has closed it.
@@ -178,7 +180,8 @@ impl ClientConnection {
 
     /// Answers the running requests, and tells the client that it may send the others elsewhere.
     async fn say_goodbye(&self, mut receiver: FrameReceiver) {
-        let _all_permits = self.request_permits.acquire_many(CLIENT_REQUESTS_MAX as u32).await;
+        let _all_permits =
+            self.request_permits.acquire_many(limit!(CLIENT_REQUESTS_MAX) as u32).await;
         let stopped = ClientResponse::Failed(Failure::without_effect(FailureReason::Stopped));
         _ = self.responses.send(GOODBYE_ID, stopped).await;
         // Let the client close. A failed write could make it give up before it has read this.
@@ -223,6 +226,7 @@ impl ClientConnection {
         // Watches never end by themselves, so we reject a watch over the limit instead.
         let count_permit = if matches!(request, ClientRequest::Watch { .. }) {
             let Ok(permit) = Arc::clone(&self.watch_permits).try_acquire_owned() else {
+                crossed!(CLIENT_WATCHES_MAX, true);
                 let message = format!("this client already has {CLIENT_WATCHES_MAX} watches");
                 return self.responses.send(id, rate_limited(message)).await;
             };
@@ -233,7 +237,11 @@ impl ClientConnection {
 
         // Also limit the total size of the running requests. We never reserve more than the whole
         // limit, because such a reservation would wait forever.
-        let bytes_to_reserve = size_bytes.min(CLIENT_REQUEST_BYTES_MAX);
+        let bytes_to_reserve = size_bytes.min(limit!(CLIENT_REQUEST_BYTES_MAX));
+        crossed!(
+            CLIENT_REQUEST_BYTES_MAX,
+            bytes_to_reserve > self.byte_permits.available_permits()
+        );
         let size_permit = reserve_bytes(&self.byte_permits, bytes_to_reserve).await?;
 
         let permits = RequestPermits { _count: count_permit, _size: size_permit };
@@ -301,7 +309,10 @@ impl RunningRequest {
             ClientRequest::Transfer(new_leader) => {
                 self.change_cluster(Request::Transfer(new_leader)).await
             }
-            ClientRequest::Backup => self.stream_backup().await,
+            ClientRequest::Backup => Box::pin(self.limit_backups(self.stream_machine())).await,
+            ClientRequest::ReplicaBackup => {
+                Box::pin(self.limit_backups(self.stream_replica())).await
+            }
             // Requests for a CRDT replica bypass Raft.
             ClientRequest::Replica(replica_kind, request) => {
                 let crdt = self.node.crdt();
@@ -339,45 +350,6 @@ impl RunningRequest {
     /// Waits until this node has applied all acknowledged writes, then returns a copy of its state.
     async fn linearizable_state(&self) -> Result<PublishedState, Failure> {
         self.node.linearizable_state(time_left(self.deadline)).await
-    }
-
-    /// Streams a backup to the client, and returns the final response.
-    async fn stream_backup(&self) -> Result<ClientResponse, Failure> {
-        // Limit how many backups this node sends at the same time, across all of its clients.
-        let Ok(_permit) = self.node.backup_permits.try_acquire() else {
-            let message = format!("this node already sends {CLIENT_BACKUPS_MAX} backups");
-            return Ok(rate_limited(message));
-        };
-
-        // A backup is a snapshot of the state machine. We encode and send it part by part, so that
-        // encoding never blocks the async runtime for long.
-        let mut state_machine = self.linearizable_state().await?.machine;
-        if self.responses.is_client_older && state_machine.format() != FIRST_FORMAT {
-            let converted = spawn_blocking(move || state_machine.in_first_format()).await;
-            state_machine =
-                converted.map_err(|_| Failure::without_effect(FailureReason::Stopped))?;
-        }
-        let mut hasher = Xxh3::new();
-        let mut total_bytes = 0;
-        for part in state_machine.snapshot_parts() {
-            hasher.update(&part);
-            total_bytes += part.len() as u64;
-            if let Err(CloseConnection) = self.send_in_chunks(&part).await {
-                // The connection is closed, so we stop. The client will never see this failure.
-                return Err(Failure::without_effect(FailureReason::Stopped));
-            }
-        }
-
-        // Finish with the length and the digest, so that the client can verify what it received.
-        Ok(ClientResponse::BackupEnd { bytes: total_bytes, digest: hasher.digest() })
-    }
-
-    async fn send_in_chunks(&self, data: &Bytes) -> Result<(), CloseConnection> {
-        for start in (0..data.len()).step_by(BACKUP_CHUNK_BYTES) {
-            let end = data.len().min(start + BACKUP_CHUNK_BYTES);
-            self.respond(ClientResponse::Chunk(data.slice(start..end))).await?;
-        }
-        Ok(())
     }
 
     /// Queues a response to the client. Waits while the queue is full.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::timeout;
 
-use crate::limits::CLIENT_ANSWER_BYTES_MAX;
+use crate::limits::{CLIENT_ANSWER_BYTES_MAX, crossed, limit, reaches};
 use crate::node::metrics::{ConnectionKind, Metrics};
 use crate::protocol::{ClientResponse, NodeFrame};
 use crate::transport::FrameSender;
@@ -45,14 +45,15 @@ impl ResponseQueue {
     /// Creates an empty queue, and its receiving end for [`send_responses`].
     pub fn new(is_client_older: bool) -> (Self, mpsc::UnboundedReceiver<QueuedResponse>) {
         let (sender, receiver) = mpsc::unbounded_channel();
-        let free_bytes = Arc::new(Semaphore::new(CLIENT_ANSWER_BYTES_MAX));
+        let free_bytes = Arc::new(Semaphore::new(limit!(CLIENT_ANSWER_BYTES_MAX)));
         (Self { sender, free_bytes, is_client_older }, receiver)
     }
 
     /// Encodes and queues a response. Waits while the queue is full.
     pub async fn send(&self, id: u64, response: ClientResponse) -> Result<(), CloseConnection> {
         let response = if self.is_client_older { response.in_first_format() } else { response };
-        let size_bytes = response.approximate_bytes().min(CLIENT_ANSWER_BYTES_MAX);
+        let size_bytes = response.approximate_bytes().min(limit!(CLIENT_ANSWER_BYTES_MAX));
+        crossed!(CLIENT_ANSWER_BYTES_MAX, size_bytes > self.free_bytes.available_permits());
         let permit = reserve_bytes(&self.free_bytes, size_bytes).await?;
 
         // Encode only once the queue has room, because encoding copies the values.
@@ -71,7 +72,7 @@ pub(super) async fn send_responses(
     loop {
         // Wait for a batch of responses. If none arrives in time, we send a keepalive instead, so
         // that the client knows that the connection still works.
-        let receiving = queue.recv_many(&mut batch, RESPONSES_PER_BATCH_MAX);
+        let receiving = queue.recv_many(&mut batch, limit!(RESPONSES_PER_BATCH_MAX));
         let received = timeout(KEEPALIVE_INTERVAL, receiving).await;
         let sent = match received {
             Err(_timed_out) => send_keepalive(&mut sender).await,
@@ -98,6 +99,7 @@ async fn send_batch(
 ) -> Result<(), CloseConnection> {
     // Each response has a permit for the room that it takes in the size-limited response queue. A
     // buffered response still takes up memory, so we release the permits only after the flush.
+    reaches!(batch.len(), RESPONSES_PER_BATCH_MAX);
     let mut permits = Vec::with_capacity(batch.len());
     for QueuedResponse { bytes, permit } in batch.drain(..) {
         sender.push(&bytes).map_err(|_| CloseConnection)?;

@@ -6,6 +6,7 @@
 //! 2. If no change matches for a while, the client receives the latest revision without events. If
 //!    it later continues the watch on another node, it starts after that revision.
 //! 3. While the client does not read, the node keeps a position for it, not a queue of changes.
+//! 4. A node that falls behind the cluster ends the watch, and the client continues it elsewhere.
 
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use crate::entry::Version;
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::kv::{KeyEvent, RevisionChange, StateMachine};
+use crate::limits::{limit, reaches};
 use crate::node::handle::PublishedState;
 use crate::protocol::ClientResponse;
 use crate::protocol::time_left;
@@ -36,6 +38,8 @@ enum WatchEnd {
     ReadFailed(Failure),
     /// The client has asked for changes that this node does not have, for example very old ones.
     ChangesUnavailable(Error),
+    /// The node no longer receives or applies the changes of the cluster.
+    Behind,
     /// The node has stopped, or the connection to the client is closed.
     Stopped,
 }
@@ -46,6 +50,7 @@ impl WatchEnd {
         match self {
             Self::ReadFailed(failure) => ClientResponse::Failed(failure),
             Self::ChangesUnavailable(error) => ClientResponse::Error(error),
+            Self::Behind => ClientResponse::Failed(Failure::without_effect(FailureReason::Timeout)),
             Self::Stopped => {
                 ClientResponse::Failed(Failure::without_effect(FailureReason::Stopped))
             }
@@ -137,7 +142,12 @@ impl<'a> Watch<'a> {
             if has_node_stopped {
                 return Err(WatchEnd::Stopped);
             }
-            return self.wait_for_changes().await;
+            let mut health = self.request.node.health.clone();
+            return tokio::select! {
+                biased;
+                result = self.wait_for_changes() => result,
+                Ok(_) = health.wait_for(|health| health.is_behind) => Err(WatchEnd::Behind),
+            };
         }
 
         // The changes cover all keys, so reduce each one to the keys that the client watches.
@@ -157,7 +167,9 @@ impl<'a> Watch<'a> {
             return None;
         }
         let changes = machine.changes_after(self.last_scanned_revision)?;
-        Some(changes.take(BATCH_MAX).cloned().collect())
+        let batch: Vec<_> = changes.take(limit!(BATCH_MAX)).cloned().collect();
+        reaches!(batch.len(), BATCH_MAX);
+        Some(batch)
     }
 
     /// Sends a change to the watching client if the change affects a watched key.

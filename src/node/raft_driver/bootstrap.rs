@@ -9,7 +9,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::{error, info};
 
@@ -18,13 +17,11 @@ use crate::node::async_storage::run_blocking;
 use crate::node::driver_inbox::{DetailedStatus, Input, PendingRequest};
 use crate::node::events::NODE;
 use crate::node::frames::Frame;
-use crate::raft::{Bootstrap, BootstrapStatus, Failure, FailureReason, Identity};
-use crate::storage::{Recovered, SharedDisk, SnapshotMeta, Storage, StorageOptions};
+use crate::raft::{Bootstrap, BootstrapStatus, BootstrapWrite, Failure, FailureReason};
+use crate::storage::{Recovered, SharedDisk, Storage};
 
 /// Time between two messages in which this node introduces itself to the others, in milliseconds.
 const HELLO_INTERVAL_MS: u64 = 100;
-/// Time in milliseconds after which a node that is forming a cluster gives up on a silent peer.
-const PEER_TIMEOUT_MS: u64 = 2_000;
 
 /// Everything that a node needs to start as a member of its cluster.
 pub(super) struct MemberStart<D> {
@@ -45,16 +42,6 @@ impl<D> MemberStart<D> {
     }
 }
 
-/// Result of a bootstrap: this node has created a new cluster, or discovered an existing one.
-struct BootstrapResult {
-    /// Identity of this node in the cluster.
-    identity: Identity,
-    /// First snapshot of a new cluster. None if the cluster exists already.
-    snapshot: Option<(SnapshotMeta, Bytes)>,
-    /// Address of a member of the existing cluster to join. None if the cluster is new.
-    join_address: Option<String>,
-}
-
 impl Driver {
     /// Waits until this node has created or discovered a cluster. Returns None if the node is
     /// stopped before that.
@@ -70,7 +57,7 @@ impl Driver {
         let mut logged_status = None;
         let mut ticks = interval(Duration::from_millis(HELLO_INTERVAL_MS));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
+        'inputs: loop {
             tokio::select! {
                 biased;
                 _ = ticks.tick() => {
@@ -91,25 +78,36 @@ impl Driver {
                 }
             }
 
-            // The node may agree to only one new cluster. The agreement must be durable before
-            // another node learns of it.
-            while let Some(identity) = bootstrap.poll_save() {
-                storage = save(storage, identity, None).await?;
-                bootstrap.handle_saved(self.now());
-            }
+            let (identity, join_address) = loop {
+                let status = bootstrap.status(self.now());
+                let write = bootstrap.poll_write(self.now());
+                let is_agreement = matches!(write, Some(BootstrapWrite::Agreement(_)));
+                if !is_agreement && logged_status.as_ref() != Some(&status) {
+                    self.log_bootstrap_status(&status);
+                    logged_status = Some(status);
+                }
 
-            let status = bootstrap.status(self.now());
-            if logged_status.as_ref() != Some(&status) {
-                self.log_bootstrap_status(&status);
-                logged_status = Some(status.clone());
-            }
+                let Some(write) = write else { continue 'inputs };
+                let saved;
+                (storage, saved) =
+                    run_blocking(move || write.save(&mut storage).map(|()| (storage, write)))
+                        .await?;
+                match saved {
+                    BootstrapWrite::Agreement(_) => bootstrap.handle_saved(self.now()),
+                    BootstrapWrite::NewCluster(identity, ..) => {
+                        let cluster = identity.cluster.expect("the node now belongs to a cluster");
+                        info!(target: NODE, node = self.options.name, %cluster, "has bootstrapped a cluster");
+                        break (identity, None);
+                    }
+                    BootstrapWrite::Join(identity, via) => break (identity, Some(via.address)),
+                }
+            };
 
             // Once there is a cluster, the node starts from its storage, as after a restart.
-            let Some(result) = self.bootstrap_result(&bootstrap, status) else { continue };
-            let BootstrapResult { identity, snapshot, join_address } = result;
-            storage = save(storage, identity.clone(), snapshot).await?;
             self.identity = identity;
-            let (storage, recovered) = reopen(storage, self.options.storage).await?;
+            let options = self.options.storage;
+            let (storage, recovered) =
+                run_blocking(move || Storage::open(storage.into_disk(), options)).await?;
             return Ok(Some(MemberStart { storage, recovered, join_address, pending_requests }));
         }
     }
@@ -120,14 +118,14 @@ impl Driver {
 
         // A node that may not create a cluster only looks for an existing one to join.
         if !self.options.may_create_cluster() {
-            return Bootstrap::joining(own_member, identity, PEER_TIMEOUT_MS);
+            return Bootstrap::joining(own_member, identity, Bootstrap::PEER_TIMEOUT_MS);
         }
 
         // Otherwise, create a cluster once enough nodes have shown up. Random ids set the new
         // cluster apart from all others.
         let required_nodes = self.options.bootstrap_expect;
         let random_ids = (self.random.cluster, self.random.epoch);
-        Bootstrap::new(own_member, identity, required_nodes, random_ids, PEER_TIMEOUT_MS)
+        Bootstrap::new(own_member, identity, required_nodes, random_ids, Bootstrap::PEER_TIMEOUT_MS)
     }
 
     /// Handles an input while this node has no cluster yet.
@@ -149,31 +147,6 @@ impl Driver {
             // Only a member can handle the other inputs, such as Raft messages.
             _ => {}
         }
-    }
-
-    /// Returns the cluster that this new node has created or discovered, or None if it has none
-    /// yet.
-    fn bootstrap_result(
-        &self,
-        bootstrap: &Bootstrap,
-        status: BootstrapStatus,
-    ) -> Option<BootstrapResult> {
-        // If a member of an existing cluster has responded, we join that cluster through it.
-        if let BootstrapStatus::Join { cluster, via: member } = status {
-            let identity = Identity { cluster: Some(cluster), ..self.identity.clone() };
-            let join_address = Some(member.address);
-            return Some(BootstrapResult { identity, snapshot: None, join_address });
-        }
-
-        // Otherwise, we create a new cluster. Its initial state exists once all founders agree.
-        if let Some((identity, snapshot_meta, snapshot_bytes)) = bootstrap.initial_state() {
-            let cluster = identity.cluster.expect("the node now belongs to a cluster");
-            info!(target: NODE, node = self.options.name, %cluster, "has bootstrapped a cluster");
-            let snapshot = Some((snapshot_meta, snapshot_bytes));
-            return Some(BootstrapResult { identity, snapshot, join_address: None });
-        }
-
-        None
     }
 
     fn log_bootstrap_status(&self, status: &BootstrapStatus) {
@@ -256,30 +229,4 @@ fn fail_requests(requests: impl IntoIterator<Item = PendingRequest>, reason: &Fa
     for request in requests {
         let _ = request.response_sender.send(Err(Failure::without_effect(reason.clone())));
     }
-}
-
-/// Saves an optional snapshot and this node's identity (its node id and cluster id) to disk.
-async fn save<D: SharedDisk + Send + 'static>(
-    mut storage: Storage<D>,
-    identity: Identity,
-    snapshot: Option<(SnapshotMeta, Bytes)>,
-) -> Result<Storage<D>, String> {
-    run_blocking(move || {
-        // Save the snapshot first. Otherwise, a crash could leave us with the id of a cluster but
-        // without its data.
-        if let Some((meta, bytes)) = &snapshot {
-            storage.save_snapshot(*meta, bytes)?;
-        }
-        storage.save_identity(&identity.encode())?;
-        Ok(storage)
-    })
-    .await
-}
-
-/// Opens the storage again, to recover the state exactly as after a restart.
-async fn reopen<D: SharedDisk + Send + 'static>(
-    storage: Storage<D>,
-    options: StorageOptions,
-) -> Result<(Storage<D>, Recovered), String> {
-    run_blocking(move || Storage::open(storage.into_disk(), options)).await
 }

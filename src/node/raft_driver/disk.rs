@@ -12,29 +12,17 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use crate::node::async_storage::{AsyncStorage, run_blocking};
+use crate::node::async_storage::AsyncStorage;
+use crate::node::health::DiskTimer;
 use crate::node::metrics::Metrics;
 use crate::node::options::NodeObserver;
-use crate::raft::{DiskWrite, SavedSnapshot, SnapshotJob};
-use crate::storage::{Disk, SharedDisk, SnapshotMeta, SnapshotSaver, Storage, StorageError};
-
-/// Work for the task that writes the Raft log and the snapshots to disk.
-#[derive(Debug)]
-pub(super) enum DiskWork {
-    /// Writes and syncs log entries, or a snapshot that was received from the leader.
-    Write(DiskWrite),
-    /// Encodes and saves a snapshot of the state machine.
-    SaveSnapshot(Box<SnapshotJob>),
-    /// Removes the log entries up to an index.
-    Compact(u64),
-    /// Replaces the encoded identity of the node.
-    SaveIdentity(Bytes),
-}
+use crate::raft::disk::DiskWork;
+use crate::raft::{DiskWrite, SavedSnapshot};
+use crate::storage::{Disk, SharedDisk, Storage, StorageError};
 
 /// Notification that the disk-writing task sends to the task that runs Raft.
 #[derive(Debug)]
@@ -60,16 +48,17 @@ pub(super) struct DiskTask {
 impl DiskTask {
     pub fn spawn<D: SharedDisk + Send + 'static>(
         storage: Storage<D>,
+        timer: DiskTimer,
         metrics: Arc<Metrics>,
         observer: Option<Arc<dyn NodeObserver>>,
     ) -> Self {
         let (work_sender, work_queue) = mpsc::unbounded_channel();
         let (event_sender, events) = mpsc::unbounded_channel();
         let worker = Worker {
-            storage: AsyncStorage::new(storage),
+            storage: AsyncStorage::new(storage, observer),
+            timer,
             events: event_sender,
             metrics,
-            observer,
             background: BackgroundJobs::new(),
         };
         Self { work_sender, events, task: tokio::spawn(worker.run(work_queue)) }
@@ -79,9 +68,9 @@ impl DiskTask {
 /// Task that writes the Raft log and the snapshots to disk.
 struct Worker<D> {
     storage: AsyncStorage<D>,
+    timer: DiskTimer,
     events: mpsc::UnboundedSender<DiskEvent>,
     metrics: Arc<Metrics>,
-    observer: Option<Arc<dyn NodeObserver>>,
     background: BackgroundJobs,
 }
 
@@ -129,14 +118,13 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
                 self.handle_job_result(result)?;
             }
 
-            // A simulation can model a slow disk with a delay here. Production has no delay.
-            self.simulate_disk_latency().await;
+            let _operation = self.timer.start();
 
             // Take all work that has arrived, so that consecutive writes can share one disk sync.
             while let Ok(work) = channel.try_recv() {
                 backlog.push_back(work);
             }
-            if let Some(work) = pop_merged_work(&mut backlog) {
+            if let Some(work) = DiskWork::pop_merged(&mut backlog) {
                 self.execute(work).await?;
             }
         }
@@ -157,28 +145,22 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
         }
     }
 
-    async fn simulate_disk_latency(&mut self) {
-        if let Some(observer) = &self.observer {
-            sleep(observer.disk_wait()).await;
-        }
-    }
-
     async fn execute(&mut self, work: DiskWork) -> Result<(), String> {
         match work {
             DiskWork::Write(write) => {
-                let sequence_number = write.number;
                 let metrics = Arc::clone(&self.metrics);
-                self.storage.run(move |storage| write_durably(storage, &write, &metrics)).await?;
+                let sequence_number = self
+                    .storage
+                    .run(move |storage| write_durably(storage, &write, &metrics))
+                    .await?;
                 self.report(DiskEvent::Persisted(sequence_number));
                 self.create_next_log_file_if_due();
             }
             DiskWork::SaveSnapshot(job) => {
                 // A large snapshot may take seconds, and log entries must not wait for it.
                 let mut saver = self.storage.get().snapshot_saver();
-                self.background.start(move || {
-                    let saved = save_snapshot(&mut saver, &job)?;
-                    Ok(JobResult::SnapshotSaved(saved))
-                });
+                let save = move || job.save(&mut saver).map(JobResult::SnapshotSaved);
+                self.background.start(self.storage.job(save));
             }
             DiskWork::Compact(index) => {
                 self.storage.run(move |storage| storage.compact(index)).await?;
@@ -203,10 +185,10 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
 
         // Make the segment's file in the background, so that log writes don't have to wait for it.
         self.background.is_creating_spare_segment = true;
-        self.background.start(move || {
+        self.background.start(self.storage.job(move || {
             writer.make()?;
             Ok(JobResult::SpareSegmentCreated)
-        });
+        }));
     }
 
     /// Handles the result of a background job that has written a snapshot or an empty log file.
@@ -239,10 +221,10 @@ impl BackgroundJobs {
         Self { result_sender, results, is_creating_spare_segment: false }
     }
 
-    fn start(&self, job: impl FnOnce() -> Result<JobResult, StorageError> + Send + 'static) {
+    fn start(&self, job: impl Future<Output = Result<JobResult, String>> + Send + 'static) {
         let result_sender = self.result_sender.clone();
         tokio::spawn(async move {
-            let result = run_blocking(job).await;
+            let result = job.await;
             // The disk task may have ended with the runtime.
             let _ = result_sender.send(result);
         });
@@ -256,39 +238,16 @@ impl BackgroundJobs {
     }
 }
 
-/// Removes the next work item from the queue. Consecutive log writes are merged into one item.
-fn pop_merged_work(queue: &mut VecDeque<DiskWork>) -> Option<DiskWork> {
-    // Only writes can be merged, so return any other work as it is.
-    let first = queue.pop_front()?;
-    let DiskWork::Write(mut merged) = first else { return Some(first) };
-
-    // Merge the writes that directly follow, so that one disk sync makes all of them durable.
-    let is_write = |work: &mut DiskWork| matches!(work, DiskWork::Write(_));
-    while let Some(DiskWork::Write(next)) = queue.pop_front_if(is_write) {
-        // Two writes can't be merged if either contains a snapshot. `join` then hands the next
-        // write back to us, and we return it to the front of the queue.
-        if let Some(unmerged) = merged.join(next) {
-            queue.push_front(DiskWork::Write(unmerged));
-            break;
-        }
-    }
-    Some(DiskWork::Write(merged))
-}
-
-/// Writes Raft log entries and syncs them to disk. If `write` also contains a snapshot from the
-/// leader, the snapshot is saved first.
+/// Makes a write durable, and returns its number.
 fn write_durably<D: Disk>(
     storage: &mut Storage<D>,
     write: &DiskWrite,
     metrics: &Metrics,
-) -> Result<(), StorageError> {
-    if let Some((meta, bytes)) = &write.snapshot {
-        storage.save_snapshot(*meta, bytes)?;
-    }
-
-    let start = Instant::now();
-    storage.write(&write.batch)?;
-    storage.sync()?;
+) -> Result<u64, StorageError> {
+    // The metric covers only the log, not a snapshot from the leader.
+    let mut start = Instant::now();
+    write.write_to(storage, |_| start = Instant::now())?;
+    let number = write.sync(storage)?;
     metrics.durable_times.observe_since(start);
 
     // Do not count batches that only save the term, the vote or the commit index.
@@ -296,42 +255,5 @@ fn write_durably<D: Disk>(
     if entries > 0 {
         metrics.batch_entries.observe(entries);
     }
-    Ok(())
-}
-
-/// Encodes a state machine and saves it as a snapshot.
-fn save_snapshot<D: Disk>(
-    saver: &mut SnapshotSaver<D>,
-    job: &SnapshotJob,
-) -> Result<SavedSnapshot, StorageError> {
-    let meta = job.meta();
-    let length = job.encoded_len();
-
-    // The Raft node keeps a snapshot in memory if it is small, or if a follower waits for it.
-    let must_keep_in_memory = job.needs_bytes(length);
-    if must_keep_in_memory {
-        let encoded = job.encode();
-        write_snapshot_file(saver, meta, length, [&encoded])?;
-        return Ok(SavedSnapshot { meta, length, bytes: Some(encoded) });
-    }
-
-    // Otherwise, we use less memory by writing each part as soon as it is encoded.
-    write_snapshot_file(saver, meta, length, job.parts())?;
-    Ok(SavedSnapshot { meta, length, bytes: None })
-}
-
-/// Writes a snapshot file that contains `parts`, whose total size must be `length`.
-fn write_snapshot_file<D: Disk>(
-    saver: &mut SnapshotSaver<D>,
-    meta: SnapshotMeta,
-    length: u64,
-    parts: impl IntoIterator<Item = impl AsRef<[u8]>>,
-) -> Result<(), StorageError> {
-    // The saver creates the file, and passes us a function that appends bytes to it.
-    saver.save(meta, length, |append_to_file| {
-        for part in parts {
-            append_to_file(part.as_ref())?;
-        }
-        Ok(())
-    })
+    Ok(number)
 }

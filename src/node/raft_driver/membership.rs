@@ -45,25 +45,9 @@ impl RunningMember {
     /// Handles a hello: the message with which a new node looks for a cluster. We respond with the
     /// id of our cluster.
     pub(super) fn handle_hello(&mut self, hello: Hello, now: Now) {
-        // A hello that names a cluster is already a response, so do not respond again.
-        let is_response = hello.cluster.is_some();
-        if is_response {
-            return;
-        }
-
-        let response = self.member_hello(now);
-        self.driver.links.send_frame(&hello.member.address, Frame::Hello(response));
-    }
-
-    /// Returns the message with which this node introduces itself and its cluster to a new node.
-    fn member_hello(&self, now: Now) -> Hello {
-        Hello {
-            member: self.driver.own_member(),
-            cluster: self.driver.identity.cluster,
-            wall: now.wall,
-            // A member takes no part in bootstrapping (founding) another cluster.
-            pledge: None,
-            founds: false,
+        let cluster = self.driver.identity.cluster.expect("a member has a cluster");
+        if let Some(answer) = hello.answer(self.driver.own_member(), cluster, now) {
+            self.driver.links.send_frame(&hello.member.address, Frame::Hello(answer));
         }
     }
 

@@ -16,6 +16,7 @@
 
 mod bootstrap;
 mod disk;
+mod handover;
 mod membership;
 mod output;
 mod status;
@@ -34,6 +35,7 @@ use super::events::{DISK, NET, NODE, RaftEvents, SNAPSHOT};
 use super::format::FormatPhase;
 use super::frames::Frame;
 use super::handle::PublishedState;
+use super::health::{DiskTimer, HealthMonitor};
 use super::links::Links;
 use super::membership::MembershipController;
 use super::metadata::GossipView;
@@ -43,12 +45,15 @@ use super::replica_driver::ClusterMembers;
 use super::unanswered::DeadConnectionDetector;
 use crate::error::Outcome;
 use crate::kv::NEWEST_FORMAT;
+use crate::limits::{NODE_STALL_MS_MAX, limit, reaches};
+use crate::raft::disk::DiskWork;
 use crate::raft::{
     self, Envelope, Failure, FailureReason, Identity, Member, Now, RaftId, RequestId,
 };
 use crate::storage::{Recovered, SharedDisk, Storage};
 use bootstrap::MemberStart;
-use disk::{DiskEvent, DiskTask, DiskWork};
+use disk::{DiskEvent, DiskTask};
+use handover::Handover;
 
 /// Stop reason that is reported when the node was shut down normally.
 const STOPPED_ON_REQUEST: &str = "it was closed";
@@ -64,6 +69,8 @@ pub(super) struct Driver {
     pub inbox: mpsc::Receiver<Input>,
     pub state_sender: watch::Sender<PublishedState>,
     pub format_phase: watch::Sender<FormatPhase>,
+    pub monitor: HealthMonitor,
+    pub disk_timer: DiskTimer,
     /// Newest format version of each node that has connected during the bootstrap.
     pub known_formats: BTreeMap<RaftId, u8>,
     pub random: RandomNumbers,
@@ -84,6 +91,9 @@ struct RunningMember {
     /// Response channel of each request that the Raft node is working on.
     response_senders: BTreeMap<RequestId, ResponseSender>,
     last_request_id: u64,
+    /// Running read with which the node checks its own progress.
+    probe: Option<RequestId>,
+    handover: Option<Handover>,
     /// Number of snapshots from the leader that have replaced the state machine.
     installed_snapshots: u64,
 }
@@ -204,7 +214,8 @@ impl RunningMember {
 
         // Disk writes are slow, so a separate task takes over the storage.
         let observer = options.observer().cloned();
-        let disk = DiskTask::spawn(storage, Arc::clone(metrics), observer);
+        let disk =
+            DiskTask::spawn(storage, driver.disk_timer.clone(), Arc::clone(metrics), observer);
         Ok(Self {
             disk,
             membership: MembershipController::new(options, driver.own_member(), join_address),
@@ -212,6 +223,8 @@ impl RunningMember {
             dead_connection_detector: DeadConnectionDetector::new(connection_timeout_ticks),
             response_senders: BTreeMap::new(),
             last_request_id: 0,
+            probe: None,
+            handover: None,
             installed_snapshots: 0,
             node,
             driver,
@@ -234,7 +247,8 @@ impl RunningMember {
                 biased;
                 event = self.disk.events.recv() => self.step(Event::Disk(event)),
                 _ = ticks.tick() => self.step(Event::Tick),
-                count = self.driver.inbox.recv_many(&mut inputs, INPUTS_MAX) => {
+                count = self.driver.inbox.recv_many(&mut inputs, limit!(INPUTS_MAX)) => {
+                    reaches!(count, INPUTS_MAX);
                     // The inbox is closed when all handles of the node have been dropped.
                     let is_inbox_closed = count == 0;
                     let must_stop = inputs.iter().any(|input| matches!(input, Input::Stop));
@@ -261,9 +275,13 @@ impl RunningMember {
             Event::Tick => self.tick(),
             Event::Inputs(inputs) => self.handle_inputs(inputs.drain(..)),
         }
+        self.continue_handover();
+        let has_applied_entries = self.node.applied() != applied_before;
+        if has_applied_entries {
+            self.driver.monitor.record_progress(&self.driver.options);
+        }
         self.process_output();
 
-        let has_applied_entries = self.node.applied() != applied_before;
         if has_applied_entries {
             self.driver.metrics.apply_times.observe_since(start);
         }
@@ -275,8 +293,24 @@ impl RunningMember {
         self.node.handle_tick(now);
         self.reconnect_to_silent_members(now);
         self.reporter.log_member_and_clock_changes(&self.node, now);
+        self.reporter.check_log_time(&self.node, now, self.driver.options.raft.clock_bound_ms);
         self.publish_members();
         self.manage_membership(now);
+        self.check_health(now);
+    }
+
+    fn check_health(&mut self, now: Now) {
+        let has_other_members = self.node.members().len() > 1;
+        let has_disk_stalled = self.driver.monitor.tick(&self.driver.options, has_other_members);
+        if has_disk_stalled {
+            self.start_handover(None);
+        }
+        if self.probe.is_none() && self.driver.monitor.needs_probe() {
+            let id = self.next_request_id();
+            self.probe = Some(id);
+            let deadline_ms = now.monotonic_ms + NODE_STALL_MS_MAX;
+            self.node.handle_request(id, raft::Request::Read, deadline_ms, now);
+        }
     }
 
     /// Forces a reconnect to each member that has stopped responding.
@@ -348,7 +382,10 @@ impl RunningMember {
                 Input::RefusedOlderNode(address) => {
                     self.driver.links.send_frame(&address, Frame::Keepalive);
                 }
-                Input::Unreachable(id) => self.node.handle_unreachable(id, now),
+                Input::Unreachable(id) => {
+                    self.node.handle_unreachable(id, now);
+                    self.handover.iter_mut().for_each(|handover| handover.exclude(id));
+                }
 
                 // Requests of clients, and of the program that runs the node.
                 Input::Request(PendingRequest { request, deadline_ms, response_sender }) => {
@@ -359,6 +396,7 @@ impl RunningMember {
                 Input::Status(response_sender) => {
                     let _ = response_sender.send(self.detailed_status(now));
                 }
+                Input::HandOver(done) => self.start_handover(Some(done)),
 
                 // The node cannot run without its CRDT replicas.
                 Input::ReplicasFailed(why) => self.stop_raft_node(&why),

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use tracing::info;
 
 use super::RunningMember;
-use super::disk::DiskWork;
 use crate::crdt::{MemberId, MemberList};
 use crate::node::events::{NODE, SNAPSHOT};
 use crate::node::format::FormatPhase;
 use crate::node::frames::Frame;
 use crate::node::handle::PublishedState;
 use crate::node::replica_driver::ClusterMembers;
-use crate::raft::{Envelope, RaftId, StateChange};
+use crate::raft::disk::DiskWork;
+use crate::raft::{Envelope, RaftId, StateChange, Success};
 
 impl RunningMember {
     /// Does the work that the Raft node has queued: disk writes, messages, snapshots and responses.
@@ -179,6 +179,10 @@ impl RunningMember {
 
     fn send_responses(&mut self) {
         while let Some(response) = self.node.poll_response() {
+            self.probe.take_if(|probe| *probe == response.request);
+            if matches!(response.result, Ok(Success::Read { .. })) {
+                self.driver.monitor.record_progress(&self.driver.options);
+            }
             if let Some(response_sender) = self.response_senders.remove(&response.request) {
                 // The caller may have gone away.
                 let _ = response_sender.send(response.result);

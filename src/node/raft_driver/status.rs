@@ -26,9 +26,11 @@ impl RunningMember {
         let node = &self.node;
         let state_machine = node.machine();
         let gossip = self.driver.gossip.borrow();
+        let mut raft = node.status();
+        raft.waiting = raft.waiting.saturating_sub(usize::from(self.probe.is_some()));
         MemberStatus {
             cluster: self.driver.identity.cluster.expect("a member has a cluster"),
-            raft: node.status(),
+            raft,
             members: node.members().clone(),
             digest: format!("{:032x}", state_machine.digest().0),
             revision: state_machine.revision(),

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use crate::limits::CRDT_INBOX_BYTES_MAX;
+use crate::limits::{CRDT_INBOX_BYTES_MAX, exceeds};
 
 /// Memory that a queued message needs in addition to its data, in bytes.
 const OVERHEAD_BYTES: usize = 256;
@@ -50,7 +50,7 @@ impl GossipSender {
     /// Adds a message to the queue, or drops it if the queue is full.
     pub fn send(&self, message: Bytes) {
         let size = queued_size(&message);
-        if self.queued_bytes.load(Ordering::Relaxed) + size > CRDT_INBOX_BYTES_MAX {
+        if exceeds!(self.queued_bytes.load(Ordering::Relaxed) + size, CRDT_INBOX_BYTES_MAX) {
             self.dropped.fetch_add(1, Ordering::Relaxed);
             return;
         }

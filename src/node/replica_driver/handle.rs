@@ -18,6 +18,7 @@ use crate::error::{Error, Outcome, Result};
 use crate::gossip::ReplicaKind;
 use crate::hlc::ClockRejection;
 use crate::kv::QualifiedKey;
+use crate::limits::CRDT_CLOCK_BOUND_MS_DEFAULT;
 use crate::node::format::FormatPhase;
 use crate::protocol::{CrdtStatus, time_left};
 use crate::value::Encoded;
@@ -146,8 +147,26 @@ impl CrdtHandle {
         };
         match received {
             Ok(Ok(written)) => Ok(written),
-            Ok(Err(rejection)) => Err(not_executed(rejection_error(rejection))),
+            Ok(Err(rejection)) => Err(not_executed(self.explain(kind, rejection))),
             Err(_task_stopped) => Err(maybe_executed(stopped_error(&self.published.borrow()))),
+        }
+    }
+
+    /// Converts the rejection of a write. Correct clocks do not help if the data itself is ahead.
+    fn explain(&self, kind: ReplicaKind, rejection: ReplicaRejection) -> Error {
+        let used = self.with_replica(kind, Replica::timestamp_upper_bound).unwrap_or_default();
+        let lead_ms = used.0.saturating_sub(self.wall().0);
+        match rejection {
+            ReplicaRejection::Clock(ClockRejection::Ahead { .. })
+                if lead_ms > CRDT_CLOCK_BOUND_MS_DEFAULT =>
+            {
+                let message = format!(
+                    "earlier writes are {lead_ms} ms ahead of this node's clock; if the clock is \
+                     right now, stop the node and run plimsoll repair-clock"
+                );
+                Error::unavailable(message).with_detail("reason", "clock")
+            }
+            _ => rejection_error(rejection),
         }
     }
 

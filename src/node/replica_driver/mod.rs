@@ -8,12 +8,13 @@
 //!
 //! - `task` passes inputs to the node and carries out its output. `writes` holds the writes that
 //!   wait for the clock or the disk.
-//! - `persister` decides what to save and keeps track of what is durable. `disk` does the writing;
-//!   `replica_metadata` is the format of everything except the durable replica itself.
+//! - `disk` executes the commands of [`crate::gossip::folder`], which decides what to save and how
+//!   the replicas start.
 //! - `durability` decides whether a namespace is durable if the configurations of the nodes differ.
 //! - `handle` gives the rest of the program access to the replicas; `gossip_queue` receives
 //!   messages.
 //! - `events` writes the log.
+//! - `rebuild` replaces the durable replica of a node that is not running.
 //!
 //! # How the task fulfills the duties of a caller ([`crate::gossip`], [`crate::crdt`])
 //! 1. Each start has a greater number than the last one. It is part of the Raft identity, which is
@@ -37,8 +38,8 @@ mod durability;
 mod events;
 mod gossip_queue;
 mod handle;
-mod persister;
-mod replica_metadata;
+#[cfg(feature = "cli")]
+mod rebuild;
 mod task;
 mod writes;
 
@@ -49,27 +50,32 @@ use bytes::Bytes;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use disk::DiskTask;
+use disk::ReplicaDisk;
 use gossip_queue::GossipReceiver;
 pub use handle::CrdtHandle;
 pub(crate) use handle::rejection_error;
 use handle::{PublishedReplicas, Request};
-use persister::Persister;
-use replica_metadata::OpenedDisk;
-pub(super) use replica_metadata::read_durable_replica;
+#[cfg(feature = "cli")]
+pub(crate) use rebuild::rebuild_replica;
 use task::ReplicaDriver;
 
 use super::driver_inbox;
 use super::format::FormatPhase;
+use super::health::DiskTimer;
 use super::links::Links;
 use super::metadata::GossipView;
 use super::options::NodeOptions;
+use super::storage_error;
 use crate::crdt::{MemberId, MemberList};
 use crate::error::{Error, Result};
 use crate::gossip::ReplicaKind;
-use crate::limits::CRDT_INBOX_MAX;
-use crate::raft::ClusterId;
-use crate::storage::SharedDisk;
+use crate::gossip::folder::{FIRST_LIST_EPOCH, FolderContents, Persister, Settings};
+use crate::raft::{ClusterId, FIRST_INDEX, Identity};
+use crate::storage::{Disk, SharedDisk, Storage, StorageOptions};
+
+// The epoch of a member list is the index of its Raft log entry.
+const _: () = assert!(FIRST_LIST_EPOCH == FIRST_INDEX);
+use crate::limits::{CRDT_INBOX_MAX, limit};
 
 const REPLICA_KINDS: [ReplicaKind; 2] = [ReplicaKind::Volatile, ReplicaKind::Durable];
 
@@ -115,18 +121,13 @@ pub(super) struct TaskChannels {
     replica_copies: watch::Sender<PublishedReplicas>,
 }
 
-/// Access to the on-disk storage of the CRDT replicas. A background task does the writing.
-pub(super) struct ReplicaDisk {
-    persister: Persister,
-}
-
 /// Creates the channels between a handle and the task that runs the CRDT replicas.
 pub(super) fn channels(
     options: &NodeOptions,
     has_disk: bool,
     format_phase: watch::Receiver<FormatPhase>,
 ) -> (CrdtHandle, TaskChannels) {
-    let (request_sender, request_receiver) = mpsc::channel(CRDT_INBOX_MAX);
+    let (request_sender, request_receiver) = mpsc::channel(limit!(CRDT_INBOX_MAX));
     let (gossip_sender, gossip_receiver) = gossip_queue::channel();
     let close_signal = Arc::new(Notify::new());
     // The task publishes copies of its replicas, and the handle reads them.
@@ -158,8 +159,7 @@ pub(super) fn start(
     channels: TaskChannels,
     disk: Option<ReplicaDisk>,
 ) -> JoinHandle<()> {
-    let persister = disk.map(|disk| disk.persister);
-    tokio::spawn(ReplicaDriver::new(context, channels, persister).run())
+    tokio::spawn(ReplicaDriver::new(context, channels, disk).run())
 }
 
 /// Reads the saved state of the CRDT replicas, and starts the background task that writes to their
@@ -169,21 +169,36 @@ pub(super) fn start(
 /// Returns an error if the disk belongs to another node, is damaged or in use, or fails.
 pub(super) async fn open_disk<D: SharedDisk + Send + 'static>(
     disk: D,
+    timer: DiskTimer,
     options: &NodeOptions,
-    own_id: MemberId,
+    identity: &Identity,
 ) -> Result<ReplicaDisk> {
     // Read the saved state on a blocking thread.
     let storage_options = options.storage;
     let clock_bound_ms = options.crdt.clock_bound_ms;
-    let open = move || replica_metadata::open(disk, storage_options, own_id, clock_bound_ms);
-    let opened = match spawn_blocking(open).await {
+    let own_id = MemberId(identity.id.0);
+    let open = move || open_folder(disk, storage_options, own_id, clock_bound_ms);
+    let (storage, contents) = match spawn_blocking(open).await {
         Ok(result) => result?,
         Err(task_failure) => return Err(Error::internal(task_failure.to_string())),
     };
-    let OpenedDisk { storage, metadata, log } = opened;
 
-    // The persister decides what to save, and the disk task does the writing.
-    let disk_task = DiskTask::spawn(storage, metadata.clone(), options);
-    let persister = Persister::new(disk_task, metadata, log, options.crdt_snapshot_bytes_min);
-    Ok(ReplicaDisk { persister })
+    let settings = Settings {
+        start_number: identity.start,
+        options: options.crdt,
+        snapshot_bytes_min: options.crdt_snapshot_bytes_min,
+    };
+    Ok(ReplicaDisk::spawn(storage, timer, Persister::new(contents, settings), options))
+}
+
+/// Opens the directory of a member's replicas, and reads their saved state.
+fn open_folder<D: Disk>(
+    disk: D,
+    options: StorageOptions,
+    own_id: MemberId,
+    clock_bound_ms: u64,
+) -> Result<(Storage<D>, FolderContents)> {
+    let (storage, recovered) =
+        Storage::open(disk, options).map_err(|error| storage_error(&error))?;
+    Ok((storage, FolderContents::read(recovered, own_id, clock_bound_ms)?))
 }

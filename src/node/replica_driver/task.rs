@@ -19,17 +19,16 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::time::{Duration, sleep};
 
-use super::disk::DiskEvent;
+use super::disk::ReplicaDisk;
 use super::durability::DurabilityDecisions;
 use super::events::EventLogger;
 use super::handle::Request;
-use super::persister::Persister;
-use super::replica_metadata::ReplicaMetadata;
 use super::writes::PendingWrites;
 use super::{Context, TaskChannels};
-use crate::clock::{Now, UnixMillis};
-use crate::crdt::MemberList;
-use crate::gossip::{Node, Peer, ReplicaKind};
+use crate::clock::Now;
+use crate::gossip::folder::{DiskEvent, Progress};
+use crate::gossip::{Node, Peer};
+use crate::limits::{CRDT_INBOX_MAX, crossed, limit};
 use crate::node::driver_inbox;
 
 /// Maximum number of client requests that the CRDT replicas handle in one batch.
@@ -54,9 +53,7 @@ pub(super) struct ReplicaDriver {
     /// State machine of the gossip protocol. It owns the CRDT replicas and syncs them with peers.
     gossip_node: Node,
     /// Saves the replicas to disk. None if the node runs without CRDT replicas.
-    persister: Option<Persister>,
-    /// Member list that the replicas use. None until they start.
-    member_list_in_use: Option<MemberList>,
+    disk: Option<ReplicaDisk>,
     writes: PendingWrites,
     /// Records for each CRDT namespace whether the cluster stores it on disk or only in memory.
     durability: Arc<DurabilityDecisions>,
@@ -72,7 +69,7 @@ pub(super) struct ReplicaDriver {
 }
 
 impl ReplicaDriver {
-    pub fn new(context: Context, channels: TaskChannels, persister: Option<Persister>) -> Self {
+    pub fn new(context: Context, channels: TaskChannels, disk: Option<ReplicaDisk>) -> Self {
         let options = &context.options;
         let metadata = context.metadata.clone();
         // The start number grows with each restart, so that peers can recognize a new process.
@@ -80,8 +77,7 @@ impl ReplicaDriver {
         let simulation_observer = options.observer().cloned();
         Self {
             gossip_node: Node::new(me, context.seed),
-            persister,
-            member_list_in_use: None,
+            disk,
             writes: PendingWrites::new(simulation_observer),
             durability: Arc::new(DurabilityDecisions::default()),
             logger: EventLogger::new(options.name.clone()),
@@ -114,8 +110,8 @@ impl ReplicaDriver {
         self.publish_stop_reason(stop_reason);
 
         // Wait until the last disk writes have ended.
-        if let Some(persister) = self.persister {
-            persister.disk_task.shut_down().await;
+        if let Some(disk) = self.disk {
+            disk.shut_down().await;
         }
     }
 
@@ -127,7 +123,11 @@ impl ReplicaDriver {
     /// Processes events until the node is closed, the Raft driver has stopped, or the disk fails.
     async fn run_event_loop(&mut self) -> Result<(), String> {
         self.update_members();
-        self.use_member_list_on_disk();
+        let now = self.now();
+        if let Some(disk) = &mut self.disk {
+            disk.persister.use_member_list_on_disk(&mut self.gossip_node, now);
+        }
+        self.decide_durability();
         loop {
             self.process_output();
 
@@ -142,7 +142,7 @@ impl ReplicaDriver {
             let mut must_shut_down = false;
             tokio::select! {
                 biased;
-                event = next_disk_event(&mut self.persister) => self.handle_disk_event(event)?,
+                event = next_disk_event(&mut self.disk) => self.handle_disk_event(event)?,
                 changed = self.context.members.changed() => match changed {
                     Ok(()) => self.update_members(),
                     // The Raft driver has stopped.
@@ -185,13 +185,15 @@ impl ReplicaDriver {
     }
 
     fn handle_queued_requests(&mut self, now: Now) {
-        for _ in 0..REQUESTS_PER_BATCH_MAX {
+        crossed!(CRDT_INBOX_MAX, self.channels.requests.capacity() == 0);
+        for _ in 0..limit!(REQUESTS_PER_BATCH_MAX) {
             if !self.accepts_requests() {
                 return;
             }
             let Ok(request) = self.channels.requests.try_recv() else { return };
             self.handle_request(request, now);
         }
+        crossed!(REQUESTS_PER_BATCH_MAX, true);
     }
 
     fn handle_request(&mut self, request: Request, now: Now) {
@@ -208,11 +210,12 @@ impl ReplicaDriver {
     }
 
     fn handle_queued_messages(&mut self, now: Now) {
-        for _ in 0..MESSAGES_PER_BATCH_MAX {
+        for _ in 0..limit!(MESSAGES_PER_BATCH_MAX) {
             let Some(message) = self.channels.gossip_messages.try_receive() else { return };
             // Gossip counts and ignores invalid messages.
             _ = self.gossip_node.handle(message, now);
         }
+        crossed!(MESSAGES_PER_BATCH_MAX, true);
     }
 
     /// Runs the gossip timers if they are due. After a long pause, the timers fire only once.
@@ -245,46 +248,24 @@ impl ReplicaDriver {
     /// Handles the notification that a background disk write has finished or failed.
     ///
     /// Returns an error message if the write has failed.
-    fn handle_disk_event(&mut self, event: DiskEvent) -> Result<(), String> {
-        // A background disk write has ended, so we do whatever had to wait for it.
+    fn handle_disk_event(&mut self, event: Result<DiskEvent, String>) -> Result<(), String> {
+        let event = event.inspect_err(|reason| self.logger.log_disk_failure(reason))?;
         let now = self.now();
-        match event {
-            DiskEvent::MetadataSaved(metadata) => self.handle_metadata_saved(metadata, now),
-
-            // The on-disk replica was waiting for its new log, and can now start. A new log
-            // consists of one snapshot.
-            DiskEvent::LogStarted { snapshot_bytes } => {
-                let waiting_replica = self.persister_mut().handle_log_started(snapshot_bytes);
-                self.gossip_node.start(ReplicaKind::Durable, waiting_replica, now);
-                self.pass_member_list_to_replicas(now);
+        let disk = self.disk.as_mut().expect("only a node with a disk has disk events");
+        match disk.persister.handle_event(event, &mut self.gossip_node, now) {
+            Progress::MetadataInUse { is_list_new } => {
+                // The majority of the members decides which namespaces are durable.
+                if is_list_new {
+                    self.decide_durability();
+                }
+                // Writes that were blocked by the old timestamp limit may be able to proceed now.
+                self.writes.retry_blocked_writes(&mut self.gossip_node, now);
             }
-
-            // The writes in these records may now be sent to other members, and acknowledged.
-            DiskEvent::RecordsSaved { last_index } => {
-                let last_record = self.persister_mut().handle_records_saved(last_index);
-                self.gossip_node.handle_durable(last_record, now);
-                self.writes.handle_durable(last_record);
-            }
-
-            DiskEvent::SnapshotSaved { bytes } => self.persister_mut().handle_snapshot_saved(bytes),
-            DiskEvent::Failed(reason) => {
-                self.logger.log_disk_failure(&reason);
-                return Err(reason);
-            }
+            Progress::ReplicaStarted => self.decide_durability(),
+            Progress::RecordsDurable(last_record) => self.writes.handle_durable(last_record),
+            Progress::LogCompacted => {}
         }
         Ok(())
-    }
-
-    fn handle_metadata_saved(&mut self, metadata: ReplicaMetadata, now: Now) {
-        // Writes may only use timestamps that are reserved on disk. Reserve up to the saved limit.
-        self.gossip_node.reserve(metadata.reserved_until);
-
-        // The metadata also holds the member list, which we may use now that it's on disk.
-        self.persister_mut().metadata_on_disk = metadata;
-        self.use_member_list_on_disk();
-
-        // Writes that were blocked by the old timestamp limit may be able to proceed now.
-        self.writes.retry_blocked_writes(&mut self.gossip_node, now);
     }
 
     /// Makes the CRDT replicas stop accepting requests, and schedules the end of their task.
@@ -314,7 +295,7 @@ impl ReplicaDriver {
             }
 
             // The remaining writes are waiting for the disk.
-            let event = next_disk_event(&mut self.persister).await;
+            let event = next_disk_event(&mut self.disk).await;
             self.handle_disk_event(event)?;
             self.process_output();
         }
@@ -329,7 +310,7 @@ impl ReplicaDriver {
         // Now that we're shutting down, we can lower the limit to the first unused timestamp. For
         // example, if the limit is 900 but we only got to 500, the next start can resume at 501
         // instead of jumping ahead to 900.
-        if let Some(persister) = &mut self.persister
+        if let Some(ReplicaDisk { persister, .. }) = &mut self.disk
             && let Some(first_unused_timestamp) = self.gossip_node.first_unused_time()
         {
             persister.lower_timestamp_limit(first_unused_timestamp);
@@ -337,28 +318,14 @@ impl ReplicaDriver {
 
         // The persister saves the limit in the background, so handle disk events until it's done.
         while self.is_saving_timestamp_limit() {
-            let event = next_disk_event(&mut self.persister).await;
+            let event = next_disk_event(&mut self.disk).await;
             self.handle_disk_event(event)?;
         }
         Ok(())
     }
 
-    /// Returns the saved upper limit for the timestamps of this node's writes.
-    ///
-    /// Returns 0 if the node has no CRDT replicas.
-    fn timestamp_limit_on_disk(&self) -> UnixMillis {
-        match &self.persister {
-            Some(persister) => persister.metadata_on_disk.reserved_until,
-            None => UnixMillis(0),
-        }
-    }
-
-    fn persister_mut(&mut self) -> &mut Persister {
-        self.persister.as_mut().expect("a node with replicas has a persister")
-    }
-
     fn is_saving_timestamp_limit(&self) -> bool {
-        self.persister.as_ref().is_some_and(Persister::is_saving_timestamp_limit)
+        self.disk.as_ref().is_some_and(|disk| disk.persister.is_saving_timestamp_limit())
     }
 
     fn now(&self) -> Now {
@@ -384,9 +351,9 @@ impl Drop for PanicGuard {
 }
 
 /// Waits for the next report of the disk task. Never returns if there is no disk.
-async fn next_disk_event(persister: &mut Option<Persister>) -> DiskEvent {
-    match persister {
-        Some(persister) => persister.disk_task.next_event().await,
+async fn next_disk_event(disk: &mut Option<ReplicaDisk>) -> Result<DiskEvent, String> {
+    match disk {
+        Some(disk) => disk.next_event().await,
         None => std::future::pending().await,
     }
 }

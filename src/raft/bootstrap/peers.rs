@@ -28,6 +28,16 @@ pub struct Hello {
 }
 
 impl Hello {
+    /// Returns the answer of a member, which names its cluster, or None if this hello needs none.
+    ///
+    /// A hello that names a cluster is an answer itself.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn answer(&self, member: Member, cluster: ClusterId, now: Now) -> Option<Self> {
+        let answer = Self { cluster: Some(cluster), ..Self::new(member, now.wall, false) };
+        self.cluster.is_none().then_some(answer)
+    }
+
     /// Creates the introduction message of a node that has no cluster, and has not agreed to form
     /// one.
     pub(in crate::raft) const fn new(

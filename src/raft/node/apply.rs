@@ -72,6 +72,11 @@ impl Node {
         // All members apply the command, but only the node that received the request responds.
         let Some(request) = self.own_request(applied.origin) else { return };
 
+        if applied.outcome.reply.is_session_rejection() && self.writes.give_up_if_in_doubt(request)
+        {
+            return;
+        }
+
         // The client may already have a response, for example a timeout.
         let was_waiting = self.writes.remove(request);
         if !was_waiting {

@@ -5,6 +5,7 @@
 
 use super::Node;
 use crate::clock::UnixMillis;
+use crate::limits::crossed;
 use crate::raft::clock::ClockLimits;
 use crate::raft::{Now, RaftId};
 
@@ -34,7 +35,7 @@ impl Node {
     pub(super) fn was_clock_recently_wrong(&self, now: Now) -> bool {
         let Some(found_wrong_ms) = self.clock_found_wrong_ms else { return false };
         let pause_ms = CAMPAIGN_PAUSE_TIMEOUTS * self.options.election_ms();
-        now.monotonic_ms - found_wrong_ms < pause_ms
+        !crossed!(CAMPAIGN_PAUSE_TIMEOUTS, now.monotonic_ms - found_wrong_ms >= pause_ms)
     }
 
     /// Returns true if the wall clock of `member` is known to be close to the clocks of a majority.

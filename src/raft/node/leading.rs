@@ -18,7 +18,9 @@ use super::apply::encode_origin;
 use super::writes::ProposedEntry;
 use crate::clock::UnixMillis;
 use crate::kv::{Action, Command, LogEntry, encode_command};
-use crate::limits::RAFT_STAMP_PERIOD_MS;
+use crate::limits::{
+    RAFT_INFLIGHT_MESSAGES_MAX, RAFT_STAMP_PERIOD_MS, RAFT_UNCOMMITTED_BYTES_MAX, crossed, reaches,
+};
 use crate::raft::message::ForwardRejection;
 use crate::raft::request::{Failure, FailureReason, RequestId, RequestOrigin, Success};
 use crate::raft::{Now, RaftId};
@@ -67,9 +69,9 @@ impl Leadership {
     }
 
     /// Returns true if the leader has proposed no command for at least `RAFT_STAMP_PERIOD_MS`.
-    const fn has_been_idle_too_long(self, now: Now) -> bool {
+    fn has_been_idle_too_long(self, now: Now) -> bool {
         let idle_ms = now.monotonic_ms - self.last_proposal_ms;
-        idle_ms >= RAFT_STAMP_PERIOD_MS
+        reaches!(idle_ms, RAFT_STAMP_PERIOD_MS)
     }
 }
 
@@ -127,6 +129,8 @@ impl Node {
         self.propose_time_update_if_due(now);
         self.transfer_leadership_if_clock_is_wrong(now);
         self.leave_joint_consensus();
+        let mut members = self.raw_node.raft.prs().iter();
+        crossed!(RAFT_INFLIGHT_MESSAGES_MAX, members.any(|(_, progress)| progress.ins.full()));
     }
 
     /// Adds a timestamp to an encoded command, and appends the command to the leader's log.
@@ -148,9 +152,10 @@ impl Node {
         let encoded_origin = origin.map_or_else(Vec::new, encode_origin);
 
         // raft-rs can refuse the entry for now, for example during a leadership transfer.
-        self.raw_node
-            .propose(encoded_origin, timestamped_command)
-            .map_err(|_| ForwardRejection::Busy)?;
+        if self.raw_node.propose(encoded_origin, timestamped_command).is_err() {
+            crossed!(RAFT_UNCOMMITTED_BYTES_MAX, self.raw_node.raft.lead_transferee.is_none());
+            return Err(ForwardRejection::Busy);
+        }
 
         self.leadership = Some(Leadership { last_proposal_ms: now.monotonic_ms, ..leadership });
         Ok(ProposedEntry { index: self.last_log_index(), term: leadership.term })
@@ -240,6 +245,26 @@ impl Node {
         // On a follower, raft-rs forwards the transfer to the leader.
         self.raw_node.transfer_leader(new_leader.0);
         self.respond(id, Ok(Success::TransferStarted));
+    }
+
+    /// Starts to transfer leadership to the best voter that is not `excluded`, and returns that voter.
+    #[cfg(feature = "node")]
+    pub(crate) fn hand_over(&mut self, excluded: &BTreeSet<RaftId>, now: Now) -> Option<RaftId> {
+        if self.has_stopped() || !self.is_leader() {
+            return None;
+        }
+        // Activity only breaks ties: each check of the quorum marks all members as inactive.
+        let rank = |id: &RaftId| {
+            self.replication_progress(*id)
+                .map(|progress| (progress.matched, progress.recent_active))
+        };
+        let successor = (&self.current_voters() - excluded)
+            .into_iter()
+            .filter(|id| *id != self.id && !self.has_wrong_clock(*id, now))
+            .max_by_key(rank)?;
+        self.raw_node.transfer_leader(successor.0);
+        self.process_raft_output(now);
+        Some(successor)
     }
 
     fn transfer_leadership_if_clock_is_wrong(&mut self, now: Now) {

@@ -16,7 +16,7 @@ use super::apply::encode_origin;
 use super::raft_rs::member_ids;
 use super::writes::ProposedEntry;
 use crate::codec::{Reader, Writer};
-use crate::limits::{RAFT_MEMBERS_MAX, RAFT_PROMOTION_LAG_MAX};
+use crate::limits::{RAFT_MEMBERS_MAX, RAFT_PROMOTION_LAG_MAX, exceeds};
 use crate::raft::message::ForwardRejection;
 use crate::raft::request::{MemberChange, RequestOrigin};
 use crate::raft::state::{MEMBER_BYTES_MIN, read_member, write_member};
@@ -190,7 +190,7 @@ impl Node {
 
         // A voter that is far behind could stall writes until it has caught up.
         let missing_entries = self.commit().saturating_sub(last_replicated_index);
-        if missing_entries > RAFT_PROMOTION_LAG_MAX {
+        if exceeds!(missing_entries, RAFT_PROMOTION_LAG_MAX) {
             return Err(format!(
                 "{id} is {missing_entries} entries behind: it has to catch up first"
             ));

@@ -46,7 +46,7 @@ use super::request::{
 use super::state::SnapshotState;
 use super::{ClusterId, Member, Now, RaftId};
 use crate::kv::{StateMachine, encode_command};
-use crate::limits::RAFT_REQUESTS_MAX;
+use crate::limits::{RAFT_REQUESTS_MAX, reaches};
 use crate::storage::Recovered;
 
 pub(super) use apply::decode_change;
@@ -455,7 +455,7 @@ impl Node {
     }
 
     fn has_too_many_requests(&self) -> bool {
-        self.waiting_request_count() >= RAFT_REQUESTS_MAX
+        reaches!(self.waiting_request_count(), RAFT_REQUESTS_MAX)
     }
 
     /// Returns the error for a timed-out request: `NoLeader` if no leader is known, otherwise `Timeout`.

@@ -8,7 +8,7 @@ use raft::{Config, Progress, ReadOnlyOption, StateRole};
 
 use super::Node;
 use crate::limits::{
-    RAFT_INFLIGHT_MESSAGES_MAX, RAFT_MESSAGE_BYTES_MAX, RAFT_UNCOMMITTED_BYTES_MAX,
+    RAFT_INFLIGHT_MESSAGES_MAX, RAFT_MESSAGE_BYTES_MAX, RAFT_UNCOMMITTED_BYTES_MAX, limit,
 };
 use crate::raft::RaftId;
 use crate::raft::clock::Voters;
@@ -23,8 +23,8 @@ pub(super) fn raft_config(id: RaftId, options: &Options, applied_index: u64) -> 
         min_election_tick: options.election_ticks,
         max_election_tick: 2 * options.election_ticks,
         applied: applied_index,
-        max_size_per_msg: RAFT_MESSAGE_BYTES_MAX,
-        max_inflight_msgs: RAFT_INFLIGHT_MESSAGES_MAX,
+        max_size_per_msg: limit!(RAFT_MESSAGE_BYTES_MAX),
+        max_inflight_msgs: limit!(RAFT_INFLIGHT_MESSAGES_MAX),
         // A leader that cannot reach a majority steps down.
         check_quorum: true,
         // A node that returns from a network failure does not interrupt a working leader.
@@ -34,7 +34,7 @@ pub(super) fn raft_config(id: RaftId, options: &Options, applied_index: u64) -> 
         // With batching, raft-rs could put non-consecutive entries into one append message.
         batch_append: false,
         priority: options.priority,
-        max_uncommitted_size: RAFT_UNCOMMITTED_BYTES_MAX,
+        max_uncommitted_size: limit!(RAFT_UNCOMMITTED_BYTES_MAX),
         ..Config::default()
     }
 }

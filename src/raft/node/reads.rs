@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 
 use super::Node;
 use crate::codec::Writer;
+use crate::limits::crossed;
 use crate::raft::Now;
 use crate::raft::request::{Failure, FailureReason, RequestId, Success};
 
@@ -84,9 +85,9 @@ impl Reads {
     /// Queues reads to be sent to the leader again, if the leader has not responded within
     /// `timeout_ms`.
     fn requeue_timed_out(&mut self, timeout_ms: u64, now: Now) {
-        let timed_out = self
-            .unconfirmed
-            .extract_if(.., |_, batch| now.monotonic_ms - batch.sent_ms >= timeout_ms);
+        let timed_out = self.unconfirmed.extract_if(.., |_, batch| {
+            crossed!(READ_INDEX_TIMEOUT_HEARTBEATS, now.monotonic_ms - batch.sent_ms >= timeout_ms)
+        });
         for (_, batch) in timed_out {
             self.queued.extend(batch.requests);
         }

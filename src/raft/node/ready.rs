@@ -20,7 +20,7 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use super::disk_write::DiskWrite;
 use super::snapshot_receiver::ReceivedSnapshot;
 use super::{Node, StateChange};
-use crate::limits::RAFT_UNSYNCED_WRITES_MAX;
+use crate::limits::{RAFT_UNSYNCED_WRITES_MAX, reaches};
 use crate::raft::log::{to_hard_state, to_stored};
 use crate::raft::message::Body;
 use crate::raft::request::{RequestId, Success};
@@ -110,7 +110,7 @@ impl Node {
     /// Returns true if the maximum number of disk writes is in progress.
     pub(super) fn is_disk_queue_full(&self) -> bool {
         let disk_writes = self.deferred_work.iter().filter(|work| work.has_disk_write);
-        disk_writes.count() >= RAFT_UNSYNCED_WRITES_MAX
+        reaches!(disk_writes.count(), RAFT_UNSYNCED_WRITES_MAX)
     }
 
     /// Processes the next batch of work from raft-rs: persists, sends and applies its content.
@@ -312,6 +312,7 @@ impl Node {
         self.snapshots.set_newest(state.index, bytes.len() as u64);
         self.raw_node.advance_apply_to(state.index);
         self.state_changes.push_back(StateChange::Installed { index: state.index });
+        self.writes.handle_skipped_entries();
 
         // If the snapshot completes a membership change that a client waits for, respond now.
         let is_change_complete = !self.is_in_joint_consensus();

@@ -13,7 +13,7 @@ use raft::eraftpb::{ConfState, Message};
 
 use super::Node;
 use super::raft_rs::member_ids;
-use crate::limits::RAFT_CHUNKS_MAX;
+use crate::limits::{RAFT_CHUNK_BYTES, RAFT_CHUNKS_MAX, RAFT_SNAPSHOT_KEPT_BYTES, crossed, limit};
 use crate::raft::log::SendableSnapshot;
 use crate::raft::message::{Body, SnapshotId};
 use crate::raft::{Now, RaftId};
@@ -73,7 +73,9 @@ impl Transfer {
     fn next_chunks(&mut self, chunk_size: u64, now: Now) -> Vec<Body> {
         // Limit the number of unacknowledged chunks.
         let snapshot_size = self.snapshot.id.snapshot_size();
-        let window_end = snapshot_size.min(self.acked_bytes + RAFT_CHUNKS_MAX * chunk_size);
+        let window_end = snapshot_size.min(self.acked_bytes + limit!(RAFT_CHUNKS_MAX) * chunk_size);
+        crossed!(RAFT_CHUNKS_MAX, window_end < snapshot_size);
+        crossed!(RAFT_CHUNK_BYTES, snapshot_size > chunk_size);
 
         let mut chunks = Vec::new();
         while self.sent_bytes < window_end {
@@ -187,14 +189,17 @@ impl Node {
     /// Resumes stalled snapshot transfers, and aborts those whose follower no longer responds.
     pub(super) fn retry_snapshot_transfers(&mut self, now: Now) {
         // The election timeout is our measure of how long a healthy node may take to respond.
-        let abort_after_ms = TRANSFER_ABORT_TIMEOUTS * self.options.election_ms();
+        let abort_after_ms = limit!(TRANSFER_ABORT_TIMEOUTS) * self.options.election_ms();
         let resume_after_ms = self.options.election_ms() / 2;
         let followers: Vec<_> = self.snapshot_sender.transfers.keys().copied().collect();
         for follower in followers {
             let Some(transfer) = self.snapshot_sender.transfers.get_mut(&follower) else {
                 continue;
             };
-            if now.monotonic_ms - transfer.last_ack_ms >= abort_after_ms {
+            if crossed!(
+                TRANSFER_ABORT_TIMEOUTS,
+                now.monotonic_ms - transfer.last_ack_ms >= abort_after_ms
+            ) {
                 self.snapshot_sender.transfers.remove(&follower);
                 self.raw_node.report_snapshot(follower.0, SnapshotStatus::Failure);
                 self.free_cached_snapshot_if_large_and_unused();
@@ -216,7 +221,8 @@ impl Node {
     fn free_cached_snapshot_if_large_and_unused(&mut self) {
         let Some(cached) = &self.snapshot_sender.cached else { return };
         let is_large = cached.id.snapshot_size() > self.options.snapshot_kept_bytes;
-        if is_large && self.snapshot_sender.transfers.is_empty() {
+        if crossed!(RAFT_SNAPSHOT_KEPT_BYTES, is_large) && self.snapshot_sender.transfers.is_empty()
+        {
             self.drop_cached_snapshot();
         }
     }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use raft::eraftpb::ConfState;
 
 use super::Node;
+use crate::limits::{RAFT_LOG_BYTES_MAX, crossed};
 use crate::raft::Now;
 use crate::raft::state::SnapshotState;
 use crate::storage::SnapshotMeta;
@@ -212,7 +213,8 @@ impl Node {
 
         // If the log takes too much memory, a single new entry is enough.
         let max_log_bytes = self.with_jitter(self.options.log_bytes_max as u64);
-        let is_log_too_large = new_entry_count > 0 && log_bytes > max_log_bytes;
+        let is_log_too_large =
+            crossed!(RAFT_LOG_BYTES_MAX, new_entry_count > 0 && log_bytes > max_log_bytes);
         is_worth_its_cost || is_log_too_large
     }
 

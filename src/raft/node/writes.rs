@@ -47,6 +47,9 @@ struct WaitingWrite {
     /// Monotonic time in milliseconds at which the request is sent again, or None if it must not be
     /// sent again.
     next_attempt_ms: Option<u64>,
+    /// True if this node has installed a snapshot since it sent the write, and so may have skipped
+    /// its execution.
+    may_be_in_snapshot: bool,
 }
 
 /// Index and term of an entry that this node has added to the log as leader. A later leader may
@@ -114,6 +117,22 @@ impl Writes {
         }
     }
 
+    /// Records that a snapshot has replaced log entries that this node never applied.
+    pub fn handle_skipped_entries(&mut self) {
+        for write in self.waiting.values_mut() {
+            write.may_be_in_snapshot |= write.was_sent;
+        }
+    }
+
+    /// Stops repeating a write whose session has expired, if a skipped copy may have been executed.
+    ///
+    /// Returns true in that case. The write then ends at its deadline with an unknown outcome,
+    /// because a client that receives the rejection would repeat it in a new session.
+    pub fn give_up_if_in_doubt(&mut self, request: RequestId) -> bool {
+        let write = self.waiting.get_mut(&request).filter(|write| write.may_be_in_snapshot);
+        write.map(|write| write.next_attempt_ms = None).is_some()
+    }
+
     /// Returns the number of waiting writes.
     pub fn len(&self) -> usize {
         self.waiting.len()
@@ -158,6 +177,7 @@ impl Node {
             proposal,
             deadline_ms,
             was_sent: false,
+            may_be_in_snapshot: false,
             // The first attempt is due right away.
             next_attempt_ms: Some(ALREADY_DUE_MS),
         };

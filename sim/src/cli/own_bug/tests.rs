@@ -1,4 +1,3 @@
-use std::fs;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::*;
@@ -31,7 +30,7 @@ fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the clone")
 }
 
-fn own_bug(simulator: Simulator, uncompiled_files: &[&str]) -> OwnBug {
+fn own_bug(simulator: SimulatorKind, uncompiled_files: &[&str]) -> OwnBug {
     OwnBug {
         simulator,
         path: "my bug".into(),
@@ -120,15 +119,15 @@ fn dep_info_shows_which_files_are_not_compiled() {
     let files = ["src/a.rs", "src/b.rs", "src/client.rs"].map(str::to_owned);
     let dep_info = r"/my\ clone/sim: /my\ clone/sim/src/client.rs /my\ clone/sim/src/main.rs
         /my\ clone/src/a.rs /my\ clone/target/build/out/src/b.rs";
-    assert_eq!(compiled_files::absent_from(dep_info, &files), ["src/client.rs"]);
-    assert!(compiled_files::absent_from("", &files).is_empty());
+    assert_eq!(absent_from(dep_info, &files), ["src/client.rs"]);
+    assert!(absent_from("", &files).is_empty());
 }
 
 #[test]
 fn caught_bug_is_reported_with_the_invariant() {
     let first_violation = Some(Catch { invariant: "linearizable", runs: 3 });
     let verdict = Verdict { runs: 9, first_violation, has_failed: true, is_replay: false };
-    let bug = own_bug(Simulator::Sim, &[]);
+    let bug = own_bug(SimulatorKind::Sim, &[]);
     let expected = "Caught: my bug violates the invariant \"linearizable\" after 3 seeds.";
     assert_eq!(verdict.to_text(&bug), expected);
     let json = r#"{"bug":"my bug","caught":true,"promise":"linearizable","seeds":3,"#;
@@ -140,13 +139,13 @@ fn caught_bug_is_reported_with_the_invariant() {
 fn missed_bug_is_reported_with_the_next_steps() {
     let verdict = Verdict { runs: 200, ..Verdict::default() };
     assert_eq!(
-        verdict.to_text(&own_bug(Simulator::Sim, &[])),
+        verdict.to_text(&own_bug(SimulatorKind::Sim, &[])),
         "Not caught: my bug violates no invariant in 200 seeds.\n\
          try more seeds: cargo sim --bug 'my bug' --seeds 2000\n\
          try complete nodes: cargo madsim --bug 'my bug'\n\
          try the tests: PLIMSOLL_BUG='/home/my bug' cargo test -p plimsoll -- --skip mutant"
     );
-    let text = verdict.to_text(&own_bug(Simulator::Madsim, &["src/b.rs"]));
+    let text = verdict.to_text(&own_bug(SimulatorKind::Madsim, &["src/b.rs"]));
     assert!(text.contains("has no effect: cargo madsim does not compile src/b.rs."), "{text}");
 }
 

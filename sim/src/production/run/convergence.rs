@@ -16,9 +16,9 @@ use super::Run;
 use crate::names::{MemberName, NodeName};
 use crate::production::event_log::EventKind;
 use crate::production::replica_checker::{describe_inconsistencies, has_inconsistency};
-use crate::production::state::now;
+use crate::production::runtime::now;
 use crate::promises::{self, Violation};
-use crate::world::replicas::REPLICA_KINDS;
+use crate::replica_workload::REPLICA_KINDS;
 
 /// Time within which all CRDT replicas must accept writes again, once all faults are repaired.
 ///

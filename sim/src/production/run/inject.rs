@@ -15,7 +15,7 @@ use crate::production::crash::DataLoss;
 use crate::production::disk::HostDisk;
 use crate::production::event_log::EventKind;
 use crate::production::hosts::{Host, ProcessState};
-use crate::production::state::spawn_in;
+use crate::production::runtime::spawn_in;
 use crate::world::Workload;
 
 /// When a fault crashes all hosts, the crashes are spread over this many milliseconds.
@@ -91,15 +91,25 @@ impl Run {
             | FaultKind::ReplicaSyncError
             | FaultKind::FullDisk
             | FaultKind::SlowDisk => self.begin_disk_fault(kind, host_index),
+            FaultKind::HangDisk => {
+                let delay_us = self.rng.between(6_000_000, 12_000_000);
+                self.slow_down_disks(kind, host_index, delay_us, 500);
+            }
+            FaultKind::CrashInRecovery => self.crash_in_recovery(host_index),
             FaultKind::LostReplicas => self.lose_replicas(host_index),
             FaultKind::LostDisk => self.lose_disk(host_index).await,
 
             // Faults of the network.
             FaultKind::Partition | FaultKind::OneWayPartition => self.begin_partition(kind),
             FaultKind::BlockTraffic => self.block_traffic(),
+            FaultKind::Blackout => self.begin_blackout(),
             FaultKind::CutConnections | FaultKind::TruncateConnection => {
                 self.break_connections(kind, host_index)
             }
+
+            // Faults of clients.
+            FaultKind::EndSessions => self.end_sessions(host_index),
+            FaultKind::Flood => self.flood(host_index),
 
             // Faults of the wall clock.
             FaultKind::ClockJump => self.jump_clock(),
@@ -122,6 +132,15 @@ impl Run {
         let downtime_ms = self.random_downtime_ms();
         self.record_fault(kind, host_index, &format!("for {downtime_ms} ms"));
         self.crash_and_schedule_restart(host_index, data_loss, downtime_ms);
+    }
+
+    fn crash_in_recovery(&mut self, host: u8) {
+        if self.is_up(host) {
+            self.crash(FaultKind::Crash, host);
+            let disk = self.rng.pick(&[DiskKind::Raft, DiskKind::Replica]);
+            let operations = self.rng.below(2 * DISK_OPERATIONS_MAX);
+            self.fail_disk_after(FaultKind::CrashInRecovery, host, disk, operations);
+        }
     }
 
     fn crash_leader(&mut self) {
@@ -153,7 +172,7 @@ impl Run {
         let delay_us = self.rng.pick(&DISK_DELAYS_US);
         match kind {
             // A host has one disk for Raft and one for its CRDT replicas. These faults affect both.
-            FaultKind::SlowDisk => self.slow_down_disks(host, delay_us, duration_ms),
+            FaultKind::SlowDisk => self.slow_down_disks(kind, host, delay_us, duration_ms),
             FaultKind::FullDisk => self.fill_disks(host, duration_ms),
 
             // These faults break one disk. The node stops when it gets the disk error.
@@ -169,9 +188,15 @@ impl Run {
         }
     }
 
-    fn slow_down_disks(&mut self, host_index: u8, delay_us: u64, duration_ms: u64) {
+    fn slow_down_disks(
+        &mut self,
+        kind: FaultKind,
+        host_index: u8,
+        delay_us: u64,
+        duration_ms: u64,
+    ) {
         let details = format!("by {delay_us} µs for {duration_ms} ms");
-        self.record_fault(FaultKind::SlowDisk, host_index, &details);
+        self.record_fault(kind, host_index, &details);
         self.shared.lock().host(host_index).set_disk_delay(delay_us);
         self.schedule(duration_ms, ScheduledEvent::EndSlowDisk(host_index));
     }
@@ -277,11 +302,13 @@ impl Run {
 
     /// Shuts a node down cleanly. [`Self::restart_exited_nodes`] restarts the node later.
     fn close_node(&mut self, host_index: u8) {
-        let mut state = self.shared.lock();
-        let host = state.host_mut(host_index);
-        if host.can_close() {
-            host.close_node();
-            state.record_fault(FaultKind::CloseNode, Some(host_index), "");
+        if self.shared.lock().host(host_index).can_close() {
+            // On a slow disk, writes are still waiting when the node begins to close.
+            if self.rng.chance(500_000) {
+                self.slow_down_disks(FaultKind::SlowDisk, host_index, 400_000, 2_000);
+            }
+            self.shared.lock().host_mut(host_index).close_node();
+            self.record_fault(FaultKind::CloseNode, host_index, "");
         }
     }
 
@@ -350,6 +377,7 @@ impl Run {
             // These events end a fault whose time is over.
             ScheduledEvent::Resume(host) => self.shared.lock().resume(host),
             ScheduledEvent::EndPartition(partition_id) => self.end_partition(partition_id),
+            ScheduledEvent::CutPartition(id) => self.proxy.cut(self.blocked_links[&id].clone()),
             ScheduledEvent::UnblockTraffic(process) => unblock_traffic(process),
             ScheduledEvent::EndFullDisk(host) => {
                 self.shared.lock().host_mut(host).set_disk_full(false);

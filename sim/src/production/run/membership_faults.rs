@@ -20,7 +20,8 @@ use crate::production::event_log::EventKind;
 use crate::production::hosts::HostRole;
 use crate::production::proxy::{OPERATOR, member_listen_address};
 use crate::production::remote_clients::client_options;
-use crate::production::state::{SharedState, spawn_in};
+use crate::production::runtime::spawn_in;
+use crate::production::state::SharedState;
 
 /// Smallest number of members after a removal.
 const MEMBERS_MIN: usize = 3;

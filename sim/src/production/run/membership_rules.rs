@@ -13,21 +13,10 @@ use super::{FaultKind, Run};
 use crate::names::member_names;
 use crate::production::event_log::EventKind;
 use crate::production::hosts::HostAndDisks;
-use crate::production::state::now_us;
+use crate::production::membership::MembershipRules;
+use crate::production::runtime::now_us;
 use crate::promises::{MEMBERSHIP_RULES, Violation};
-use crate::rng::Rng;
-use crate::scenario::Plan;
 
-/// Probability, per million, that a simulation with three initial nodes lets the leader replace
-/// failed voters.
-const AUTOMATIC_MEMBERSHIP_CHANCE: u32 = 400_000;
-/// Probability, per million, that a run has a host that is not eligible to vote.
-const INELIGIBLE_HOST_CHANCE: u32 = 300_000;
-/// Probability, per million, that a run spreads its hosts over only two racks.
-const TWO_RACKS_CHANCE: u32 = 300_000;
-/// Failure timeouts from which a simulation picks one, in milliseconds. The leader may demote a
-/// voter that is unreachable for this long.
-const FAILURE_TIMEOUTS_MS: [u64; 2] = [3_000, 6_000];
 /// Shortest and longest time for which a node stays down beyond the leader's failure timeout, in
 /// milliseconds. The leader uses this time to demote the node.
 const EXTRA_OUTAGE_MS: (u64, u64) = (6_000, 14_000);
@@ -39,20 +28,6 @@ const FAILURE_DETECTION_MAX_US: u64 = 10_000_000;
 /// Longest time that the leader needs to reach a host after a restart or a network fault, in
 /// microseconds.
 const TIME_TO_REACH_HOST_US: u64 = 7_000_000;
-
-/// Rules by which the leader of a simulated cluster automatically replaces unreachable voters.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::production) struct MembershipRules {
-    /// Time after which the leader may demote an unreachable voter, in milliseconds.
-    pub failure_timeout_ms: u64,
-    /// Largest number of Raft voters. Further members stay learners.
-    pub voters_max: usize,
-    /// Index of a host that is configured to stay a learner, if any. It tests that the leader never
-    /// promotes an ineligible node.
-    ineligible_host: Option<u8>,
-    /// True if all hosts are spread over two racks. False if each pair of hosts has its own rack.
-    has_two_racks: bool,
-}
 
 /// Tracks the cluster's members and their outages, to check the leader's membership changes.
 #[derive(Debug, Default)]
@@ -79,70 +54,6 @@ pub(super) struct MembershipMonitor {
     last_running_us: BTreeMap<u8, u64>,
 }
 
-impl MembershipRules {
-    /// Decides at random whether the leader replaces failed voters automatically in this
-    /// simulation.
-    pub fn should_enable(plan: &Plan, rng: &mut Rng) -> bool {
-        // Such a simulation is limited to three voters, so it must start with three nodes.
-        plan.nodes == 3 && rng.chance(AUTOMATIC_MEMBERSHIP_CHANCE)
-    }
-
-    /// Picks random rules for the automatic replacement of failed voters.
-    pub fn random(rng: &mut Rng) -> Self {
-        // Hosts 0 to 2 start as voters, so only a later host can be ineligible to vote.
-        let first_joiner = 3;
-        Self {
-            ineligible_host: rng.chance(INELIGIBLE_HOST_CHANCE).then_some(first_joiner),
-            failure_timeout_ms: rng.pick(&FAILURE_TIMEOUTS_MS),
-            has_two_racks: rng.chance(TWO_RACKS_CHANCE),
-            voters_max: 3,
-        }
-    }
-
-    /// Returns true if a host may become a voter.
-    pub fn is_eligible(&self, host: u8) -> bool {
-        self.ineligible_host != Some(host)
-    }
-
-    /// Returns the name of the rack (failure domain) that a host is in.
-    pub fn failure_domain(&self, host: u8) -> String {
-        format!("rack {}", if self.has_two_racks { host % 2 } else { host / 2 })
-    }
-
-    /// Returns the number of distinct racks (failure domains) that the given hosts are in.
-    fn count_domains(&self, hosts: &[u8]) -> usize {
-        let domains: BTreeSet<_> = hosts.iter().map(|host| self.failure_domain(*host)).collect();
-        domains.len()
-    }
-
-    /// Returns true if the cluster has as many voters as allowed, spread over as many racks as
-    /// possible. All other members must be learners.
-    fn has_optimal_voters(&self, status: &Status, host_by_member: &BTreeMap<RaftId, u8>) -> bool {
-        // Ideally, as many eligible members vote as the limit permits, each in its own rack
-        // (failure domain). For example, 5 members in 2 racks with a limit of 3 give 3 voters in 2
-        // racks.
-        let eligible_hosts: Vec<u8> =
-            host_by_member.values().copied().filter(|host| self.is_eligible(*host)).collect();
-        let best_voter_count = eligible_hosts.len().min(self.voters_max);
-        let best_domain_count = self.count_domains(&eligible_hosts).min(best_voter_count);
-
-        // Find the hosts of the actual voters. Every voter must be a member.
-        let mut voter_hosts = Vec::new();
-        for voter in &status.voters {
-            let Some(&host) = host_by_member.get(voter) else { return false };
-            voter_hosts.push(host);
-        }
-
-        // We need the best number of voters, in the best number of failure domains. All other
-        // members must be learners.
-        let non_voters: BTreeSet<RaftId> =
-            host_by_member.keys().copied().filter(|id| !status.voters.contains(id)).collect();
-        voter_hosts.len() == best_voter_count
-            && self.count_domains(&voter_hosts) == best_domain_count
-            && status.learners == non_voters
-    }
-}
-
 impl MembershipMonitor {
     /// Records the host on which each member runs. A member named `n1` runs on host 1.
     fn record_member_hosts(&mut self, status: &MemberStatus) {
@@ -151,19 +62,6 @@ impl MembershipMonitor {
             let host = digits.parse().expect("a member's name contains the index of its host");
             self.host_by_member.insert(*id, host);
         }
-    }
-
-    /// Returns the members that have left the cluster since the membership was last checked.
-    fn removed_since_last_check(&self, status: &MemberStatus) -> Vec<RaftId> {
-        let previous_members = self.voters.union(&self.learners).copied();
-        previous_members.filter(|id| !status.members.contains_key(id)).collect()
-    }
-
-    fn remember_for_next_check(&mut self, leader: &Status, newly_removed: Vec<RaftId>) {
-        self.last_checked_log_index = leader.applied;
-        self.voters = leader.voters.clone();
-        self.learners = leader.learners.clone();
-        self.removed.extend(newly_removed);
     }
 
     /// Returns the time since a member's host was last seen running, in microseconds.
@@ -212,7 +110,6 @@ impl Run {
 
     /// Crashes a host, and keeps it down long enough for the leader to demote it to a non-voter.
     pub(super) fn begin_long_outage(&mut self, host_index: u8) {
-        // The outage is meant to make the leader demote the host, which needs automatic membership.
         let Some(rules) = self.automatic_membership_rules() else { return };
 
         // With a second host down, the leader might lack the majority to commit the demotion.
@@ -221,7 +118,6 @@ impl Run {
             return;
         }
 
-        // Crash the host, and restart it well after the failure timeout.
         let data_loss = self.random_loss_of_unsynced_data();
         let extra_ms = self.random_duration_ms(EXTRA_OUTAGE_MS);
         let downtime_ms = rules.failure_timeout_ms + extra_ms;
@@ -244,7 +140,6 @@ impl Run {
 
     /// Checks that the leader leaves the voters unchanged while the cluster is healthy.
     pub(super) async fn expect_stable_voters(&mut self) -> Result<(), Violation> {
-        // This check only applies to runs in which the leader replaces voters automatically.
         let Some(rules) = self.automatic_membership_rules() else { return Ok(()) };
 
         // All faults are repaired and the voters are optimal, so the leader must not change them.
@@ -298,25 +193,25 @@ impl Run {
             return Ok(());
         }
 
-        // The monitor holds the membership of the previous check. Compare the leader's with that.
         self.monitor.record_member_hosts(leader);
         self.check_members(&rules, leader)?;
-        let removed = self.monitor.removed_since_last_check(leader);
+        let previous_members = self.monitor.voters.union(&self.monitor.learners).copied();
+        let removed: Vec<_> =
+            previous_members.filter(|id| !leader.members.contains_key(id)).collect();
         self.check_removals(&removed, leader)?;
         if leader.raft.voters != self.monitor.voters {
-            self.log_voter_change(&leader.raft.voters);
+            let before = member_list_text(&self.monitor.voters);
+            let after = member_list_text(&leader.raft.voters);
+            let text = format_args!("the voters change from {before} to {after}");
+            self.shared.lock().event_log.add(None, EventKind::Major, text);
             self.check_voter_change(&rules, &leader.raft)?;
         }
 
-        self.monitor.remember_for_next_check(&leader.raft, removed);
+        self.monitor.last_checked_log_index = applied_index;
+        self.monitor.voters = leader.raft.voters.clone();
+        self.monitor.learners = leader.raft.learners.clone();
+        self.monitor.removed.extend(removed);
         Ok(())
-    }
-
-    fn log_voter_change(&self, new_voters: &BTreeSet<RaftId>) {
-        let before = member_list_text(&self.monitor.voters);
-        let after = member_list_text(new_voters);
-        let text = format_args!("the voters change from {before} to {after}");
-        self.shared.lock().event_log.add(None, EventKind::Major, text);
     }
 
     /// Checks that no removed member has returned, that all voters are eligible, and that there are
@@ -419,7 +314,6 @@ impl Run {
         rules: &MembershipRules,
         new_voters: &BTreeSet<RaftId>,
     ) -> Result<(), Violation> {
-        // A learner that may become a voter is called a standby.
         for learner in &self.monitor.learners {
             let is_standby = rules.is_eligible(self.monitor.host_by_member[learner]);
             if is_standby && self.is_reachable(*learner) {
@@ -439,7 +333,8 @@ impl Run {
     fn is_reachable(&self, member: RaftId) -> bool {
         // A member is gone for good if its host has lost its disks and now runs a new member.
         let host = self.monitor.host_by_member[&member];
-        if self.current_member_on(host) != Some(member) {
+        let host_and_disks = self.shared.lock().host(host).host_and_disks();
+        if self.monitor.raft_ids.get(&host_and_disks) != Some(&member) {
             return false;
         }
 
@@ -453,13 +348,6 @@ impl Run {
         let healthy_since_us = running_since_us.max(self.monitor.last_network_fault_us);
         let healthy_for_us = now_us() - healthy_since_us;
         healthy_for_us > TIME_TO_REACH_HOST_US
-    }
-
-    /// Returns the Raft id of the node on a host, or None if the node has not reported it yet.
-    fn current_member_on(&self, host: u8) -> Option<RaftId> {
-        // Each time a host gets empty disks, it runs a new node with a new Raft id.
-        let host_and_disks = self.shared.lock().host(host).host_and_disks();
-        self.monitor.raft_ids.get(&host_and_disks).copied()
     }
 }
 

@@ -13,6 +13,8 @@ use crate::production::proxy::{Endpoint, Link, endpoint_name};
 
 /// Shortest and longest duration of a network partition, in milliseconds.
 const PARTITION_MS: (u64, u64) = (200, 6_000);
+/// Shortest and longest duration of a blackout, in milliseconds.
+const BLACKOUT_MS: (u64, u64) = (21_000, 26_000);
 /// Chance that a network partition closes the affected connections, in parts per million.
 /// Otherwise, the connections stay open and their data is delayed.
 const CLOSING_PARTITION_CHANCE: u32 = 500_000;
@@ -45,7 +47,22 @@ impl Run {
             self.proxy.cut(links.clone());
         }
 
-        // Block the links for the duration. Partitions can overlap, so each gets its own id.
+        self.block_links(links, duration_ms);
+    }
+
+    /// Cuts one host or client off, and leaves its connections open until they time out.
+    pub(super) fn begin_blackout(&mut self) {
+        let (endpoint, _) = self.random_endpoint();
+        let others: Vec<_> = self.endpoints().into_iter().map(|(other, _)| other).collect();
+        let duration_ms = self.random_duration_ms(BLACKOUT_MS);
+        let details = format!("of {} for {duration_ms} ms", endpoint_name(endpoint));
+        self.record_fault(FaultKind::Blackout, endpoint, &details);
+        let links = &links_between(&[endpoint], &others) | &links_between(&others, &[endpoint]);
+        self.block_links(links, duration_ms);
+    }
+
+    pub(super) fn block_links(&mut self, links: BTreeSet<Link>, duration_ms: u64) {
+        // Partitions can overlap, so each gets its own id.
         let partition_id = self.partition_count;
         self.partition_count += 1;
         self.blocked_links.insert(partition_id, links);
@@ -162,7 +179,7 @@ fn describe_partition(
 }
 
 /// Returns the links from each of the senders to each of the receivers.
-fn links_between(senders: &[Endpoint], receivers: &[Endpoint]) -> BTreeSet<Link> {
+pub(super) fn links_between(senders: &[Endpoint], receivers: &[Endpoint]) -> BTreeSet<Link> {
     let mut links = BTreeSet::new();
     for &from in senders {
         links.extend(receivers.iter().map(|&to| Link { from, to }));

@@ -10,7 +10,7 @@ use super::Run;
 use crate::names::{MemberName, NodeName, member_names};
 use crate::production::event_log::EventKind;
 use crate::production::hosts::Host;
-use crate::production::state::now;
+use crate::production::runtime::now;
 use crate::promises::{self, Violation};
 use crate::world::Workload;
 

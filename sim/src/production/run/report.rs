@@ -7,14 +7,17 @@ use std::time::{Duration, Instant};
 
 use madsim::Config;
 use madsim::runtime::Runtime;
+use plimsoll::limits::simulated::{self, ByLimit};
 
 use super::setup::draw_settings;
 use super::{FaultKind, Run};
+use crate::limits;
 use crate::names::NodeName;
 use crate::panics::{self, last_panicked_process};
 use crate::production::hosts::{Host, HostAndDisks, ProcessState};
 use crate::production::replica_checker::ReplicaCounts;
-use crate::production::state::{RunState, SharedState, now};
+use crate::production::runtime::now;
+use crate::production::state::{RunState, SharedState};
 use crate::promises::Violation;
 use crate::report::Failure;
 use crate::report::text::Replacements;
@@ -24,7 +27,7 @@ use crate::world::{Summary, status_text};
 
 /// Result of a run, with its statistics.
 #[derive(Debug)]
-pub(in crate::production) struct Report {
+pub(crate) struct Report {
     pub result: Result<Summary, Violation>,
     /// Events and node states that explain a failed simulation; None if it succeeded.
     pub failure: Option<Failure>,
@@ -38,12 +41,13 @@ pub(in crate::production) struct Report {
     pub replica_counts: ReplicaCounts,
     /// Number of times that a leader demoted a voter to learner.
     pub demoted_voters: u64,
+    pub crossed_limits: ByLimit,
 }
 
 /// Runs one simulation with the given random seed.
 ///
 /// Call this from a new thread, so that no thread-local state of an earlier run affects the result.
-pub(in crate::production) fn run(seed: u64, trace_filter: Option<Filter>) -> Report {
+pub(crate) fn run(seed: u64, trace_filter: Option<Filter>) -> Report {
     run_with_start_hook(seed, trace_filter, |_| {})
 }
 
@@ -55,6 +59,9 @@ fn run_with_start_hook(
 ) -> Report {
     let start = Instant::now();
     let (plan, membership_rules) = draw_settings(seed);
+    let lowered = limits::draw(seed, &[limits::RAFT, limits::REPLICAS, limits::NODE].concat());
+    let lowered_text = limits::describe(&lowered);
+    simulated::start(lowered);
 
     // Create the simulated runtime. It derives all randomness from the seed, even the iteration
     // order of hash maps. So we must create the runtime before the simulation creates a hash map.
@@ -75,7 +82,8 @@ fn run_with_start_hook(
         (Err(panic), Some(shared)) => report_panic(&*panic, shared),
         (Err(panic), None) => report_panic_during_setup(&*panic),
     };
-    Report { real_time: start.elapsed(), ..report }
+    let result = report.result.map_err(|violation| violation.with_details(&lowered_text));
+    Report { result, real_time: start.elapsed(), ..report }
 }
 
 fn block_on_and_catch_panic(
@@ -122,6 +130,7 @@ fn report_panic_during_setup(panic: &(dyn Any + Send)) -> Report {
         fault_counts: BTreeMap::new(),
         replica_counts: ReplicaCounts::default(),
         demoted_voters: 0,
+        crossed_limits: ByLimit::new(),
     }
 }
 
@@ -186,6 +195,7 @@ impl RunState {
             fault_counts: self.fault_counts.clone(),
             replica_counts: self.replica_checker.counts,
             demoted_voters: self.demoted_voters,
+            crossed_limits: simulated::finish(),
         }
     }
 
@@ -265,7 +275,7 @@ mod tests {
     use madsim::time::sleep;
 
     use super::*;
-    use crate::production::state::spawn_in;
+    use crate::production::runtime::spawn_in;
 
     const PANIC_MESSAGE: &str = "index 7 is missing";
 

@@ -1,7 +1,7 @@
 //! Derives the settings of a run from its seed.
 
-use super::MembershipRules;
 use crate::faults::Rates;
+use crate::production::membership::MembershipRules;
 use crate::rng::Rng;
 use crate::scenario::{Plan, Scenario};
 
@@ -49,7 +49,7 @@ pub(super) fn draw_settings(seed: u64) -> (Plan, Option<MembershipRules>) {
 
 /// Returns true if the leader replaces failed voters automatically in the simulation with this
 /// seed.
-pub(in crate::production) fn has_automatic_membership(seed: u64) -> bool {
+pub(crate) fn has_automatic_membership(seed: u64) -> bool {
     let (_, membership_rules) = draw_settings(seed);
     membership_rules.is_some()
 }

@@ -1,4 +1,4 @@
-//! Last check of a run: a healthy cluster tolerates small faults.
+//! Checks that a healthy cluster tolerates small faults.
 //!
 //! The run cuts the connections of a client while the client waits for a response, and pauses hosts
 //! for a moment. All calls must succeed, and no node may start an election. The library's client
@@ -8,17 +8,17 @@ use std::time::Duration;
 
 use madsim::time::sleep;
 use plimsoll::client::Client;
-use plimsoll::entry::Key;
-use plimsoll::keyspace::Keyspace;
-use plimsoll::kv::{Action, Command, QualifiedKey};
+
+use plimsoll::kv::{Action, Command};
 use tokio::sync::oneshot;
 
+use super::operations::key;
 use super::{Run, TIME_SLOT};
 use crate::names::NodeName;
 use crate::production::event_log::EventKind;
 use crate::production::proxy::{Link, OPERATOR};
 use crate::production::remote_clients::client_options;
-use crate::production::state::spawn_in;
+use crate::production::runtime::spawn_in;
 use crate::promises::{CALLS_SURVIVE_BROKEN_CONNECTIONS, ELECTIONS_HAVE_A_CAUSE, Violation};
 
 /// Number of client calls that the simulator interrupts on purpose, to test that the client
@@ -58,12 +58,10 @@ impl Run {
         &mut self,
         election_count_before: u64,
     ) -> Result<(), Violation> {
-        // A cluster of one or two members loses its majority if a member pauses, so skip it.
+        // A cluster of one or two voters loses its majority if one of them pauses, so skip it.
+        let leader = self.find_leader().await.filter(|(_, status)| status.raft.voters.len() > 2);
+        let Some((leader, _)) = leader else { return Ok(()) };
         let members = self.expected_member_hosts();
-        if members.len() <= 2 {
-            return Ok(());
-        }
-        let Some(leader) = self.shared.lock().leader else { return Ok(()) };
         let Some(follower) = members.into_iter().find(|member| *member != leader) else {
             return Ok(());
         };
@@ -161,9 +159,6 @@ async fn perform_call(client: &Client, call_number: u32) -> Result<(), String> {
         return response.answer.map(drop).map_err(|error| format!("opening a session: {error}"));
     }
 
-    // Read from a keyspace that no other client uses. Its name is arbitrary.
-    let keyspace = Keyspace::new("steady").expect("the name is valid");
-    let key = QualifiedKey::new(&keyspace, &Key::new("key").expect("the key is valid"));
-    let result = client.has(key, CALL_TIMEOUT).await;
+    let result = client.has(key(), CALL_TIMEOUT).await;
     result.map(drop).map_err(|error| format!("reading a key: {error}"))
 }

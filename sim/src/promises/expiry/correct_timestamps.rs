@@ -9,7 +9,7 @@ use plimsoll::raft::Node;
 
 use super::{DRIFT_PERCENT_MAX, Promise, Violation};
 use crate::names::MemberName;
-use crate::world::WALL_START_MS;
+use crate::trace::WALL_START_MS;
 
 pub(crate) const CORRECT_TIMESTAMPS: Promise = Promise {
     name: "correct timestamps",

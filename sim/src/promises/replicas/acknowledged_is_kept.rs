@@ -16,6 +16,19 @@ pub(crate) const ACKNOWLEDGED_WRITE_IS_KEPT: Promise = Promise {
                durable replica keeps its data when the node crashes",
 };
 
+/// Checks that a node counts a record as durable only after the record was synced.
+///
+/// A crash would show this mistake too, but only in the short time until the next sync.
+pub(crate) fn check_record_is_synced(node: u8, record: u64, synced: u64) -> Result<(), Violation> {
+    if record <= synced {
+        return Ok(());
+    }
+    Err(ACKNOWLEDGED_WRITE_IS_KEPT.broken(format!(
+        "{} counts record {record} as durable, but has synced only up to record {synced}",
+        NodeName(node)
+    )))
+}
+
 impl WriteLog {
     pub fn mark_acknowledged_and_check_kept(
         &mut self,

@@ -23,7 +23,6 @@
 
 pub(super) mod acknowledged_is_kept;
 pub(super) mod assumed_coverage_is_right;
-pub(super) mod clocks_reject_for_a_reason;
 pub(super) mod collected_after_healing;
 pub(super) mod covered_write_is_kept;
 pub(super) mod deletes_are_known;
@@ -31,7 +30,6 @@ pub(super) mod equal_coverage;
 pub(super) mod no_alarm;
 pub(super) mod nothing_comes_back;
 pub(super) mod nothing_from_the_future;
-pub(super) mod one_clock_expires_nothing;
 pub(super) mod reads_own_writes;
 pub(super) mod reads_the_newest;
 pub(super) mod reads_what_was_written;
@@ -40,7 +38,6 @@ pub(super) mod replicas_converge;
 pub(super) mod seen_after_healing;
 pub(super) mod serves_after_healing;
 pub(super) mod stamps_grow;
-pub(super) mod unjoined_replica_ignores_pushes;
 
 mod observed;
 #[cfg(madsim)]
@@ -57,6 +54,29 @@ use plimsoll::kv::QualifiedKey;
 use super::{Promise, Violation};
 use observed::{ObservedReplica, serves_clients};
 use write::{Write, WriteState};
+
+/// Without it, a healthy cluster could refuse writes. `sim/src/world/replicas/clocks.rs` tracks the
+/// clock reports that each replica has received, and checks each rejection.
+pub(crate) const REJECTION_IS_JUSTIFIED: Promise = Promise {
+    name: "clocks reject for a reason",
+    sentence: "a replica rejects a write because of clocks only if a clock is or was wrong, a delayed \
+               message reported an old time, or its reserved range of time is not durable yet",
+};
+
+/// Without it, one wrong clock could delete values. `sim/src/world/replicas/clocks.rs` tracks the
+/// clock reports that the volatile replica has received, and checks its expiry after each step.
+pub(crate) const NO_EARLY_CRDT_EXPIRY: Promise = Promise {
+    name: "one clock expires nothing",
+    sentence: "a replica that knows other nodes' clocks expires nothing by a time that is more than the \
+               clock bound ahead of all of them",
+};
+
+/// Without it, a late push could bring back a deleted value. `sim/src/world/replicas/messages.rs`
+/// compares the volatile replica before and after each push.
+pub(crate) const UNJOINED_REPLICA_IGNORES_PUSHES: Promise = Promise {
+    name: "unjoined replica ignores pushes",
+    sentence: "a replica that has not joined accepts only writes that it has requested",
+};
 
 /// Records all client writes to a cluster's CRDT replicas, and checks the replicas against them.
 #[derive(Debug)]

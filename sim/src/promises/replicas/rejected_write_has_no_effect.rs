@@ -17,6 +17,11 @@ pub(crate) const REJECTED_HAS_NO_EFFECT: Promise = Promise {
     sentence: "a write that did not happen, according to its response, has no effect later",
 };
 
+pub(crate) const PUT_HAPPENS_ONCE: Promise = Promise {
+    name: "put happens once",
+    sentence: "replicas accept each put of a client at most once",
+};
+
 /// Hash of a value. No two puts have the same value, so the hash identifies a put.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ValueId(u64);
@@ -46,7 +51,9 @@ impl PutResults {
         value: &Encoded,
     ) -> Result<(), Violation> {
         let id = ValueId::of(value);
-        self.accepted.insert(id);
+        if !self.accepted.insert(id) {
+            return Err(PUT_HAPPENS_ONCE.broken(format!("a put of {key:?} was accepted again")));
+        }
         match self.rejected.get(&id) {
             Some(&(client, time)) => Err(rejected_but_applied(write_log, key, value, client, time)),
             None => Ok(()),

@@ -1,6 +1,6 @@
 //! Bootstraps a simulated cluster from nodes with empty disks, while faults occur.
 //!
-//! This module does the work of the production driver until a node is a member. Nodes without a
+//! This module drives the production [`Bootstrap`] until a node is a member. Nodes without a
 //! cluster find each other with [`Hello`] messages. Each node then saves a *pledge*, the final
 //! promise to start a cluster with a fixed list of members. The cluster starts once all nodes on
 //! the list have made the same pledge. A member answers a hello with the id of its cluster, and
@@ -13,20 +13,20 @@
 //! then pledge to different lists and wait forever. As the manual asks, a simulated operator
 //! removes the extra node and empties the disks of nodes whose pledges conflict.
 
-use plimsoll::raft::{Bootstrap, ClusterId, Hello, Identity, Now, RaftId};
+use plimsoll::raft::{Bootstrap, BootstrapWrite, ClusterId, Hello, Identity, Now};
 use plimsoll::storage::{MemDisk, Storage};
 
-use super::bootstrap_node::{BootstrapNode, BootstrapState};
-use super::{RaftPacket, RaftProcessEvent};
+use super::RaftPart;
 use crate::coverage::Situation;
 use crate::names::NodeName;
+use crate::packet::RaftPacket;
 use crate::promises::{FOUNDED_AFTER_HEALING, Violation, disk_does_not_open};
-use crate::rng::mix;
+use crate::trace::EventKind;
 use crate::world::disk_faults::{DiskCrash, is_power_failure};
-use crate::world::{Host, HostIndex, Packet, SHORTEST_DELAY_US, World};
+use crate::world::events::{HostIndex, RaftProcessEvent};
+use crate::world::host::raft::BootstrapNode;
+use crate::world::run::SHORTEST_DELAY_US;
 
-/// Time after which a bootstrapping node considers a silent peer gone, in milliseconds.
-const PEER_TIMEOUT_MS: u64 = 1_000;
 /// Time until the simulated operator notices a node that was started by mistake, in microseconds.
 const EXTRA_NODE_NOTICED_AFTER_US: u64 = 10_000_000;
 /// Maximum delay before a node of a new cluster starts for the first time, in microseconds.
@@ -36,7 +36,7 @@ const START_DELAY_MAX_US: u64 = 2_000_000;
 /// A node writes only twice in this phase, so the usual fault rate would rarely hit a write.
 const BOOTSTRAP_FAULT_RATE_FACTOR: u32 = 40;
 
-impl World {
+impl RaftPart<'_> {
     /// Returns how many simulated nodes start with empty disks and try to form a new cluster.
     pub(super) fn bootstrap_node_count(&self) -> usize {
         // If `founding` is 0, the cluster exists from the beginning. If it is 1, exactly the
@@ -55,7 +55,7 @@ impl World {
             host.raft.should_be_member = true;
             host.raft.should_bootstrap = true;
             let mut rng = self.rng_for_node_start(index);
-            self.schedule_start(index, rng.below(START_DELAY_MAX_US));
+            self.run.schedule_start(index, rng.below(START_DELAY_MAX_US));
         }
     }
 
@@ -81,13 +81,18 @@ impl World {
 
         // The node has no cluster yet, so it runs the bootstrap protocol instead of Raft.
         let host = &mut self.hosts[index];
-        host.begin_new_process();
+        host.raft.start_count += 1;
+        self.run.cancel_scheduled_events(host.index);
         host.raft.storage = Some(storage);
         self.schedule_next_tick(index);
         let protocol = self.new_bootstrap_protocol(index, identity);
-        self.hosts[index].raft.bootstrap_node = Some(BootstrapNode::new(protocol));
+        self.hosts[index].raft.bootstrap_node =
+            Some(BootstrapNode { protocol, pending_save: None });
 
-        self.trace_bootstrap_node_start(index, has_pledge);
+        // The node has no log yet, and doesn't count its starts, so we use our own counter.
+        let start_number = u64::from(self.run.current_process(index).generation);
+        let event = EventKind::node_start(start_number, 0);
+        self.run.record_and_hash(Some(index), event, u64::from(has_pledge));
         self.process_bootstrap_outputs(index)
     }
 
@@ -97,8 +102,13 @@ impl World {
         let proposal = self.draw_cluster_identifiers(index);
         let cluster_size = self.initial_member_count();
         let own_member = self.hosts[index].member();
-        let mut protocol =
-            Bootstrap::new(own_member, identity, cluster_size, proposal, PEER_TIMEOUT_MS);
+        let mut protocol = Bootstrap::new(
+            own_member,
+            identity,
+            cluster_size,
+            proposal,
+            Bootstrap::PEER_TIMEOUT_MS,
+        );
 
         // Introduce all nodes that try to start the cluster. There may be more than it needs.
         for peer in self.hosts.iter().take(self.bootstrap_node_count()) {
@@ -138,7 +148,7 @@ impl World {
         let host = &mut self.hosts[index];
         let now = host.now(self.run.now_us);
         let Some(node) = host.raft.bootstrap_node.as_mut() else { return Ok(()) };
-        let state_to_save = node.poll_state_to_save(host.id, now);
+        let state_to_save = node.protocol.poll_write(now);
         let hellos: Vec<_> = std::iter::from_fn(|| node.protocol.poll_transmit()).collect();
 
         // Saving takes simulated time, so it completes in a later event.
@@ -151,7 +161,7 @@ impl World {
         for (receiver, hello) in hellos {
             self.raft.checker.bootstraps.check_hello(&hello)?;
             let packet = RaftPacket::Hello { to: receiver.id, hello: Box::new(hello) };
-            self.send(index, Packet::Raft(packet));
+            self.send(index, packet);
         }
         Ok(())
     }
@@ -160,7 +170,7 @@ impl World {
         let operation = self.run.next_disk_operation(index);
         let slow_disk_delay_us = self.hosts[index].disk_faults.delay_us;
         let duration_us = self.run.disk_duration_us(operation) + slow_disk_delay_us;
-        self.schedule_for_process(index, duration_us, RaftProcessEvent::SaveBootstrapState);
+        self.run.schedule_for_process(index, duration_us, RaftProcessEvent::SaveBootstrapState);
     }
 
     /// Saves a node's progress in starting or joining a cluster to the node's disk.
@@ -190,25 +200,27 @@ impl World {
     fn handle_saved_bootstrap_state(
         &mut self,
         index: HostIndex,
-        state: BootstrapState,
+        state: BootstrapWrite,
     ) -> Result<(), Violation> {
         match state {
             // The node has saved its pledge, which is its promise to start one particular cluster.
             // We notify the protocol of the save, so that it can send the pledge to the peers.
-            BootstrapState::AgreedToStart(identity) => {
+            BootstrapWrite::Agreement(identity) => {
                 self.raft.checker.bootstraps.check_and_record_pledge(&identity)?;
-                self.trace_saved_pledge(index, &identity);
+                let pledged_cluster_id =
+                    identity.pledge.as_ref().map_or(0, |pledge| pledge.cluster.0);
+                self.run.record_text(Some(index), "has saved its pledge", pledged_cluster_id);
                 self.call_bootstrap_node(index, |protocol, now| protocol.handle_saved(now))
             }
             // All nodes of the new cluster have made the same pledge, so the cluster can start.
-            BootstrapState::InNewCluster(identity, ..) => {
+            BootstrapWrite::NewCluster(identity, ..) => {
                 self.trace_saved_cluster(index, "starts the new cluster", &identity);
                 self.restart_as_member(index)
             }
             // The node has found a running cluster, and joins it instead of starting a new one.
-            BootstrapState::InExistingCluster(identity) => {
+            BootstrapWrite::Join(identity, _) => {
                 self.trace_saved_cluster(index, "joins the existing cluster", &identity);
-                self.run.coverage.count_join_of_existing_cluster();
+                self.run.coverage.count_situation(Situation::JoinsInstead);
                 self.restart_as_member(index)
             }
         }
@@ -241,7 +253,7 @@ impl World {
             self.raft.checker.bootstraps.check_and_record_pledge(&identity_on_disk)?;
         }
 
-        self.run.coverage.count_crash_during_bootstrap();
+        self.run.coverage.count_situation(Situation::CrashInFounding);
         self.allow_reads_to_fail_briefly();
         self.trace_bootstrap_node_crash(index, &identity_on_disk, crash.is_power_lost, crash.seed);
         Ok(())
@@ -268,19 +280,14 @@ impl World {
 
         // Otherwise, the receiver already has a cluster, which the sender should join instead of
         // starting a second one.
-        let sender_needs_cluster = hello.cluster.is_none();
-        if sender_needs_cluster && receiver.is_up() {
-            self.announce_existing_cluster(index, hello.member.id);
+        if receiver.is_up()
+            && let Some(answer) =
+                hello.answer(receiver.member(), self.raft.id, receiver.now(self.run.now_us))
+        {
+            self.run.coverage.count_situation(Situation::MemberTellsFounder);
+            self.send(index, RaftPacket::Hello { to: hello.member.id, hello: Box::new(answer) });
         }
         Ok(())
-    }
-
-    /// Makes a member send the id of its cluster to a node that is still bootstrapping.
-    fn announce_existing_cluster(&mut self, member: HostIndex, bootstrapping_node: RaftId) {
-        let hello = hello_from_member(&self.hosts[member], self.raft.id, self.run.now_us);
-        self.run.coverage.count_situation(Situation::MemberTellsFounder);
-        let packet = RaftPacket::Hello { to: bootstrapping_node, hello: Box::new(hello) };
-        self.send(member, Packet::Raft(packet));
     }
 
     /// Records that a bootstrapping node now belongs to a cluster, either new or existing.
@@ -344,7 +351,7 @@ impl World {
 
         // The operator needs a while to notice the mistake, but does so before the final checks.
         let has_operator_noticed =
-            self.run.now_us > EXTRA_NODE_NOTICED_AFTER_US || self.run.have_faults_ended();
+            self.run.now_us > EXTRA_NODE_NOTICED_AFTER_US || self.run.have_faults_ended;
         let is_still_bootstrapping = extra_host.raft.should_bootstrap;
         if !has_operator_noticed || !is_still_bootstrapping {
             return Ok(());
@@ -361,7 +368,7 @@ impl World {
     }
 
     fn wipe_and_restart_stuck_node(&mut self, index: HostIndex) -> Result<(), Violation> {
-        self.run.coverage.count_stuck_bootstrap();
+        self.run.coverage.count_situation(Situation::FoundersSplit);
 
         // The node is stuck waiting for peers that will never start a cluster with it. An empty
         // disk lets it begin afresh.
@@ -375,7 +382,7 @@ impl World {
         } else {
             self.hosts[index].raft.should_bootstrap = true;
         }
-        self.schedule_start(index, SHORTEST_DELAY_US);
+        self.run.schedule_start(index, SHORTEST_DELAY_US);
         Ok(())
     }
 
@@ -383,7 +390,7 @@ impl World {
     fn stop_and_wipe(&mut self, index: HostIndex) -> Result<(), Violation> {
         self.stop_node(index)?;
         self.replace_disk(index);
-        self.hosts[index].cancel_scheduled_events();
+        self.run.cancel_scheduled_events(index);
         Ok(())
     }
 
@@ -396,28 +403,31 @@ impl World {
         let names: Vec<_> = waiting.map(|host| NodeName(host.index).to_string()).collect();
         Err(FOUNDED_AFTER_HEALING.broken(format!("no cluster has started on {}", names.join(", "))))
     }
-}
 
-/// Returns a member's reply to a node that is looking for a cluster. The reply has the cluster id.
-fn hello_from_member(host: &Host, cluster: ClusterId, now_us: u64) -> Hello {
-    // A member does not want to found a new cluster, and has made no pledge (promise) to found one.
-    Hello {
-        member: host.member(),
-        cluster: Some(cluster),
-        wall: host.now(now_us).wall,
-        founds: false,
-        pledge: None,
+    pub(super) fn trace_saved_cluster(
+        &mut self,
+        host: HostIndex,
+        text: &'static str,
+        identity: &Identity,
+    ) {
+        let cluster_id = identity.cluster.map_or(0, |cluster| cluster.0);
+        self.run.record_text(Some(host), text, cluster_id);
     }
-}
 
-/// Returns a short hash of a `Hello`, the message with which nodes find each other.
-///
-/// The simulator uses the hash to check that the same seed always produces the same messages.
-pub(crate) fn hello_fingerprint(hello: &Hello) -> u64 {
-    let cluster_id = hello.cluster.map_or(0, |cluster| cluster.0);
-    let pledge_hash = match &hello.pledge {
-        Some(pledge) => pledge.cluster.0 ^ pledge.at.0,
-        None => 0,
-    };
-    mix(cluster_id).wrapping_add(pledge_hash)
+    pub(super) fn trace_bootstrap_node_crash(
+        &mut self,
+        host: HostIndex,
+        identity_on_disk: &Identity,
+        is_power_lost: bool,
+        crash_seed: u64,
+    ) {
+        let text = if !is_power_lost {
+            "is killed before it joins a cluster"
+        } else if identity_on_disk.pledge.is_some() {
+            "loses power before it joins a cluster; its disk kept a pledge"
+        } else {
+            "loses power before it joins a cluster; its disk has no pledge"
+        };
+        self.run.record_text(Some(host), text, crash_seed);
+    }
 }

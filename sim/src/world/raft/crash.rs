@@ -7,12 +7,13 @@
 
 use plimsoll::storage::{Batch, Recovered, Storage, StorageError, UnsyncedChange};
 
+use super::RaftPart;
 use crate::coverage::Situation;
 use crate::promises::{DurableState, ReceivedEntries, Violation, disk_does_not_open};
 use crate::rng::Rng;
 use crate::trace::{Crash, EventKind};
-use crate::world::disk_faults::{DiskCrash, cut_power_and_report};
-use crate::world::{HostIndex, ProcessEvent, World};
+use crate::world::disk_faults::{DiskCrash, POWER_FAILURE_SEED, cut_power_and_report};
+use crate::world::events::{HostIndex, ProcessEvent};
 
 /// Maximum number of unsynced disk changes that a failure report lists after a power failure.
 const LISTED_CHANGES_MAX: usize = 8;
@@ -52,133 +53,141 @@ impl SecondCrash {
     }
 }
 
-impl World {
+impl RaftPart<'_> {
+    /// Crashes a node, and starts it again after `down_us` microseconds.
+    pub(crate) fn crash_and_restart(
+        &mut self,
+        index: HostIndex,
+        crash_seed: u64,
+        down_us: u64,
+    ) -> Result<(), Violation> {
+        self.crash(index, crash_seed, Some(down_us))
+    }
+
+    /// Crashes a node with a power failure, and schedules no restart.
+    pub(crate) fn stop_node(&mut self, index: HostIndex) -> Result<(), Violation> {
+        self.crash(index, POWER_FAILURE_SEED, None)
+    }
+
+    /// Crashes both parts of a node. Ignores a node that is down.
+    fn crash(
+        &mut self,
+        index: HostIndex,
+        crash_seed: u64,
+        restart_delay_us: Option<u64>,
+    ) -> Result<(), Violation> {
+        self.with_replicas(|replicas| {
+            replicas.crash(index, crash_seed, restart_delay_us);
+            Ok(())
+        })
+    }
+
     /// Handles the crash of a Raft node, and checks that its disk has kept all synced data.
     ///
     /// `restart_delay_us` is the time until the node starts again, or None if it stays down.
-    pub(crate) fn crash_raft(
+    pub(super) fn crash_raft(
         &mut self,
-        host_index: HostIndex,
+        index: HostIndex,
         crash: &DiskCrash,
         restart_delay_us: Option<u64>,
     ) -> Result<(), Violation> {
-        let host = &mut self.hosts[host_index];
+        let host = &mut self.hosts[index];
         if host.is_bootstrapping() {
-            return self.crash_bootstrap_node(host_index, crash);
+            return self.crash_bootstrap_node(index, crash);
         }
 
-        // The Raft node and its open requests die with the process.
         let Some(node) = host.raft.node.take() else { return Ok(()) };
         host.raft.open_requests.clear();
         host.raft.last_local_request_id = 0;
-        self.count_crash_for_coverage(host_index);
+        if self.raft.checker.membership.is_joint() {
+            self.run.coverage.count_situation(Situation::CrashInJoint);
+        }
+        if self.hosts[index].raft.disk_queue.snapshot_job.is_some() {
+            self.run.coverage.count_situation(Situation::CrashInSnapshot);
+        }
 
-        // The disk must still have all data that the node had synced.
-        let disk = self.read_disk_after_crash(host_index, crash.is_power_lost);
-        self.trace_crash(host_index, node.log().last_index(), &disk);
-        self.check_disk_after_crash(host_index, crash, &disk)?;
+        let disk = self.read_disk_after_crash(index, crash.is_power_lost);
+        self.trace_crash(index, node.log().last_index(), &disk);
+        self.check_disk_after_crash(index, crash, &disk)?;
 
         // If the power stayed on, unsynced data remains in the page cache. A second crash may test
         // that the restarted node syncs this data.
         if !crash.is_power_lost
             && let Some(delay_us) = restart_delay_us
         {
-            self.maybe_crash_after_restart(host_index, delay_us, crash.seed);
+            self.maybe_crash_after_restart(index, delay_us, crash.seed);
         }
 
         self.allow_reads_to_fail_briefly();
         self.run.add_to_hash(crash.seed); // The hash checks that the simulation is deterministic.
-        self.call_workload(|workload, context| workload.end_node(host_index, context));
+        self.call_workload(|workload, context| workload.end_node(index, context));
         Ok(())
     }
 
-    /// Counts a crash that interrupts a membership change or a snapshot, for test coverage.
-    fn count_crash_for_coverage(&mut self, host_index: HostIndex) {
-        if self.raft.checker.membership.is_joint() {
-            self.run.coverage.count_situation(Situation::CrashInJoint);
-        }
-        if self.hosts[host_index].raft.disk_queue.snapshot_job.is_some() {
-            self.run.coverage.count_situation(Situation::CrashInSnapshot);
-        }
-    }
-
     /// Returns the Raft data that has survived a crash on a node's disk.
-    fn read_disk_after_crash(
-        &mut self,
-        host_index: HostIndex,
-        is_power_lost: bool,
-    ) -> DiskAfterCrash {
+    fn read_disk_after_crash(&mut self, index: HostIndex, is_power_lost: bool) -> DiskAfterCrash {
         // See what the next start will find. We open a copy, because opening may change the disk.
-        let host = &mut self.hosts[host_index];
+        let host = &mut self.hosts[index];
         let disk_copy = host.raft.close_storage().clone();
         let opened = Storage::open(disk_copy, self.run.plan.storage_options());
 
-        // Empty the disk queue. We keep only the batch that was written but not yet synced.
         let disk_queue = std::mem::take(&mut host.raft.disk_queue);
         DiskAfterCrash {
             recovered: opened.map(|(_storage, recovered)| recovered),
-            unsynced_batch: disk_queue.unsynced_batch.map(|unsynced| unsynced.batch),
+            unsynced_batch: disk_queue.unsynced_batch.map(|unsynced| unsynced.write.batch),
             is_power_lost,
         }
     }
 
-    fn trace_crash(
-        &mut self,
-        host_index: HostIndex,
-        last_index_in_memory: u64,
-        disk: &DiskAfterCrash,
-    ) {
+    fn trace_crash(&mut self, index: HostIndex, last_index_in_memory: u64, disk: &DiskAfterCrash) {
         let Ok(recovered) = &disk.recovered else {
-            return self.trace_remark(host_index, "crashes, and its disk cannot be opened");
+            return self.run.record_unhashed_text(index, "crashes, and its disk cannot be opened");
         };
 
-        // Record where the log ended in memory, in the written data, and in the surviving data.
-        let durable = &self.hosts[host_index].raft.durable;
+        let durable = &self.hosts[index].raft.durable;
         let crash = Crash {
             is_power_lost: disk.is_power_lost,
             in_memory: last_index_in_memory,
             written: last_written_index(durable, disk.unsynced_batch.as_ref()),
             kept: DurableState::from_recovered(recovered).last_index,
         };
-        self.run.record(Some(host_index), EventKind::Crash(crash));
+        self.run.record(Some(index), EventKind::Crash(crash));
     }
 
     /// Decides at random whether a crashed node crashes again right after its restart.
     fn maybe_crash_after_restart(
         &mut self,
-        host_index: HostIndex,
+        index: HostIndex,
         restart_delay_us: u64,
         first_crash_seed: u64,
     ) {
-        // The seed of the first crash decides whether a second one follows soon after the restart.
         let Some(second_crash) = SecondCrash::maybe_draw(first_crash_seed) else { return };
         let event = ProcessEvent::crash(second_crash.seed, SECOND_CRASH_DOWN_MS);
         let delay_us = restart_delay_us + second_crash.uptime_us;
-        self.schedule_for_next_process(host_index, delay_us, event);
+        self.run.schedule_for_next_process(index, delay_us, event);
     }
 
     /// Checks that a crashed node's disk has kept all synced data, or that any damage is detected.
     fn check_disk_after_crash(
         &mut self,
-        host_index: HostIndex,
+        index: HostIndex,
         crash: &DiskCrash,
         disk: &DiskAfterCrash,
     ) -> Result<(), Violation> {
         // If we made the disk put a write at a wrong file offset, it may have destroyed data.
-        let host = &mut self.hosts[host_index];
+        let host = &mut self.hosts[index];
         if host.raft.damage.has_misdirected_write {
             host.raft.damage.has_misdirected_write = false;
             match &disk.recovered {
                 // The storage has detected damage and refuses to open, which is correct.
                 Err(_) => host.raft.damage.has_corrupt_data = true,
-                // The storage has opened, so all synced data must still be there.
                 Ok(recovered) => host.check_and_record_recovered_state(recovered)?,
             }
             return Ok(());
         }
 
         // Otherwise, the disk must be intact. If it is not, report what a power failure has lost.
-        match self.check_synced_data_survived(host_index, disk) {
+        match self.check_synced_data_survived(index, disk) {
             Err(violation) if crash.is_power_lost => {
                 Err(violation.with_details(&describe_losses(crash)))
             }
@@ -189,18 +198,18 @@ impl World {
     /// Checks that a crashed node's disk opens, and still has all data that the node had synced.
     fn check_synced_data_survived(
         &mut self,
-        host_index: HostIndex,
+        index: HostIndex,
         disk: &DiskAfterCrash,
     ) -> Result<(), Violation> {
         let recovered =
-            disk.recovered.as_ref().map_err(|error| disk_does_not_open(host_index, error))?;
+            disk.recovered.as_ref().map_err(|error| disk_does_not_open(index, error))?;
 
         // All synced data must survive, except log entries that an unsynced batch was overwriting.
         let overwritten_after_index =
             disk.unsynced_batch.as_ref().and_then(last_index_left_intact_by);
-        let host = &mut self.hosts[host_index];
+        let host = &mut self.hosts[index];
         let durable_before = host.raft.durable.clone();
-        durable_before.check_recovered(host_index, recovered, overwritten_after_index)?;
+        durable_before.check_recovered(index, recovered, overwritten_after_index)?;
 
         // Update our record of the durable data. After a power failure, that is all surviving data.
         // If the power stayed on, a later failure may still lose the entries being overwritten.
@@ -211,7 +220,6 @@ impl World {
         };
         host.raft.durable = durable_now.clone();
 
-        // The next process starts with no entries received from a leader.
         host.raft.received_entries = ReceivedEntries::default();
 
         self.count_unsynced_batch_for_coverage(disk, &durable_before, &durable_now);
@@ -224,12 +232,14 @@ impl World {
         before_crash: &DurableState,
         after_crash: &DurableState,
     ) {
-        // Count what the crash did to a batch that was written but not yet synced.
         let Some(batch) = &disk.unsynced_batch else { return };
+        let mut with_batch = before_crash.clone();
+        with_batch.record_batch(batch);
         let situation = if !disk.is_power_lost {
-            // The power stayed on, so the batch is left in the page cache.
             Situation::UnsyncedLeft
-        } else if has_batch_survived(batch, before_crash, after_crash) {
+        } else if after_crash.last_index == with_batch.last_index
+            && after_crash.term == with_batch.term
+        {
             Situation::UnsyncedSurvived
         } else {
             Situation::UnsyncedLost
@@ -245,17 +255,6 @@ fn last_written_index(durable: &DurableState, unsynced_batch: Option<&Batch>) ->
         written_state.record_batch(batch);
     }
     written_state.last_index
-}
-
-/// Returns true if an unsynced batch is still on the disk after a power failure.
-fn has_batch_survived(
-    batch: &Batch,
-    before_crash: &DurableState,
-    after_crash: &DurableState,
-) -> bool {
-    let mut with_batch = before_crash.clone();
-    with_batch.record_batch(batch);
-    after_crash.last_index == with_batch.last_index && after_crash.term == with_batch.term
 }
 
 /// Returns the last log index that a write batch leaves intact, such as 7 if it starts at index 8.

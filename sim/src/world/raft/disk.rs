@@ -1,21 +1,25 @@
 //! Disk operations of a Raft member: write, sync and save a snapshot.
 //!
 //! Each operation is an event of its own, so that a crash can happen between any two. While a batch
-//! waits for its sync, new writes queue up and form the next batch, like the group commit in
-//! production. An operation may fail, find the disk full, or be interrupted by a power failure.
+//! waits for its sync, new writes queue up and form the next batch ([`DiskWork::pop_merged`]).
+//! An operation may fail, find the disk full, or be interrupted by a power failure.
 
-use std::collections::VecDeque;
-
-use plimsoll::raft::{DiskWrite, SavedSnapshot, SnapshotJob};
+use plimsoll::raft::disk::DiskWork;
+use plimsoll::raft::{DiskWrite, SnapshotJob};
 use plimsoll::storage::{Batch, StorageError};
 
-use super::RaftProcessEvent;
-use super::member::UnsyncedBatch;
+use super::RaftPart;
 use crate::coverage::Situation;
 use crate::faults::Fault;
 use crate::promises::{STORAGE_FAILED, Violation};
-use crate::world::disk_faults::{DOWN_MIN_MS, RARE_OPERATION_FAULT_FACTOR, is_power_failure};
-use crate::world::{Host, HostIndex, World};
+use crate::trace::EventKind;
+use crate::world::disk_faults::{
+    DOWN_MIN_MS, RARE_OPERATION_FAULT_FACTOR, SNAPSHOT_DURATION_FACTOR, is_power_failure,
+    write_delay_us,
+};
+use crate::world::events::{HostIndex, RaftProcessEvent};
+use crate::world::host::Host;
+use crate::world::host::raft::UnsyncedBatch;
 
 /// Factor that makes disk faults more likely in a node's first write after it starts.
 ///
@@ -25,12 +29,8 @@ const FIRST_WRITE_FAULT_FACTOR: u32 = 100;
 ///
 /// The node saves the snapshot and then resets its log, and a crash may occur between the two.
 const LEADER_SNAPSHOT_FAULT_FACTOR: u32 = 100;
-/// Delay before a write starts on a healthy disk, in microseconds.
-const WRITE_DELAY_US: u64 = 30;
-/// Saving a snapshot takes this many times as long as a sync.
-pub(crate) const SNAPSHOT_DURATION_FACTOR: u64 = 4;
 
-impl World {
+impl RaftPart<'_> {
     /// Adds a write that a node has requested to the queue of the node's disk.
     pub(super) fn enqueue_disk_write(&mut self, host_index: HostIndex, write: DiskWrite) {
         let host = &mut self.hosts[host_index];
@@ -59,7 +59,7 @@ impl World {
         }
         host.raft.disk_queue.is_busy = true;
         let delay_us = write_delay_us(host.disk_faults.delay_us);
-        self.schedule_for_process(host_index, delay_us, RaftProcessEvent::WriteBatch);
+        self.run.schedule_for_process(host_index, delay_us, RaftProcessEvent::WriteBatch);
     }
 
     /// Writes the queued log entries of a node as one batch, and schedules the sync of the batch.
@@ -69,22 +69,27 @@ impl World {
 
         // Merge the waiting writes into one batch. If the queue is empty, the disk becomes idle.
         let host = &mut self.hosts[host_index];
-        let Some(write) = take_merged_writes(&mut host.raft.disk_queue.waiting) else {
+        let Some(DiskWork::Write(write)) = DiskWork::pop_merged(&mut host.raft.disk_queue.waiting)
+        else {
             host.raft.disk_queue.is_busy = false;
             return Ok(());
         };
 
         host.inject_disk_fault(fault);
-        if let Err(error) = host.write_to_storage(&write) {
+        let storage = host.raft.storage.as_mut().expect("a running process has a storage");
+        let durable = &mut host.raft.durable;
+        if let Err(error) = write.write_to(storage, |snapshot| durable.record_snapshot(snapshot)) {
             return self.handle_storage_error(host_index, &error, fault);
         }
-        self.trace_disk_write(host_index, &write);
+        let last_log_index = write.batch.entries.last().map_or(0, |entry| entry.index);
+        let event = EventKind::disk_write(write.number, last_log_index);
+        // Shift the index, so that two equal numbers do not cancel each other out.
+        let fingerprint = write.number ^ (last_log_index << 20);
+        self.run.record_and_hash(Some(host_index), event, fingerprint);
 
         // The sync is a separate event, so that a crash can come between the write and the sync.
-        let unsynced_batch =
-            UnsyncedBatch { write_number: write.number, batch: write.batch, fault };
-        self.hosts[host_index].raft.disk_queue.unsynced_batch = Some(unsynced_batch);
-        self.schedule_for_process(host_index, sync_duration_us, RaftProcessEvent::SyncBatch);
+        host.raft.disk_queue.unsynced_batch = Some(UnsyncedBatch { write, fault });
+        self.run.schedule_for_process(host_index, sync_duration_us, RaftProcessEvent::SyncBatch);
         Ok(())
     }
 
@@ -108,27 +113,31 @@ impl World {
 
     /// Syncs the log entries that a node has just written, and notifies the node.
     pub(super) fn sync_batch(&mut self, host_index: HostIndex) -> Result<(), Violation> {
-        // The sync may fail, for example because we injected a fault when we wrote the batch.
         let host = &mut self.hosts[host_index];
-        if let Err(error) = host.sync_and_preallocate_log_file() {
-            let fault = host.raft.disk_queue.unsynced_batch.as_ref().and_then(|batch| batch.fault);
-            return self.handle_storage_error(host_index, &error, fault);
-        }
+        let unsynced = host.raft.disk_queue.unsynced_batch.as_ref().expect("a batch was written");
+        let (write, fault) = (&unsynced.write, unsynced.fault);
+
+        // The sync may fail, for example because we injected a fault when we wrote the batch.
+        let storage = host.raft.storage.as_mut().expect("a running process has a storage");
+        let result = write.sync(storage).and_then(|number| storage.make_spare().map(|()| number));
+        let last_synced_write = match result {
+            Ok(number) => number,
+            Err(error) => return self.handle_storage_error(host_index, &error, fault),
+        };
 
         // From now on, the batch must survive every crash.
+        host.raft.durable.record_batch(&write.batch);
+        host.raft.disk_queue.unsynced_batch = None;
         host.raft.disk_queue.is_busy = false;
-        let Some(synced) = host.raft.disk_queue.unsynced_batch.take() else { return Ok(()) };
-        host.raft.durable.record_batch(&synced.batch);
 
         // The batch combines several numbered writes. Check that the log entries of each write
         // match those on the other nodes.
-        let last_synced_write = synced.write_number;
         while let Some(entries) = host.raft.disk_queue.pop_synced_entries(last_synced_write) {
             self.raft.checker.raft.check_entries(&entries)?;
             host.raft.observer.record_sync();
         }
 
-        self.trace_disk_sync(host_index, last_synced_write);
+        self.run.trace_disk_sync(host_index, last_synced_write);
         self.call_node(host_index, |node, now| node.handle_persisted(last_synced_write, now))
     }
 
@@ -139,7 +148,7 @@ impl World {
         let operation = self.run.next_disk_operation(host_index);
         let normal_duration_us = SNAPSHOT_DURATION_FACTOR * self.run.disk_duration_us(operation);
         let duration_us = normal_duration_us + host.disk_faults.delay_us;
-        self.schedule_for_process(host_index, duration_us, RaftProcessEvent::SaveSnapshot);
+        self.run.schedule_for_process(host_index, duration_us, RaftProcessEvent::SaveSnapshot);
     }
 
     /// Saves a snapshot of a node's state machine, and removes the log entries that it replaces.
@@ -152,18 +161,15 @@ impl World {
 
         // Save the snapshot. From then on, it must survive every crash.
         let meta = job.meta();
-        let bytes = job.encode();
-        if let Err(error) = host.storage_mut().save_snapshot(meta, &bytes) {
-            return self.handle_storage_error(host_index, &error, fault);
-        }
+        let saved = match job.save(&mut host.storage_mut().borrowed_snapshot_saver()) {
+            Ok(saved) => saved,
+            Err(error) => return self.handle_storage_error(host_index, &error, fault),
+        };
+        host.storage_mut().adopt_snapshot(meta);
         host.raft.durable.record_snapshot(meta);
         self.run.coverage.count_situation(Situation::SnapshotTaken);
-        self.trace_saved_snapshot(host_index, meta.index);
+        self.run.trace_saved_snapshot(host_index, meta.index);
 
-        // Notify the node. We include the bytes only if it needs them, for example for a follower.
-        let length = bytes.len() as u64;
-        let saved = SavedSnapshot { meta, length, bytes: job.needs_bytes(length).then_some(bytes) };
-        let host = &mut self.hosts[host_index];
         let now = host.now(self.run.now_us);
         let node = host.raft.node.as_mut().expect("only a running node saves a snapshot");
         let last_obsolete_log_index = node.handle_snapshot_saved(saved, now);
@@ -217,8 +223,10 @@ impl World {
 impl Host {
     /// Returns true if a batch replaces log entries that are on disk or waiting to be written.
     fn would_overwrite_entries(&self, batch: &Batch) -> bool {
-        let newest_write = self.raft.disk_queue.waiting.back();
-        let last_queued = newest_write.and_then(|write| write.batch.entries.last());
+        let last_queued = match self.raft.disk_queue.waiting.back() {
+            Some(DiskWork::Write(write)) => write.batch.entries.last(),
+            _ => None,
+        };
         let last_index = last_queued.map_or(self.raft.durable.last_index, |entry| entry.index);
         batch.entries.first().is_some_and(|first| first.index <= last_index)
     }
@@ -228,7 +236,7 @@ impl Host {
         // Rare and critical writes get more faults, so that the runs test them too.
         let queue = &self.raft.disk_queue;
         let has_snapshot_from_leader =
-            queue.waiting.front().is_some_and(|write| write.snapshot.is_some());
+            matches!(queue.waiting.front(), Some(DiskWork::Write(it)) if it.snapshot.is_some());
         if !queue.has_attempted_write {
             FIRST_WRITE_FAULT_FACTOR
         } else if has_snapshot_from_leader {
@@ -237,39 +245,4 @@ impl Host {
             1
         }
     }
-
-    fn write_to_storage(&mut self, write: &DiskWrite) -> Result<(), StorageError> {
-        // A snapshot from the leader must be on disk before the log entries that follow it.
-        if let Some((meta, bytes)) = &write.snapshot {
-            self.storage_mut().save_snapshot(*meta, bytes)?;
-            self.raft.durable.record_snapshot(*meta);
-        }
-        self.storage_mut().write(&write.batch)
-    }
-
-    fn sync_and_preallocate_log_file(&mut self) -> Result<(), StorageError> {
-        self.storage_mut().sync()?;
-        // Create a spare log file if the log will need one soon.
-        self.storage_mut().make_spare()
-    }
-}
-
-/// Returns the delay before a simulated disk write begins, in microseconds.
-pub(crate) const fn write_delay_us(slow_disk_delay_us: u64) -> u64 {
-    // A slow disk mainly affects syncs, so a write gets only a quarter of the extra delay.
-    WRITE_DELAY_US + slow_disk_delay_us / 4
-}
-
-/// Removes writes from the front of the queue and merges them, so that they share one sync.
-fn take_merged_writes(waiting: &mut VecDeque<DiskWrite>) -> Option<DiskWrite> {
-    // Merge as many writes as possible, so that one sync makes all of them durable.
-    let mut merged = waiting.pop_front()?;
-    while let Some(next) = waiting.pop_front() {
-        // `join` hands a write back if a snapshot prevents the merge. It waits for the next sync.
-        if let Some(unmerged) = merged.join(next) {
-            waiting.push_front(unmerged);
-            break;
-        }
-    }
-    Some(merged)
 }

@@ -9,9 +9,11 @@ use std::collections::BTreeMap;
 
 use plimsoll::raft::AppliedCommand;
 
+use super::RaftPart;
 use crate::coverage::Situation;
 use crate::promises::{ExpiryConditions, Violation, check_newest_timestamp};
-use crate::world::{Host, HostIndex, World};
+use crate::world::events::HostIndex;
+use crate::world::host::Host;
 
 /// Upper limit for a round trip, including delayed messages, in milliseconds.
 const ROUND_TRIP_MAX_MS: u64 = 1_000;
@@ -33,16 +35,8 @@ pub(super) struct ClockErrors {
 }
 
 impl ClockErrors {
-    /// Returns how far the timestamps of the last leader before `term` may lag behind the true
-    /// time, in microseconds.
-    fn previous_leader_lag_us(&self, term: u64) -> u64 {
-        let previous_leader = self.timestamp_lag_us_by_term.range(..term).next_back();
-        previous_leader.map_or(0, |(_term, lag_us)| *lag_us)
-    }
-
     /// Returns how far a leader's timestamps may lag behind the simulator's clock, in microseconds.
     fn timestamp_lag_us(&self, term: u64) -> u64 {
-        // If we have no record of the term, we allow any lag.
         self.timestamp_lag_us_by_term.get(&term).copied().unwrap_or(UNLIMITED_LAG_US)
     }
 
@@ -52,14 +46,11 @@ impl ClockErrors {
     }
 }
 
-impl World {
+impl RaftPart<'_> {
     /// Makes the wall clock of a simulated host jump by `jump_ms` milliseconds.
     ///
     /// The jump is shortened if it would leave the cluster without a majority of correct clocks.
     pub(super) fn jump_clock(&mut self, index: HostIndex, jump_ms: i64) {
-        // A clock counts as wrong if its error exceeds a tolerance. The cluster only has to cope
-        // with wrong clocks on a minority of the voters. If one more wrong clock still leaves a
-        // correct majority, we make the full jump.
         if self.tolerates_wrong_clock_on(index) {
             self.hosts[index].clock.step(jump_ms);
             return;
@@ -116,7 +107,9 @@ impl World {
 
         // Otherwise, the leader continues from the last timestamp in the log. It inherits the
         // previous leader's lag, and the checker adds the time that has passed since.
-        let previous_lag_us = self.raft.clock_errors.previous_leader_lag_us(term);
+        let previous_leader =
+            self.raft.clock_errors.timestamp_lag_us_by_term.range(..term).next_back();
+        let previous_lag_us = previous_leader.map_or(0, |(_term, lag_us)| *lag_us);
         let lag_us = self.raft.checker.expiry.tolerated_lag_us(previous_lag_us, self.run.now_us);
         self.raft.clock_errors.timestamp_lag_us_by_term.insert(term, lag_us);
 
@@ -145,28 +138,19 @@ impl World {
             self.raft.clock_errors.had_too_many_wrong_clocks = true;
         }
 
-        // Check that keys expire on time. The checker also reports a rare case for test coverage.
-        let conditions = self.expiry_conditions(applied);
-        let has_expired_key_of_earlier_leader =
-            self.raft.checker.expiry.check_applied(applied, conditions)?;
-        Ok(has_expired_key_of_earlier_leader)
-    }
-
-    /// Collects the facts that the simulator needs to check whether a command expires keys on time.
-    fn expiry_conditions(&self, applied: &AppliedCommand) -> ExpiryConditions {
         // A key's time to live starts when its command is proposed, which is now at the latest.
         let now_us = self.run.now_us;
         let proposed_us = self.raft.checker.raft.proposed_us(applied.index, applied.term);
-        ExpiryConditions {
+        let conditions = ExpiryConditions {
             now_us,
             proposed_us: proposed_us.unwrap_or(now_us),
             term: applied.term,
 
-            // These clock errors determine how early or late a key is allowed to expire.
             leader_clock_error_max_us: self.leader_clock_error_max_us(),
             elections_without_agreed_time: self.raft.clock_errors.elections_without_agreed_time,
             timestamp_lag_us: self.raft.clock_errors.timestamp_lag_us(applied.term),
-        }
+        };
+        self.raft.checker.expiry.check_applied(applied, conditions)
     }
 
     fn has_majority_of_correct_clocks(&self) -> bool {

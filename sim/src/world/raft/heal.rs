@@ -3,18 +3,18 @@
 //! The cluster must elect a leader, finish all operations, and reach the same state on all members.
 //! It must do so even though its clocks may still show a wrong time.
 
-use std::collections::BTreeSet;
+use plimsoll::raft::Node;
 
-use plimsoll::raft::{Node, RaftId, Status};
-
-use super::RaftEvent;
-use crate::names::{MemberName, NodeName, member_names};
+use super::RaftPart;
+use crate::names::NodeName;
 use crate::promises::{
-    CONVERGED_AFTER_HEALING, LEADER_AFTER_HEALING, Violation, check_matches_leader,
-    check_operations_resolved, check_recomputed, check_removed_node,
+    CONVERGED_AFTER_HEALING, LEADER_AFTER_HEALING, Violation, check_compacted, check_idle_node,
+    check_matches_leader, check_operations_resolved, check_recomputed, check_removed_node,
 };
 use crate::trace::Seconds;
-use crate::world::{Host, HostIndex, World};
+use crate::world::events::{HostIndex, RaftEvent};
+use crate::world::host::Host;
+use crate::world::run::WHOLE_CLUSTER;
 
 /// Number of election timeouts within which the cluster must elect a leader.
 const ELECTION_TIMEOUTS_MAX: u64 = 10;
@@ -29,18 +29,16 @@ const EXPIRY_DELAY_FACTOR: u64 = 4;
 /// Time that the members get to catch up with the leader before the final checks, in microseconds.
 const CATCH_UP_US: u64 = 5_000_000;
 
-impl World {
+impl RaftPart<'_> {
     /// Ends the workload, and gives the cluster a deadline for electing a leader.
     pub(crate) fn expect_raft_to_recover(&mut self) {
-        // Cancel a pending fault that would destroy the majority of the disks.
         self.raft.pending_majority_loss = None;
 
-        // The simulated clients finish their operations, but start no new ones.
         self.call_workload(|workload, context| workload.heal(context));
 
-        // The cluster must elect a leader within a few election timeouts.
         let election_timeout_us = self.run.plan.election_us();
-        self.schedule_after(ELECTION_TIMEOUTS_MAX * election_timeout_us, RaftEvent::ExpectLeader);
+        self.run
+            .schedule_after(ELECTION_TIMEOUTS_MAX * election_timeout_us, RaftEvent::ExpectLeader);
     }
 
     /// Checks that the cluster has elected a leader after all faults were repaired.
@@ -51,7 +49,7 @@ impl World {
         // Give the clients time to finish. Each attempt of a write may take the full timeout.
         let client_timeout_us = self.run.plan.patience_ms * 1_000;
         let operation_max_us = WRITE_ATTEMPTS_MAX * client_timeout_us + RETRY_WAITS_MAX_US;
-        self.schedule_after(operation_max_us, RaftEvent::ExpectOperationsFinished);
+        self.run.schedule_after(operation_max_us, RaftEvent::ExpectOperationsFinished);
         Ok(())
     }
 
@@ -66,41 +64,51 @@ impl World {
 
     /// Checks that all client operations have ended, and schedules the final comparison of nodes.
     pub(super) fn check_operations_and_schedule_end(&mut self) -> Result<(), Violation> {
-        check_operations_resolved(self.raft.workload.as_ref())?;
-        self.schedule_end_of_run();
-        Ok(())
-    }
-
-    /// Schedules the last check, late enough for all keys with a time to live to expire.
-    fn schedule_end_of_run(&mut self) {
+        let workload = &self.raft.workload;
+        check_operations_resolved(workload.pending(), &workload.describe_pending())?;
         let plan = &self.run.plan;
         let has_expiring_keys = plan.ttl_percent > 0;
         let ttl_max_us = if has_expiring_keys { plan.ttl_ms_max * 1_000 } else { 0 };
         let expiry_delay_max_us = EXPIRY_DELAY_FACTOR * plan.clock_bound_ms * 1_000;
         let delay_us = ttl_max_us + expiry_delay_max_us + CATCH_UP_US;
-        self.schedule_after(delay_us, RaftEvent::ExpectSameState);
+        self.run.schedule_after(delay_us, RaftEvent::ExpectSameState);
+        Ok(())
     }
 
     /// Checks at the end of a run that the Raft cluster has fully recovered from all faults.
     pub(super) fn check_members_recovered(&mut self) -> Result<(), Violation> {
-        // This is Raft's final check. The cluster has had enough time to recover from all faults,
-        // and for every time to live (TTL) to run out.
         self.run.finish_part();
+        for index in self.hosts.indexes() {
+            let host = &mut self.hosts[index];
+            let Some(node) = host.node().filter(|_| host.raft.should_be_member) else { continue };
+            check_idle_node(index, node)?;
+            check_compacted(index, host.storage_mut().disk_mut().clone(), &self.run.plan)?;
+        }
+
         let leader = self.require_leader()?;
         let leader_node = self.hosts[leader].node().expect("the leader is running");
         self.check_keys_with_ttl_have_expired(leader, leader_node)?;
-        self.check_members_converged(leader, leader_node)?;
+        for id in leader_node.members().keys() {
+            let Some(node) = self.hosts.with_id(*id).and_then(Host::node) else { continue };
+            check_matches_leader(node, leader, leader_node)?;
+            // That check compares incrementally updated hashes, so verify the hash from scratch.
+            check_recomputed(node)?;
+        }
         self.check_upgrade_has_ended(leader_node)?;
-        self.check_removed_nodes_are_not_voters()?;
+        let removed_hosts = self.hosts.iter().filter(|host| host.raft.removal_decided_us.is_some());
+        for host in removed_hosts {
+            let Some(node) = host.node() else { continue };
+            check_removed_node(host.index, node)?;
+        }
         self.check_all_members_are_up()?;
 
         let last_applied_index = leader_node.applied();
-        self.trace_end_of_run(last_applied_index);
+        self.run.record_text(WHOLE_CLUSTER, "end of the run", last_applied_index);
 
         // The CRDT replicas need synchronized clocks to recover. We set the clocks only now,
         // because a clock jump would have forced us to relax the checks above.
         if self.run.plan.has_replicas() {
-            self.set_clocks_and_expect_writes();
+            self.replica_part().set_clocks_and_expect_writes();
         }
         Ok(())
     }
@@ -121,67 +129,10 @@ impl World {
         Err(CONVERGED_AFTER_HEALING.broken(details))
     }
 
-    /// Checks that each running member has the same applied index and state as the leader.
-    fn check_members_converged(
-        &self,
-        leader: HostIndex,
-        leader_node: &Node,
-    ) -> Result<(), Violation> {
-        for id in leader_node.members().keys() {
-            let Some(node) = self.hosts.with_id(*id).and_then(Host::node) else { continue };
-            check_matches_leader(node, leader, leader_node)?;
-            // That check compares incrementally updated hashes, so verify the hash from scratch.
-            check_recomputed(node)?;
-        }
-        Ok(())
-    }
-
-    fn check_removed_nodes_are_not_voters(&self) -> Result<(), Violation> {
-        let removed_hosts = self.hosts.iter().filter(|host| host.raft.removal_decided_us.is_some());
-        for host in removed_hosts {
-            let Some(node) = host.node() else { continue };
-            check_removed_node(host.index, node)?;
-        }
-        Ok(())
-    }
-
     fn check_all_members_are_up(&self) -> Result<(), Violation> {
         let down = self.hosts.iter().find(|host| host.raft.should_be_member && !host.is_up());
         let Some(host) = down else { return Ok(()) };
         let details = format!("{} should be a member, but is down", NodeName(host.index));
         Err(CONVERGED_AFTER_HEALING.broken(details))
     }
-}
-
-impl Host {
-    /// Describes the Raft node's state for failure reports, or returns None if the node is down.
-    pub(crate) fn describe_raft(&self, now_us: u64) -> Option<String> {
-        match &self.raft.bootstrap_node {
-            Some(bootstrap_node) => Some(bootstrap_node.status_text(self.now(now_us))),
-            None => self.node().map(|node| status_text(&node.status())),
-        }
-    }
-}
-
-/// Describes the Raft state of a node for failure reports.
-pub(crate) fn status_text(status: &Status) -> String {
-    let names = |ids: &BTreeSet<RaftId>| member_names(ids.iter().map(|id| id.0));
-    let leader = status.leader.map_or("none".to_owned(), |id| MemberName(id.0).to_string());
-    let mut text = format!(
-        "{:?} in term {}, leader {leader}, log up to {}, committed {}, applied {}, voters {}",
-        status.role,
-        status.term,
-        status.last_index,
-        status.commit,
-        status.applied,
-        names(&status.voters)
-    );
-    // During a membership change, the old voters still have a vote.
-    if !status.outgoing.is_empty() {
-        text += &format!(", old voters {}", names(&status.outgoing));
-    }
-    if !status.learners.is_empty() {
-        text += &format!(", learners {}", names(&status.learners));
-    }
-    text
 }

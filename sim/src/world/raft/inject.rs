@@ -5,12 +5,14 @@
 use plimsoll::raft::RaftId;
 use plimsoll::storage::{SECTOR_BYTES, Storage};
 
+use super::RaftPart;
 use crate::choices::Subject;
 use crate::faults::random::draw_slot_fault;
 use crate::faults::{Fault, FaultKind};
 use crate::promises::{Violation, undetected_damage};
 use crate::world::disk_faults::{corrupt_log_sector, written_log_sectors};
-use crate::world::{HostIndex, Injection, ProcessEvent, World};
+use crate::world::events::{HostIndex, ProcessEvent};
+use crate::world::run::Injection;
 
 /// Factor that makes faults more likely while nodes start a new cluster.
 ///
@@ -19,7 +21,7 @@ const BOOTSTRAP_FAULT_FACTOR: u32 = 3;
 /// After the simulator misdirects a disk write, it crashes the node this many microseconds later.
 const CRASH_AFTER_MISDIRECTION_US: u64 = 1_500_000;
 
-impl World {
+impl RaftPart<'_> {
     /// Decides at random whether a fault begins now. The leader is hit more often than other nodes.
     pub(crate) fn choose_raft_fault(&mut self, slot: Subject) -> Option<Fault> {
         let rate_factor = if self.is_bootstrapping() { BOOTSTRAP_FAULT_FACTOR } else { 1 };
@@ -35,15 +37,17 @@ impl World {
         let index = fault.node;
         let can_damage_disk = self.hosts[index].is_up() && self.tolerates_disk_loss_of(index);
         match fault.kind {
-            // The handlers of these faults may still skip them, so we return the handler's result.
             FaultKind::Corruption if can_damage_disk => return self.corrupt_log(fault),
             FaultKind::LostMajority => return self.inject_majority_loss(fault),
             FaultKind::Transfer => return Ok(self.request_leadership_transfer(index)),
             FaultKind::Add => return Ok(self.add_member()),
             FaultKind::Remove => return Ok(self.remove_member(index)),
 
-            // The remaining handlers always inject their fault.
-            FaultKind::LostDisk if self.tolerates_disk_loss_of(index) => self.lose_disk(fault)?,
+            FaultKind::LostDisk if self.tolerates_disk_loss_of(index) => {
+                self.stop_node(fault.node)?;
+                self.start_on_new_disk(fault.node, fault.duration_us());
+                self.raft.operator.start_managing_members();
+            }
             FaultKind::Misdirection if can_damage_disk => self.misdirect_next_write(fault),
             FaultKind::ClockStep => self.jump_clock(index, fault.clock_jump_ms()),
             _ => return Ok(Injection::Skipped),
@@ -78,17 +82,8 @@ impl World {
         !host.raft.damage.may_have_corrupt_data() && node.applied() >= configuration_index
     }
 
-    /// Replaces the disk of a node with an empty one. The node rejoins as a new member.
-    fn lose_disk(&mut self, fault: Fault) -> Result<(), Violation> {
-        self.stop_node(fault.node)?;
-        self.start_on_new_disk(fault.node, fault.duration_us());
-        self.raft.operator.start_managing_members();
-        Ok(())
-    }
-
     /// Makes the next write of a node land at a wrong offset of its file.
     fn misdirect_next_write(&mut self, fault: Fault) {
-        // Make the disk put its next write in the wrong sector of the file.
         let index = fault.node;
         let wrong_offset = fault.wrong_sector() * SECTOR_BYTES as u64;
         let host = &mut self.hosts[index];
@@ -96,15 +91,17 @@ impl World {
         host.raft.damage.has_misdirected_write = true;
 
         // A node reads its files only when it starts, so crash it to make it detect the damage.
-        self.schedule_for_process(index, CRASH_AFTER_MISDIRECTION_US, ProcessEvent::Crash(fault));
+        self.run.schedule_for_process(
+            index,
+            CRASH_AFTER_MISDIRECTION_US,
+            ProcessEvent::Crash(fault),
+        );
 
-        // The simulated operator will replace the member if its disk is damaged.
         self.raft.operator.start_managing_members();
     }
 
     /// Stops a node, corrupts a synced sector of its log, and checks that the storage detects it.
     fn corrupt_log(&mut self, fault: Fault) -> Result<Injection, Violation> {
-        // An empty log has nothing to corrupt.
         let index = fault.node;
         if written_log_sectors(self.hosts[index].storage_mut().disk_mut()).is_empty() {
             return Ok(Injection::Skipped);
@@ -117,7 +114,6 @@ impl World {
         let disk = host.raft.disk.as_mut().expect("a stopped host has its disk");
         let corrupted_sector = corrupt_log_sector(disk, fault.crash_seed());
 
-        // The storage must detect the corruption, and refuse to open.
         if let Some(sector) = &corrupted_sector {
             let is_detected = Storage::open(disk.clone(), self.run.plan.storage_options()).is_err();
             if !is_detected {
@@ -129,8 +125,8 @@ impl World {
         // Try to restart the node later. If its disk is damaged, the node refuses to start until
         // the simulated operator replaces the disk. Even without damage, the fault counts as done,
         // because it has stopped the node.
-        host.cancel_scheduled_events();
-        self.schedule_start(index, fault.duration_us());
+        self.run.cancel_scheduled_events(host.index);
+        self.run.schedule_start(index, fault.duration_us());
         self.raft.operator.start_managing_members();
         Ok(Injection::Done)
     }

@@ -5,15 +5,16 @@
 
 use plimsoll::raft::{Body, Bootstrap, Envelope, Node, Now, RequestId};
 
-use super::member::OpenRequest;
-use super::{RaftEvent, RaftPacket, RaftProcessEvent, SentRequest};
+use super::RaftPart;
 use crate::coverage::Situation;
-use crate::names::NodeName;
+use crate::names::{NodeName, host_of};
+use crate::packet::RaftPacket;
 use crate::promises::{OPERATION_ENDS, Violation};
-use crate::trace::Seconds;
-use crate::world::{Event, HostIndex, World, host_of};
+use crate::trace::{EventKind, RaftMessage, Seconds};
+use crate::world::events::{Event, HostIndex, RaftEvent, RaftProcessEvent, SentRequest};
+use crate::world::host::raft::OpenRequest;
 
-impl World {
+impl RaftPart<'_> {
     /// Passes an input to a running node, and processes the node's outputs.
     pub(super) fn call_node(
         &mut self,
@@ -32,8 +33,9 @@ impl World {
     pub(super) fn schedule_next_tick(&mut self, index: HostIndex) {
         let host = &self.hosts[index];
         let tick_us = host.clock.timer_expiry_us(self.run.now_us, self.run.plan.tick_ms * 1_000);
-        let tick = Event::Process(host.current_process(), RaftProcessEvent::Tick.into());
-        self.queue.push(tick_us, tick);
+        let tick =
+            Event::Process(self.run.current_process(host.index), RaftProcessEvent::Tick.into());
+        self.run.queue.push(tick_us, tick);
     }
 
     /// Advances a Raft member by one tick, and schedules the next tick.
@@ -44,9 +46,8 @@ impl World {
             return Ok(());
         }
         self.schedule_next_tick(index);
-        self.trace_tick(index);
+        self.run.trace_tick(index);
 
-        // A node that has no cluster yet runs the bootstrap protocol instead of Raft.
         let host = &mut self.hosts[index];
         if host.is_bootstrapping() {
             return self.call_bootstrap_node(index, Bootstrap::handle_tick);
@@ -56,16 +57,7 @@ impl World {
         host.raft.campaign_monitor.tick();
         self.call_node(index, Node::handle_tick)?;
 
-        // On each tick, the node must time out the requests that are past their deadline.
         self.check_no_request_is_overdue(index)
-    }
-
-    /// Counts a rare case for test coverage: a leader resumes from a pause and has been replaced.
-    pub(crate) fn count_if_leader_was_replaced(&mut self, former_leader: HostIndex) {
-        let own_term = self.hosts[former_leader].last_term_as_leader();
-        if self.hosts.iter().any(|other| other.last_term_as_leader() > own_term) {
-            self.run.coverage.count_situation(Situation::PausedLeaderReturns);
-        }
     }
 
     /// Checks that a node has responded to all requests whose deadline has passed.
@@ -88,15 +80,16 @@ impl World {
     /// Simulates a refused connection: after a network delay, the sender learns the peer is down.
     pub(crate) fn refuse_connection(&mut self, packet: &RaftPacket) {
         let refusal = RaftProcessEvent::Unreachable { peer: packet.to() };
-        self.schedule_for_process(host_of(packet.from()), self.run.plan.link_us_min, refusal);
+        self.run.schedule_for_process(host_of(packet.from()), self.run.plan.link_us_min, refusal);
     }
 
     /// Passes a message to a node that is listening and not paused.
     pub(crate) fn receive_raft_packet(&mut self, packet: RaftPacket) -> Result<(), Violation> {
         let receiver = host_of(packet.to());
-        self.trace_received_packet(receiver, &packet);
+        let message = RaftMessage::from_packet(&packet);
+        let event = EventKind::Receive(message);
+        self.run.record_and_hash(Some(receiver), event, message.fingerprint());
         match packet {
-            // Nodes send hellos to find each other when they start a cluster.
             RaftPacket::Hello { hello, .. } => self.handle_hello(receiver, *hello),
             RaftPacket::Member(envelope) => self.handle_member_message(receiver, *envelope),
         }
@@ -116,7 +109,13 @@ impl World {
         receiver: HostIndex,
         envelope: Envelope,
     ) -> Result<(), Violation> {
-        self.count_message_for_coverage(&envelope);
+        let coverage = &mut self.run.coverage;
+        match &envelope.body {
+            Body::Forward { .. } => coverage.count_situation(Situation::Forwarded),
+            Body::Decline { .. } => coverage.count_situation(Situation::Declined),
+            Body::NotMember { .. } => coverage.count_situation(Situation::RemovedTold),
+            _ => {}
+        }
         self.exchange_formats(receiver, &envelope)?;
 
         // Remember which log entries the node receives, to check its acknowledgements later.
@@ -139,44 +138,39 @@ impl World {
         self.call_node(receiver, |node, now| node.handle_message(envelope, now))
     }
 
-    fn count_message_for_coverage(&mut self, envelope: &Envelope) {
-        // Count the rare kinds of messages, to show whether the simulations exercise them.
-        let coverage = &mut self.run.coverage;
-        match &envelope.body {
-            // A follower forwards a client's request to the leader.
-            Body::Forward { .. } => coverage.count_situation(Situation::Forwarded),
-            // The receiver of a forwarded request declines it.
-            Body::Decline { .. } => coverage.count_situation(Situation::Declined),
-            // A node learns that it was removed from the cluster.
-            Body::NotMember { .. } => coverage.count_removal_notice(),
-            Body::Raft(_)
-            | Body::ForwardChange { .. }
-            | Body::Chunk { .. }
-            | Body::ChunkReceived { .. } => {}
-        }
-    }
-
     /// Passes a request to a node. A node that is down refuses the request immediately.
     pub(super) fn receive_request(
         &mut self,
         index: HostIndex,
         mut sent: Box<SentRequest>,
     ) -> Result<(), Violation> {
-        // A node that is down refuses the request, and a paused node gets it when it resumes.
         let host = &mut self.hosts[index];
         if !host.is_up() {
-            self.refuse_request(index, sent.id);
+            if self.raft.operator.has_sent(sent.id) {
+                self.raft.operator.forget_request(sent.id);
+            } else {
+                self.call_workload(|workload, context| workload.refuse(index, sent.id, context));
+            }
             return Ok(());
         }
         if host.is_paused() {
             host.postpone(RaftEvent::ReceiveRequest { node: index, request: sent }.into());
             return Ok(());
         }
-        self.trace_received_request(index, sent.id);
+        self.record_with_contents(index, EventKind::Ask { request: sent.id.0 }, sent.id.0);
         self.add_shapes(index, &mut sent.request);
 
-        // Track the request until the node responds, so that we can check the response.
-        let open_request = self.new_open_request(index, &sent);
+        // The node measures the timeout on its own clock, which may drift.
+        let node_now_ms = self.hosts[index].now(self.run.now_us).monotonic_ms;
+        let open_request = OpenRequest {
+            id: sent.id,
+            deadline_ms: node_now_ms + sent.timeout_ms,
+
+            // If the request fails, we use these fields to check that a fault explains the failure.
+            is_read_that_must_succeed: self.is_read_that_must_succeed(index, &sent),
+            received_us: self.run.now_us,
+            message_faults_at_arrival: self.raft.stability.message_faults,
+        };
         let deadline_ms = open_request.deadline_ms;
 
         // The node doesn't see the sender's request id. We give it a local id instead, and store
@@ -194,29 +188,5 @@ impl World {
             let now = Now { monotonic_ms: now.monotonic_ms - backdating_ms, ..now };
             node.handle_request(local_id, sent.request, deadline_ms, now);
         })
-    }
-
-    /// Creates the record with which the simulator tracks a request until the node responds.
-    fn new_open_request(&self, index: HostIndex, sent: &SentRequest) -> OpenRequest {
-        // The node measures the timeout on its own clock, which may drift.
-        let node_now_ms = self.hosts[index].now(self.run.now_us).monotonic_ms;
-        OpenRequest {
-            id: sent.id,
-            deadline_ms: node_now_ms + sent.timeout_ms,
-
-            // If the request fails, we use these fields to check that a fault explains the failure.
-            is_read_that_must_succeed: self.is_read_that_must_succeed(index, sent),
-            received_us: self.run.now_us,
-            message_faults_at_arrival: self.raft.stability.message_faults,
-        }
-    }
-
-    /// Reports to the sender of a request that the node is down.
-    fn refuse_request(&mut self, index: HostIndex, id: RequestId) {
-        if self.raft.operator.has_sent(id) {
-            self.raft.operator.forget_request(id);
-        } else {
-            self.call_workload(|workload, context| workload.refuse(index, id, context));
-        }
     }
 }

@@ -19,24 +19,24 @@ use plimsoll::kv::LogEntry;
 use plimsoll::raft::{AppliedCommand, ClusterId, Identity, Recovery, force_new_cluster};
 use plimsoll::storage::{MemDisk, SnapshotMeta, Storage, StorageError};
 
-use super::is_membership_change;
+use super::{RaftPart, is_membership_change};
 use crate::coverage::Situation;
 use crate::faults::Fault;
 use crate::promises::{DurableState, LastCheck, Violation, start_violation, term_was_forgotten};
 use crate::rng::Rng;
-use crate::world::{Host, HostIndex, Injection, World};
+use crate::world::events::HostIndex;
+use crate::world::host::Host;
+use crate::world::run::Injection;
 
 /// After a cluster is recovered, each node starts within this many microseconds.
 const RESTART_DELAY_MAX_US: u64 = 1_000_000;
 
-impl World {
+impl RaftPart<'_> {
     /// Destroys the disks of all nodes but one. `fault` says whether to wait for an election first.
     pub(super) fn inject_majority_loss(&mut self, fault: Fault) -> Result<Injection, Violation> {
-        // Destroy all disks but one right away, unless the fault is meant to hit an election.
         let seed = fault.crash_seed();
         if !fault.waits_for_election() {
-            let preferred_survivor = fault.node;
-            return self.destroy_disks_and_recover(preferred_survivor, seed);
+            return self.destroy_disks_and_recover(fault.node, seed);
         }
 
         // Provoke an election by crashing the leader. The fault stays pending until the election
@@ -52,10 +52,8 @@ impl World {
 
     /// Destroys the disks of all nodes but one, if this fault is pending and an election has begun.
     pub(crate) fn inject_pending_majority_loss(&mut self) -> Result<(), Violation> {
-        // The pending fault destroys all disks except the survivor's, during an election.
         let Some(fault) = self.raft.pending_majority_loss else { return Ok(()) };
 
-        // Wait until some node is in an election and has all data that the recovery needs.
         let is_suitable_survivor =
             |host: &&Host| is_in_election(host) && self.can_recover_cluster_from(host);
         let Some(survivor) = self.hosts.iter().find(is_suitable_survivor) else { return Ok(()) };
@@ -63,7 +61,6 @@ impl World {
         self.raft.pending_majority_loss = None;
         let injection = self.destroy_disks_and_recover(survivor.index, fault.crash_seed())?;
 
-        // For test coverage, count that we have recovered a cluster in the middle of an election.
         if injection == Injection::Done {
             self.run.coverage.count_situation(Situation::RecoveredInNewerTerm);
         }
@@ -76,7 +73,6 @@ impl World {
         preferred_survivor: HostIndex,
         seed: u64,
     ) -> Result<Injection, Violation> {
-        // Only one node, the survivor, keeps its disk. We recover the cluster from that disk.
         let Some(survivor) = self.find_survivor(preferred_survivor) else {
             return Ok(Injection::Skipped);
         };
@@ -94,19 +90,15 @@ impl World {
         let first_snapshot = self.recover_cluster_on_disk(survivor, epoch)?;
         self.update_checks_after_recovery(first_snapshot.index, epoch, &recovered_commands)?;
 
-        self.restart_nodes_after_recovery(&mut rng);
-        self.run.coverage.count_situation(Situation::Recovered);
-        Ok(Injection::Done)
-    }
-
-    fn restart_nodes_after_recovery(&mut self, rng: &mut Rng) {
         // The recovered cluster has only one member. The simulated operator adds the others.
         self.raft.operator.start_managing_members();
-        for host_index in self.hosts.indexes() {
-            if self.hosts[host_index].raft.should_be_member {
-                self.schedule_start(host_index, rng.between(1, RESTART_DELAY_MAX_US));
+        for index in self.hosts.indexes() {
+            if self.hosts[index].raft.should_be_member {
+                self.run.schedule_start(index, rng.between(1, RESTART_DELAY_MAX_US));
             }
         }
+        self.run.coverage.count_situation(Situation::Recovered);
+        Ok(Injection::Done)
     }
 
     /// Returns a node whose disk has all committed entries, or None. Tries `preferred` first.
@@ -117,7 +109,6 @@ impl World {
             return None;
         }
 
-        // Try the hosts in order, starting at `preferred` and wrapping around.
         let (before_preferred, from_preferred) = self.hosts.split_at(usize::from(preferred));
         let mut candidates = from_preferred.iter().chain(before_preferred);
         candidates.find(|host| self.can_recover_cluster_from(host)).map(Host::index)
@@ -125,13 +116,11 @@ impl World {
 
     /// Returns true if all committed entries can be recovered from the disk of `host` alone.
     fn can_recover_cluster_from(&self, host: &Host) -> bool {
-        // We only recover from a running node that is meant to stay in the cluster.
         let Some(node) = host.node() else { return false };
         if !host.raft.should_be_member {
             return false;
         }
 
-        // The node must have synced the cluster's log up to the last committed entry.
         let (commit_index, commit_term) = self.raft.checker.raft.last_committed();
         let is_anything_committed = commit_index > 0;
         let has_last_committed_entry =
@@ -148,7 +137,6 @@ impl World {
     ///
     /// Leaves out the commands that another node has already applied.
     fn preview_unapplied_commands(&self, host: HostIndex) -> Vec<AppliedCommand> {
-        // Apply the rest of the log to a copy of the state machine, so that the node is unchanged.
         let node = self.hosts[host].node().expect("the node is running");
         let mut machine_copy = node.machine().clone();
         let mut commands = Vec::new();
@@ -173,25 +161,24 @@ impl World {
             });
         }
 
-        // Keep only the commands that no other node has applied yet.
         commands.retain(|command| self.raft.checker.machines.is_new(command));
         commands
     }
 
     /// Stops all nodes, and gives an empty disk to each node except `survivor`.
     fn stop_all_and_wipe_disks_except(&mut self, survivor: HostIndex) -> Result<(), Violation> {
-        for host_index in self.hosts.indexes() {
-            self.stop_node(host_index)?;
+        for index in self.hosts.indexes() {
+            self.stop_node(index)?;
 
             // A node that was already down may have a scheduled restart.
-            let host = &mut self.hosts[host_index];
-            host.cancel_scheduled_events();
+            let host = &mut self.hosts[index];
+            self.run.cancel_scheduled_events(host.index);
 
             // If we had decided to remove the node from the cluster, drop that decision. The
             // cluster is about to be replaced by a new one.
             host.raft.removal_decided_us = None;
-            if host_index != survivor {
-                self.replace_disk(host_index);
+            if index != survivor {
+                self.replace_disk(index);
             }
         }
         Ok(())
@@ -203,7 +190,6 @@ impl World {
         survivor: HostIndex,
         new_epoch: u64,
     ) -> Result<SnapshotMeta, Violation> {
-        // Make the survivor the only member of a new cluster. This writes a snapshot and a batch.
         let Recovery { snapshot: (snapshot_meta, _bytes), batch, .. } =
             self.rewrite_disk_for_new_cluster(survivor, new_epoch)?;
 
@@ -234,7 +220,6 @@ impl World {
         survivor: HostIndex,
         new_epoch: u64,
     ) -> Result<Recovery, Violation> {
-        // Read the stopped node's state in the old cluster from its disk.
         let host = &mut self.hosts[survivor];
         let disk = host.raft.disk.take().expect("a stopped host has its disk");
         let (mut storage, old_state) =
@@ -242,7 +227,6 @@ impl World {
         let identity_bytes = old_state.identity.clone().expect("a member has an identity");
         let identity = Identity::decode(identity_bytes).map_err(recovery_violation)?;
 
-        // Turn it into the state of a new cluster with this node as its only member, and save that.
         let new_state =
             force_new_cluster(&identity, host.member(), old_state, self.raft.id, new_epoch)
                 .map_err(recovery_violation)?;
@@ -258,7 +242,6 @@ impl World {
         epoch: u64,
         recovered_commands: &[AppliedCommand],
     ) -> Result<(), Violation> {
-        // The recovery has applied these commands, so check that they expired keys on time.
         for command in recovered_commands {
             self.check_key_expiry(command)?;
         }
@@ -274,7 +257,6 @@ impl World {
         self.raft.checker.machines.reset_after_recovery(snapshot_index, log_time);
         self.raft.checker.membership.reset_after_recovery();
 
-        // Notify the simulated clients of these commands, and of where the new log starts.
         let new_log_start = LogPosition { index: snapshot_index, log_time, epoch };
         self.call_workload(|workload, context| {
             workload.recover(recovered_commands, new_log_start, context)

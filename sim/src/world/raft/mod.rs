@@ -4,68 +4,52 @@
 //! The [`Workload`] uses the cluster, and usually consists of simulated clients. The *operator* is
 //! a simulated person who changes the membership and replaces disks.
 //!
-//! The submodules:
-//! - `member` contains the state on one host, and `events` dispatches the events.
+//! [`RaftPart`] handles the events. `host::raft` holds the state on one host. The submodules:
 //! - `inputs`, `outputs` and `disk` drive a running node. `start` and `crash` start and stop it.
-//! - `bootstrap` and `bootstrap_node` start a cluster, and `operator` changes its membership.
+//! - `bootstrap` starts a cluster, and `operator` changes its membership.
 //! - `inject` and `lost_majority` inject the faults that concern only Raft.
 //! - `checks`, `expiry` and `stability` check invariants during a run, and `heal` at its end.
 //! - `scripted_storage` runs the calls of a storage script instead of a node.
-//! - `trace_events` and `situations` record events for the trace and the coverage report.
 
 mod bootstrap;
-mod bootstrap_node;
 mod checks;
 mod crash;
 mod disk;
-mod events;
 mod expiry;
 mod heal;
 mod inject;
 mod inputs;
 mod lost_majority;
-mod member;
 mod operator;
 mod outputs;
 mod scripted_storage;
-mod situations;
 mod stability;
 mod start;
-mod trace_events;
 mod upgrade;
 
-use bytes::Bytes;
-use plimsoll::clock::UnixMillis;
-use plimsoll::raft::{
-    ClusterId, Envelope, Hello, Identity, Member, RaftId, RequestId, first_snapshot,
-};
-use plimsoll::storage::SnapshotMeta;
-
-pub(crate) use bootstrap::hello_fingerprint;
-pub(super) use disk::{SNAPSHOT_DURATION_FACTOR, write_delay_us};
-use events::SentRequest;
-pub(super) use events::{RaftEvent, RaftProcessEvent};
-#[cfg(madsim)]
-pub(crate) use heal::status_text;
-pub(super) use member::RaftMember;
 pub(super) use scripted_storage::{CallFault, ScriptedStorage, StorageCall, StorageEvent};
 
-use super::{ClientAction, Context, Host, START_INTERVAL_US, WALL_START_MS, Workload, World};
-use crate::choices::{Choices, Subject};
+use plimsoll::clock::UnixMillis;
+use plimsoll::raft::{ClusterId, Identity, RequestId, first_snapshot};
+
+use super::events::{HostIndex, Packet, RaftEvent, RaftProcessEvent, SentRequest};
+use super::host::{Host, Hosts};
+use super::network::Network;
+use super::replicas::{ReplicaCluster, ReplicaPart};
+use super::run::{Run, START_INTERVAL_US};
+use super::workload::{ClientAction, Context, Workload};
 use crate::faults::Fault;
-use crate::promises::Checker;
+use crate::promises::{Checker, Violation};
 use crate::report::command::command_at;
-use crate::rng::{Rng, mix};
+use crate::rng::mix;
 use crate::scenario::Plan;
-use crate::trace::Payload;
+use crate::trace::{EventKind, Payload, WALL_START_MS};
 use expiry::ClockErrors;
 use operator::{OPERATOR_INTERVAL_US, Operator};
 use stability::Stability;
 
 /// Time that a request needs from a client to its node, in microseconds.
 const CLIENT_DELAY_US: u64 = 50;
-/// Salt that gives Raft different random numbers than the CRDT replicas in the same simulation.
-const RAFT_SALT: u64 = 0x7261_6674;
 
 /// Cluster-wide state of the Raft simulation, such as its clients and its invariant checks.
 pub(super) struct RaftCluster {
@@ -86,7 +70,7 @@ pub(super) struct RaftCluster {
 impl RaftCluster {
     pub fn new(plan: &Plan, workload: Box<dyn Workload>) -> Self {
         Self {
-            id: random_cluster_id(plan),
+            id: ClusterId(mix(plan.fault_free_seed())),
             joint_configuration_count: 0,
             workload,
             client_actions: Vec::new(),
@@ -110,34 +94,69 @@ impl RaftCluster {
     }
 }
 
-/// Message between Raft nodes.
-#[derive(Clone, Debug)]
-pub(crate) enum RaftPacket {
-    /// Message between members of the cluster.
-    Member(Box<Envelope>),
-    /// Message with which nodes find each other to start a cluster. The sender is in `hello`.
-    Hello { to: RaftId, hello: Box<Hello> },
+/// Driver of the Raft members: their state, and what they borrow from the world for one call.
+pub(super) struct RaftPart<'a> {
+    pub run: &'a mut Run,
+    pub hosts: &'a mut Hosts,
+    pub network: &'a mut Network<Packet>,
+    pub raft: &'a mut RaftCluster,
+    /// State of the other part, which a member starts, crashes and erases with its own.
+    pub replicas: &'a mut ReplicaCluster,
 }
 
-impl RaftPacket {
-    /// Returns the sender.
-    pub const fn from(&self) -> RaftId {
-        match self {
-            Self::Member(envelope) => envelope.from,
-            Self::Hello { hello, .. } => hello.member.id,
+impl RaftPart<'_> {
+    pub const fn replica_part(&mut self) -> ReplicaPart<'_> {
+        ReplicaPart {
+            run: self.run,
+            hosts: self.hosts,
+            network: self.network,
+            replicas: self.replicas,
         }
     }
 
-    /// Returns the Raft id of the node to which the packet is sent.
-    pub const fn to(&self) -> RaftId {
-        match self {
-            Self::Member(envelope) => envelope.to,
-            Self::Hello { to, .. } => *to,
+    /// Calls the replica part. If it crashes a process, the Raft member of that process ends too.
+    pub fn with_replicas<T>(
+        &mut self,
+        call: impl FnOnce(&mut ReplicaPart<'_>) -> Result<T, Violation>,
+    ) -> Result<T, Violation> {
+        let result = call(&mut self.replica_part())?;
+        if let Some(crash) = self.replicas.crash.take() {
+            self.crash_raft(crash.host, &crash.disk, crash.restart_delay_us)?;
+        }
+        Ok(result)
+    }
+
+    pub(crate) fn handle_raft_event(&mut self, event: RaftEvent) -> Result<(), Violation> {
+        match event {
+            RaftEvent::ReceiveRequest { node, request } => self.receive_request(node, request),
+            RaftEvent::WorkloadTimer { token } => {
+                self.call_workload(|workload, context| workload.wake(token, context));
+                Ok(())
+            }
+            RaftEvent::RunOperator => self.run_operator(),
+            RaftEvent::ExpectLeader => self.expect_leader(),
+            RaftEvent::ExpectOperationsFinished => self.check_operations_and_schedule_end(),
+            RaftEvent::ExpectSameState => self.check_members_recovered(),
         }
     }
-}
 
-impl World {
+    pub(crate) fn handle_raft_process_event(
+        &mut self,
+        index: HostIndex,
+        event: RaftProcessEvent,
+    ) -> Result<(), Violation> {
+        match event {
+            RaftProcessEvent::Tick => self.tick(index),
+            RaftProcessEvent::Unreachable { peer } => {
+                self.call_node(index, |node, now| node.handle_unreachable(peer, now))
+            }
+            RaftProcessEvent::WriteBatch => self.write_batch(index),
+            RaftProcessEvent::SyncBatch => self.sync_batch(index),
+            RaftProcessEvent::SaveSnapshot => self.save_snapshot(index),
+            RaftProcessEvent::SaveBootstrapState => self.save_bootstrap_state(index),
+        }
+    }
+
     /// Schedules the first start of each Raft node, either in a ready cluster or to bootstrap one.
     pub(super) fn schedule_first_raft_nodes(&mut self) {
         if self.bootstrap_node_count() == 0 {
@@ -149,7 +168,7 @@ impl World {
 
     /// Starts the simulated clients, and the simulated administrator who changes the membership.
     pub(super) fn start_raft_clients(&mut self) {
-        self.schedule_after(OPERATOR_INTERVAL_US, RaftEvent::RunOperator);
+        self.run.schedule_after(OPERATOR_INTERVAL_US, RaftEvent::RunOperator);
         self.call_workload(|workload, context| workload.start(context));
         self.schedule_client_actions();
     }
@@ -160,7 +179,9 @@ impl World {
         // their disks: the same first snapshot for all members, and an identity for each.
         let member_count = self.initial_member_count();
         let members: Vec<_> = self.hosts.iter().take(member_count).map(Host::member).collect();
-        let snapshot = first_snapshot_of_cluster(self.raft.id, &members);
+        // The epoch is a random number in every key's version. We simply hash the cluster id.
+        let epoch = mix(self.raft.id.0);
+        let snapshot = first_snapshot(self.raft.id, epoch, UnixMillis(WALL_START_MS), &members);
 
         for index in self.hosts.indexes().take(member_count) {
             let host = &mut self.hosts[index];
@@ -169,7 +190,7 @@ impl World {
             host.raft.should_be_member = true;
 
             // Stagger the starts, so that the nodes do not tick at the same moments.
-            self.schedule_start(index, u64::from(index) * START_INTERVAL_US);
+            self.run.schedule_start(index, u64::from(index) * START_INTERVAL_US);
         }
     }
 
@@ -179,16 +200,15 @@ impl World {
     }
 
     pub(super) fn call_workload(&mut self, call: impl FnOnce(&mut dyn Workload, &mut Context<'_>)) {
-        // Give the workload (the simulated clients) access to the simulation.
         let mut context = Context {
             now_us: self.run.now_us,
             step: self.run.steps,
             plan: &self.run.plan,
-            nodes: &*self.hosts,
+            nodes: &**self.hosts,
             choices: &mut self.run.choices,
             coverage: &mut self.run.coverage,
             actions: &mut self.raft.client_actions, // The clients queue requests and timers here.
-            request_count: &mut self.request_count,
+            request_count: &mut self.run.request_count,
         };
         call(self.raft.workload.as_mut(), &mut context);
     }
@@ -198,38 +218,25 @@ impl World {
         // and we turn each action into an event.
         for action in self.raft.client_actions.drain(..) {
             match action {
-                // A client sets a timer. It gets the token back, to recognize which timer fired.
                 ClientAction::Wake { at_us, token } => {
-                    self.queue.push(at_us, RaftEvent::WorkloadTimer { token }.into());
+                    self.run.queue.push(at_us, RaftEvent::WorkloadTimer { token }.into());
                 }
-                // A client sends a request, which reaches the node after a short network delay.
                 ClientAction::Ask { node, id, request, timeout_ms } => {
                     let request = Box::new(SentRequest { id, request, timeout_ms });
                     let arrival = RaftEvent::ReceiveRequest { node, request };
-                    self.queue.push(self.run.now_us + CLIENT_DELAY_US, arrival.into());
+                    self.run.queue.push(self.run.now_us + CLIENT_DELAY_US, arrival.into());
                 }
             }
         }
     }
-}
 
-/// Returns the random number generator for a choice of a Raft member or client.
-///
-/// The numbers are independent of those that the CRDT replicas get for the same `subject`.
-pub(super) fn raft_rng_for(subject: Subject, choices: &Choices, plan: &Plan) -> Rng {
-    let mut rng = choices.rng_for(subject);
-    if plan.has_replicas() { Rng::for_purpose(rng.next(), RAFT_SALT) } else { rng }
-}
-
-/// Returns a random-looking cluster id that depends only on the seed in the simulation's settings.
-fn random_cluster_id(plan: &Plan) -> ClusterId {
-    ClusterId(mix(plan.fault_free_seed()))
-}
-
-fn first_snapshot_of_cluster(cluster: ClusterId, members: &[Member]) -> (SnapshotMeta, Bytes) {
-    // The epoch is a random number in every key's version. We simply hash the cluster id.
-    let epoch = mix(cluster.0);
-    first_snapshot(cluster, epoch, UnixMillis(WALL_START_MS), members)
+    /// Records an event about a request or a command, and shows its contents in the trace.
+    ///
+    /// `fingerprint` represents the event in the hash that shows whether two runs are identical.
+    fn record_with_contents(&mut self, host: HostIndex, event: EventKind, fingerprint: u64) {
+        let describe = |payload| self.raft.describe(self.hosts, payload);
+        self.run.record_with_contents(host, event, fingerprint, describe);
+    }
 }
 
 /// Returns true if a log entry with this raft-rs entry type changes the membership.

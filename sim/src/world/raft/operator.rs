@@ -10,12 +10,13 @@ use std::collections::BTreeSet;
 
 use plimsoll::raft::{FailureReason, MemberChange, RaftId, Request, RequestId, Response, Status};
 
-use super::{RaftEvent, SentRequest};
+use super::RaftPart;
 use crate::choices::Subject;
 use crate::coverage::{Coverage, Situation};
 use crate::promises::Violation;
-use crate::rng::Rng;
-use crate::world::{Host, HostIndex, Injection, SHORTEST_DELAY_US, World};
+use crate::world::events::{HostIndex, RaftEvent, SentRequest};
+use crate::world::host::Host;
+use crate::world::run::{Injection, SHORTEST_DELAY_US};
 
 /// Interval at which the simulated operator looks at the cluster, in microseconds.
 pub(super) const OPERATOR_INTERVAL_US: u64 = 500_000;
@@ -68,59 +69,51 @@ impl Operator {
     }
 }
 
-impl World {
+impl RaftPart<'_> {
     /// Does the periodic work of the operator, a simulated administrator of the cluster.
     pub(super) fn run_operator(&mut self) -> Result<(), Violation> {
         if self.run.is_over() {
             return Ok(());
         }
 
-        // The operator is a simulated administrator, who checks the cluster at regular intervals.
-        self.schedule_after(OPERATOR_INTERVAL_US, RaftEvent::RunOperator);
+        self.run.schedule_after(OPERATOR_INTERVAL_US, RaftEvent::RunOperator);
 
-        // If the nodes can't agree on how to start a new cluster, the operator steps in.
         self.repair_stuck_bootstrap()?;
 
         // The members need no attention until a fault or a membership change has occurred.
         if self.raft.operator.is_managing_members {
-            self.replace_damaged_disks();
+            for index in self.hosts.indexes() {
+                let host = &self.hosts[index];
+                if host.raft.damage.has_corrupt_data && !host.is_up() {
+                    self.start_on_new_disk(index, DISK_REPLACEMENT_US);
+                }
+            }
             self.stop_nodes_after_removal()?;
             self.request_next_membership_change();
         }
         Ok(())
     }
 
-    /// Gives an empty disk to each stopped node whose disk is damaged.
-    fn replace_damaged_disks(&mut self) {
-        for index in self.hosts.indexes() {
-            let host = &self.hosts[index];
-            if host.raft.damage.has_corrupt_data && !host.is_up() {
-                self.start_on_new_disk(index, DISK_REPLACEMENT_US);
-            }
-        }
-    }
-
     /// Gives an empty disk to a stopped host. Its next node is a new member, with a new id.
     pub(super) fn replace_disk(&mut self, index: HostIndex) {
         self.hosts[index].erase_raft_folder();
-        self.reset_replicas_for_new_member(index);
+        self.replica_part().reset_replicas_for_new_member(index);
     }
 
     /// Gives an empty disk to a stopped host, and starts a new node there after a delay.
     pub(super) fn start_on_new_disk(&mut self, index: HostIndex, delay_us: u64) {
         self.replace_disk(index);
-        self.hosts[index].cancel_scheduled_events();
-        self.schedule_start(index, delay_us);
+        self.run.cancel_scheduled_events(index);
+        self.run.schedule_start(index, delay_us);
     }
 
     /// Stops the nodes that were removed from the cluster some time ago, and empties their disks.
     fn stop_nodes_after_removal(&mut self) -> Result<(), Violation> {
         // After all faults have ended, removed nodes keep running, so the final checks see them.
-        if self.run.have_faults_ended() {
+        if self.run.have_faults_ended {
             return Ok(());
         }
         for index in self.hosts.indexes() {
-            // After we decide to remove a node from the cluster, we let it run for a while.
             let Some(decided_us) = self.hosts[index].raft.removal_decided_us else { continue };
             if self.run.now_us < decided_us + REMOVED_NODE_LIFETIME_US {
                 continue;
@@ -133,7 +126,7 @@ impl World {
 
             // Stop the node. With an empty disk, its host is a spare that a new member can use.
             self.stop_node(index)?;
-            self.hosts[index].cancel_scheduled_events(); // A crashed node has a pending restart.
+            self.run.cancel_scheduled_events(index); // A crashed node has a pending restart.
             self.hosts[index].raft.removal_decided_us = None;
             self.replace_disk(index);
         }
@@ -153,7 +146,6 @@ impl World {
             return;
         }
 
-        // Take the next step from the current members towards the desired ones, if they differ.
         let changes = self.next_changes(&status);
         if !changes.is_empty() {
             self.request_changes(changes);
@@ -171,7 +163,6 @@ impl World {
             return vec![MemberChange::AddLearner(host.member())];
         }
 
-        // Then we promote the running learners to voters, and remove the unwanted members.
         let is_up = |id: RaftId| self.hosts.with_id(id).is_some_and(Host::is_up);
         let to_promote = learners.iter().copied().find(|id| desired_ids.contains(id) && is_up(*id));
         let to_remove = members.iter().copied().find(|id| !desired_ids.contains(id));
@@ -192,8 +183,6 @@ impl World {
     }
 
     fn request_changes(&mut self, changes: Vec<MemberChange>) {
-        // Count two cases for the coverage report: a change during a network partition, and the
-        // promotion of a learner to a voter.
         if self.network.has_cuts() {
             self.run.coverage.count_situation(Situation::ChangeInPartition);
         }
@@ -202,29 +191,23 @@ impl World {
         }
 
         // Send the request to a random running node, which forwards it to the leader if necessary.
-        let mut rng = self.rng_for_next_membership_change();
-        let running: Vec<_> = self.hosts.indexes().filter(|i| self.hosts[*i].is_up()).collect();
-        let receiver = rng.pick(&running);
-        self.send_operator_request(receiver, Request::Change(changes));
-    }
-
-    fn rng_for_next_membership_change(&mut self) -> Rng {
         // Each client operation has its own generator. The operator counts as one more client.
         self.raft.operator.change_count += 1;
         let n = self.raft.operator.change_count;
-        self.run.rng_for(Subject::Operation { client: OPERATOR_CLIENT_ID, n })
+        let mut rng = self.run.rng_for(Subject::Operation { client: OPERATOR_CLIENT_ID, n });
+        let running: Vec<_> = self.hosts.indexes().filter(|i| self.hosts[*i].is_up()).collect();
+        let receiver = rng.pick(&running);
+        self.send_operator_request(receiver, Request::Change(changes));
     }
 
     /// Starts a new node on an unused host, for the operator to add to the cluster.
     ///
     /// Does nothing if the cluster is full or not bootstrapped yet, or if all hosts are in use.
     pub(super) fn add_member(&mut self) -> Injection {
-        // Skip the addition if the cluster is full or hasn't started yet.
         if self.desired_members().count() >= MEMBERS_MAX || self.is_bootstrapping() {
             return Injection::Skipped;
         }
 
-        // The new node needs a host that is not in use.
         let Some(index) = self.hosts.iter().find(|host| host.is_spare()).map(Host::index) else {
             return Injection::Skipped;
         };
@@ -240,13 +223,10 @@ impl World {
     ///
     /// Does nothing during the bootstrap, or if too few members would remain.
     pub(super) fn remove_member(&mut self, index: HostIndex) -> Injection {
-        // The simulator removes members at random times. We skip the removal if too few members
-        // would remain, or if the cluster hasn't started yet.
         if self.desired_members().count() <= MEMBERS_MIN || self.is_bootstrapping() {
             return Injection::Skipped;
         }
 
-        // We can only remove a node that is currently meant to be a member.
         let host = &mut self.hosts[index];
         if !host.raft.should_be_member {
             return Injection::Skipped;
@@ -272,10 +252,10 @@ impl World {
     }
 
     fn send_operator_request(&mut self, receiver: HostIndex, request: Request) {
-        let id = RequestId(self.next_request_number());
+        let id = RequestId(self.run.next_request_number());
         self.raft.operator.open_requests.insert(id);
         let request = Box::new(SentRequest { id, request, timeout_ms: REQUEST_TIMEOUT_MS });
         let arrival = RaftEvent::ReceiveRequest { node: receiver, request };
-        self.schedule_after(SHORTEST_DELAY_US, arrival);
+        self.run.schedule_after(SHORTEST_DELAY_US, arrival);
     }
 }

@@ -1,26 +1,27 @@
 //! Processes a Raft member's outputs: disk writes, messages, applied commands and responses.
 
-use plimsoll::raft::{AppliedCommand, Node, Response, StateChange};
+use plimsoll::raft::{Node, Response, StateChange};
 
-use super::RaftPacket;
-use crate::choices::Subject;
+use super::RaftPart;
 use crate::coverage::Situation;
-use crate::faults::Fault;
 use crate::faults::random::draw_message_fault;
+use crate::names::host_of;
+use crate::packet::RaftPacket;
 use crate::promises::Violation;
-use crate::world::{HostIndex, Packet, World};
+use crate::rng::mix;
+use crate::trace::{EventKind, RaftMessage};
+use crate::world::events::{HostIndex, Packet};
 
 /// Factor that makes network faults more likely for hello messages.
 ///
 /// Nodes send hellos only to start a cluster, so the usual fault rate would rarely hit one.
 const HELLO_FAULT_RATE_FACTOR: u32 = 8;
 
-impl World {
+impl RaftPart<'_> {
     /// Carries out the work that a node has requested, such as disk writes and messages.
     ///
     /// Then checks the node's invariants.
     pub(super) fn process_outputs(&mut self, index: HostIndex) -> Result<(), Violation> {
-        // A node does no IO itself. After each input, we poll it for the work that it wants done.
         while let Some(write) = self.poll_node(index, Node::poll_disk_write) {
             self.hosts[index].raft.observer.record_write(&write);
             self.enqueue_disk_write(index, write);
@@ -31,9 +32,10 @@ impl World {
         while let Some(envelope) = self.poll_node(index, Node::poll_transmit) {
             let host = &mut self.hosts[index];
             host.raft.observer.record_sent(&envelope);
-            let check_result = host.check_synced_before_sending(&envelope);
+            let check_result =
+                host.raft.durable.check_message(&envelope, &host.raft.received_entries);
             let check_result = check_result.and(host.raft.campaign_monitor.check_sent(&envelope));
-            self.send(index, Packet::Raft(RaftPacket::Member(Box::new(envelope))));
+            self.send(index, RaftPacket::Member(Box::new(envelope)));
             check_result?;
         }
 
@@ -72,70 +74,60 @@ impl World {
         host: HostIndex,
         change: &StateChange,
     ) -> Result<(), Violation> {
-        // A node's state machine changes by installing a snapshot or by applying a command.
         let mut is_new_command = false;
         match change {
             StateChange::Installed { index: snapshot_index } => {
                 self.run.coverage.count_situation(Situation::SnapshotInstalled);
-                self.trace_installed_snapshot(host, *snapshot_index);
+                self.run.record_and_hash(
+                    Some(host),
+                    EventKind::Install { index: *snapshot_index },
+                    *snapshot_index,
+                );
             }
             StateChange::Applied(command) => {
-                self.trace_applied_command(host, command);
+                let event = EventKind::Apply { index: command.index, term: command.term };
+                self.record_with_contents(host, event, command.index);
 
                 // All nodes apply the same commands. Check each only when the first node does.
                 is_new_command = self.raft.checker.machines.is_new(command);
                 if is_new_command {
-                    self.check_new_command(host, command)?;
+                    let node =
+                        self.hosts[host].node().expect("only a running node applies commands");
+                    self.raft.checker.machines.check_applied(node, command)?;
+                    self.check_format(host, command)?;
+
+                    let has_expired_key_of_earlier_leader = self.check_key_expiry(command)?;
+                    if has_expired_key_of_earlier_leader {
+                        self.run.coverage.count_situation(Situation::ExpiredUnderOther);
+                    }
                 }
             }
         }
 
-        // Tell the workload (the simulated clients) that this node's state machine has changed.
         self.call_workload(|workload, context| {
             workload.progress(host, change, is_new_command, context);
         });
         Ok(())
     }
 
-    /// Checks a command's result against the invariants of the state machine and of key expiry.
-    ///
-    /// Called only for the first node that applies the command.
-    fn check_new_command(
-        &mut self,
-        host: HostIndex,
-        applied: &AppliedCommand,
-    ) -> Result<(), Violation> {
-        // Check the command's result, such as the versions of the keys that it wrote.
-        let node = self.hosts[host].node().expect("only a running node applies commands");
-        self.raft.checker.machines.check_applied(node, applied)?;
-        self.check_format(host, applied)?;
-
-        // Check that keys expire on time, and count a rare case for the coverage report.
-        let has_expired_key_of_earlier_leader = self.check_key_expiry(applied)?;
-        if has_expired_key_of_earlier_leader {
-            self.run.coverage.count_expiry_under_later_leader();
-        }
-        Ok(())
-    }
-
     /// Passes a response to the sender of the request: a simulated client or the operator.
     fn handle_response(&mut self, index: HostIndex, response: Response) -> Result<(), Violation> {
-        // A request has two ids: the sender's own, and a local id that the node uses. The node
-        // responds with the local id, by which we find the request.
         let local_id = response.request;
         let Some(request) = self.hosts[index].raft.open_requests.remove(&local_id) else {
             return Ok(());
         };
 
-        // If the request has failed, check that it was allowed to fail.
         if let Err(failure) = &response.result {
             self.check_failure_is_justified(index, failure, &request)?;
         }
 
-        // Pass the response on under the sender's id. The sender is either the simulated operator
-        // (an administrator who changes the membership) or the workload (the simulated clients).
         let response = Response { request: request.id, ..response };
-        self.trace_response(index, &response);
+        let outcome = match &response.result {
+            Ok(_) => "done",
+            Err(failure) => failure.outcome.as_str(),
+        };
+        let event = EventKind::Answer { request: request.id.0, how: outcome };
+        self.run.record_and_hash(Some(index), event, request.id.0 ^ outcome.len() as u64);
         if self.raft.operator.has_sent(request.id) {
             self.raft.operator.handle_response(&response, &mut self.run.coverage);
         } else {
@@ -144,25 +136,28 @@ impl World {
         Ok(())
     }
 
-    /// Decides at random whether a packet is dropped, duplicated or delayed. Records the fault.
-    pub(crate) fn choose_raft_packet_fault(
-        &mut self,
-        from: HostIndex,
-        packet_id: Subject,
-        packet: &RaftPacket,
-    ) -> Option<Fault> {
-        // A hello is a packet with which nodes find each other to start a cluster. Hellos are rare,
-        // so we raise their fault rate.
-        let is_hello = matches!(packet, RaftPacket::Hello { .. });
-        let rate_factor = if is_hello { HELLO_FAULT_RATE_FACTOR } else { 1 };
-        let fault = self
-            .run
-            .draw_fault(packet_id, |rates, rng| draw_message_fault(rates, rate_factor, rng))?;
+    /// Sends a packet over the simulated network, which may drop, duplicate or delay it.
+    pub(super) fn send(&mut self, from: HostIndex, packet: RaftPacket) {
+        let to = host_of(packet.to());
+        if to >= self.hosts.count() {
+            return;
+        }
+        let message = RaftMessage::from_packet(&packet);
+        let is_lost = self.network.is_cut(from, to);
+        let event = if is_lost { EventKind::SendLost(message) } else { EventKind::Send(message) };
+        // `mix` gives the send another fingerprint than the receipt of the same message.
+        self.run.record_and_hash(Some(from), event, mix(message.fingerprint()));
 
-        // Count the fault, because it may explain a failed read. Also report it and trace it.
-        self.raft.stability.message_faults += 1;
-        self.run.coverage.count_fault(fault.kind);
-        self.trace_packet_fault(from, packet, fault);
-        Some(fault)
+        let is_hello = matches!(packet, RaftPacket::Hello { .. });
+        let factor = if is_hello { HELLO_FAULT_RATE_FACTOR } else { 1 };
+        let id = self.network.next_message_id(from, to);
+        self.network.send(self.run, from, id, Packet::Raft(packet), |run| {
+            let fault = run.draw_fault(id, |rates, rng| draw_message_fault(rates, factor, rng))?;
+            // The fault may explain a failed read.
+            self.raft.stability.message_faults += 1;
+            run.coverage.count_fault(fault.kind);
+            run.record_and_hash(Some(from), EventKind::Troubled(message, fault), fault.kind as u64);
+            Some(fault)
+        });
     }
 }

@@ -3,10 +3,12 @@
 use bytes::Bytes;
 use plimsoll::storage::{Batch, MemDisk, Recovered, SnapshotMeta, Storage, StorageError};
 
+use super::RaftPart;
 use super::crash::{describe_change, last_index_left_intact_by};
 use crate::promises::{Violation, check_data_was_written, disk_does_not_open, start_violation};
 use crate::trace::EventKind;
-use crate::world::{HostIndex, World, disk_after_failed_open};
+use crate::world::disk_faults::disk_after_failed_open;
+use crate::world::events::HostIndex;
 
 const HOST: HostIndex = 0;
 const SNAPSHOT_DATA: &[u8] = b"state";
@@ -53,14 +55,14 @@ pub(crate) struct ScriptedStorage {
 
 impl ScriptedStorage {
     /// Gives the host an empty disk.
-    pub fn new(world: &mut World) -> Self {
-        world.hosts[HOST].erase_raft_folder();
+    pub fn new(part: &mut RaftPart<'_>) -> Self {
+        part.hosts[HOST].erase_raft_folder();
         Self::default()
     }
 
     /// Returns false if a correct node could not make this call in its current state.
-    pub fn is_possible(&self, event: &StorageEvent, world: &World) -> bool {
-        let member = &world.hosts[HOST].raft;
+    pub fn is_possible(&self, event: &StorageEvent, part: &RaftPart<'_>) -> bool {
+        let member = &part.hosts[HOST].raft;
         let durable = &member.durable;
         match event {
             StorageEvent::Kill | StorageEvent::PowerLoss(_) | StorageEvent::Damage(..) => true,
@@ -87,18 +89,18 @@ impl ScriptedStorage {
         }
     }
 
-    pub fn play(&mut self, event: &StorageEvent, world: &mut World) -> Result<(), Violation> {
-        let line = world.run.steps;
+    pub fn play(&mut self, event: &StorageEvent, part: &mut RaftPart<'_>) -> Result<(), Violation> {
+        let line = part.run.steps;
         match event {
             StorageEvent::Start(fault) => {
-                let result = self.start(*fault, world);
+                let result = self.start(*fault, part);
                 result.map_err(|violation| violation.with_details(&self.losses.join("\n")))?;
             }
-            StorageEvent::Call(call, fault) => self.call(call, *fault, world)?,
-            StorageEvent::Kill => _ = stop(world, "is killed"),
+            StorageEvent::Call(call, fault) => self.call(call, *fault, part)?,
+            StorageEvent::Kill => _ = stop(part, "is killed"),
             StorageEvent::PowerLoss(lost) => {
                 let mut numbers = 0..;
-                stop(world, "loses power").crash(|change| {
+                stop(part, "loses power").crash(|change| {
                     let is_lost = numbers.next().is_some_and(|number| lost.contains(&number));
                     let text = format!("in line {line}, the disk lost {}", describe_change(change));
                     self.losses.extend(is_lost.then_some(text));
@@ -106,8 +108,8 @@ impl ScriptedStorage {
                 });
             }
             StorageEvent::Damage(file, offset) => {
-                if stop(world, "fault: the disk damages a byte").corrupt_byte(file, *offset, 1) {
-                    world.hosts[HOST].raft.damage.has_corrupt_data = true;
+                if stop(part, "fault: the disk damages a byte").corrupt_byte(file, *offset, 1) {
+                    part.hosts[HOST].raft.damage.has_corrupt_data = true;
                     self.losses.push(format!("in line {line}, the disk damaged {file}"));
                 }
             }
@@ -115,11 +117,15 @@ impl ScriptedStorage {
         Ok(())
     }
 
-    fn start(&mut self, fault: Option<CallFault>, world: &mut World) -> Result<(), Violation> {
-        world.trace_remark(HOST, "opens its storage");
+    fn start(
+        &mut self,
+        fault: Option<CallFault>,
+        part: &mut RaftPart<'_>,
+    ) -> Result<(), Violation> {
+        part.run.record_unhashed_text(HOST, "opens its storage");
         self.pending_reset = None;
-        let options = world.run.plan.storage_options();
-        let host = &mut world.hosts[HOST];
+        let options = part.run.plan.storage_options();
+        let host = &mut part.hosts[HOST];
         let disk = host.raft.close_storage();
         arm(disk, fault);
         match (Storage::open(disk.clone(), options), fault) {
@@ -132,10 +138,10 @@ impl ScriptedStorage {
             }
             (_, Some(fault)) => {
                 *disk = disk_after_failed_open(std::mem::take(disk), options);
-                stop(world, fault.effect());
+                stop(part, fault.effect());
             }
             (Err(StorageError::Damaged(_)), None) if host.raft.damage.has_corrupt_data => {
-                world.trace_refused_damaged_disk(HOST);
+                part.trace_refused_damaged_disk(HOST);
             }
             (Err(error), None) => return Err(disk_does_not_open(HOST, &error)),
         }
@@ -146,9 +152,9 @@ impl ScriptedStorage {
         &mut self,
         call: &StorageCall,
         fault: Option<CallFault>,
-        world: &mut World,
+        part: &mut RaftPart<'_>,
     ) -> Result<(), Violation> {
-        let member = &mut world.hosts[HOST].raft;
+        let member = &mut part.hosts[HOST].raft;
         let storage = member.storage.as_mut().expect("only a running process calls its storage");
         arm(storage.disk_mut(), fault);
 
@@ -161,7 +167,7 @@ impl ScriptedStorage {
                 self.pending_reset = None;
                 last_intact_index = last_index_left_intact_by(batch);
                 synced.record_batch(batch);
-                let event = EventKind::disk_write(world.run.steps, synced.last_index);
+                let event = EventKind::disk_write(part.run.steps, synced.last_index);
                 (event, storage.write(batch).and_then(|()| storage.sync()))
             }
             StorageCall::SaveSnapshot(meta @ SnapshotMeta { index, term }) => {
@@ -183,18 +189,21 @@ impl ScriptedStorage {
                 (EventKind::Word("saves its identity"), storage.save_identity(&[byte]))
             }
         };
-        world.run.record_and_hash(Some(HOST), event, synced.last_index);
+        part.run.record_and_hash(Some(HOST), event, synced.last_index);
         let data = self.data_after(call);
         match (result, fault) {
             (Ok(()), None) => (member.durable, self.acknowledged) = (synced, data),
             (Ok(()), Some(CallFault::ErrorIn(_))) => {
                 (member.durable, self.acknowledged) = (synced, data);
-                world.trace_remark(HOST, "fault: a disk operation fails, but the call succeeds");
+                part.run.record_unhashed_text(
+                    HOST,
+                    "fault: a disk operation fails, but the call succeeds",
+                );
             }
             (_, Some(fault)) => {
                 member.durable = member.durable.without_entries_after(last_intact_index);
                 self.interrupted = Some(data);
-                stop(world, fault.effect());
+                stop(part, fault.effect());
             }
             (Err(error), None) => {
                 return Err(start_violation(&format!("a call without a fault fails: {error}")));
@@ -247,7 +256,7 @@ fn arm(disk: &mut MemDisk, fault: Option<CallFault>) {
 }
 
 /// Ends the process if it runs, records `event` in the trace, and returns the disk.
-fn stop<'a>(world: &'a mut World, event: &'static str) -> &'a mut MemDisk {
-    world.trace_remark(HOST, event);
-    world.hosts[HOST].raft.close_storage()
+fn stop<'a>(part: &'a mut RaftPart<'_>, event: &'static str) -> &'a mut MemDisk {
+    part.run.record_unhashed_text(HOST, event);
+    part.hosts[HOST].raft.close_storage()
 }

@@ -6,12 +6,13 @@
 
 use plimsoll::raft::{Failure, FailureReason, Node, Request};
 
-use super::SentRequest;
-use super::member::OpenRequest;
+use super::RaftPart;
 use crate::faults::{Fault, FaultKind};
 use crate::names::NodeName;
 use crate::promises::{READS_SERVED, Violation};
-use crate::world::{Host, HostIndex, World};
+use crate::world::events::{HostIndex, SentRequest};
+use crate::world::host::Host;
+use crate::world::host::raft::OpenRequest;
 
 /// Time without faults and elections after which the cluster counts as stable, in microseconds.
 const STABLE_AFTER_US: u64 = 2_000_000;
@@ -52,15 +53,13 @@ impl Stability {
     }
 }
 
-impl World {
+impl RaftPart<'_> {
     /// Allows reads to fail for the next `STABLE_AFTER_US`, after a disruption such as a crash.
     pub(crate) fn allow_reads_to_fail_briefly(&mut self) {
         self.raft.stability.allow_reads_to_fail_until(self.run.now_us);
     }
 
     pub(super) fn is_read_that_must_succeed(&self, index: HostIndex, sent: &SentRequest) -> bool {
-        // Requests may fail while faults occur, but a stable cluster has to serve reads. We only
-        // demand this if the read gives the node enough time, for example to retry a lost message.
         let is_read = sent.request == Request::Read;
         let has_enough_time = sent.timeout_ms >= READ_TIMEOUT_MIN_MS;
         if !is_read || !has_enough_time {
@@ -96,8 +95,6 @@ impl World {
         failure: &Failure,
         request: &OpenRequest,
     ) -> Result<(), Violation> {
-        // Most requests may fail. We only check reads that arrived while the cluster was healthy,
-        // and that then timed out or found no leader.
         let was_unavailable =
             matches!(failure.reason, FailureReason::Timeout | FailureReason::NoLeader);
         let needs_excuse = request.is_read_that_must_succeed && was_unavailable;
@@ -105,18 +102,15 @@ impl World {
             return Ok(());
         }
 
-        // Even such a read may fail if a crash, an election or the like occurred while it waited.
         if self.raft.stability.was_disrupted_since(request.received_us) {
             return Ok(());
         }
 
-        // It may also fail if too many messages were dropped, duplicated or delayed meanwhile.
         let message_faults = self.raft.stability.message_faults - request.message_faults_at_arrival;
         if message_faults > TOLERATED_MESSAGE_FAULTS {
             return Ok(());
         }
 
-        // Nothing excuses the failure, so it breaks the invariant that reads are served.
         let waited_ms = (self.run.now_us - request.received_us) / 1_000;
         Err(READS_SERVED.broken(format!(
             "{} failed to answer the read request {} within {waited_ms} ms",

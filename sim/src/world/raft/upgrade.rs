@@ -11,14 +11,15 @@ use plimsoll::kv::{Action, NEWEST_FORMAT, Write};
 use plimsoll::raft::{AppliedCommand, Envelope, Node, RaftId, Request};
 use plimsoll::value::{Encoded, Shape};
 
+use super::RaftPart;
 use crate::promises::{Violation, check_readable_by_older_node, check_switched};
 use crate::rng::Rng;
-use crate::world::{HostIndex, World};
+use crate::world::events::HostIndex;
 
 /// Probability that a start upgrades its host, in parts per million.
 const UPGRADES_PER_MILLION: u32 = 500_000;
 
-impl World {
+impl RaftPart<'_> {
     /// Decides whether a node that has just started runs the newer release, and tells the node.
     pub(super) fn maybe_upgrade(&mut self, index: HostIndex, seed: u64) {
         let is_drawn = self.run.plan.is_upgrade() && Rng::new(seed).chance(UPGRADES_PER_MILLION);

@@ -2,30 +2,31 @@
 //!
 //! This module collects the facts. The rules themselves are in [`crate::promises`].
 
+use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::Replica;
 use plimsoll::gossip::ReplicaKind;
 
-use super::REPLICA_KINDS;
+use super::ReplicaPart;
 use crate::promises::{MembersAndClocks, ReplicaChanges, Violation, check_error_counters};
+use crate::replica_workload::REPLICA_KINDS;
 use crate::rng::mix;
-use crate::world::World;
 
-impl World {
+impl ReplicaPart<'_> {
     /// Checks the invariants of a node that has just handled an event.
     pub(super) fn check_replicas(&mut self, host_index: u8) -> Result<(), Violation> {
         let mut just_joined = Vec::new();
-        for replica_kind in REPLICA_KINDS {
-            let changes = self.check_replica(host_index, replica_kind)?;
+        for kind in REPLICA_KINDS {
+            let changes = self.check_replica(host_index, kind)?;
             if changes.has_joined {
-                just_joined.push(replica_kind);
+                just_joined.push(kind);
             }
         }
 
         // A replica that has just joined must have every write that any host considers fully
         // replicated.
-        for replica_kind in just_joined {
+        for kind in just_joined {
             for any_host in self.hosts.indexes() {
-                self.check_fully_replicated_writes(any_host, replica_kind)?;
+                self.check_fully_replicated_writes(any_host, kind)?;
             }
         }
 
@@ -37,23 +38,24 @@ impl World {
     fn check_replica(
         &mut self,
         host_index: u8,
-        replica_kind: ReplicaKind,
+        kind: ReplicaKind,
     ) -> Result<ReplicaChanges, Violation> {
-        // There is nothing to check if the node is down or has stopped the replica.
-        let Some(replica) = self.hosts[host_index].replica(replica_kind) else {
+        let Some(replica) = self.hosts[host_index].replica(kind) else {
             return Ok(ReplicaChanges::default());
         };
         let status = replica.quick_status();
 
-        let changes = self.check_against_client_writes(host_index, replica_kind)?;
+        let changes = self.check_against_client_writes(host_index, kind)?;
         // The highest past clock reading matters only while the replica has writes in progress.
-        self.reset_highest_clock_reading_if_idle(host_index, replica_kind);
+        let host = &mut self.hosts[host_index];
+        if host.is_replica_idle(kind) {
+            host.replicas.highest_clock_reading_during_writes[kind] = UnixMillis(0);
+        }
 
-        // The node must report no internal errors.
         let node = self.hosts[host_index].running_node();
-        check_error_counters(host_index, node, replica_kind, &status)?;
+        check_error_counters(host_index, node, kind, &status)?;
 
-        self.count_replica_situations(host_index, replica_kind, changes, &status);
+        self.count_replica_situations(host_index, kind, changes, &status);
         Ok(changes)
     }
 
@@ -61,25 +63,22 @@ impl World {
     fn check_against_client_writes(
         &mut self,
         host_index: u8,
-        replica_kind: ReplicaKind,
+        kind: ReplicaKind,
     ) -> Result<ReplicaChanges, Violation> {
-        // The data that a replica may hold depends on the cluster's members and on the time.
         let host = &self.hosts[host_index];
         let members_and_clocks = MembersAndClocks {
             listed_nodes: &self.replicas.member_hosts,
             epoch: self.replicas.member_list.epoch,
             wall: host.now(self.run.now_us).wall,
             // A fault can set a clock back, so we also pass the highest past readings.
-            highest_since_write_arrival: host.replicas.highest_clock_reading_during_writes
-                [replica_kind],
+            highest_since_write_arrival: host.replicas.highest_clock_reading_during_writes[kind],
             highest_on_node: host.replicas.highest_clock_reading,
             highest_on_any_node: self.replicas.highest_clock_reading,
         };
-        let replica = host.running_replica(replica_kind);
-        let write_checker = &mut self.replicas.write_checkers[replica_kind];
+        let replica = host.running_replica(kind);
+        let write_checker = &mut self.replicas.write_checkers[kind];
         let changes = write_checker.check_replica(host_index, replica, &members_and_clocks)?;
 
-        // Hash the new data, so that we can compare two runs with the same seed.
         if changes.has_changed {
             self.run.hash = mix(self.run.hash ^ contents_hash(replica));
         }
@@ -90,12 +89,11 @@ impl World {
     pub(super) fn check_fully_replicated_writes(
         &self,
         host_index: u8,
-        replica_kind: ReplicaKind,
+        kind: ReplicaKind,
     ) -> Result<(), Violation> {
-        let Some(replica) = self.hosts[host_index].replica(replica_kind) else { return Ok(()) };
+        let Some(replica) = self.hosts[host_index].replica(kind) else { return Ok(()) };
 
-        // A write that the replica considers fully replicated must have reached every member.
-        let write_checker = &self.replicas.write_checkers[replica_kind];
+        let write_checker = &self.replicas.write_checkers[kind];
         write_checker.check_assumed_replication(host_index, replica, &self.replicas.member_hosts)
     }
 }

@@ -1,4 +1,4 @@
-//! Sends the operations of [`ReplicaWorkload`] to the simulated nodes, and times them out.
+//! Sends the operations of [`ReplicaWorkload`] to the nodes, checks rejections, and times them out.
 //!
 //! A client sends a *burst* of several operations at once, and then waits for a random time. It
 //! uses one node and sometimes changes to another.
@@ -8,20 +8,22 @@
 
 use std::collections::BTreeMap;
 
+use plimsoll::crdt::ReplicaRejection;
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::QualifiedKey;
 
-use super::ReplicaEvent;
+use super::ReplicaPart;
 use crate::choices::Subject;
-use crate::clients::replicas::ReplicaWorkload;
-use crate::clients::replicas::requests::Operation;
 use crate::coverage::Situation;
 use crate::names::NodeName;
-use crate::promises::{OPERATION_ENDS, Violation};
+use crate::promises::{OPERATION_ENDS, REJECTION_IS_JUSTIFIED, Violation};
+use crate::replica_workload::ReplicaWorkload;
+use crate::replica_workload::requests::{Operation, ReplicaRequest};
 use crate::rng::Rng;
 use crate::scenario::Plan;
-use crate::trace::{Payload, Seconds};
-use crate::world::{Summary, World};
+use crate::trace::{EventKind, Payload, Seconds};
+use crate::world::events::ReplicaEvent;
+use crate::world::workload::Summary;
 
 /// Maximum number of unanswered operations to list in a failure report.
 const LISTED_OPERATIONS_MAX: usize = 5;
@@ -44,7 +46,7 @@ pub(crate) struct Clients {
     pub workload: ReplicaWorkload,
     clients: Vec<Client>,
     /// Operations without a response, by their number.
-    pending: BTreeMap<u64, PendingOperation>,
+    pub(super) pending: BTreeMap<u64, PendingOperation>,
     /// Text of each operation by its number, for example `put volatile/k3 (client 2)`.
     operation_descriptions: BTreeMap<u64, String>,
     operation_count: u64,
@@ -53,7 +55,7 @@ pub(crate) struct Clients {
 
 /// Operation that a node has not answered yet.
 #[derive(Clone, Copy, Debug)]
-struct PendingOperation {
+pub(super) struct PendingOperation {
     host_index: u8,
     /// Time at which the client sent the operation, in microseconds.
     sent_us: u64,
@@ -71,7 +73,6 @@ impl Clients {
         let node_count = u8::try_from(plan.nodes).expect("at most 255 nodes");
         let client_count = u8::try_from(plan.clients).expect("at most 255 clients");
 
-        // Assign the clients to the nodes round-robin.
         let new_client = |index| Client { host_index: index % node_count, started_operations: 0 };
         Self {
             workload: ReplicaWorkload::new(plan),
@@ -92,8 +93,8 @@ impl Clients {
     }
 
     /// Returns all keys that the clients use in one kind of replica.
-    pub fn keys(&self, replica_kind: ReplicaKind) -> &[QualifiedKey] {
-        self.workload.keys(replica_kind)
+    pub fn keys(&self, kind: ReplicaKind) -> &[QualifiedKey] {
+        self.workload.keys(kind)
     }
 
     /// Ends an operation with a known outcome. Does nothing if the client has already timed out.
@@ -106,11 +107,6 @@ impl Clients {
 
     pub fn finish_with_unknown_outcome(&mut self, operation_number: u64) {
         self.pending.remove(&operation_number);
-    }
-
-    /// Returns the number of operations without a response.
-    pub fn pending_count(&self) -> usize {
-        self.pending.len()
     }
 
     /// Returns how many operations the clients have sent, and how many have a known outcome.
@@ -144,20 +140,20 @@ impl Clients {
     }
 }
 
-impl World {
+impl ReplicaPart<'_> {
     /// Sends a burst of random operations for a client, and schedules the client's next burst.
     pub(super) fn send_burst(&mut self, client_index: u8) {
         // Clients stop when the faults end, so that the replicas can converge.
-        if self.run.have_faults_ended() {
+        if self.run.have_faults_ended {
             return;
         }
 
-        // The client sends its operations in bursts. Schedule the next one after a random pause.
-        let mut rng = self.rng_for_next_burst(client_index);
+        // The count grows with each burst, so each burst gets different random numbers.
+        let started_operations = self.replicas.clients.client(client_index).started_operations;
+        let mut rng = self.client_rng(client_index, FIRST_BURST_RNG_STREAM + started_operations);
         let pause_ms = rng.between(1, 2 * self.run.plan.burst_period_ms);
-        self.schedule_after(pause_ms * 1_000, ReplicaEvent::ClientBurst { client_index });
+        self.run.schedule_after(pause_ms * 1_000, ReplicaEvent::ClientBurst { client_index });
 
-        // Once in a while, the client moves to another node first.
         if rng.chance(RECONNECT_CHANCE_PER_MILLION) {
             self.connect_to_random_member(client_index, &mut rng);
         }
@@ -173,12 +169,6 @@ impl World {
         self.run.rng_for(Subject::Operation { client: client_index, n: stream_number })
     }
 
-    fn rng_for_next_burst(&self, client_index: u8) -> Rng {
-        // The count grows with each burst, so each burst gets different random numbers.
-        let started_operations = self.replicas.clients.client(client_index).started_operations;
-        self.client_rng(client_index, FIRST_BURST_RNG_STREAM + started_operations)
-    }
-
     fn connect_to_random_member(&mut self, client_index: u8, rng: &mut Rng) {
         let member_hosts: Vec<u8> = self.replicas.member_hosts.iter().copied().collect();
         self.replicas.clients.client_mut(client_index).host_index = rng.pick(&member_hosts);
@@ -186,7 +176,7 @@ impl World {
 
     /// Records that an operation is sent to a node, and returns the number of the operation.
     pub(super) fn begin_operation(&mut self, host_index: u8) -> u64 {
-        let number = self.next_request_number();
+        let number = self.run.next_request_number();
         let clients = &mut self.replicas.clients;
         clients.operation_count += 1;
         clients.pending.insert(number, PendingOperation { host_index, sent_us: self.run.now_us });
@@ -199,35 +189,28 @@ impl World {
         let Client { host_index, started_operations } = *client;
         let number = self.begin_operation(host_index);
 
-        // Draw a random request, and describe it for failure reports.
         let mut rng = self.client_rng(client_index, started_operations);
         let workload = &mut self.replicas.clients.workload;
-        let (replica_kind, request) =
+        let (kind, request) =
             workload.draw_request(&self.run.plan, self.run.now_us, number, &mut rng);
-        let description = format!("{} (client {client_index})", request.text(replica_kind));
+        let description = format!("{} (client {client_index})", request.text(kind));
         self.replicas.clients.operation_descriptions.insert(number, description);
 
         // Send the request. The client gives up a little later than the node's own timeout.
-        let operation = Operation { number, client_index, replica_kind };
-        self.schedule_after(
+        let operation = Operation { number, client_index, replica_kind: kind };
+        self.run.schedule_after(
             REQUEST_DELAY_US,
             ReplicaEvent::ReceiveRequest { host_index, operation, request: Box::new(request) },
         );
-        let timeout_ms = self.operation_timeout_ms() + TIMEOUT_GRACE_MS;
-        self.schedule_after(
+        let timeout_ms = self.run.plan.patience_ms + TIMEOUT_GRACE_MS;
+        self.run.schedule_after(
             timeout_ms * 1_000,
             ReplicaEvent::ClientTimeout { operation_number: number },
         );
     }
 
-    /// Returns the time within which a node must finish an operation, in milliseconds.
-    pub(super) const fn operation_timeout_ms(&self) -> u64 {
-        self.run.plan.patience_ms
-    }
-
     /// Ends an operation whose client has stopped waiting.
     pub(super) fn time_out(&mut self, operation_number: u64) -> Result<(), Violation> {
-        // If the operation is no longer pending, it has ended in time.
         let Some(pending) = self.replicas.clients.pending.remove(&operation_number) else {
             return Ok(());
         };
@@ -241,7 +224,6 @@ impl World {
             return Ok(());
         }
 
-        // A healthy node must respond to every request, so report a violation.
         Err(OPERATION_ENDS.broken(format!(
             "{} has not responded to request {operation_number} ({}), sent at {}",
             NodeName(pending.host_index),
@@ -250,13 +232,88 @@ impl World {
         )))
     }
 
-    /// Handles a client request that cannot reach its node because the node is down.
-    ///
-    /// The request fails, and the client reconnects to a random member.
-    pub(super) fn handle_failed_connection(&mut self, operation: Operation) {
+    /// Executes a client request that has arrived at a simulated node.
+    pub(super) fn receive_replica_request(
+        &mut self,
+        host_index: u8,
+        operation: Operation,
+        request: Box<ReplicaRequest>,
+    ) -> Result<(), Violation> {
+        let host = &mut self.hosts[host_index];
+        if !host.runs_replicas() {
+            self.replicas.clients.finish(operation.number);
+            let client_seed = self.client_rng(operation.client_index, RECONNECT_RNG_STREAM).next();
+            let mut rng = Rng::for_purpose(client_seed, operation.number);
+            self.connect_to_random_member(operation.client_index, &mut rng);
+            return Ok(());
+        }
+        if host.is_paused() {
+            host.postpone(ReplicaEvent::ReceiveRequest { host_index, operation, request }.into());
+            return Ok(());
+        }
+        let received = EventKind::Ask { request: operation.number };
+        let describe = |payload| self.replicas.clients.describe_payload(payload);
+        self.run.record_with_contents(host_index, received, operation.number, describe);
+
+        // The request also fails if a disk error has stopped the replica.
+        if self.hosts[host_index].replica(operation.replica_kind).is_none() {
+            self.replicas.clients.finish(operation.number);
+            return Ok(());
+        }
+
+        match *request {
+            ReplicaRequest::Write { key, change } => {
+                self.write(host_index, operation, &key, change)?;
+            }
+            ReplicaRequest::Get { key } => self.get_and_check(host_index, operation, &key)?,
+            ReplicaRequest::List => self.list_and_check(host_index, operation)?,
+        }
+        Ok(())
+    }
+
+    /// Ends an operation that a replica has rejected, and checks that the rejection is justified.
+    pub(super) fn handle_rejection(
+        &mut self,
+        host_index: u8,
+        operation: Operation,
+        rejection: ReplicaRejection,
+    ) -> Result<(), Violation> {
+        // A success hashes the operation number. Invert it, so that a rejection hashes differently.
+        let hash_input = !operation.number;
+        // The trace shows the outcome "none" for an operation that had no effect.
+        self.run.record_and_hash(
+            Some(host_index),
+            EventKind::Answer { request: operation.number, how: "none" },
+            hash_input,
+        );
         self.replicas.clients.finish(operation.number);
-        let client_seed = self.client_rng(operation.client_index, RECONNECT_RNG_STREAM).next();
-        let mut rng = Rng::for_purpose(client_seed, operation.number);
-        self.connect_to_random_member(operation.client_index, &mut rng);
+
+        let situation = match rejection {
+            ReplicaRejection::Removed => Situation::RefusedRemoved,
+            ReplicaRejection::NotJoined => Situation::RefusedNotJoined,
+            ReplicaRejection::Tombstones => Situation::RefusedByTombstones,
+            ReplicaRejection::Clock(reason) => {
+                self.check_clock_rejection(host_index, operation.replica_kind, reason)?;
+                Situation::RefusedByClock
+            }
+            // The replica believes that a second process is running with the same member id. The
+            // simulator never starts such a process, so this rejection is a bug.
+            ReplicaRejection::Superseded(newer_incarnation) => {
+                return Err(REJECTION_IS_JUSTIFIED.broken(format!(
+                    "{} rejects a write because its member seems to run elsewhere with incarnation {}",
+                    NodeName(host_index),
+                    newer_incarnation.0
+                )));
+            }
+        };
+        self.run.coverage.count_situation(situation);
+        Ok(())
+    }
+}
+
+impl Operation {
+    /// Returns a trace event that records the success of this operation.
+    pub(super) const fn success_event(self) -> EventKind {
+        EventKind::Answer { request: self.number, how: "done" }
     }
 }

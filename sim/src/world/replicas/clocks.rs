@@ -8,19 +8,19 @@
 //! This module tracks which reports a replica has received. It then checks that a replica rejects
 //! writes only with a reason, and does not expire values too early.
 
-use std::collections::BTreeMap;
-
 use plimsoll::clock::{Now, UnixMillis};
 use plimsoll::crdt::MemberId;
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::hlc::ClockRejection;
 use plimsoll::limits::CLOCK_REPORT_MS_MAX;
 
-use super::GossipPacket;
-use super::REPLICA_KINDS;
+use super::ReplicaPart;
 use crate::names::NodeName;
 use crate::promises::{NO_EARLY_CRDT_EXPIRY, REJECTION_IS_JUSTIFIED, Violation};
-use crate::world::{WALL_START_MS, World};
+use crate::replica_workload::REPLICA_KINDS;
+use crate::trace::WALL_START_MS;
+use crate::world::gossip_packet::GossipPacket;
+use crate::world::host::replicas::ClockReports;
 
 /// A message counts as delayed if it travels for longer than this many microseconds.
 const TIMELY_TRANSIT_US_MAX: u64 = 200_000;
@@ -33,22 +33,6 @@ const DRIFT_MS_MAX: u64 = CLOCK_REPORT_MS_MAX * DRIFT_PERCENT_MAX / 100;
 /// The replica may keep an older reading instead of the new one, but only one with at least half of
 /// its lifetime left. A fast clock shortens that time a little.
 const CLOCK_KNOWN_US_MIN: u64 = (CLOCK_REPORT_MS_MAX / 2 - DRIFT_MS_MAX) * 1_000;
-
-/// Tracks the clock reports that one replica has received from its peers.
-///
-/// Every [`Envelope`](plimsoll::crdt::Envelope) between replicas is a clock report, because it
-/// carries the sender's current time.
-#[derive(Clone, Debug, Default)]
-pub(super) struct ClockReports {
-    /// Arrival time of each peer's last message that was not delayed, in microseconds.
-    ///
-    /// Outdated messages are left out, because the receiving replica may ignore them.
-    timely_arrivals_us: BTreeMap<MemberId, u64>,
-    /// Arrival time of each peer's last delayed message, in microseconds.
-    delayed_arrivals_us: BTreeMap<MemberId, u64>,
-    /// Largest amount by which a sender's clock was ahead of the true time, in milliseconds.
-    largest_clock_lead_ms: u64,
-}
 
 impl ClockReports {
     /// Returns true if the old time in a delayed message may make a peer's clock seem slow.
@@ -68,7 +52,7 @@ impl ClockReports {
     }
 }
 
-impl World {
+impl ReplicaPart<'_> {
     /// Returns the time that a correct wall clock shows.
     pub(super) const fn true_wall_time(&self) -> UnixMillis {
         UnixMillis(WALL_START_MS + self.run.now_us / 1_000)
@@ -83,28 +67,15 @@ impl World {
         // cluster, on this host, and for each replica during its current writes.
         self.replicas.highest_clock_reading = self.replicas.highest_clock_reading.max(now.wall);
         host.replicas.highest_clock_reading = host.replicas.highest_clock_reading.max(now.wall);
-        for replica_kind in REPLICA_KINDS {
-            let highest = &mut host.replicas.highest_clock_reading_during_writes[replica_kind];
+        for kind in REPLICA_KINDS {
+            let highest = &mut host.replicas.highest_clock_reading_during_writes[kind];
             *highest = now.wall.max(*highest);
         }
         now
     }
 
-    /// Resets the highest clock reading for a replica's writes, if no write is in progress.
-    pub(super) fn reset_highest_clock_reading_if_idle(
-        &mut self,
-        host_index: u8,
-        replica_kind: ReplicaKind,
-    ) {
-        let host = &mut self.hosts[host_index];
-        if host.is_replica_idle(replica_kind) {
-            host.replicas.highest_clock_reading_during_writes[replica_kind] = UnixMillis(0);
-        }
-    }
-
     /// Records the arrival of a message that reports the time on its sender's clock.
     pub(super) fn record_clock_report(&mut self, packet: &GossipPacket) {
-        // Only messages from replicas report the time on the sender's clock.
         let Some(sender) = packet.sending_replica else { return };
         let now_us = self.run.now_us;
         let is_delayed = now_us > packet.sent_us + TIMELY_TRANSIT_US_MAX;
@@ -112,7 +83,6 @@ impl World {
         let receiver = &mut self.hosts[packet.receiver()];
         let reports = &mut receiver.replicas.observed.clock_reports[packet.replica_kind()];
 
-        // Track how far any sender's clock was ahead of the true time.
         reports.largest_clock_lead_ms =
             reports.largest_clock_lead_ms.max(packet.sender_clock_ahead_by_ms);
 
@@ -134,7 +104,7 @@ impl World {
 
         // It is also outdated if the two nodes use different versions (epochs) of the member list.
         let sender_epoch = packet.header.member_list_epoch;
-        let receiver_epoch = self.hosts[packet.receiver()].replicas.disk.metadata.member_list.epoch;
+        let receiver_epoch = self.hosts[packet.receiver()].replicas.disk.list_epoch();
         !is_sender_still_running || sender_epoch != receiver_epoch
     }
 
@@ -150,8 +120,8 @@ impl World {
     ///
     /// Either the simulator has really changed a clock, or a message has arrived so late that its
     /// sender's clock seems slow.
-    fn has_reason_to_doubt_clock(&self, host_index: u8, replica_kind: ReplicaKind) -> bool {
-        let reports = &self.hosts[host_index].replicas.observed.clock_reports[replica_kind];
+    fn has_reason_to_doubt_clock(&self, host_index: u8, kind: ReplicaKind) -> bool {
+        let reports = &self.hosts[host_index].replicas.observed.clock_reports[kind];
         self.replicas.has_changed_clocks || reports.may_make_clock_seem_slow(self.run.now_us)
     }
 
@@ -159,19 +129,24 @@ impl World {
     pub(super) fn check_clock_rejection(
         &mut self,
         host_index: u8,
-        replica_kind: ReplicaKind,
+        kind: ReplicaKind,
         rejection: ClockRejection,
     ) -> Result<(), Violation> {
         let now = self.read_clock(host_index);
         let is_justified = match rejection {
             // The write's timestamp would be too far in the future. This can happen only if a clock
             // is wrong, or seems wrong.
-            ClockRejection::Ahead { .. } => {
-                self.has_reason_to_doubt_clock(host_index, replica_kind)
-            }
-            // The replica has run out of the timestamps that it reserves in advance.
+            ClockRejection::Ahead { .. } => self.has_reason_to_doubt_clock(host_index, kind),
             ClockRejection::Unreserved => {
-                self.may_lack_reserved_timestamps(host_index, replica_kind, now)
+                // A node reserves timestamps in advance, by saving an upper limit on disk. It can run out
+                // while it waits for a higher limit, or while its disk or its clock prevents one.
+                let host = &self.hosts[host_index];
+                let wants_higher_limit = host.running_node().wanted_reservation(now).is_some();
+                let is_blocked_by_disk = host.replicas.disk.persister().is_saving_timestamp_limit()
+                    || host.replicas.disk.has_failed();
+                let is_blocked_by_clock = !self.trusts_own_clock(host_index)
+                    && host.replica(kind).is_some_and(|replica| !replica.can_check_clock(now));
+                wants_higher_limit || is_blocked_by_disk || is_blocked_by_clock
             }
         };
         if is_justified {
@@ -183,29 +158,6 @@ impl World {
         )))
     }
 
-    /// Returns true if a replica may have used up the timestamps that it has reserved on disk.
-    fn may_lack_reserved_timestamps(
-        &self,
-        host_index: u8,
-        replica_kind: ReplicaKind,
-        now: Now,
-    ) -> bool {
-        // A node reserves timestamps in advance, by saving an upper limit on disk. It can run out
-        // while it waits for a higher limit, or while its disk or its clock prevents one.
-        let host = &self.hosts[host_index];
-        let wants_higher_limit = host.running_node().wanted_reservation(now).is_some();
-        let is_blocked_by_disk =
-            host.replicas.disk.has_queued_metadata() || host.replicas.disk.has_failed();
-        let is_blocked_by_clock = self.is_unsure_of_time(host_index, replica_kind, now);
-        wants_higher_limit || is_blocked_by_disk || is_blocked_by_clock
-    }
-
-    /// Returns true if a replica doubts its clock, and cannot compare it with the clock of a peer.
-    fn is_unsure_of_time(&self, host_index: u8, replica_kind: ReplicaKind, now: Now) -> bool {
-        let Some(replica) = self.hosts[host_index].replica(replica_kind) else { return false };
-        !self.trusts_own_clock(host_index) && !replica.can_check_clock(now)
-    }
-
     /// Checks that a node with a fast clock does not expire values too early.
     ///
     /// We check only the in-memory replica, which expires values at once. The on-disk replica waits
@@ -214,11 +166,9 @@ impl World {
         let host = &self.hosts[host_index];
         let Some(replica) = host.replica(ReplicaKind::Volatile) else { return Ok(()) };
 
-        // The replica has expired all values with deadlines up to its expiry clock.
         let expired_until = replica.map().expiry_clock();
         let has_expired_more = expired_until > host.replicas.observed.last_checked_expiry;
 
-        // A replica with a fast clock must not expire values far ahead of its peers' clocks.
         if has_expired_more
             && let Some(latest_allowed) = self.latest_expiry_allowed_by_peers(host_index)
             && expired_until > latest_allowed
@@ -237,10 +187,9 @@ impl World {
     ///
     /// Returns None if no peer has recently reported its clock.
     fn latest_expiry_allowed_by_peers(&self, host_index: u8) -> Option<UnixMillis> {
-        // The peers restrict expiry only if one of them has recently reported its clock.
         let host = &self.hosts[host_index];
         let reports = &host.replicas.observed.clock_reports[ReplicaKind::Volatile];
-        let members = &host.replicas.disk.metadata.member_list.members;
+        let members = &host.replicas.disk.persister().metadata_on_disk().member_list.members;
         let knows_any_clock = members.iter().any(|id| reports.knows_clock_of(*id, self.run.now_us));
         if !knows_any_clock {
             return None;

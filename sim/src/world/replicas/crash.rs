@@ -6,14 +6,34 @@
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::storage::Storage;
 
-use super::host::DiskQueue;
+use super::ReplicaPart;
 use crate::coverage::Situation;
 use crate::trace::{Crash, EventKind};
-use crate::world::{DiskCrash, World};
+use crate::world::disk_faults::DiskCrash;
+use crate::world::events::HostIndex;
+use crate::world::host::replicas::DiskQueue;
 
-impl World {
+/// Crash of a process whose replicas have ended, and whose Raft member has yet to end.
+pub(crate) struct ProcessCrash {
+    pub host: HostIndex,
+    pub disk: DiskCrash,
+    /// Time until the node starts again, or None if it stays down.
+    pub restart_delay_us: Option<u64>,
+}
+
+impl ReplicaPart<'_> {
+    /// Crashes a node, unless it is down.
+    ///
+    /// A Raft member on the host ends when the current call of this part returns, so until then
+    /// the caller may only schedule and cancel events.
+    pub(crate) fn crash(&mut self, host: HostIndex, seed: u64, restart_delay_us: Option<u64>) {
+        let Some(disk) = self.hosts[host].crash(self.run, seed, restart_delay_us) else { return };
+        self.crash_replicas(host, &disk);
+        self.replicas.crash = Some(ProcessCrash { host, disk, restart_delay_us });
+    }
+
     /// Stops the CRDT replicas of a crashed node, and records what the crash has lost.
-    pub(crate) fn crash_replicas(&mut self, host_index: u8, crash: &DiskCrash) {
+    fn crash_replicas(&mut self, host_index: u8, crash: &DiskCrash) {
         let host = &mut self.hosts[host_index];
         if !host.runs_replicas() {
             return;
@@ -26,29 +46,25 @@ impl World {
             self.replicas.clients.finish_with_unknown_outcome(operation_number);
         }
 
-        // The in-memory replica loses all of its data.
         self.record_data_loss(host_index, ReplicaKind::Volatile);
 
-        // Record the crash, both for the check that reruns are identical and for failure reports.
         self.run.add_to_hash(crash.seed);
         self.trace_replica_crash(host_index, crash.is_power_lost);
 
-        // The process never finishes its queued disk operations.
         self.hosts[host_index].replicas.disk.queue = DiskQueue::default();
     }
 
     /// Adds a node's crash to the event trace, and shows how much of its log the crash has lost.
     fn trace_replica_crash(&mut self, host_index: u8, is_power_lost: bool) {
         let Some(kept) = self.last_log_index_on_disk(host_index) else {
-            self.trace_crash_with_unreadable_disk(host_index);
+            self.run.record_unhashed_text(host_index, "ends, and its disk cannot be opened");
             return;
         };
 
-        // Show what the crash has lost: the last log index that the disk has kept, the last one
-        // written, and the last one still queued in memory (0 if none).
         let disk = &self.hosts[host_index].replicas.disk;
-        let written = kept.max(disk.last_unsynced_log_index().unwrap_or(0));
-        let in_memory = disk.last_queued_log_index().unwrap_or(0);
+        let unsynced = disk.queue.unsynced.as_ref();
+        let written = kept.max(unsynced.map_or(0, |(unsynced, _)| unsynced.last_index()));
+        let in_memory = disk.persister().last_queued_index();
 
         let crash = Crash { is_power_lost, in_memory, written, kept };
         self.run.record(Some(host_index), EventKind::Crash(crash));
@@ -65,8 +81,8 @@ impl World {
     }
 
     /// Records that a replica has lost its data, so that the checks stop expecting it there.
-    pub(super) fn record_data_loss(&mut self, host_index: u8, replica_kind: ReplicaKind) {
-        self.replicas.write_checkers[replica_kind]
+    pub(super) fn record_data_loss(&mut self, host_index: u8, kind: ReplicaKind) {
+        self.replicas.write_checkers[kind]
             .record_lost_state(host_index, &self.replicas.member_hosts);
     }
 }

@@ -1,246 +1,208 @@
 //! Disk operations of the replicas: write, sync and save a snapshot.
 //!
-//! The replicas perform one write at a time. The node saves its metadata first, and then all queued
-//! records in one batch. New records wait while a batch is being written and synced. An operation
-//! may fail, find the disk full, or be interrupted by a power failure. Even a skipped write draws a
-//! fault, so that existing seeds keep producing the same faults.
+//! The production [`Persister`](plimsoll::gossip::folder::Persister) decides what to save. Each step
+//! of its commands is an event, which may fail, find the disk full, or be interrupted by a power
+//! failure.
 //!
 //! After a failed operation, the node either ends or continues without its durable replica. In both
 //! cases, it tries to record the failure on the disk. The next start then uses the remaining data
 //! only to begin a new incarnation of the replica, which fetches missing data from other members.
 
-use bytes::Bytes;
-use plimsoll::crdt::{MemberList, Replica};
 use plimsoll::gossip::ReplicaKind;
-use plimsoll::storage::{
-    Batch, MemDisk, SnapshotMeta, Storage, StorageError, StorageOptions, StoredEntry,
-};
+use plimsoll::gossip::folder::{DiskCommand, DiskEvent, LogWrite, Progress};
+use plimsoll::storage::StorageError;
 
-use super::REPLICA_KINDS;
-use super::ReplicaProcessEvent;
-use super::host::{DiskQueue, ReplicaFolder, UnsyncedBatch};
-use super::metadata::ReplicaMetadata;
-use crate::choices::Subject;
+use super::ReplicaPart;
 use crate::coverage::Situation;
 use crate::faults::{Fault, FaultKind};
-use crate::promises::Violation;
-use crate::world::{
-    DOWN_MIN_MS, Host, ProcessEvent, RARE_OPERATION_FAULT_FACTOR, SNAPSHOT_DURATION_FACTOR, World,
-    write_delay_us,
+use crate::promises::{Violation, check_record_is_synced};
+use crate::replica_workload::REPLICA_KINDS;
+use crate::trace::EventKind;
+use crate::world::disk_faults::{
+    DOWN_MIN_MS, RARE_OPERATION_FAULT_FACTOR, SNAPSHOT_DURATION_FACTOR, write_delay_us,
 };
+use crate::world::events::{ProcessEvent, ReplicaProcessEvent};
+use crate::world::host::replicas::DiskQueue;
+use crate::world::run::HashedEvent;
 
 /// Multiplier for the chance of an injected fault during an ordinary disk write.
 const NORMAL_FAULT_RATE: u32 = 1;
-/// Term of a CRDT replica's log entries if the replica is not running. The log format needs one.
-const NO_TERM: u64 = 0;
-/// Value of a log entry's `kind` field, which Raft needs and CRDT replicas ignore.
-const UNUSED_ENTRY_KIND: u8 = 0;
 /// Chance per million that the simulator keeps a snapshot as a backup.
 const BACKUP_CHANCE_PER_MILLION: u32 = 300_000;
 
-impl World {
-    /// Queues a disk write that reserves more timestamps for a node's writes, if it is running out.
-    pub(super) fn queue_higher_timestamp_limit(&mut self, host_index: u8) {
+impl ReplicaPart<'_> {
+    /// Lets the persister save a node's new records, and reserve timestamps before they run out.
+    pub(super) fn queue_changes_for_disk(&mut self, host_index: u8) {
         let now = self.read_clock(host_index);
-        let host = &mut self.hosts[host_index];
-        let Some(node) = &host.replicas.node else { return };
-
-        // A node uses only timestamps below a limit on its disk, so that it never reuses one after
-        // a restart. It asks for a higher limit when its clock gets close to the current one.
-        let Some(new_limit) = node.wanted_reservation(now) else { return };
-        let metadata = host.replicas.disk.queue_metadata();
-        metadata.timestamp_limit = metadata.timestamp_limit.max(new_limit);
-
-        let highest_in_cluster = &mut self.replicas.highest_timestamp_limit;
-        *highest_in_cluster = new_limit.max(*highest_in_cluster);
+        let replicas = &mut self.hosts[host_index].replicas;
+        let Some(node) = &mut replicas.node else { return };
+        let persister = replicas.disk.persister_mut();
+        if !persister.is_saving_timestamp_limit()
+            && let Some(new_limit) = node.wanted_reservation(now)
+        {
+            persister.raise_timestamp_limit(new_limit);
+            let highest_in_cluster = &mut self.replicas.highest_timestamp_limit;
+            *highest_in_cluster = new_limit.max(*highest_in_cluster);
+        }
+        persister.save_changes(node);
     }
 
-    /// Schedules the next disk write if data is queued and the disk is idle.
+    /// Schedules the next disk command if one is queued and the disk is idle.
     pub(super) fn schedule_replica_write(&mut self, host_index: u8) {
         let host = &mut self.hosts[host_index];
         let disk = &host.replicas.disk;
-        let has_queued_data = disk.has_queued_metadata() || !disk.queue.records.is_empty();
         let can_write = host.runs_replicas() && !disk.queue.is_busy && !disk.has_failed();
-        if has_queued_data && can_write {
+        if can_write && disk.persister().has_commands() {
             host.replicas.disk.queue.is_busy = true;
             let delay_us = write_delay_us(host.disk_faults.delay_us);
-            self.schedule_for_process(host_index, delay_us, ReplicaProcessEvent::DiskWrite);
+            self.run.schedule_for_process(host_index, delay_us, ReplicaProcessEvent::DiskWrite);
         }
     }
 
-    /// Performs a node's next queued disk write. Metadata takes priority over log records.
+    /// Executes a node's next disk command, or its first step.
     pub(super) fn write_to_disk(&mut self, host_index: u8) -> Result<(), Violation> {
-        // Decide at random whether this write fails.
-        let operation_id = self.run.next_disk_operation(host_index);
-        let fault = self.run.draw_disk_fault(host_index, operation_id, NORMAL_FAULT_RATE);
-
         // The disk may have failed since this write was scheduled.
         let disk = &mut self.hosts[host_index].replicas.disk;
         if disk.has_failed() {
             return Ok(());
         }
-        disk.inject_fault(fault);
-
-        // Queued metadata goes before queued log records.
-        match disk.queue.metadata.take() {
-            Some(metadata) => self.save_metadata(host_index, metadata, fault),
-            None => {
-                let sync_duration_us = self.run.disk_duration_us(operation_id);
-                self.write_records(host_index, sync_duration_us, fault)
+        match disk.persister_mut().poll_command().expect("a command was queued") {
+            DiskCommand::SaveMetadata(metadata) => {
+                let fault = self.run.draw_next_disk_fault(host_index, NORMAL_FAULT_RATE);
+                disk.inject_fault(fault);
+                disk.queue.is_busy = false;
+                let saved = metadata.save(disk.storage_mut());
+                let result = saved.map(|()| DiskEvent::MetadataSaved(metadata));
+                self.handle_disk_result(host_index, result, fault)
+            }
+            DiskCommand::Write(write) => self.write_log(host_index, write),
+            DiskCommand::SaveSnapshot(source) => {
+                disk.queue.snapshot_job = Some(source);
+                disk.queue.is_busy = false;
+                let duration_us = SNAPSHOT_DURATION_FACTOR * self.run.plan.disk_us_max
+                    + self.hosts[host_index].disk_faults.delay_us;
+                self.run.schedule_for_process(
+                    host_index,
+                    duration_us,
+                    ReplicaProcessEvent::SaveSnapshot,
+                );
+                self.schedule_replica_write(host_index);
+                Ok(())
             }
         }
     }
 
-    /// Saves a node's timestamp limit and member list to disk, and then passes them to the node.
-    fn save_metadata(
-        &mut self,
-        host_index: u8,
-        metadata: ReplicaMetadata,
-        injected_fault: Option<Fault>,
-    ) -> Result<(), Violation> {
-        // No separate sync follows this write, so the disk is free for the next one.
-        let disk = &mut self.hosts[host_index].replicas.disk;
-        disk.mark_idle();
-        if let Err(error) = metadata.save(disk.storage_mut()) {
-            return self.handle_replica_storage_error(host_index, &error, injected_fault);
+    /// Writes a change to a node's log, and schedules its sync.
+    fn write_log(&mut self, host_index: u8, write: LogWrite) -> Result<(), Violation> {
+        if matches!(write, LogWrite::ReplaceLog(_)) {
+            self.save_replica_snapshot(host_index)?;
         }
-        let has_member_list_changed = disk.metadata.member_list != metadata.member_list;
-        disk.metadata = metadata.clone();
-
-        if has_member_list_changed {
-            self.run.coverage.count_situation(Situation::ListTaken);
-            // Test that messages from before the change do not confuse the node.
-            self.deliver_outdated_messages(host_index, &metadata.member_list);
-        }
-        self.trace_saved_metadata(host_index, &metadata);
-
-        // The node may act on the metadata only now that a crash can no longer undo it.
-        self.apply_saved_metadata(host_index, &metadata)
-    }
-
-    /// Delivers held-back messages to a node that has just switched to a new member list.
-    fn deliver_outdated_messages(&mut self, host_index: u8, new_list: &MemberList) {
-        // Each host draws its own delays for the messages.
-        let shared_seed = self.rng_for_member_list(new_list.epoch).next();
-        let host_seed = shared_seed ^ u64::from(host_index);
-        self.deliver_held_messages(host_index, host_seed);
-    }
-
-    fn apply_saved_metadata(
-        &mut self,
-        host_index: u8,
-        metadata: &ReplicaMetadata,
-    ) -> Result<(), Violation> {
-        self.call_replicas(host_index, |node, now| {
-            // The saved limit reserves all earlier timestamps for the writes of this node.
-            node.reserve(metadata.timestamp_limit);
-            node.set_list(&metadata.member_list, now);
-        })?;
-
-        // If a member was removed, the node may now consider more writes fully replicated. Check
-        // that these writes have really reached all remaining members.
-        for replica_kind in REPLICA_KINDS {
-            self.check_fully_replicated_writes(host_index, replica_kind)?;
-        }
-        Ok(())
-    }
-
-    /// Appends a node's queued changes to its log on disk, and schedules a disk sync.
-    fn write_records(
-        &mut self,
-        host_index: u8,
-        sync_duration_us: u64,
-        injected_fault: Option<Fault>,
-    ) -> Result<(), Violation> {
+        // A failure of that older snapshot has closed the storage.
         let host = &mut self.hosts[host_index];
-        let Some(&(last_record_number, _)) = host.replicas.disk.queue.records.back() else {
-            // There is nothing to write.
-            host.replicas.disk.mark_idle();
+        let disk = &mut host.replicas.disk;
+        if disk.storage.is_none() {
             return Ok(());
+        }
+
+        let operation_id = self.run.next_disk_operation(host_index);
+        let fault = self.run.draw_disk_fault(host_index, operation_id, NORMAL_FAULT_RATE);
+        disk.inject_fault(fault);
+        let unsynced = match write.write_to(disk.storage_mut()) {
+            Ok(unsynced) => unsynced,
+            Err(error) => return self.handle_replica_storage_error(host_index, &error, fault),
         };
-        if let Err(error) = host.append_queued_records_to_log() {
-            return self.handle_replica_storage_error(host_index, &error, injected_fault);
-        }
+        let last_index = unsynced.last_index();
+        let event = EventKind::disk_write(last_index, last_index);
+        self.run.record_and_hash(Some(host_index), event, last_index);
 
-        // Schedule the sync. An injected fault may strike only then, so we remember it.
-        host.replicas.disk.queue.unsynced =
-            Some(UnsyncedBatch { last_record_number, injected_fault });
-        let sync_delay_us = sync_duration_us + host.disk_faults.delay_us;
-        self.schedule_for_process(host_index, sync_delay_us, ReplicaProcessEvent::DiskSync);
-
-        self.trace_replica_write(host_index, last_record_number);
+        // An injected fault may strike only in the sync, so we remember it.
+        disk.queue.unsynced = Some((unsynced, fault));
+        let sync_delay_us = self.run.disk_duration_us(operation_id) + host.disk_faults.delay_us;
+        self.run.schedule_for_process(host_index, sync_delay_us, ReplicaProcessEvent::DiskSync);
         Ok(())
     }
 
-    /// Syncs the replicas' folder, and notifies the node that its written records are durable.
+    /// Syncs the change that a node has written to its log.
     pub(super) fn sync_disk(&mut self, host_index: u8) -> Result<(), Violation> {
-        // A disk failure may have discarded the batch since it was written.
+        // A disk failure may have discarded the change since it was written.
         let disk = &mut self.hosts[host_index].replicas.disk;
-        let Some(batch) = disk.queue.unsynced.take() else { return Ok(()) };
-
-        // Sync the batch, and preallocate a spare log file if needed.
-        let storage = disk.storage_mut();
-        if let Err(error) = storage.sync().and_then(|()| storage.make_spare()) {
-            return self.handle_replica_storage_error(host_index, &error, batch.injected_fault);
+        let Some((unsynced, fault)) = disk.queue.unsynced.take() else { return Ok(()) };
+        disk.queue.is_busy = false;
+        let last_index = unsynced.last_index();
+        let result = unsynced.sync(disk.storage_mut());
+        if result.is_ok() {
+            self.run.trace_disk_sync(host_index, last_index);
         }
-        disk.mark_idle();
-        self.trace_disk_sync(host_index, batch.last_record_number);
-
-        // The records are durable now. Notify the node, and the clients that are waiting for them.
-        self.call_replicas(host_index, |node, now| {
-            node.handle_durable(batch.last_record_number, now)
-        })?;
-        self.acknowledge_durable_writes(host_index, batch.last_record_number)?;
-        self.schedule_snapshot_if_due(host_index);
-        Ok(())
+        self.handle_disk_result(host_index, result, fault)
     }
 
-    /// Schedules a snapshot of the durable replica if its log has grown too large.
-    fn schedule_snapshot_if_due(&mut self, host_index: u8) {
-        let host = &mut self.hosts[host_index];
-        let queue = &mut host.replicas.disk.queue;
-        let is_log_too_large = queue.bytes_since_snapshot > self.run.plan.record_bytes_max;
-        if !is_log_too_large || queue.has_scheduled_snapshot {
-            return;
-        }
-        queue.has_scheduled_snapshot = true;
-
-        // Saving a snapshot takes several times as long as the slowest ordinary disk operation.
-        let normal_duration_us = SNAPSHOT_DURATION_FACTOR * self.run.plan.disk_us_max;
-        let duration_us = normal_duration_us + host.disk_faults.delay_us;
-        self.schedule_for_process(host_index, duration_us, ReplicaProcessEvent::SaveSnapshot);
-    }
-
-    /// Saves a snapshot of the durable replica, and compacts its log.
+    /// Ends the snapshot that a node is saving in the background, if any, and compacts its log.
     pub(super) fn save_replica_snapshot(&mut self, host_index: u8) -> Result<(), Violation> {
-        // Decide at random whether saving fails. Snapshots are rare, so we raise the chance.
+        let disk = &mut self.hosts[host_index].replicas.disk;
+        let Some(source) = disk.queue.snapshot_job.take() else { return Ok(()) };
         let operation_id = self.run.next_disk_operation(host_index);
         let fault = self.run.draw_disk_fault(host_index, operation_id, RARE_OPERATION_FAULT_FACTOR);
+        disk.inject_fault(fault);
 
-        // The disk may have failed since this snapshot was scheduled.
-        let host = &mut self.hosts[host_index];
-        if host.replicas.disk.has_failed() {
-            return Ok(());
+        // Keep some snapshots, so that a later fault can restore the node to an outdated state.
+        if self.run.rng_for(operation_id).chance(BACKUP_CHANCE_PER_MILLION) {
+            disk.backup = Some(source.replica.snapshot().1);
         }
-        host.replicas.disk.inject_fault(fault);
-
-        let replica = host.running_replica(ReplicaKind::Durable);
-        let (meta, bytes) = encode_snapshot(replica, host.replicas.disk.log_index_offset);
-        if let Err(error) = host.replicas.disk.save_snapshot_and_compact_log(meta, &bytes) {
-            return self.handle_replica_storage_error(host_index, &error, fault);
-        }
-
-        self.maybe_keep_as_backup(host_index, operation_id, bytes);
-        self.run.coverage.count_situation(Situation::SnapshotTaken);
-        self.trace_saved_snapshot(host_index, meta.index);
-        Ok(())
+        let storage = disk.storage_mut();
+        let saved = source.save(&mut storage.borrowed_snapshot_saver());
+        let result = saved.and_then(|saved| saved.compact_log(storage));
+        self.handle_disk_result(host_index, result, fault)
     }
 
-    fn maybe_keep_as_backup(&mut self, host_index: u8, operation_id: Subject, snapshot: Bytes) {
-        // Keep some snapshots, so that a later fault can restore the node to an outdated state.
-        let mut rng = self.run.rng_for(operation_id);
-        if rng.chance(BACKUP_CHANCE_PER_MILLION) {
-            self.hosts[host_index].replicas.disk.backup = Some(snapshot);
+    /// Passes the end of a disk command to the persister, and acknowledges the durable writes.
+    fn handle_disk_result(
+        &mut self,
+        host_index: u8,
+        result: Result<DiskEvent, StorageError>,
+        fault: Option<Fault>,
+    ) -> Result<(), Violation> {
+        let event = match result {
+            Ok(event) => event,
+            Err(error) => return self.handle_replica_storage_error(host_index, &error, fault),
+        };
+        if let DiskEvent::SnapshotSaved(saved) | DiskEvent::LogReplaced(saved) = &event {
+            self.run.coverage.count_situation(Situation::SnapshotTaken);
+            self.run.trace_saved_snapshot(host_index, saved.meta.index);
+        } else if let DiskEvent::MetadataSaved(metadata) = &event {
+            let event = EventKind::Detail("has saved its clock range and member list");
+            self.run.record_and_hash(Some(host_index), event, metadata.reserved_until.0);
+        }
+
+        let now = self.read_clock(host_index);
+        let replicas = &mut self.hosts[host_index].replicas;
+        let node = replicas.node.as_mut().expect("only a running node writes");
+        let synced_index = match &event {
+            DiskEvent::RecordsSaved { last_index } => *last_index,
+            DiskEvent::LogReplaced(snapshot) => snapshot.meta.index,
+            _ => 0,
+        };
+        let progress = replicas.disk.persister_mut().handle_event(event, node, now);
+        if let Progress::RecordsDurable(record) = progress {
+            let synced = synced_index.saturating_sub(replicas.disk.log_index_offset);
+            check_record_is_synced(host_index, record, synced)?;
+        }
+        if progress == (Progress::MetadataInUse { is_list_new: true }) {
+            // Test that messages from before the change do not confuse the node.
+            self.run.coverage.count_situation(Situation::ListTaken);
+            let epoch = replicas.disk.list_epoch();
+            let seed = self.rng_for_member_list(epoch).next() ^ u64::from(host_index);
+            self.deliver_held_messages(host_index, seed);
+        }
+        self.process_replica_outputs(host_index)?;
+
+        match progress {
+            Progress::RecordsDurable(record) => self.acknowledge_durable_writes(host_index, record),
+            // If a member was removed, the node may now consider more writes fully replicated.
+            // Check that these writes have really reached all remaining members.
+            Progress::MetadataInUse { .. } => REPLICA_KINDS
+                .into_iter()
+                .try_for_each(|kind| self.check_fully_replicated_writes(host_index, kind)),
+            Progress::ReplicaStarted | Progress::LogCompacted => Ok(()),
         }
     }
 
@@ -258,7 +220,8 @@ impl World {
         // After a power failure, the node has no chance to react.
         let is_power_failure = fault.is_some_and(|fault| fault.kind == FaultKind::CrashInWrite);
         if is_power_failure {
-            return self.restart_after_disk_error(host_index, fault);
+            self.restart_after_disk_error(host_index, fault);
+            return Ok(());
         }
 
         // After any other error, the node stops using its disk.
@@ -267,18 +230,15 @@ impl World {
 
         // Some faults restart the node at once. In the final, fault-free phase of the simulation,
         // the node always restarts, so that it can recover.
-        if causes_restart(fault) || self.run.have_faults_ended() {
-            return self.restart_after_disk_error(host_index, fault);
+        if causes_restart(fault) || self.run.have_faults_ended {
+            self.restart_after_disk_error(host_index, fault);
+            return Ok(());
         }
         self.run_without_disk_then_crash(host_index, fault)
     }
 
-    fn restart_after_disk_error(
-        &mut self,
-        host_index: u8,
-        fault: Option<Fault>,
-    ) -> Result<(), Violation> {
-        self.crash_and_restart(host_index, crash_seed_of(fault), outage_duration_us(fault))
+    fn restart_after_disk_error(&mut self, host_index: u8, fault: Option<Fault>) {
+        self.crash(host_index, crash_seed_of(fault), Some(outage_duration_us(fault)));
     }
 
     fn run_without_disk_then_crash(
@@ -291,7 +251,7 @@ impl World {
         // Only a restart brings the durable replica back, so we crash the node after a while.
         let time_until_crash_us = outage_duration_us(fault);
         let crash = ProcessEvent::crash(crash_seed_of(fault), DOWN_MIN_MS);
-        self.schedule_for_process(host_index, time_until_crash_us, crash);
+        self.run.schedule_for_process(host_index, time_until_crash_us, crash);
 
         // Until then, the node keeps sending messages.
         self.process_replica_outputs(host_index)
@@ -305,7 +265,10 @@ impl World {
         let mut files = failed_storage.into_disk();
 
         // Leave a flag on disk, so that the restarted node knows that data may be missing.
-        try_to_mark_failure(&mut files, &disk.metadata, self.run.plan.storage_options());
+        _ = disk
+            .persister()
+            .metadata_on_disk()
+            .mark_failed(&mut files, self.run.plan.storage_options());
         disk.files = Some(files);
 
         // Discard the queued disk operations, and accept no new ones.
@@ -323,77 +286,12 @@ impl World {
         }
 
         self.run.coverage.count_situation(Situation::DurableReplicaStopped);
-        self.trace_durable_replica_stop(host_index);
+        self.run.record_text(
+            Some(host_index),
+            "stops its durable replica after a disk failure",
+            HashedEvent::ReplicaStop as u64,
+        );
     }
-}
-
-impl Host {
-    fn append_queued_records_to_log(&mut self) -> Result<(), StorageError> {
-        // The log was built for Raft, so each entry needs a term. The durable replica provides a
-        // number that stands in for the term.
-        let term = self.replica(ReplicaKind::Durable).map_or(NO_TERM, log_term);
-        let entries = self.replicas.disk.take_records_as_log_entries(term);
-        self.replicas.disk.storage_mut().write(&Batch { entries, ..Batch::default() })
-    }
-}
-
-impl ReplicaFolder {
-    fn take_records_as_log_entries(&mut self, term: u64) -> Vec<StoredEntry> {
-        // Each record is a change to the replica. We store it in Raft's log format.
-        let records = std::mem::take(&mut self.queue.records);
-        let mut entries = Vec::with_capacity(records.len());
-        for (record_number, data) in records {
-            self.queue.bytes_since_snapshot += data.len() as u64;
-            entries.push(StoredEntry {
-                index: self.log_index(record_number),
-                term,
-                data,
-                kind: UNUSED_ENTRY_KIND,
-                context: Bytes::new(),
-            });
-        }
-        entries
-    }
-
-    fn save_snapshot_and_compact_log(
-        &mut self,
-        meta: SnapshotMeta,
-        bytes: &Bytes,
-    ) -> Result<(), StorageError> {
-        let storage = self.storage_mut();
-        storage.save_snapshot(meta, bytes)?;
-        storage.compact(meta.index)?;
-
-        // Start counting towards the next snapshot.
-        self.queue.has_scheduled_snapshot = false;
-        self.queue.bytes_since_snapshot = 0;
-        Ok(())
-    }
-}
-
-/// Encodes a CRDT replica as a snapshot. Returns the snapshot's metadata and its bytes.
-///
-/// `log_index_offset` converts the number of the replica's last change to a log index.
-pub(super) fn encode_snapshot(replica: &Replica, log_index_offset: u64) -> (SnapshotMeta, Bytes) {
-    let (last_record_number, bytes) = replica.snapshot();
-    let index = log_index_offset + last_record_number;
-    (SnapshotMeta { index, term: log_term(replica) }, bytes)
-}
-
-/// Returns the term to store in a CRDT replica's log entries, which reuse Raft's format.
-fn log_term(replica: &Replica) -> u64 {
-    // A replica's incarnation number grows whenever the replica loses data. Like a Raft term, it
-    // never decreases.
-    replica.author().incarnation.0
-}
-
-/// Tries to set the `had_disk_failure` flag in the metadata on disk. Ignores any errors.
-fn try_to_mark_failure(files: &mut MemDisk, metadata: &ReplicaMetadata, options: StorageOptions) {
-    // A storage rejects all writes after its first error, so we have to open a new one. The disk
-    // may well fail again, and there is nothing more that we can do then.
-    let Ok((mut storage, _)) = Storage::open(files, options) else { return };
-    let marked_metadata = ReplicaMetadata { had_disk_failure: true, ..metadata.clone() };
-    _ = marked_metadata.save(&mut storage);
 }
 
 /// Returns true if a disk fault restarts the node at once. Otherwise, the node keeps running.

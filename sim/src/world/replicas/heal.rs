@@ -8,15 +8,18 @@
 use plimsoll::crdt::{MemberId, Replica, ReplicaRejection};
 use plimsoll::gossip::{Node, ReplicaKind};
 
-use super::REPLICA_KINDS;
-use super::ReplicaEvent;
+use super::ReplicaPart;
+use super::checks::contents_hash;
 use super::writes::WriteDecision;
-use crate::clients::replicas::requests::{self, Change, Operation};
 use crate::names::{MemberName, NodeName};
 use crate::promises::{
     AVAILABLE_AFTER_HEALING, NO_INTERNAL_ERRORS, OPERATION_ENDS, Violation, check_sees_members,
 };
-use crate::world::World;
+use crate::replica_workload::requests::{Change, Operation};
+use crate::replica_workload::{REPLICA_KINDS, requests};
+use crate::world::disk_faults::POWER_FAILURE_SEED;
+use crate::world::events::ReplicaEvent;
+use crate::world::run::WHOLE_CLUSTER;
 
 /// Delay between the end of all faults and the delivery of the newest member list, in microseconds.
 const MEMBER_LIST_DELAY_AFTER_HEALING_US: u64 = 500_000;
@@ -25,34 +28,33 @@ const RECOVERY_TIME_US: u64 = 40_000_000;
 /// Time within which the replicas must converge and drop all tombstones, in microseconds.
 const CONVERGENCE_TIME_US: u64 = 20_000_000;
 
-impl World {
+impl ReplicaPart<'_> {
     /// Prepares a host's replicas for the final checks, after all faults have ended.
-    pub(crate) fn heal_replicas_on(&mut self, host_index: u8) -> Result<(), Violation> {
+    pub(crate) fn heal_replicas_on(&mut self, host_index: u8) {
         // A node uses a failed disk again only after a restart.
         if self.hosts[host_index].replicas.disk.has_failed() {
-            self.stop_node(host_index)?;
+            self.crash(host_index, POWER_FAILURE_SEED, None);
         }
 
         if self.replicas.member_hosts.contains(&host_index) {
             // The member may have missed a change of the member list during the faults.
             let event = ReplicaEvent::ReceiveMemberList { host_index };
-            self.schedule_after(MEMBER_LIST_DELAY_AFTER_HEALING_US, event);
+            self.run.schedule_after(MEMBER_LIST_DELAY_AFTER_HEALING_US, event);
         } else if !self.run.plan.has_raft() {
             // Stop a removed node, but only without Raft: a Raft cluster may still need its vote.
-            self.stop_removed_member(host_index)?;
+            self.stop_removed_member(host_index);
         }
-        Ok(())
     }
 
     /// Schedules a check that the failure detectors report all members as alive.
     pub(crate) fn expect_members_to_see_each_other(&mut self) {
-        self.schedule_after(RECOVERY_TIME_US, ReplicaEvent::ExpectMembersAlive);
+        self.run.schedule_after(RECOVERY_TIME_US, ReplicaEvent::ExpectMembersAlive);
     }
 
     /// Synchronizes the clocks, and schedules a check that all replicas accept writes again.
     pub(crate) fn set_clocks_and_expect_writes(&mut self) {
         self.synchronize_clocks();
-        self.schedule_after(RECOVERY_TIME_US, ReplicaEvent::ExpectWrites);
+        self.run.schedule_after(RECOVERY_TIME_US, ReplicaEvent::ExpectWrites);
     }
 
     /// Sets all clocks to one time, at or after every timestamp and deadline of the replicas.
@@ -60,39 +62,35 @@ impl World {
         // Fast clocks may have produced timestamps in the future. Instead of waiting for them, skip
         // ahead past every reserved timestamp, write timestamp and expiry deadline.
         let mut target_time = self.true_wall_time().max(self.replicas.highest_timestamp_limit);
-        for replica_kind in REPLICA_KINDS {
-            target_time =
-                target_time.max(self.replicas.write_checkers[replica_kind].latest_instant());
+        for kind in REPLICA_KINDS {
+            target_time = target_time.max(self.replicas.write_checkers[kind].latest_instant());
         }
 
-        // Make each clock run at the right speed again, and step it to the target time.
         self.replicas.has_changed_clocks = true;
         for host_index in self.hosts.indexes() {
             let clock = &mut self.hosts[host_index].clock;
-            let drift_ppm = 0;
-            clock.set_drift(self.run.now_us, drift_ppm);
+            clock.set_drift(self.run.now_us, 0);
             let current_time = clock.now(self.run.now_us).wall;
             clock.step(target_time.0.cast_signed() - current_time.0.cast_signed());
         }
-        self.trace_clock_synchronization(target_time);
+        self.run.record_text(WHOLE_CLUSTER, "all clocks are set to the same time", target_time.0);
     }
 
     /// Checks that the replicas have recovered from all faults, and schedules their last check.
     pub(super) fn check_recovery_and_schedule_end(&mut self) -> Result<(), Violation> {
-        // The cluster has recovered if every member is ready and accepts writes.
         for host_index in &self.replicas.member_hosts {
             self.check_member_is_ready(*host_index)?;
         }
         for host_index in self.replicas.member_hosts.clone() {
-            for replica_kind in REPLICA_KINDS {
-                self.check_accepts_write(host_index, replica_kind)?;
+            for kind in REPLICA_KINDS {
+                self.check_accepts_write(host_index, kind)?;
             }
         }
 
         // Let the replicas converge before their last check. Two clocks may be off in opposite
         // directions, so we add twice the bound on clock error.
         let clock_bound_us = self.run.plan.clock_bound_ms * 1_000;
-        self.schedule_after(
+        self.run.schedule_after(
             CONVERGENCE_TIME_US + 2 * clock_bound_us,
             ReplicaEvent::ExpectConvergence,
         );
@@ -105,8 +103,8 @@ impl World {
         let node = self.require_running_member(host_index)?;
 
         // Both of its replicas must have joined the cluster, since only then do they serve clients.
-        for replica_kind in REPLICA_KINDS {
-            let has_joined = node.replica(replica_kind).is_some_and(Replica::has_joined);
+        for kind in REPLICA_KINDS {
+            let has_joined = node.replica(kind).is_some_and(Replica::has_joined);
             if !has_joined {
                 return Err(recovery_violation(host.describe(self.run.now_us)));
             }
@@ -130,25 +128,18 @@ impl World {
         node.ok_or_else(|| recovery_violation(host.describe(self.run.now_us)))
     }
 
-    fn check_accepts_write(
-        &mut self,
-        host_index: u8,
-        replica_kind: ReplicaKind,
-    ) -> Result<(), Violation> {
-        // All faults ended a while ago, so the replica must be running and accept a test write.
+    fn check_accepts_write(&mut self, host_index: u8, kind: ReplicaKind) -> Result<(), Violation> {
         let node_name = NodeName(host_index);
-        let kind_name = replica_kind.as_str();
-        if self.hosts[host_index].replica(replica_kind).is_none() {
+        let kind_name = kind.as_str();
+        if self.hosts[host_index].replica(kind).is_none() {
             let details = format!("{node_name} has no {kind_name} replica");
             return Err(recovery_violation(details));
         }
 
-        // Put a small value under the first key, on behalf of the first client.
-        let key = self.replicas.clients.keys(replica_kind)[0].clone();
+        let key = self.replicas.clients.keys(kind)[0].clone();
         let number = self.begin_operation(host_index);
-        let operation = Operation { number, client_index: 0, replica_kind };
-        let padding_bytes = 0;
-        let put = Change::Put { value: requests::unique_value(number, padding_bytes), ttl: None };
+        let operation = Operation { number, client_index: 0, replica_kind: kind };
+        let put = Change::Put { value: requests::unique_value(number, 0), ttl: None };
 
         // A replica at its tombstone limit rejects new keys. We allow that only in runs with a
         // limit of 1, which even a healthy replica reaches.
@@ -166,23 +157,26 @@ impl World {
 
     /// Checks at the end of a run that no operation is pending, and all members have the same data.
     pub(super) fn check_replicas_converged(&mut self) -> Result<(), Violation> {
-        // This is the replicas' last check, so the run need not wait for them any longer.
         self.run.finish_part();
 
-        // The cluster has had time to settle. Every operation must have ended, and all members must
-        // have the same data.
         self.check_no_pending_operations()?;
-        for replica_kind in REPLICA_KINDS {
-            self.check_convergence(replica_kind)?;
+        for kind in REPLICA_KINDS {
+            self.check_convergence(kind)?;
         }
-        self.trace_converged_replicas();
+        // Two runs with the same seed must end with the same data, so we record a hash of the data.
+        // The durable replicas of all members are equal by now, and any one of them will do.
+        let first_member =
+            self.replicas.member_hosts.first().map(|host_index| &self.hosts[*host_index]);
+        let replica = first_member.and_then(|host| host.replica(ReplicaKind::Durable));
+        let data_hash = replica.map_or(0, contents_hash);
+        self.run.record_text(WHOLE_CLUSTER, "end of the run", data_hash);
 
         // The simulator never corrupts a message, so no node may have received a malformed one.
         self.check_no_malformed_messages()
     }
 
     fn check_no_pending_operations(&self) -> Result<(), Violation> {
-        let count = self.replicas.clients.pending_count();
+        let count = self.replicas.clients.pending.len();
         if count == 0 {
             return Ok(());
         }
@@ -191,15 +185,15 @@ impl World {
     }
 
     /// Checks that the replicas of the given kind hold the same entries on all members.
-    fn check_convergence(&self, replica_kind: ReplicaKind) -> Result<(), Violation> {
+    fn check_convergence(&self, kind: ReplicaKind) -> Result<(), Violation> {
         let mut replicas = Vec::new();
         for host_index in &self.replicas.member_hosts {
-            let Some(replica) = self.hosts[*host_index].replica(replica_kind) else {
+            let Some(replica) = self.hosts[*host_index].replica(kind) else {
                 return Err(recovery_violation("a replica is missing"));
             };
             replicas.push((*host_index, replica));
         }
-        self.replicas.write_checkers[replica_kind].check_converged(&replicas)
+        self.replicas.write_checkers[kind].check_converged(&replicas)
     }
 
     fn check_no_malformed_messages(&self) -> Result<(), Violation> {

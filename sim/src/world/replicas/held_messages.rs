@@ -3,8 +3,9 @@
 //! Such a message is based on an older state of the receiver, and must not confuse the new one.
 //! Messages with random delays rarely arrive at exactly this time.
 
+use super::ReplicaPart;
 use crate::rng::Rng;
-use crate::world::{Event, Packet, World};
+use crate::world::events::{Event, Packet};
 
 /// Largest number of nodes in a simulated cluster.
 const HOSTS_MAX: usize = 8;
@@ -55,7 +56,6 @@ impl HeldMessages {
     ///
     /// Returns the packet if it may be sent now.
     pub fn pass_unless_held(&mut self, packet: Packet) -> Option<Packet> {
-        // Only gossip is held back, and only while a hold period applies to its sender.
         let Packet::Gossip(gossip) = &packet else { return Some(packet) };
         let Some(period) = self.periods[usize::from(gossip.sender())] else { return Some(packet) };
         let has_period_ended = gossip.sent_us >= period.until_us;
@@ -63,7 +63,6 @@ impl HeldMessages {
             return Some(packet);
         }
 
-        // Keep either a copy or the packet itself for later delivery.
         if period.holds_copies {
             self.packets.push(packet.clone());
             return Some(packet);
@@ -85,7 +84,7 @@ impl HeldMessages {
     }
 }
 
-impl World {
+impl ReplicaPart<'_> {
     /// Delivers a random subset of the messages that the simulator has withheld from a node.
     ///
     /// Call this after the node has restarted or changed its member list, to test that outdated
@@ -94,7 +93,7 @@ impl World {
         let mut rng = Rng::new(seed);
         for packet in self.replicas.held_messages.release_some(receiver, &mut rng) {
             let delay_us = rng.pick(&RELEASE_DELAYS_US);
-            self.schedule_after(delay_us, Event::Deliver(packet));
+            self.run.schedule_after(delay_us, Event::Deliver(packet));
         }
     }
 }

@@ -6,28 +6,24 @@
 
 use plimsoll::gossip::ReplicaKind;
 
-use super::REPLICA_KINDS;
-use super::ReplicaEvent;
+use super::ReplicaPart;
 use super::held_messages::HoldPeriod;
 use super::members::MemberListDelays;
-use super::node_set::NodeSet;
 use super::random_faults::{draw_crdt_cluster_fault, returns_as_new_member, takes_backup};
-use super::rounds::has_shifting_partitions;
 use crate::choices::Subject;
 use crate::faults::{Fault, FaultKind};
-use crate::promises::Violation;
-use crate::world::{Injection, World};
+use crate::replica_workload::REPLICA_KINDS;
+use crate::world::events::ReplicaEvent;
+use crate::world::node_set::NodeSet;
+use crate::world::run::Injection;
 
 /// The tolerated clock skew, divided by this number, is the largest error that a clock starts with.
 const INITIAL_CLOCK_ERROR_DIVISOR: u64 = 16;
 
-/// Identifies one 100 ms slot of simulated time. At most one fault begins in each slot.
-pub(super) type SlotId = Subject;
-
-impl World {
+impl ReplicaPart<'_> {
     /// Picks the random fault, if any, that begins in a 100 ms time slot of a CRDT-only cluster.
-    pub(crate) fn choose_replica_fault(&mut self, slot_id: SlotId) -> Option<Fault> {
-        if has_shifting_partitions(&self.run.plan) {
+    pub(crate) fn choose_replica_fault(&mut self, slot_id: Subject) -> Option<Fault> {
+        if self.run.plan.shift_ms > 0 {
             return self.choose_fault_with_shifting_partitions(slot_id);
         }
         let host_count = self.hosts.count();
@@ -35,46 +31,36 @@ impl World {
     }
 
     /// Injects a fault, or skips it if it is not possible in the current state of the cluster.
-    pub(crate) fn inject_replica_fault(&mut self, fault: Fault) -> Result<Injection, Violation> {
+    pub(crate) fn inject_replica_fault(&mut self, fault: Fault) -> Injection {
         let host_index = fault.node;
         let host = &self.hosts[host_index];
         match fault.kind {
-            // The node's messages become stragglers, which arrive after their receivers restart.
-            FaultKind::Straggle if self.run.plan.has_replicas() => self.hold_back_messages(fault),
-            // The node is set back to a backup of its data.
-            FaultKind::SetBack if host.runs_replicas() && host.replicas.disk.backup.is_some() => {
-                self.restart_from_backup(fault)?;
+            FaultKind::Straggle if self.run.plan.has_replicas() => {
+                let sender = fault.node;
+                let until_us = self.run.now_us + fault.duration_us();
+                let period = HoldPeriod { until_us, holds_copies: fault.holds_copies() };
+                self.replicas.held_messages.start_holding(sender, period);
             }
-            FaultKind::LostDisk if host.runs_replicas() => self.lose_replica_disk(fault)?,
+            FaultKind::SetBack if host.runs_replicas() && host.replicas.disk.backup.is_some() => {
+                let host_index = fault.node;
+                self.hosts[host_index].replicas.disk.should_restore_backup = true;
+                self.crash(host_index, fault.crash_seed(), Some(fault.duration_us()));
+            }
+            FaultKind::LostDisk if host.runs_replicas() => self.lose_replica_disk(fault),
             FaultKind::ClockStep => self.step_clock(fault),
             FaultKind::Add if self.can_add_member(host_index) => {
                 self.add_replica_member(host_index)
             }
             FaultKind::Remove if self.can_remove_member(host_index) => {
-                // The fault also decides when each node learns of the removal.
                 self.remove_replica_member(host_index, notification_delays(fault));
             }
-            _ => return Ok(Injection::Skipped),
+            _ => return Injection::Skipped,
         }
-        Ok(Injection::Done)
-    }
-
-    /// Starts to hold back a node's gossip until its receivers restart.
-    fn hold_back_messages(&mut self, fault: Fault) {
-        let sender = fault.node;
-        let until_us = self.run.now_us + fault.duration_us();
-        let period = HoldPeriod { until_us, holds_copies: fault.holds_copies() };
-        self.replicas.held_messages.start_holding(sender, period);
-    }
-
-    fn restart_from_backup(&mut self, fault: Fault) -> Result<(), Violation> {
-        let host_index = fault.node;
-        self.hosts[host_index].replicas.disk.should_restore_backup = true;
-        self.crash_and_restart(host_index, fault.crash_seed(), fault.duration_us())
+        Injection::Done
     }
 
     /// Crashes a node, erases its disk, and restarts it, sometimes with a new member id.
-    fn lose_replica_disk(&mut self, fault: Fault) -> Result<(), Violation> {
+    fn lose_replica_disk(&mut self, fault: Fault) {
         let host_index = fault.node;
         let host = &mut self.hosts[host_index];
         let old_id = host.member_id();
@@ -87,9 +73,7 @@ impl World {
             host.replicas.disk.backup = Some(snapshot);
         }
 
-        // Crash the node and erase its disk.
-        let restart_delay_us = None;
-        self.crash(host_index, fault.crash_seed(), restart_delay_us)?;
+        self.crash(host_index, fault.crash_seed(), None);
         self.hosts[host_index].replicas.disk.erase();
         self.record_data_loss(host_index, ReplicaKind::Durable);
 
@@ -99,16 +83,17 @@ impl World {
             self.replicas.write_checkers[replica_kind].forget_last_stamp(old_id);
         }
 
-        // Restart the node later, sometimes with a new member id.
         let host = &mut self.hosts[host_index];
         let is_member = self.replicas.member_hosts.contains(&host_index);
         if is_member && returns_as_new_member(fault) {
             host.become_new_member();
             let new_id = host.member_id();
-            self.replace_member(old_id, new_id);
+            let mut members = self.replicas.member_list.members.clone();
+            members.remove(&old_id);
+            members.insert(new_id);
+            self.change_members(members, MemberListDelays::Random);
         }
-        self.schedule_start(host_index, fault.duration_us());
-        Ok(())
+        self.run.schedule_start(host_index, fault.duration_us());
     }
 
     /// Makes a wall clock jump. If the fault has a duration, the clock is corrected afterwards.
@@ -117,18 +102,10 @@ impl World {
         let jump_ms = fault.clock_jump_ms();
         self.hosts[host_index].clock.step(jump_ms);
         if fault.duration_us() > 0 {
-            self.schedule_after(
+            self.run.schedule_after(
                 fault.duration_us(),
                 ReplicaEvent::CorrectClock { host_index, by_ms: -jump_ms },
             );
-        }
-    }
-
-    /// Moves a node's wall clock by `by_ms` milliseconds, to undo an earlier clock jump.
-    pub(super) fn correct_clock(&mut self, host_index: u8, by_ms: i64) {
-        // Correct the clock only while faults are active. Afterwards, healing resets all clocks.
-        if !self.run.have_faults_ended() {
-            self.hosts[host_index].clock.step(by_ms);
         }
     }
 
@@ -137,7 +114,6 @@ impl World {
         let before_first_start = Subject::Start { node: host_index, n: 0 };
         let mut rng = self.run.rng_for(before_first_start);
 
-        // Draw an error between -error_max_ms and +error_max_ms.
         let error_max_ms = self.run.plan.clock_bound_ms / INITIAL_CLOCK_ERROR_DIVISOR;
         let error_ms = rng.between(0, 2 * error_max_ms).cast_signed() - error_max_ms.cast_signed();
         self.hosts[host_index].clock.step(error_ms);

@@ -13,15 +13,17 @@ use std::collections::BTreeSet;
 use plimsoll::crdt::{MemberId, MemberList};
 use plimsoll::gossip::ReplicaKind;
 
-use super::REPLICA_KINDS;
-use super::ReplicaEvent;
-use super::node_set::NodeSet;
-use super::packet::host_of_member;
+use super::ReplicaPart;
 use crate::choices::Subject;
 use crate::coverage::Situation;
-use crate::promises::Violation;
+use crate::replica_workload::REPLICA_KINDS;
 use crate::rng::Rng;
-use crate::world::{Host, World};
+use crate::world::disk_faults::POWER_FAILURE_SEED;
+use crate::world::events::ReplicaEvent;
+use crate::world::gossip_packet::host_of_member;
+use crate::world::host::Host;
+use crate::world::node_set::NodeSet;
+use crate::world::run::WHOLE_CLUSTER;
 
 /// Smallest number of members that a removal may leave.
 pub(super) const MEMBERS_MIN: usize = 2;
@@ -49,10 +51,9 @@ pub(super) enum MemberListDelays {
     Fixed { early_nodes: NodeSet, late_ms: u64 },
 }
 
-impl World {
+impl ReplicaPart<'_> {
     /// Creates the next member list, and schedules its arrival at each node.
     pub(super) fn set_members(&mut self, members: BTreeSet<MemberId>, delays: MemberListDelays) {
-        // Replace the member list. Its epoch is a version number, which grows with each change.
         let epoch = self.replicas.member_list.epoch + 1;
         self.replicas.member_hosts = members.iter().copied().map(host_of_member).collect();
         self.replicas.member_list = MemberList { epoch, members };
@@ -66,9 +67,9 @@ impl World {
         // Each host receives the list after its own delay, so the hosts disagree for a while.
         for host_index in self.hosts.indexes() {
             let delay_us = self.member_list_arrival_delay_us(host_index, delays);
-            self.schedule_after(delay_us, ReplicaEvent::ReceiveMemberList { host_index });
+            self.run.schedule_after(delay_us, ReplicaEvent::ReceiveMemberList { host_index });
         }
-        self.trace_member_list_change(epoch);
+        self.run.record_text(WHOLE_CLUSTER, "the list of members changes", epoch);
     }
 
     /// Returns the delay until a node receives the newest member list, in microseconds.
@@ -102,7 +103,7 @@ impl World {
     pub(super) fn receive_newest_member_list(&mut self, host_index: u8) {
         let newest_list = &self.replicas.member_list;
         let host = &mut self.hosts[host_index];
-        if host.replicas.disk.metadata.member_list == *newest_list {
+        if host.replicas.disk.list_epoch() == newest_list.epoch {
             return;
         }
 
@@ -111,14 +112,13 @@ impl World {
             return;
         }
 
-        // A paused node can't receive anything, so we try again later.
         if host.is_paused() {
-            self.schedule_after(LIST_RETRY_US, ReplicaEvent::ReceiveMemberList { host_index });
+            self.run.schedule_after(LIST_RETRY_US, ReplicaEvent::ReceiveMemberList { host_index });
             return;
         }
 
         // The node saves the list before it uses it, so that a restart cannot undo the change.
-        host.replicas.disk.queue_member_list(newest_list.clone());
+        host.replicas.disk.persister_mut().save_member_list(newest_list);
         self.schedule_replica_write(host_index);
     }
 
@@ -134,7 +134,7 @@ impl World {
         let mut members = self.replicas.member_list.members.clone();
         members.insert(self.hosts[host_index].member_id());
         self.change_members(members, MemberListDelays::Random);
-        self.schedule_start(host_index, NEW_MEMBER_START_DELAY_US);
+        self.run.schedule_start(host_index, NEW_MEMBER_START_DELAY_US);
     }
 
     /// Returns true if a node is a member, and enough other members would remain without it.
@@ -152,7 +152,7 @@ impl World {
         // The removed node keeps running for a while, and may not know of its removal.
         let seed = self.rng_for_member_list(self.replicas.member_list.epoch).next();
         let stop_delay_us = Rng::for_purpose(seed, STOP_DELAY_SALT).pick(&STOP_DELAYS_US);
-        self.schedule_after(stop_delay_us, ReplicaEvent::StopRemovedMember { host_index });
+        self.run.schedule_after(stop_delay_us, ReplicaEvent::StopRemovedMember { host_index });
     }
 
     /// Updates the CRDT member list to match the intended members of the Raft cluster.
@@ -167,18 +167,10 @@ impl World {
         }
     }
 
-    /// Replaces one member with another in a single change of the member list.
-    pub(super) fn replace_member(&mut self, old: MemberId, new: MemberId) {
-        let mut members = self.replicas.member_list.members.clone();
-        members.remove(&old);
-        members.insert(new);
-        self.change_members(members, MemberListDelays::Random);
-    }
-
     /// Changes the members of a running cluster.
     ///
     /// A change during a network partition is counted in the test coverage report.
-    fn change_members(&mut self, members: BTreeSet<MemberId>, delays: MemberListDelays) {
+    pub(super) fn change_members(&mut self, members: BTreeSet<MemberId>, delays: MemberListDelays) {
         let is_partitioned = self.network.has_cuts();
         if is_partitioned {
             self.run.coverage.count_situation(Situation::ChangeInPartition);
@@ -187,18 +179,17 @@ impl World {
     }
 
     /// Stops a removed member and erases its disk, unless a new member has taken over its host.
-    pub(super) fn stop_removed_member(&mut self, host_index: u8) -> Result<(), Violation> {
+    pub(super) fn stop_removed_member(&mut self, host_index: u8) {
         if !self.replicas.member_hosts.contains(&host_index) {
-            self.stop_node(host_index)?;
+            self.crash(host_index, POWER_FAILURE_SEED, None);
             self.reset_host_for_new_member(host_index);
         }
-        Ok(())
     }
 
     fn reset_host_for_new_member(&mut self, host_index: u8) {
         self.reset_replicas_for_new_member(host_index);
         // A start of the previous member may still be scheduled.
-        self.hosts[host_index].cancel_scheduled_events();
+        self.run.cancel_scheduled_events(host_index);
     }
 
     /// Erases the replicas of a stopped host, and gives the host a new member id.

@@ -3,67 +3,44 @@
 use plimsoll::crdt::Replica;
 use plimsoll::gossip::{ReplicaKind, Transmit};
 
-use super::GossipPacket;
+use super::ReplicaPart;
 use super::random_faults::draw_crdt_message_fault;
 use crate::choices::Subject;
 use crate::faults::Fault;
 use crate::names::NodeName;
 use crate::promises::{NO_INTERNAL_ERRORS, UNJOINED_REPLICA_IGNORES_PUSHES, Violation};
-use crate::trace::CrdtMessage;
-use crate::world::{Packet, ProcessEvent, SHORTEST_DELAY_US, World};
+use crate::rng::mix;
+use crate::trace::{CrdtMessage, EventKind};
+use crate::world::events::{Packet, ProcessEvent};
+use crate::world::gossip_packet::GossipPacket;
+use crate::world::run::{Run, SHORTEST_DELAY_US};
 
 /// Longest time that a delayed message may stay in transit after all faults end, in microseconds.
 const ARRIVAL_AFTER_HEALING_US_MAX: u64 = 24_000_000;
 
-impl World {
-    /// Sends a message of a gossip node over the simulated network.
-    pub(super) fn send_gossip(&mut self, from: u8, outgoing: Transmit) {
-        let Some(packet) = self.create_packet(from, outgoing) else { return };
+impl ReplicaPart<'_> {
+    /// Sends a message of a gossip node to another host, unless a fault holds it back.
+    pub(super) fn send_gossip(&mut self, from: u8, transmit: Transmit) {
+        let clock_lead_ms = self.hosts[from].clock.error_ms(self.run.now_us).max(0).unsigned_abs();
+        let Some(packet) = GossipPacket::new(from, transmit, self.run.now_us, clock_lead_ms) else {
+            return;
+        };
+        let (to, message) = (packet.receiver(), packet.trace_summary);
+        if to == from || to >= self.hosts.count() {
+            return;
+        }
         if packet.is_exchange_request() {
             self.record_exchange_request(&packet);
         }
-        self.send(from, Packet::Gossip(Box::new(packet)));
-    }
+        let is_lost = self.network.is_cut(from, to);
+        let sent = if is_lost { EventKind::SayLost(message) } else { EventKind::Say(message) };
+        self.run.record_and_hash(Some(from), sent, mix(message.fingerprint()));
 
-    /// Wraps an outgoing message in a packet. Returns None unless it is addressed to another host.
-    fn create_packet(&self, from: u8, transmit: Transmit) -> Option<GossipPacket> {
-        let clock_error_ms = self.hosts[from].clock.error_ms(self.run.now_us);
-        let clock_lead_ms = clock_error_ms.max(0).unsigned_abs();
-        let packet = GossipPacket::new(from, transmit, self.run.now_us, clock_lead_ms)?;
-        let is_for_other_host = packet.receiver() != from && packet.receiver() < self.hosts.count();
-        is_for_other_host.then_some(packet)
-    }
-
-    /// Decides at random whether a message is lost, duplicated or delayed, and returns that fault.
-    ///
-    /// In rare cases, this method also schedules a crash of the sender.
-    pub(crate) fn choose_gossip_fault(
-        &mut self,
-        message_id: Subject,
-        message: CrdtMessage,
-    ) -> Option<Fault> {
-        // Pick a random fault. Most messages get none.
-        let delay_max_us = self.longest_allowed_message_delay_us();
-        let fault = self.run.draw_fault(message_id, |rates, rng| {
-            draw_crdt_message_fault(rates, delay_max_us, rng)
-        })?;
-        self.run.coverage.count_fault(fault.kind);
-        self.trace_message_fault(message, fault);
-
-        // Some faults also crash the sender, and keep it down for the fault's duration.
-        if fault.crashes_sender() {
-            let (sender, _) = message.link;
-            let crash = ProcessEvent::crash(fault.crash_seed(), fault.for_ms);
-            self.schedule_for_process(sender, SHORTEST_DELAY_US, crash);
+        let id = self.network.next_message_id(from, to);
+        let packet = Packet::Gossip(Box::new(packet));
+        if let Some(packet) = self.replicas.held_messages.pass_unless_held(packet) {
+            self.network.send(self.run, from, id, packet, |run| choose_fault(run, id, message));
         }
-        Some(fault)
-    }
-
-    const fn longest_allowed_message_delay_us(&self) -> u64 {
-        // Even the most delayed message must arrive soon after all faults have ended, so that the
-        // cluster can recover.
-        let latest_arrival_us = self.run.faults_end_us() + ARRIVAL_AFTER_HEALING_US_MAX;
-        latest_arrival_us - self.run.now_us
     }
 
     /// Returns true if a message's receiver is up, and is still the member that the sender meant.
@@ -74,16 +51,16 @@ impl World {
 
     /// Passes a message to a node that is listening and not paused.
     pub(crate) fn receive_gossip(&mut self, packet: &GossipPacket) -> Result<(), Violation> {
-        // Note the sender's clock for later checks, and update the trace and the coverage report.
         self.record_clock_report(packet);
-        self.trace_received_message(packet.trace_summary);
+        let (_, receiver) = packet.trace_summary.link;
+        let received = EventKind::Hear(packet.trace_summary);
+        self.run.record_and_hash(Some(receiver), received, mix(packet.trace_summary.fingerprint()));
         self.count_member_list_mismatch(packet);
 
         let receiver = &self.hosts[packet.receiver()];
         let counters_before = receiver.replicas.observed.counters[packet.replica_kind()];
         self.deliver_and_check(packet)?;
 
-        // If the message is an anti-entropy response, count its effects for the coverage report.
         if packet.is_exchange_response() {
             self.count_exchange_situations(packet, counters_before);
         }
@@ -95,7 +72,6 @@ impl World {
         let receiver = packet.receiver();
         let replica_kind = packet.replica_kind();
 
-        // An in-memory replica must ignore pushed (unrequested) writes while it joins the cluster.
         if packet.is_push() && replica_kind == ReplicaKind::Volatile {
             self.deliver_and_check_ignored_if_joining(packet)?;
         } else {
@@ -117,25 +93,21 @@ impl World {
         &mut self,
         push: &GossipPacket,
     ) -> Result<(), Violation> {
-        // An in-memory replica must ignore pushed (unrequested) writes while it joins the cluster.
         // If it is not joining, there is nothing to check.
         let receiver = push.receiver();
         let Some(replica) = self.joining_volatile_replica(receiver) else {
             return self.deliver_to_receiver(push);
         };
 
-        // Remember which writes the replica has, and then deliver the push.
         let writes_before = replica.received_writes().clone();
         self.deliver_to_receiver(push)?;
 
-        // If the replica ignored the push, it is still joining and still has the same writes.
         if let Some(replica) = self.joining_volatile_replica(receiver)
             && *replica.received_writes() == writes_before
         {
             return Ok(());
         }
 
-        // The push has had an effect, which is a violation.
         let name = NodeName(receiver);
         let details = format!("{name} has not joined, but accepted the {}", push.trace_summary);
         Err(UNJOINED_REPLICA_IGNORES_PUSHES.broken(details))
@@ -148,7 +120,6 @@ impl World {
     }
 
     fn deliver_to_receiver(&mut self, packet: &GossipPacket) -> Result<(), Violation> {
-        // Pass the message to the node, and carry out the node's reaction, such as a response.
         let receiver = packet.receiver();
         let now = self.read_clock(receiver);
         let result = self.hosts[receiver].running_node_mut().handle(packet.bytes.clone(), now);
@@ -161,4 +132,19 @@ impl World {
                 .broken(format!("{name} rejects the {}: {error}", packet.trace_summary))
         })
     }
+}
+
+/// Decides at random whether a message is lost, duplicated or delayed. The sender may crash too.
+fn choose_fault(run: &mut Run, id: Subject, message: CrdtMessage) -> Option<Fault> {
+    let delay_max_us = run.faults_end_us() + ARRIVAL_AFTER_HEALING_US_MAX - run.now_us;
+    let fault =
+        run.draw_fault(id, |rates, rng| draw_crdt_message_fault(rates, delay_max_us, rng))?;
+    let (sender, _) = message.link;
+    run.coverage.count_fault(fault.kind);
+    run.record_and_hash(Some(sender), EventKind::Disturbed(message, fault), fault.kind as u64);
+    if fault.crashes_sender() {
+        let crash = ProcessEvent::crash(fault.crash_seed(), fault.for_ms);
+        run.schedule_for_process(sender, SHORTEST_DELAY_US, crash);
+    }
+    Some(fault)
 }

@@ -12,16 +12,15 @@
 //! - A node saves a *timestamp limit* on disk, and stamps its writes only with earlier times.
 //!   After a restart, it continues above the limit, and so never uses a timestamp twice.
 //!
-//! The submodules:
-//! - `host` and `metadata` contain the state on one host, and `events` dispatches the events.
-//! - `start` and `crash` start and end the replicas. `drive`, `messages`, `packet` and `disk` carry
+//! [`ReplicaPart`] handles the events. `host::replicas` holds the state on one host. The submodules:
+//! - `start` and `crash` start and end the replicas. `drive`, `messages` and `disk` carry
 //!   out their inputs and outputs, and `members` changes the member list.
-//! - `clients`, `requests`, `reads` and `writes` carry the operations of
-//!   [`crate::clients::replicas`] to the nodes.
+//! - `clients`, `reads` and `writes` carry the operations of
+//!   [`crate::replica_workload`] to the nodes.
 //! - `inject` applies the faults that `random_faults` draws. `shifting_partitions`, `rounds`,
 //!   `scripted_faults` and `held_messages` produce orders of faults that are rare at random.
 //! - `checks` and `clocks` check a node after each event, and `heal` at the end of the run.
-//! - `trace_events` and `situations` record events for the trace and the coverage report.
+//! - `situations` counts rare events for the coverage report.
 
 mod checks;
 mod clients;
@@ -29,49 +28,38 @@ mod clocks;
 mod crash;
 mod disk;
 mod drive;
-mod events;
 mod heal;
 mod held_messages;
-mod host;
 mod inject;
 mod members;
 mod messages;
-mod metadata;
-mod node_set;
-mod packet;
 mod random_faults;
 mod reads;
-mod requests;
 mod rounds;
 mod scripted_faults;
 mod shifting_partitions;
 mod situations;
 mod start;
-mod trace_events;
 mod writes;
 
 use std::collections::BTreeSet;
-use std::ops::{Index, IndexMut};
 
 use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::MemberList;
-use plimsoll::gossip::ReplicaKind;
 
-pub(super) use events::{ReplicaEvent, ReplicaProcessEvent};
-pub(super) use host::Replicas;
-pub(super) use packet::GossipPacket;
-
-use super::{START_INTERVAL_US, World};
+use super::events::{Packet, ReplicaEvent, ReplicaProcessEvent};
+use super::host::Hosts;
+use super::host::replicas::PerReplica;
+use super::network::Network;
+use super::run::{Run, START_INTERVAL_US};
 use crate::names::NodeName;
-use crate::promises::WriteLog;
+use crate::promises::{Violation, WriteLog};
 use crate::scenario::Plan;
 use clients::Clients;
+use crash::ProcessCrash;
 use held_messages::HeldMessages;
 use members::MemberListDelays;
 use scripted_faults::Script;
-
-/// The two replicas of each node: one in memory and one on disk.
-pub(crate) const REPLICA_KINDS: [ReplicaKind; 2] = [ReplicaKind::Volatile, ReplicaKind::Durable];
 
 /// Time at which the first client sends its first operations, in microseconds.
 const FIRST_CLIENT_START_US: u64 = 1_500_000;
@@ -100,6 +88,8 @@ pub(super) struct ReplicaCluster {
     ///
     /// Correcting the clock does not reset this flag, because other nodes remember the wrong time.
     pub has_changed_clocks: bool,
+    /// Crash that the Raft part has not handled yet.
+    pub crash: Option<ProcessCrash>,
 }
 
 impl ReplicaCluster {
@@ -115,6 +105,7 @@ impl ReplicaCluster {
             highest_clock_reading: UnixMillis(0),
             highest_timestamp_limit: UnixMillis(0),
             has_changed_clocks: false,
+            crash: None,
         }
     }
 
@@ -126,7 +117,52 @@ impl ReplicaCluster {
     }
 }
 
-impl World {
+/// Driver of the replicas: their state, and what they borrow from the world for one call.
+pub(super) struct ReplicaPart<'a> {
+    pub run: &'a mut Run,
+    pub hosts: &'a mut Hosts,
+    pub network: &'a mut Network<Packet>,
+    pub replicas: &'a mut ReplicaCluster,
+}
+
+impl ReplicaPart<'_> {
+    pub(crate) fn handle_replica_event(&mut self, event: ReplicaEvent) -> Result<(), Violation> {
+        match event {
+            ReplicaEvent::ClientBurst { client_index } => self.send_burst(client_index),
+            ReplicaEvent::ReceiveRequest { host_index, operation, request } => {
+                self.receive_replica_request(host_index, operation, request)?;
+            }
+            ReplicaEvent::ClientTimeout { operation_number } => self.time_out(operation_number)?,
+            ReplicaEvent::ReceiveMemberList { host_index } => {
+                self.receive_newest_member_list(host_index)
+            }
+            ReplicaEvent::StopRemovedMember { host_index } => self.stop_removed_member(host_index),
+            ReplicaEvent::CorrectClock { host_index, by_ms } => {
+                // Correct the clock only while faults are active. Afterwards, healing resets all clocks.
+                if !self.run.have_faults_ended {
+                    self.hosts[host_index].clock.step(by_ms);
+                }
+            }
+            ReplicaEvent::ExpectMembersAlive => self.check_members_see_each_other()?,
+            ReplicaEvent::ExpectWrites => self.check_recovery_and_schedule_end()?,
+            ReplicaEvent::ExpectConvergence => self.check_replicas_converged()?,
+        }
+        Ok(())
+    }
+
+    pub(crate) fn handle_replica_process_event(
+        &mut self,
+        host_index: u8,
+        event: ReplicaProcessEvent,
+    ) -> Result<(), Violation> {
+        match event {
+            ReplicaProcessEvent::Tick { number } => self.tick_replicas(host_index, number),
+            ReplicaProcessEvent::DiskWrite => self.write_to_disk(host_index),
+            ReplicaProcessEvent::DiskSync => self.sync_disk(host_index),
+            ReplicaProcessEvent::SaveSnapshot => self.save_replica_snapshot(host_index),
+        }
+    }
+
     /// Creates the first members of a cluster that runs only CRDTs, and schedules their starts.
     pub(super) fn schedule_first_replica_nodes(&mut self) {
         let node_count = u8::try_from(self.run.plan.nodes).expect("at most 255 nodes");
@@ -136,7 +172,7 @@ impl World {
         // Stagger the starts, so that the nodes do not tick at the same moments.
         for host_index in 0..node_count {
             self.set_initial_clock_error(host_index);
-            self.schedule_start(host_index, u64::from(host_index) * START_INTERVAL_US);
+            self.run.schedule_start(host_index, u64::from(host_index) * START_INTERVAL_US);
         }
     }
 
@@ -145,45 +181,10 @@ impl World {
         let client_count = u8::try_from(self.run.plan.clients).expect("at most 255 clients");
         for client_index in 0..client_count {
             let offset_us = u64::from(client_index) * CLIENT_START_INTERVAL_US;
-            self.schedule_after(
+            self.run.schedule_after(
                 FIRST_CLIENT_START_US + offset_us,
                 ReplicaEvent::ClientBurst { client_index },
             );
         }
-    }
-}
-
-/// One value for the volatile replica and one for the durable replica.
-#[derive(Clone, Debug, Default)]
-struct PerReplica<T> {
-    volatile: T,
-    durable: T,
-}
-
-impl<T> Index<ReplicaKind> for PerReplica<T> {
-    type Output = T;
-
-    fn index(&self, kind: ReplicaKind) -> &T {
-        match kind {
-            ReplicaKind::Volatile => &self.volatile,
-            ReplicaKind::Durable => &self.durable,
-        }
-    }
-}
-
-impl<T> IndexMut<ReplicaKind> for PerReplica<T> {
-    fn index_mut(&mut self, kind: ReplicaKind) -> &mut T {
-        match kind {
-            ReplicaKind::Volatile => &mut self.volatile,
-            ReplicaKind::Durable => &mut self.durable,
-        }
-    }
-}
-
-/// Returns the position of `kind` in [`REPLICA_KINDS`].
-pub(crate) const fn replica_kind_index(kind: ReplicaKind) -> usize {
-    match kind {
-        ReplicaKind::Volatile => 0,
-        ReplicaKind::Durable => 1,
     }
 }

@@ -55,16 +55,12 @@ pub(super) fn draw_crdt_cluster_fault(
     host_count: u8,
     rng: &mut Rng,
 ) -> Option<Fault> {
-    // Start with a fault that a Raft cluster would get. CRDTs need no majority, so we can make the
-    // fault more severe.
     let fault = draw_raft_cluster_fault(rates, host_count, rng)?;
 
-    // A clock step makes a wall clock jump, and we vary the size and duration of the jump.
     if fault.kind == FaultKind::ClockStep {
         return Some(randomize_clock_step(fault, rng));
     }
 
-    // With a certain chance, we make an outage (a partition or a pause) last several times as long.
     let is_long_outage =
         OUTAGE_KINDS.contains(&fault.kind) && rng.chance(LONG_OUTAGE_CHANCE_PER_MILLION);
     if is_long_outage {
@@ -80,8 +76,7 @@ pub(super) fn draw_raft_cluster_fault(
     host_count: u8,
     rng: &mut Rng,
 ) -> Option<Fault> {
-    let no_leader = None;
-    draw_slot_fault(rates, NORMAL_FAULT_RATE, u64::from(host_count), no_leader, rng)
+    draw_slot_fault(rates, NORMAL_FAULT_RATE, u64::from(host_count), None, rng)
 }
 
 /// Varies a clock jump at random: it sometimes gets larger, and is usually undone within seconds.
@@ -103,7 +98,6 @@ pub(super) fn draw_crdt_message_fault(
     delay_max_us: u64,
     rng: &mut Rng,
 ) -> Option<Fault> {
-    // Decide whether to drop, duplicate or reorder the message.
     let mut fault = draw_message_fault(rates, NORMAL_FAULT_RATE, rng)?;
 
     // Sometimes make a duplicated or reordered message very late. The factor is drawn even if it
@@ -116,7 +110,6 @@ pub(super) fn draw_crdt_message_fault(
         fault = fault.with_delay_us(long_delay_us);
     }
 
-    // Sometimes crash the sender while a reordered message is still in transit.
     if fault.kind == FaultKind::Reorder && rng.chance(SENDER_CRASH_PER_MILLION) {
         let crash_seed = rng.next();
         let down_ms = rng.pick(&SENDER_DOWNTIMES_MS);
@@ -127,18 +120,15 @@ pub(super) fn draw_crdt_message_fault(
 
 /// Returns true if the simulator backs up the node's data before this fault erases its disk.
 pub(super) const fn takes_backup(disk_loss: Fault) -> bool {
-    // The crash seed is random, so one of its bits serves as a coin toss.
     disk_loss.crash_seed() & KEEP_BACKUP_FLAG != 0
 }
 
 /// Returns true if the node gets a new member id after this fault has erased its disk.
 pub(super) const fn returns_as_new_member(disk_loss: Fault) -> bool {
-    // The crash seed is random, so one of its bits serves as a coin toss.
     disk_loss.crash_seed() & NEW_MEMBER_FLAG != 0
 }
 
 /// Adjusts a fault that restarts a node, so that the node keeps its member id in any case.
 pub(super) const fn with_same_member_id(restart: Fault) -> Fault {
-    // One bit of the crash seed decides whether the node returns as a new member. Clear that bit.
     restart.with_crash_seed(restart.crash_seed() & !NEW_MEMBER_FLAG)
 }

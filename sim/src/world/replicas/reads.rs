@@ -9,13 +9,13 @@ use plimsoll::crdt::{Entry, VisibleValue};
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::{KeyPage, QualifiedKey};
 
-use crate::clients::replicas::ReadSource;
-use crate::clients::replicas::requests::Operation;
+use super::ReplicaPart;
 use crate::coverage::Situation;
 use crate::promises::{ClockReadings, Violation};
-use crate::world::World;
+use crate::replica_workload::ReadSource;
+use crate::replica_workload::requests::Operation;
 
-impl World {
+impl ReplicaPart<'_> {
     /// Reads a key for a client, and checks the result.
     pub(super) fn get_and_check(
         &mut self,
@@ -23,7 +23,6 @@ impl World {
         operation: Operation,
         key: &QualifiedKey,
     ) -> Result<(), Violation> {
-        // The replica may reject the read, for example while it is joining the cluster.
         let now = self.read_clock(host_index);
         let replica = self.hosts[host_index].running_replica(operation.replica_kind);
         let value = match replica.get(key, now.wall) {
@@ -40,7 +39,6 @@ impl World {
         host_index: u8,
         operation: Operation,
     ) -> Result<(), Violation> {
-        // List all entries that have not expired.
         let now = self.read_clock(host_index);
         let replica = self.hosts[host_index].running_replica(operation.replica_kind);
         let result = replica.range(Bound::Unbounded, now.wall).map(collect_visible_values);
@@ -74,28 +72,27 @@ impl World {
         key: &QualifiedKey,
         value: Option<&VisibleValue>,
     ) -> Result<(), Violation> {
-        let replica_kind = operation.replica_kind;
-        self.check_value_is_newest_on_replica(host_index, replica_kind, key, value)?;
+        let kind = operation.replica_kind;
+        let now = self.read_clock(host_index).wall;
 
-        // The client must never read an older value than it has already seen on this replica.
-        let source = ReadSource::Replica(self.hosts[host_index].running_replica_id(replica_kind));
-        let write_checker = &self.replicas.write_checkers[replica_kind];
-        let highest_clock_reading = self.replicas.highest_clock_reading;
-        let workload = &mut self.replicas.clients.workload;
-        workload.check_read(write_checker, operation, source, key, value, highest_clock_reading)
-    }
+        // Find the time up to which the replica may have expired values. It can be later than
+        // `now`, because values stay expired when a fault sets the clock back.
+        let host = &self.hosts[host_index];
+        let expired_until = match kind {
+            ReplicaKind::Volatile => now.max(host.running_replica(kind).map().expiry_clock()),
+            // A durable replica's expiry clock advances only after a disk sync, so we use the
+            // host's highest clock reading as an upper bound.
+            ReplicaKind::Durable => host.replicas.highest_clock_reading,
+        };
 
-    fn check_value_is_newest_on_replica(
-        &mut self,
-        host_index: u8,
-        replica_kind: ReplicaKind,
-        key: &QualifiedKey,
-        value: Option<&VisibleValue>,
-    ) -> Result<(), Violation> {
-        // A read must return the replica's newest write of the key, or nothing if it has expired.
-        let clocks = self.clocks_for_expiry_check(host_index, replica_kind);
-        let replica = self.hosts[host_index].running_replica(replica_kind);
-        let write_checker = &self.replicas.write_checkers[replica_kind];
+        // A fast clock on any node can expire a value for all replicas.
+        let clocks = ClockReadings {
+            now,
+            expired_until,
+            highest_on_any_node: self.replicas.highest_clock_reading,
+        };
+        let replica = self.hosts[host_index].running_replica(kind);
+        let write_checker = &self.replicas.write_checkers[kind];
         let was_value_expired = write_checker.check_read_and_detect_expiry(
             (host_index, replica),
             key,
@@ -103,39 +100,15 @@ impl World {
             clocks,
         )?;
 
-        // Count reads of expired values for the test coverage report.
         if was_value_expired {
             self.run.coverage.count_situation(Situation::ExpiredRead);
         }
-        Ok(())
-    }
 
-    /// Returns the times that the simulator needs to judge whether a value may have expired.
-    fn clocks_for_expiry_check(
-        &mut self,
-        host_index: u8,
-        replica_kind: ReplicaKind,
-    ) -> ClockReadings {
-        let now = self.read_clock(host_index).wall;
-
-        // Find the time up to which the replica may have expired values. It can be later than
-        // `now`, because values stay expired when a fault sets the clock back.
-        let host = &self.hosts[host_index];
-        let expired_until = match replica_kind {
-            ReplicaKind::Volatile => {
-                now.max(host.running_replica(replica_kind).map().expiry_clock())
-            }
-            // A durable replica's expiry clock advances only after a disk sync, so we use the
-            // host's highest clock reading as an upper bound.
-            ReplicaKind::Durable => host.replicas.highest_clock_reading,
-        };
-
-        // A fast clock on any node can expire a value for all replicas.
-        ClockReadings {
-            now,
-            expired_until,
-            highest_on_any_node: self.replicas.highest_clock_reading,
-        }
+        // The client must never read an older value than it has already seen on this replica.
+        let source = ReadSource::Replica(replica.author());
+        let highest_clock_reading = self.replicas.highest_clock_reading;
+        let workload = &mut self.replicas.clients.workload;
+        workload.check_read(write_checker, operation, source, key, value, highest_clock_reading)
     }
 }
 

@@ -10,15 +10,10 @@
 //! 3. The pairs change again. In half of the cases, a node restarts.
 
 use crate::scenario::Plan;
-use crate::world::SLOT_US;
+use crate::world::run::SLOT_US;
 
 /// Length of the simulated network's cycle: one connected round, then three partitioned rounds.
 pub(super) const ROUNDS_PER_CYCLE: usize = 4;
-
-/// Returns true if the network partitions of a run change every few seconds.
-pub(super) const fn has_shifting_partitions(plan: &Plan) -> bool {
-    plan.shift_ms > 0
-}
 
 /// Point in simulated time, counted in rounds of a few seconds and in slots of 100 ms.
 ///
@@ -35,7 +30,6 @@ pub(super) struct RoundTime {
 impl RoundTime {
     /// Converts a number of elapsed 100 ms slots to whole rounds and remaining slots.
     pub fn new(plan: &Plan, elapsed_slots: u32) -> Self {
-        // The partitions change every `shift_ms`, which is one round.
         let slots_per_round = plan.shift_ms * 1_000 / SLOT_US;
         let elapsed_slots = u64::from(elapsed_slots);
         Self {

@@ -11,11 +11,11 @@
 
 use std::collections::BTreeSet;
 
-use super::node_set::NodeSet;
 use super::random_faults::{RESTART_KINDS, with_same_member_id};
 use super::rounds::RoundTime;
 use crate::faults::{Fault, FaultKind};
 use crate::rng::Rng;
+use crate::world::node_set::NodeSet;
 use Role::{A, B, C};
 
 /// Smallest cluster in which a predefined sequence of faults (a script) can run.
@@ -60,7 +60,6 @@ struct ScriptedRound {
 
 impl ScriptedRound {
     fn member_restarting_in(&self, slot: u64) -> Option<Role> {
-        // The listed members restart one after the other, in consecutive time slots.
         let position = usize::try_from(slot - FIRST_RESTART_SLOT).expect("fits in usize");
         self.restarting.get(position).copied()
     }
@@ -141,32 +140,25 @@ impl Script {
 
     /// Returns the fault that this predefined sequence injects at `time`, if any.
     pub fn fault_at(&self, time: RoundTime, rng: &mut Rng) -> Option<Fault> {
-        // The script plans its faults in rounds of a few seconds.
-        let round = self.round_at(time)?;
+        let round = self.rounds.get(time.rounds_since_partitions_began()?)?;
         let duration_ms = time.round_duration_ms();
 
-        // A round is divided into time slots, each with at most one fault.
         let removal_slot = time.slots_per_round / 2;
         match time.slot {
             ISOLATION_SLOT => Some(self.isolation_fault(round.isolated, duration_ms)),
             MESSAGE_REPLAY_SLOT => {
-                round.sender_to_replay.map(|sender| self.message_replay_fault(sender, duration_ms))
+                let sender = self.host_with_role(round.sender_to_replay?);
+                let replay = Fault::new(FaultKind::Straggle).at(sender).lasting(duration_ms);
+                Some(replay.with_held_copies())
             }
             slot if slot == removal_slot => {
                 round.removal.as_ref().map(|removal| self.removal_fault(removal, duration_ms))
             }
-            // In the remaining slots, members may restart.
             slot => {
                 let host_index = self.host_with_role(round.member_restarting_in(slot)?);
                 Some(restart_fault(host_index, round, rng))
             }
         }
-    }
-
-    /// Returns the script's faults for the round at `time`, or None before and after the script.
-    fn round_at(&self, time: RoundTime) -> Option<&ScriptedRound> {
-        // The script begins when the network becomes partitioned.
-        self.rounds.get(time.rounds_since_partitions_began()?)
     }
 
     fn host_with_role(&self, role: Role) -> u8 {
@@ -179,14 +171,6 @@ impl Script {
         let others = NodeSet::from_iter(self.shuffled_members.iter().copied()).without(isolated);
         let cut_links = isolated.links_to(others) | others.links_to(isolated);
         Fault::new(FaultKind::Partition).with_links(cut_links).lasting(duration_ms)
-    }
-
-    /// Returns a fault that duplicates all messages of one sender.
-    ///
-    /// Each duplicate is held back until the node that it is addressed to restarts.
-    fn message_replay_fault(&self, sender_role: Role, duration_ms: u64) -> Fault {
-        let sender = self.host_with_role(sender_role);
-        Fault::new(FaultKind::Straggle).at(sender).lasting(duration_ms).with_held_copies()
     }
 
     /// Returns a fault that removes a member. Some nodes learn of the removal only much later.

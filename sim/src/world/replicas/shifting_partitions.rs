@@ -12,15 +12,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::inject::SlotId;
+use super::ReplicaPart;
 use super::members::MEMBERS_MIN;
-use super::node_set::NodeSet;
 use super::random_faults::{RESTART_KINDS, draw_raft_cluster_fault, randomize_clock_step};
 use super::rounds::{ROUNDS_PER_CYCLE, RoundTime};
 use super::scripted_faults::{SCRIPT_MEMBERS_MIN, Script};
+use crate::choices::Subject;
+use crate::faults::links::link;
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::Rng;
-use crate::world::{World, link};
+use crate::world::node_set::NodeSet;
 
 /// Faults that may begin at any time, because they do not disturb the planned partitions.
 const BACKGROUND_KINDS: [FaultKind; 5] = [
@@ -57,17 +58,18 @@ const RESTART_SLOT: u64 = 1;
 const LATE_MESSAGES_SLOT: u64 = 2;
 const MEMBERSHIP_CHANGE_SLOT: u64 = 3;
 
-impl World {
+impl ReplicaPart<'_> {
     /// Chooses the next fault, if any, for a simulation whose network partitions keep changing.
     pub(super) fn choose_fault_with_shifting_partitions(
         &mut self,
-        time_slot_id: SlotId,
+        time_slot_id: Subject,
     ) -> Option<Fault> {
-        // Each time that the network becomes partitioned, decide whether the coming faults follow a
-        // predefined script or are random.
         let time = RoundTime::new(&self.run.plan, self.run.slots);
         if time.is_start_of_partitions() {
-            self.replicas.fault_script = self.draw_script(time);
+            // Mix the round into the seed, so that a run does not draw the same script each time.
+            let salt = SCRIPT_SALT ^ time.round as u64;
+            let mut rng = Rng::for_purpose(self.run.plan.fault_free_seed(), salt);
+            self.replicas.fault_script = Script::draw(&self.replicas.member_hosts, &mut rng);
         }
 
         let chooser = FaultChooser {
@@ -79,14 +81,6 @@ impl World {
             host_count: self.hosts.count(),
         };
         self.run.choices.choose_fault(time_slot_id, |rng| chooser.draw(rng))
-    }
-
-    /// Picks a predefined sequence of faults that begins at `start`, or None to use random faults.
-    fn draw_script(&self, start: RoundTime) -> Option<Script> {
-        // Mix the round into the seed, so that a run does not draw the same script each time.
-        let salt = SCRIPT_SALT ^ start.round as u64;
-        let mut rng = Rng::for_purpose(self.run.plan.fault_free_seed(), salt);
-        Script::draw(&self.replicas.member_hosts, &mut rng)
     }
 }
 
@@ -112,7 +106,6 @@ impl FaultChooser<'_> {
     /// A round lasts a few seconds. It may bring a partition, a restart, delayed messages and a
     /// membership change.
     fn draw_round_fault(&self, rng: &mut Rng) -> Option<Fault> {
-        // While the network is partitioned, a predefined script may dictate the faults.
         let is_partitioned = self.time.is_in_partitioned_round();
         if is_partitioned && let Some(script) = self.script {
             return script.fault_at(self.time, rng);
@@ -130,7 +123,6 @@ impl FaultChooser<'_> {
         let members: Vec<_> = self.member_hosts.iter().copied().collect();
         let random_member = rng.pick(&members);
 
-        // Each kind of fault begins in its own short time slot.
         match self.time.slot {
             PARTITION_SLOT if self.time.is_in_partitioned_round() => {
                 let cut_links = links_to_cut(&members, self.time.round);
@@ -156,7 +148,6 @@ impl FaultChooser<'_> {
 
     /// Decides at random whether a member restarts now, and returns the fault that restarts it.
     fn draw_restart(&self, members: &[u8], random_member: u8, rng: &mut Rng) -> Option<Fault> {
-        // The chance of a restart depends on how long the network has been partitioned.
         let should_restart = rng.chance(RESTART_CHANCE_BY_ROUND[self.time.round_in_cycle()]);
         if !should_restart {
             return None;
@@ -165,7 +156,6 @@ impl FaultChooser<'_> {
         let down_ms = rng.pick(&DOWNTIMES_MS);
         let member = pick_member_to_restart(members, self.time.round, random_member)?;
 
-        // The crash seed decides which unsynced data survives.
         let crash_seed = rng.next();
         Some(Fault::new(kind).at(member).with_crash_seed(crash_seed).lasting(down_ms))
     }
@@ -177,14 +167,12 @@ impl FaultChooser<'_> {
             return None;
         }
 
-        // The sender's messages become stragglers, which arrive after their receivers restart.
         let duration_ms = rng.between(LATE_MESSAGES_MS_MIN, self.round_duration_ms);
         Some(Fault::new(FaultKind::Straggle).at(sender).lasting(duration_ms))
     }
 
     /// Decides at random whether to remove `member`, add a new member, or do neither.
     fn draw_membership_change(&self, member: u8, rng: &mut Rng) -> Option<Fault> {
-        // The simulator treats membership changes as faults, and injects them at random.
         if !rng.chance(MEMBERSHIP_CHANGE_PER_MILLION) {
             return None;
         }

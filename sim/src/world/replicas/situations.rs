@@ -6,28 +6,15 @@
 use plimsoll::crdt::Status;
 use plimsoll::gossip::ReplicaKind;
 
-use super::GossipPacket;
-use super::node_set::NodeSet;
-use super::packet::host_of_member;
+use super::ReplicaPart;
 use crate::coverage::Situation;
 use crate::promises::ReplicaChanges;
-use crate::world::World;
+use crate::world::gossip_packet::{GossipPacket, host_of_member};
+use crate::world::host::replicas::ReplicaCounters;
+use crate::world::node_set::NodeSet;
 
 /// Version number of the member list with which a cluster begins.
 const FIRST_MEMBER_LIST_EPOCH: u64 = 1;
-
-/// Copy of a replica's status and counters, from the last time that the simulator checked it.
-///
-/// The simulator compares the copy with the current values to detect changes.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ReplicaCounters {
-    has_joined: bool,
-    dropped_tombstones: u64,
-    /// Number of writes rejected because their timestamps were in the future.
-    rejected_future_writes: u64,
-    /// Number of the replica's latest anti-entropy exchange with a peer, or 0 before the first.
-    exchange_number: u64,
-}
 
 impl ReplicaCounters {
     /// Updates this copy from the replica's current status.
@@ -36,21 +23,15 @@ impl ReplicaCounters {
         self.dropped_tombstones = status.dropped;
         self.rejected_future_writes = status.from_future;
     }
-
-    const fn has_restarted_exchange_since(self, before: Self) -> bool {
-        // A replica numbers its exchanges (attempts to fetch missing writes) from 1.
-        let had_exchange = before.exchange_number > 0;
-        had_exchange && self.exchange_number > before.exchange_number
-    }
 }
 
-impl World {
+impl ReplicaPart<'_> {
     /// Counts a message for test coverage if its sender and receiver use different member lists.
     pub(super) fn count_member_list_mismatch(&mut self, packet: &GossipPacket) {
         // Only replicas have an incarnation number. The epoch is the version of a member list.
         let is_from_replica = packet.header.sender_incarnation > 0;
         let sender_epoch = packet.header.member_list_epoch;
-        let receiver_epoch = self.hosts[packet.receiver()].replicas.disk.metadata.member_list.epoch;
+        let receiver_epoch = self.hosts[packet.receiver()].replicas.disk.list_epoch();
         if is_from_replica && sender_epoch != receiver_epoch {
             self.run.coverage.count_situation(Situation::OtherList);
         }
@@ -64,7 +45,6 @@ impl World {
         let counters = requesting_host.counters_mut(request.replica_kind());
         counters.exchange_number = request.header.exchange_number;
 
-        // Count comparisons of key hashes for the test coverage report.
         if request.coverage_flags.requests_key_hashes {
             self.run.coverage.count_situation(Situation::KeyHashesCompared);
         }
@@ -78,7 +58,6 @@ impl World {
         response: &GossipPacket,
         before: ReplicaCounters,
     ) {
-        // For the test coverage report, count what this anti-entropy response has changed.
         let after =
             self.hosts[response.receiver()].replicas.observed.counters[response.replica_kind()];
         let coverage = &mut self.run.coverage;
@@ -97,7 +76,9 @@ impl World {
         }
 
         // Only a joined replica counts here: a joining one normally starts several exchanges.
-        if before.has_joined && after.has_restarted_exchange_since(before) {
+        // A replica numbers its exchanges (attempts to fetch missing writes) from 1.
+        let had_exchange = before.exchange_number > 0;
+        if before.has_joined && had_exchange && after.exchange_number > before.exchange_number {
             coverage.count_situation(Situation::ExchangeBegunAnew);
         }
 
@@ -114,37 +95,28 @@ impl World {
         changes: ReplicaChanges,
         status: &Status,
     ) {
-        // For the test coverage report, count what has changed since the last check.
         let host = &mut self.hosts[host_index];
         let counters = host.counters_mut(replica_kind);
         let before = *counters;
         counters.update(status);
 
-        // The replica has refused a write whose timestamp is too far in the future.
         if counters.rejected_future_writes > before.rejected_future_writes {
             self.run.coverage.count_situation(Situation::FutureRefused);
         }
 
         if changes.has_dropped_tombstone {
-            self.count_dropped_tombstone(host_index, status.epoch);
-        }
-    }
+            let coverage = &mut self.run.coverage;
+            coverage.count_situation(Situation::Collected);
 
-    fn count_dropped_tombstone(&mut self, host_index: u8, member_list_epoch: u64) {
-        // The replica has collected a tombstone as garbage, which we count for the coverage report.
-        let coverage = &mut self.run.coverage;
-        coverage.count_situation(Situation::Collected);
+            let has_restarted = self.hosts[host_index].replicas.start_count > 1;
+            if has_restarted {
+                coverage.count_situation(Situation::CollectedAfterRestart);
+            }
 
-        // We count it separately if the node has restarted before the collection.
-        let has_restarted = self.hosts[host_index].replicas.start_count > 1;
-        if has_restarted {
-            coverage.count_situation(Situation::CollectedAfterRestart);
-        }
-
-        // We also count it separately if the member list has changed, which raises its epoch.
-        let has_new_member_list = member_list_epoch > FIRST_MEMBER_LIST_EPOCH;
-        if has_new_member_list {
-            coverage.count_situation(Situation::CollectedInNewList);
+            let has_new_member_list = status.epoch > FIRST_MEMBER_LIST_EPOCH;
+            if has_new_member_list {
+                coverage.count_situation(Situation::CollectedInNewList);
+            }
         }
     }
 
@@ -158,8 +130,6 @@ impl World {
             .map(|status| host_of_member(status.peer.id))
             .collect();
 
-        // A peer has recovered if the node considered it failed at our last check, but now sees it
-        // again. The coverage report counts how often that happens.
         let failed_before = std::mem::replace(&mut host.replicas.observed.failed_peers, failed_now);
         let recovered_peers = failed_before.without(failed_now);
         if !recovered_peers.is_empty() {

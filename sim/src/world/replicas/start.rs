@@ -1,31 +1,31 @@
 //! Starts the replicas from their folders.
 //!
-//! A durable replica that finds all of its data resumes. Otherwise it begins a new incarnation: it
-//! must fetch missing data from other members before it serves clients. A volatile replica always
-//! begins a new incarnation. A node whose disk fails during the start tries again later.
-
-use std::fmt::Display;
+//! The production [`Persister`] decides whether the durable replica resumes or begins a new
+//! incarnation. The disk commands of a start take no simulated time, but a fault may strike in each
+//! of them. The node then tries again later.
 
 use bytes::Bytes;
-use plimsoll::codec::DecodeError;
-use plimsoll::crdt::{Incarnation, Options, Replica, SavedState, StartOptions};
+use plimsoll::clock::Now;
+use plimsoll::crdt::{Incarnation, Options, SavedState};
+use plimsoll::gossip::folder::{DiskCommand, DiskEvent, FolderContents, Persister, Settings};
 use plimsoll::gossip::{Node, Peer, ReplicaKind};
-use plimsoll::storage::{Batch, MemDisk, Recovered, Storage, StorageError};
+use plimsoll::storage::{MemDisk, Recovered, Storage, StorageError};
 
-use super::PerReplica;
-use super::ReplicaEvent;
-use super::disk::{crash_seed_of, encode_snapshot};
-use super::host::{DiskQueue, ObservedNode};
-use super::metadata::ReplicaMetadata;
-use super::packet::address;
+use super::ReplicaPart;
+use super::disk::crash_seed_of;
 use crate::choices::Subject;
 use crate::coverage::Situation;
 use crate::faults::Fault;
 use crate::names::NodeName;
 use crate::promises::{Violation, disk_does_not_open, start_violation};
-use crate::world::{
-    POWER_FAILURE_SEED, RARE_OPERATION_FAULT_FACTOR, World, arm_disk_fault, disk_after_failed_open,
+use crate::trace::EventKind;
+use crate::world::disk_faults::{
+    POWER_FAILURE_SEED, RARE_OPERATION_FAULT_FACTOR, arm_disk_fault, cancel_power_failure,
+    disk_after_failed_open,
 };
+use crate::world::events::ReplicaEvent;
+use crate::world::gossip_packet::address;
+use crate::world::host::replicas::{DiskQueue, ObservedNode};
 
 /// Delay before a node that failed to start tries again, in microseconds.
 const START_RETRY_US: u64 = 500_000;
@@ -33,33 +33,8 @@ const START_RETRY_US: u64 = 500_000;
 const LIST_DELAY_US_MIN: u64 = 10_000;
 /// Longest time until a started node receives the newest member list, in microseconds.
 const LIST_DELAY_US_MAX: u64 = 3_000_000;
-/// Incarnation number of a replica that has never run. The number grows with each loss of data.
-const NO_INCARNATION: Incarnation = Incarnation(0);
 
-/// Data that a starting node has recovered from the snapshot and the log on its disk.
-#[derive(Default)]
-struct ReplicaLog {
-    /// Replica state that was loaded from disk, or None if the folder was empty.
-    saved_state: Option<SavedState>,
-    /// Offset to add to the number of a replica's change to get its index in the log.
-    index_offset: u64,
-    /// Index of the last log entry, or 0 if the folder was empty.
-    last_index: u64,
-}
-
-/// Where a starting node gets its persistent data from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum DataSource {
-    /// The disk contains all data that the replica had before the restart.
-    IntactDisk,
-    EmptyDisk,
-    /// The node is restored from a backup, which may lack recent writes.
-    Backup,
-    /// The disk reported an error while the node last ran, so some data may be missing.
-    FailedDisk,
-}
-
-impl World {
+impl ReplicaPart<'_> {
     /// Starts a node's replicas from the data on its disk. Does nothing if they already run.
     pub(crate) fn start_replicas(&mut self, host_index: u8) -> Result<(), Violation> {
         let host = &mut self.hosts[host_index];
@@ -119,16 +94,12 @@ impl World {
         // The failed attempt has dropped the simulated files. Repeat it on our copy, to get the
         // disk as the failure left it.
         let files = disk_after_failed_open(files_before_open, self.run.plan.storage_options());
-        self.retry_replica_start(host_index, files, crash_seed_of(injected_fault))
+        self.retry_replica_start(host_index, files, crash_seed_of(injected_fault));
+        Ok(())
     }
 
     /// Crashes a node whose disk has failed or was full, and schedules another start.
-    fn retry_replica_start(
-        &mut self,
-        host_index: u8,
-        files: MemDisk,
-        crash_seed: u64,
-    ) -> Result<(), Violation> {
+    fn retry_replica_start(&mut self, host_index: u8, files: MemDisk, crash_seed: u64) {
         let host = &mut self.hosts[host_index];
         host.replicas.disk.files = Some(files);
 
@@ -137,20 +108,18 @@ impl World {
             self.run.coverage.count_situation(Situation::StartRefusedFull);
         }
 
-        self.trace_failed_start(host_index);
+        self.run.trace_failed_start(host_index);
 
         // If the host also runs a Raft member, the failed start crashes that member too. Otherwise,
         // no process is running, and only the disk sees the crash.
         if self.hosts[host_index].is_running() {
-            let restart_delay_us = None;
-            self.crash(host_index, crash_seed, restart_delay_us)?;
+            self.crash(host_index, crash_seed, None);
         } else {
             self.hosts[host_index].crash_disk(crash_seed);
         }
         // Cancel any start that is already scheduled, so that only our retry runs.
-        self.hosts[host_index].cancel_scheduled_events();
-        self.schedule_start(host_index, START_RETRY_US);
-        Ok(())
+        self.run.cancel_scheduled_events(host_index);
+        self.run.schedule_start(host_index, START_RETRY_US);
     }
 
     /// Starts the replicas from the data in their folder. Retries later if the disk fails.
@@ -158,330 +127,152 @@ impl World {
         &mut self,
         host_index: u8,
         mut storage: Storage<MemDisk>,
-        mut disk_contents: Recovered,
+        recovered: Recovered,
     ) -> Result<(), Violation> {
-        // Read what is on the disk, and determine whether the data is intact.
-        let mut metadata = self.recover_metadata(host_index, &mut disk_contents)?;
-        let mut log = self.recover_log(host_index, disk_contents)?;
-        let source = self.determine_data_source(host_index, &metadata, &log);
-        let saved_state = log.saved_state.take();
-        let replicas = self.create_replicas(host_index, &metadata, source, saved_state);
+        let host = &self.hosts[host_index];
+        let (name, start_number) = (NodeName(host_index), host.replicas.start_count);
+        let clock_bound_ms = self.run.plan.clock_bound_ms;
+        let mut contents = FolderContents::read(recovered, host.member_id(), clock_bound_ms)
+            .map_err(|error| {
+                start_violation(&format!("the data on the disk of {name} is damaged: {error}"))
+            })?;
+        let FolderContents { metadata, log } = &mut contents;
+        let (last_log_index, has_member_list) = (log.last_index, metadata.member_list.epoch > 0);
 
-        // Save the metadata, and a new log if the data was not intact.
-        let result =
-            save_log_and_metadata(&mut storage, source, &replicas.durable, &mut log, &mut metadata);
-        if result.is_err() {
+        let is_from_backup = host.replicas.disk.should_restore_backup;
+        let situation = if is_from_backup {
+            // A backup may lack writes, like the data of a failed disk.
+            let backup = host.replicas.disk.backup.as_ref();
+            log.saved_state = backup.and_then(|it| SavedState::decode(it, clock_bound_ms).ok());
+            metadata.has_disk_failed = true;
+            Some(Situation::StartedFromOldSnapshot)
+        } else if metadata.has_disk_failed {
+            Some(Situation::StartedFromFailedDisk)
+        } else {
+            log.saved_state.is_some().then_some(Situation::ReplicaResumed)
+        };
+        let may_lack_writes = metadata.has_disk_failed;
+
+        let mut persister = Persister::new(contents, self.persister_settings(start_number));
+        if !has_member_list {
+            persister.save_member_list(&self.replicas.member_list);
+        }
+        let node_seed = self.run.rng_for(self.current_start_id(host_index)).next();
+        let mut node = self.create_node(host_index, node_seed);
+        let now = self.read_clock(host_index);
+        if start_on_storage(&mut persister, &mut node, &mut storage, now).is_err() {
             // Treat the disk error as a power failure, and try again later.
             let mut files = storage.into_disk();
             files.lose_unsynced();
-            return self.retry_replica_start(host_index, files, POWER_FAILURE_SEED);
+            self.retry_replica_start(host_index, files, POWER_FAILURE_SEED);
+            return Ok(());
         }
-        self.record_data_source(host_index, source);
+        cancel_power_failure(storage.disk_mut());
 
-        // The start has succeeded. Hand the open storage to the host, and run the node.
+        let replica = node.replica(ReplicaKind::Durable).expect("its log is on disk");
+        if may_lack_writes && replica.author().incarnation != Incarnation(start_number) {
+            return Err(start_violation(&format!("{name} resumes from data that may lack writes")));
+        }
+        if let Some(situation) = situation {
+            self.run.coverage.count_situation(situation);
+        }
+        // A failed disk keeps its synced data, but the checks must not expect more than a backup has.
+        if is_from_backup {
+            self.record_data_loss(host_index, ReplicaKind::Durable);
+        }
+
         let disk = &mut self.hosts[host_index].replicas.disk;
         disk.should_restore_backup = false;
         disk.storage = Some(storage);
-        disk.metadata = metadata;
-        disk.log_index_offset = log.index_offset;
-        self.run_replicas(host_index, replicas, log.last_index)
+        disk.log_index_offset = persister.last_queued_index() - replica.snapshot().0;
+        disk.persister = Some(persister);
+        self.run_replicas(host_index, node, node_seed, last_log_index)
     }
 
-    /// Decodes the metadata of a starting node, or creates new metadata for an empty folder.
-    fn recover_metadata(
-        &self,
-        host_index: u8,
-        disk_contents: &mut Recovered,
-    ) -> Result<ReplicaMetadata, Violation> {
-        let mut metadata = ReplicaMetadata::load(disk_contents)
-            .map_err(|error| damaged_disk(host_index, &error))?;
-
-        // If the folder has no member list yet, the node starts with the cluster's current list.
-        if !metadata.has_member_list() {
-            metadata.member_list = self.replicas.member_list.clone();
-        }
-        Ok(metadata)
-    }
-
-    /// Rebuilds the state of the durable replica from its snapshot and the later log entries.
-    fn recover_log(
-        &self,
-        host_index: u8,
-        disk_contents: Recovered,
-    ) -> Result<ReplicaLog, Violation> {
-        // Every log begins with a snapshot, so a folder without one is empty.
-        let Some((snapshot_meta, snapshot)) = disk_contents.snapshot else {
-            return Ok(ReplicaLog::default());
-        };
-        let mut state =
-            self.decode_snapshot(&snapshot).map_err(|error| damaged_disk(host_index, &error))?;
-
-        // The replica numbers its changes independently of the log. Later appends need the offset
-        // between the two numberings.
-        let index_offset = snapshot_meta.index - state.last_record_number();
-
-        // Replay the log entries that were written after the snapshot.
-        let mut last_index = snapshot_meta.index;
-        for entry in disk_contents.entries {
-            last_index = entry.index;
-            state.apply(entry.data).map_err(|error| damaged_disk(host_index, &error))?;
-        }
-        Ok(ReplicaLog { saved_state: Some(state), index_offset, last_index })
-    }
-
-    fn decode_snapshot(&self, snapshot: &Bytes) -> Result<SavedState, DecodeError> {
-        SavedState::decode(snapshot, self.run.plan.clock_bound_ms)
-    }
-
-    fn determine_data_source(
-        &self,
-        host_index: u8,
-        metadata: &ReplicaMetadata,
-        log: &ReplicaLog,
-    ) -> DataSource {
-        if self.hosts[host_index].replicas.disk.should_restore_backup {
-            DataSource::Backup
-        } else if metadata.had_disk_failure {
-            DataSource::FailedDisk
-        } else if log.saved_state.is_some() {
-            DataSource::IntactDisk
-        } else {
-            DataSource::EmptyDisk
-        }
-    }
-
-    /// Creates the two replicas of a starting node: one in memory and one on disk.
-    fn create_replicas(
-        &self,
-        host_index: u8,
-        metadata: &ReplicaMetadata,
-        source: DataSource,
-        saved_state: Option<SavedState>,
-    ) -> PerReplica<Replica> {
-        // The volatile replica lives in memory, so it always begins from scratch.
-        let volatile_options = self.start_options(host_index, metadata, ReplicaKind::Volatile);
-        let volatile = begin_empty_replica(volatile_options);
-
-        // The durable replica starts from whatever data the host still has.
-        let durable_options = self.start_options(host_index, metadata, ReplicaKind::Durable);
-        let durable = self.create_durable_replica(host_index, durable_options, source, saved_state);
-        PerReplica { volatile, durable }
-    }
-
-    fn create_durable_replica(
-        &self,
-        host_index: u8,
-        options: StartOptions,
-        source: DataSource,
-        state_on_disk: Option<SavedState>,
-    ) -> Replica {
-        match (source, state_on_disk) {
-            // A replica that has all of its data continues where it stopped.
-            (DataSource::IntactDisk, Some(state)) => Replica::resume(options, state),
-            // Otherwise, the replica may lack writes. It must start over, and fetch the missing
-            // data from other members.
-            (_, state_on_disk) => {
-                self.begin_new_incarnation(host_index, options, source, state_on_disk)
-            }
-        }
-    }
-
-    fn begin_new_incarnation(
-        &self,
-        host_index: u8,
-        options: StartOptions,
-        source: DataSource,
-        state_on_disk: Option<SavedState>,
-    ) -> Replica {
-        // A replica gets a new incarnation number whenever it may have lost data.
-        let last_incarnation =
-            state_on_disk.as_ref().map_or(NO_INCARNATION, |state| state.author().incarnation);
-
-        // Begin with the data in the backup, or else with whatever is left on the disk.
-        let saved_state = if source == DataSource::Backup {
-            let backup = self.hosts[host_index].replicas.disk.backup.as_ref();
-            backup.and_then(|bytes| self.decode_snapshot(bytes).ok())
-        } else {
-            state_on_disk
-        };
-
-        // `begin` ignores a backup from before `last_incarnation`, because it could bring back
-        // deleted values.
-        Replica::begin(options, saved_state, last_incarnation)
-    }
-
-    fn start_options(
-        &self,
-        host_index: u8,
-        metadata: &ReplicaMetadata,
-        replica_kind: ReplicaKind,
-    ) -> StartOptions {
-        let host = &self.hosts[host_index];
+    fn persister_settings(&self, start_number: u64) -> Settings {
         let plan = &self.run.plan;
-        StartOptions {
-            member: host.member_id(),
-            // Peers tell the restarts of a node apart by this number.
-            number: host.replicas.start_count,
-            members: metadata.member_list.clone(),
-            // Earlier processes may have used any timestamp below this limit.
-            reserved: metadata.timestamp_limit,
-            is_durable: replica_kind == ReplicaKind::Durable,
-            options: Options {
-                clock_bound_ms: plan.clock_bound_ms,
-                tombstones_max: usize::try_from(plan.tombstones_max).expect("fits in usize"),
-                chunk_bytes: usize::try_from(plan.chunk_bytes).expect("fits in usize"),
-            },
-        }
+        let options = Options {
+            clock_bound_ms: plan.clock_bound_ms,
+            tombstones_max: usize::try_from(plan.tombstones_max).expect("fits in usize"),
+            chunk_bytes: usize::try_from(plan.chunk_bytes).expect("fits in usize"),
+        };
+        Settings { start_number, options, snapshot_bytes_min: plan.record_bytes_max }
     }
 
-    /// Counts where a starting node got its data from, and records any loss of data.
-    fn record_data_source(&mut self, host_index: u8, source: DataSource) {
-        // Count the source for the test coverage report.
-        match source {
-            DataSource::IntactDisk => self.run.coverage.count_situation(Situation::ReplicaResumed),
-            // A backup lacks the newer writes, so our checks must no longer expect them.
-            DataSource::Backup => {
-                self.run.coverage.count_situation(Situation::StartedFromOldSnapshot);
-                self.record_data_loss(host_index, ReplicaKind::Durable);
-            }
-            // A failed disk keeps its synced data, so nothing acknowledged is lost.
-            DataSource::FailedDisk => {
-                self.run.coverage.count_situation(Situation::StartedFromFailedDisk);
-            }
-            // The disk is new, or its loss was recorded when it was erased.
-            DataSource::EmptyDisk => {}
-        }
-    }
-
-    /// Starts a host's gossip node with the given replicas.
-    ///
-    /// `last_log_index` is the last index that the node found on disk. It is only traced.
+    /// Makes `node` the running gossip node of a host. `last_log_index` is only traced.
     fn run_replicas(
         &mut self,
         host_index: u8,
-        replicas: PerReplica<Replica>,
+        node: Node,
+        node_seed: u64,
         last_log_index: u64,
     ) -> Result<(), Violation> {
         // Unless the host already runs a Raft member, a new process begins here. It must not
         // receive the events that were scheduled for the old one.
         let host = &mut self.hosts[host_index];
         if !host.is_running() {
-            host.cancel_scheduled_events();
+            self.run.cancel_scheduled_events(host.index);
         }
 
-        // Forget the replicas of the previous process.
         host.replicas.disk.queue = DiskQueue::default();
         host.replicas.observed = ObservedNode::default();
         host.replicas.next_tick.due_us = None;
-
-        // Give each start its own reproducible random seed.
-        let start_id = self.current_start_id(host_index);
-        let node_seed = self.run.rng_for(start_id).next();
-        self.hosts[host_index].replicas.node =
-            Some(self.create_node(host_index, replicas, node_seed));
+        host.replicas.node = Some(node);
         self.trace_start(host_index, node_seed, last_log_index);
 
-        // Release messages that a fault has held back, to test that they do no harm now.
-        self.release_messages_after_restart(host_index, node_seed);
-
-        // The member list may have changed while the node was down.
-        self.schedule_delivery_of_newest_member_list(host_index, start_id);
-        self.process_replica_outputs(host_index)
-    }
-
-    fn release_messages_after_restart(&mut self, host_index: u8, node_seed: u64) {
         // A fault can hold messages back until their receiver restarts, to see whether old messages
         // confuse the new process. If this node's own messages were being held, that ends now.
         self.replicas.held_messages.stop_holding(host_index);
+        self.deliver_held_messages(host_index, !node_seed);
 
-        // Deliver messages that were held for this node, with random delays. Inverting the bits
-        // gives us a seed that differs from the one that the node uses for its own choices.
-        let delivery_seed = !node_seed;
-        self.deliver_held_messages(host_index, delivery_seed);
+        // The member list may have changed while the node was down.
+        let mut rng = self.run.rng_for(self.current_start_id(host_index));
+        let delay_us = rng.between(LIST_DELAY_US_MIN, LIST_DELAY_US_MAX);
+        self.run.schedule_after(delay_us, ReplicaEvent::ReceiveMemberList { host_index });
+        self.process_replica_outputs(host_index)
     }
 
-    fn schedule_delivery_of_newest_member_list(&mut self, host_index: u8, start_id: Subject) {
-        let delay_us = self.run.rng_for(start_id).between(LIST_DELAY_US_MIN, LIST_DELAY_US_MAX);
-        self.schedule_after(delay_us, ReplicaEvent::ReceiveMemberList { host_index });
-    }
-
-    fn create_node(
-        &mut self,
-        host_index: u8,
-        replicas: PerReplica<Replica>,
-        rng_seed: u64,
-    ) -> Node {
-        let now = self.read_clock(host_index);
+    /// Creates a gossip node that knows the addresses of all hosts, and publishes no metadata.
+    fn create_node(&self, host_index: u8, seed: u64) -> Node {
         let host = &self.hosts[host_index];
-
-        // Simulated nodes publish no metadata to their peers.
-        let published_metadata = Bytes::new();
-        let identity = Peer::new(
-            host.member_id(),
-            host.replicas.start_count,
-            &address(host_index),
-            published_metadata,
-        );
-        let mut node = Node::new(identity, rng_seed);
-
-        // The node discovers its peers through seed addresses. We give it those of all hosts.
-        let seed_addresses = self.hosts.indexes().map(|index| address(index).into());
-        node.set_seeds(seed_addresses);
-
-        node.start(ReplicaKind::Volatile, replicas.volatile, now);
-        node.start(ReplicaKind::Durable, replicas.durable, now);
-        node.set_list(&host.replicas.disk.metadata.member_list, now);
+        let start_number = host.replicas.start_count;
+        let me = Peer::new(host.member_id(), start_number, &address(host_index), Bytes::new());
+        let mut node = Node::new(me, seed);
+        node.set_seeds(self.hosts.indexes().map(|index| address(index).into()));
         node
     }
-}
 
-fn begin_empty_replica(options: StartOptions) -> Replica {
-    // Without saved state, there is no earlier life (incarnation) of the replica to build on.
-    let saved_state = None;
-    Replica::begin(options, saved_state, NO_INCARNATION)
-}
+    pub(super) fn trace_start(&mut self, host_index: u8, node_seed: u64, last_log_index: u64) {
+        // If the host also runs Raft, its Raft member has already traced the start of the process.
+        let event = if self.run.plan.has_raft() {
+            EventKind::Detail("starts its replicas")
+        } else {
+            EventKind::node_start(self.hosts[host_index].replicas.start_count, last_log_index)
+        };
 
-fn damaged_disk(host_index: u8, error: &dyn Display) -> Violation {
-    start_violation(&format!(
-        "the data on the disk of {} is damaged: {error}",
-        NodeName(host_index)
-    ))
-}
-
-/// Saves a starting node's metadata. If the node may have lost data, first replaces its log.
-fn save_log_and_metadata(
-    storage: &mut Storage<MemDisk>,
-    source: DataSource,
-    replica: &Replica,
-    log: &mut ReplicaLog,
-    metadata: &mut ReplicaMetadata,
-) -> Result<(), StorageError> {
-    // A replica that may have lost data begins a new log.
-    if source != DataSource::IntactDisk {
-        replace_log(storage, replica, log)?;
-
-        // Any earlier disk failure has affected only the old log, so clear its flag.
-        metadata.had_disk_failure = false;
+        let hash_input = node_seed ^ last_log_index;
+        self.run.record_and_hash(Some(host_index), event, hash_input);
     }
-    metadata.save(storage)
 }
 
-/// Replaces the log on disk with a new log that contains only a snapshot of the replica.
-fn replace_log(
+/// Starts the replicas of `node`, and executes all disk commands that this takes.
+fn start_on_storage(
+    persister: &mut Persister,
+    node: &mut Node,
     storage: &mut Storage<MemDisk>,
-    replica: &Replica,
-    log: &mut ReplicaLog,
+    now: Now,
 ) -> Result<(), StorageError> {
-    // Log indexes must never go back, so the new log starts after the end of the old one.
-    log.index_offset = log.last_index + 1;
-    let (meta, bytes) = encode_snapshot(replica, log.index_offset);
-    storage.save_snapshot(meta, &bytes)?;
-
-    // Drop all entries, and continue the log right after the snapshot.
-    let snapshot_position = (meta.index, meta.term);
-    storage.write(&Batch { reset: Some(snapshot_position), ..Batch::default() })?;
-    storage.sync()?;
-
-    // Delete the files of the old log.
-    storage.compact(meta.index)
+    persister.use_member_list_on_disk(node, now);
+    while let Some(command) = persister.poll_command() {
+        let event = match command {
+            DiskCommand::SaveMetadata(metadata) => {
+                metadata.save(storage)?;
+                DiskEvent::MetadataSaved(metadata)
+            }
+            DiskCommand::Write(write) => write.write_to(storage)?.sync(storage)?,
+            DiskCommand::SaveSnapshot(_) => unreachable!("only `save_changes` asks for a snapshot"),
+        };
+        persister.handle_event(event, node, now);
+    }
+    Ok(())
 }

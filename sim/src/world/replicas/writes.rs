@@ -5,14 +5,17 @@
 //! once its record is synced, because only then can a crash no longer undo it.
 
 use plimsoll::clock::UnixMillis;
-use plimsoll::crdt::{ReplicaRejection, WriteResult};
+use plimsoll::crdt::ReplicaRejection;
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::QualifiedKey;
 use plimsoll::value::Encoded;
 
-use crate::clients::replicas::ReadSource;
-use crate::clients::replicas::requests::{Change, Operation};
+use super::ReplicaPart;
 use crate::promises::Violation;
-use crate::world::World;
+use crate::replica_workload::ReadSource;
+use crate::replica_workload::requests::{Change, Operation};
+use crate::trace::EventKind;
+use crate::world::host::replicas::AcceptedWrite;
 
 /// Whether a replica has accepted or rejected a client's write.
 pub(super) enum WriteDecision {
@@ -20,17 +23,7 @@ pub(super) enum WriteDecision {
     Rejected(ReplicaRejection),
 }
 
-/// Write that a node has accepted, but not yet acknowledged to the client.
-#[derive(Clone, Debug)]
-pub(super) struct AcceptedWrite {
-    operation: Operation,
-    key: QualifiedKey,
-    result: WriteResult,
-    /// Time on the node's monotonic clock at which the write times out, in milliseconds.
-    timeout_at_ms: u64,
-}
-
-impl World {
+impl ReplicaPart<'_> {
     /// Puts or deletes a key on a running node, on behalf of a client.
     pub(super) fn write(
         &mut self,
@@ -39,17 +32,17 @@ impl World {
         key: &QualifiedKey,
         change: Change,
     ) -> Result<WriteDecision, Violation> {
-        let replica_kind = operation.replica_kind;
+        let Operation { replica_kind: kind, client_index, .. } = operation;
         let now = self.read_clock(host_index);
         let node = self.hosts[host_index].running_node_mut();
         let response = match &change {
-            Change::Put { value, ttl } => node.put(replica_kind, key, value.clone(), *ttl, now),
-            Change::Delete => node.delete(replica_kind, key, now),
+            Change::Put { value, ttl } => node.put(kind, key, value.clone(), *ttl, now),
+            Change::Delete => node.delete(kind, key, now),
         };
 
         match response {
             Ok(result) => {
-                let timeout_at_ms = now.monotonic_ms + self.operation_timeout_ms();
+                let timeout_at_ms = now.monotonic_ms + self.run.plan.patience_ms;
                 let write = AcceptedWrite { operation, key: key.clone(), result, timeout_at_ms };
                 self.record_and_check_write(host_index, &write, change.value(), now.wall)?;
                 self.acknowledge_when_durable(host_index, write)?;
@@ -58,24 +51,20 @@ impl World {
             Err(rejection) => {
                 self.handle_rejection(host_index, operation, rejection)?;
                 if let Some(value) = change.value() {
-                    self.check_rejected_put(operation, key, value)?;
+                    // A rejected value must not appear among the writes that the replicas have made.
+                    let write_checker = &self.replicas.write_checkers[kind];
+                    let put_results = &mut self.replicas.clients.workload.put_results;
+                    put_results.check_rejected(
+                        write_checker,
+                        key,
+                        value,
+                        client_index,
+                        self.run.time(),
+                    )?;
                 }
                 Ok(WriteDecision::Rejected(rejection))
             }
         }
-    }
-
-    fn check_rejected_put(
-        &mut self,
-        operation: Operation,
-        key: &QualifiedKey,
-        value: &Encoded,
-    ) -> Result<(), Violation> {
-        // A rejected value must not appear among the writes that the replicas have made.
-        let Operation { replica_kind, client_index, .. } = operation;
-        let write_checker = &self.replicas.write_checkers[replica_kind];
-        let put_results = &mut self.replicas.clients.workload.put_results;
-        put_results.check_rejected(write_checker, key, value, client_index, self.run.time())
     }
 
     /// Records and checks a write that a replica has accepted. `value` is None for a delete.
@@ -87,11 +76,17 @@ impl World {
         written_at: UnixMillis,
     ) -> Result<(), Violation> {
         let AcceptedWrite { operation, key, result, .. } = write;
-        self.trace_accepted_write(host_index, operation.replica_kind, result);
+        // The trace identifies a write by its wall clock time and its replica's write counter. It
+        // uses the `Put` event for every write, even a delete.
+        let UnixMillis(wall) = result.stamp.time.wall;
+        let counter = result.dot.counter;
+        let is_durable = operation.replica_kind == ReplicaKind::Durable;
+        let event = EventKind::Put { is_durable, wall, counter };
+
+        self.run.record_and_hash(Some(host_index), event, wall ^ counter);
         let write_checker = &mut self.replicas.write_checkers[operation.replica_kind];
         write_checker.record_write(host_index, key, value.cloned(), result, self.run.time())?;
 
-        // The remaining checks apply only to puts. A delete has no value.
         let Some(value) = value else { return Ok(()) };
         self.replicas.clients.workload.put_results.check_accepted(write_checker, key, value)?;
 
@@ -109,14 +104,12 @@ impl World {
         host_index: u8,
         write: AcceptedWrite,
     ) -> Result<(), Violation> {
-        // A write with a log record stays pending until the disk has synced the record.
         let must_wait_for_disk = write.result.record.is_some();
         if must_wait_for_disk {
             self.hosts[host_index].replicas.pending_writes.insert(write.operation.number, write);
             return self.process_replica_outputs(host_index);
         }
 
-        // Any other write lives only in memory, so we acknowledge it at once.
         self.process_replica_outputs(host_index)?;
         self.acknowledge(host_index, &write)
     }
@@ -141,7 +134,7 @@ impl World {
     /// Reports the success of a write to its client.
     fn acknowledge(&mut self, host_index: u8, write: &AcceptedWrite) -> Result<(), Violation> {
         let AcceptedWrite { operation, key, result, .. } = write;
-        self.trace_acknowledgement(host_index, *operation);
+        self.run.record_and_hash(Some(host_index), operation.success_event(), operation.number);
         self.replicas.clients.finish(operation.number);
 
         // From now on, the replica must keep the write. The dot is the write's unique id.
@@ -157,7 +150,7 @@ impl World {
     /// Gives up on writes that have waited too long for the disk. Their outcome is unknown.
     pub(super) fn time_out_pending_writes(&mut self, host_index: u8) {
         // Once the simulator stops injecting faults, every write must complete, so none times out.
-        if self.run.have_faults_ended() {
+        if self.run.have_faults_ended {
             return;
         }
         let host = &mut self.hosts[host_index];

@@ -9,8 +9,8 @@ use plimsoll::raft::{Member, MemberChange};
 use super::requests::{self, Operation};
 use super::{parse_number, storage};
 use crate::names::{NODES_MAX, NodeName, parse_node};
-use crate::world::host::raft_id;
 use crate::world::raft::StorageEvent;
+use crate::world::raft_id;
 
 /// Kinds of messages between members, as `Body::kind` returns them.
 const MESSAGE_KINDS: &str = "append, append-response, pre-vote, pre-vote-response, vote, \

@@ -73,20 +73,22 @@ mod format;
 mod requests;
 mod storage;
 
+pub use format::Script;
+pub(crate) use requests::{Operation, SessionWrite};
+
 use std::num::ParseIntError;
 use std::str::FromStr;
 
 use plimsoll::raft::{Envelope, Options};
 
-pub use format::Script;
-pub(crate) use requests::{Operation, SessionWrite};
-
-use super::raft::{RaftEvent, RaftPacket, RaftProcessEvent, ScriptedStorage};
-use super::{
-    Event, HostIndex, Injection, Packet, ProcessEvent, Summary, WHOLE_CLUSTER, World, host_of,
-};
+use super::World;
+use super::events::{Event, HostIndex, Packet, ProcessEvent, RaftEvent, RaftProcessEvent};
+use super::raft::ScriptedStorage;
+use super::run::{Injection, WHOLE_CLUSTER};
+use super::workload::Summary;
 use crate::faults::{Fault, FaultKind, Rates};
-use crate::names::NodeName;
+use crate::names::{NodeName, host_of};
+use crate::packet::RaftPacket;
 use crate::promises::{Violation, check_damaged_snapshots};
 use crate::scenario::{Plan, Scenario};
 use crate::trace::EventKind;
@@ -147,9 +149,9 @@ impl Player {
     pub fn play(&mut self, script: &Script, world: &mut World) -> Result<Summary, Violation> {
         self.has_snapshot_lines = script.saves_snapshots();
         if script.segment_bytes.is_some() {
-            self.storage = ScriptedStorage::new(world);
+            self.storage = ScriptedStorage::new(&mut world.raft_part());
         } else {
-            world.hosts.indexes().try_for_each(|node| world.start_raft(node))?;
+            world.hosts.indexes().try_for_each(|node| world.raft_part().start_raft(node))?;
         }
         self.take_scheduled_events(world)?;
 
@@ -188,16 +190,18 @@ impl Player {
             }
             Line::Crashes(node) => {
                 world.run.coverage.count_fault(FaultKind::Crash);
-                world.stop_node(node)?;
-                world.start_raft(node)?;
+                world.raft_part().stop_node(node)?;
+                world.raft_part().start_raft(node)?;
                 self.take_scheduled_events(world)?;
             }
             Line::Recovers(node) => {
                 world.run.record_unhashed_text(node, "starts a new cluster from its disk");
-                if world.destroy_disks_and_recover(node, number.into())? == Injection::Skipped {
+                if world.raft_part().destroy_disks_and_recover(node, number.into())?
+                    == Injection::Skipped
+                {
                     self.end_early(number, "the node has not committed and synced its log");
                 }
-                world.start_raft(node)?;
+                world.raft_part().start_raft(node)?;
                 self.take_scheduled_events(world)?;
             }
             Line::Clock(node, error_ms) => {
@@ -205,8 +209,8 @@ impl Player {
                 let jump_ms = i64::from(error_ms) - old_error_ms;
                 let fault = Fault::new(FaultKind::ClockStep).at(node).with_clock_jump_ms(jump_ms);
                 world.run.coverage.count_fault(fault.kind);
-                world.trace_injected_fault(fault);
-                world.jump_clock_without_limit(node, jump_ms);
+                world.run.trace_injected_fault(fault);
+                world.raft_part().jump_clock_without_limit(node, jump_ms);
             }
             Line::Backdates(node, ms) => {
                 world.run.record_unhashed_text(node, "fault: backdates its requests");
@@ -221,8 +225,8 @@ impl Player {
                 world.run.now_us += u64::from(ms) * 1_000;
                 world.run.record(WHOLE_CLUSTER, EventKind::Word("time passes"));
             }
-            Line::Storage(ref event) if self.storage.is_possible(event, world) => {
-                self.storage.play(event, world)?;
+            Line::Storage(ref event) if self.storage.is_possible(event, &world.raft_part()) => {
+                self.storage.play(event, &mut world.raft_part())?;
             }
             Line::Storage(_) => self.end_early(number, "n0 cannot make this call now"),
         }
@@ -287,19 +291,19 @@ impl Player {
         event: RaftProcessEvent,
         world: &mut World,
     ) -> Result<(), Violation> {
-        self.handle(Event::Process(world.hosts[node].current_process(), event.into()), world)
+        self.handle(Event::Process(world.run.current_process(node), event.into()), world)
     }
 
     fn handle(&mut self, event: Event, world: &mut World) -> Result<(), Violation> {
         world.handle_event(event)?;
-        world.schedule_client_actions();
+        world.raft_part().schedule_client_actions();
         self.take_scheduled_events(world)
     }
 
     /// Empties the queue of the world. Keeps messages and disk operations for later lines, passes
     /// requests to their nodes, and drops all timers.
     fn take_scheduled_events(&mut self, world: &mut World) -> Result<(), Violation> {
-        while let Some((_, event)) = world.queue.pop() {
+        while let Some((_, event)) = world.run.queue.pop() {
             match event {
                 Event::Deliver(Packet::Raft(RaftPacket::Member(sent))) => self.sent.push(*sent),
                 Event::Process(_, ProcessEvent::Raft(RaftProcessEvent::SaveSnapshot))

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::ReplicaDriver;
+use super::{ReplicaDisk, ReplicaDriver};
 use crate::clock::Now;
-use crate::gossip::ReplicaKind;
+use crate::limits::reaches;
 use crate::node::frames::Frame;
 use crate::node::replica_driver::REPLICA_KINDS;
 use crate::node::replica_driver::handle::PublishedReplicas;
@@ -26,7 +26,10 @@ impl ReplicaDriver {
     /// responses.
     pub(super) fn process_output(&mut self) {
         self.raise_timestamp_limit_if_needed();
-        self.save_records();
+        if let Some(disk) = &mut self.disk {
+            disk.persister.save_changes(&mut self.gossip_node);
+            disk.send_commands();
+        }
         self.send_messages();
         // Publish before responding, so that a caller can read its own write.
         self.publish_replicas();
@@ -48,7 +51,7 @@ impl ReplicaDriver {
             return;
         }
 
-        let Some(persister) = &mut self.persister else { return };
+        let Some(ReplicaDisk { persister, .. }) = &mut self.disk else { return };
         if let Some(new_limit) = self.gossip_node.wanted_reservation(now) {
             persister.raise_timestamp_limit(new_limit);
         } else {
@@ -67,26 +70,9 @@ impl ReplicaDriver {
     fn is_waiting_for_peer_clocks(&self, now: Now) -> bool {
         // A machine can boot with a wrong clock. So after a start, we wait until we can check ours
         // against the clock of another node. If none responds in time, we trust our own.
-        let has_timed_out = now.monotonic_ms >= self.started_ms + CLOCK_CHECK_TIMEOUT_MS;
+        let has_timed_out =
+            reaches!(now.monotonic_ms.saturating_sub(self.started_ms), CLOCK_CHECK_TIMEOUT_MS);
         !has_timed_out && !self.gossip_node.can_check_clock(now)
-    }
-
-    /// Queues the CRDT replica's new changes for writing to disk, in batches called records.
-    fn save_records(&mut self) {
-        let Some(persister) = &mut self.persister else { return };
-
-        // Save the replica's new changes, one log record at a time, while the disk keeps up.
-        while persister.accepts_record() {
-            let Some((record_number, record)) = self.gossip_node.poll_record() else { break };
-            // A huge record is saved as a snapshot instead, which needs the whole replica.
-            let Some(replica) = self.gossip_node.replica(ReplicaKind::Durable) else { break };
-            persister.save_record(record_number, record, replica);
-        }
-
-        // Once the log has grown large, a snapshot of the replica replaces it.
-        if let Some(replica) = self.gossip_node.replica(ReplicaKind::Durable) {
-            persister.save_snapshot_if_due(replica);
-        }
     }
 
     fn send_messages(&mut self) {
@@ -112,7 +98,8 @@ impl ReplicaDriver {
 
         // In a simulation, an observer checks the invariants of the replicas.
         if let Some(observer) = self.context.options.observer() {
-            observer.replicas(self.context.own_id, self.member_list_in_use.as_ref(), &replicas);
+            let list = self.disk.as_ref().and_then(|disk| disk.persister.member_list_in_use());
+            observer.replicas(self.context.own_id, list, &replicas);
         }
 
         // Readers also need to know which namespaces are durable, to check their requests.

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::ReplicaDriver;
-use crate::clock::Now;
+use super::{ReplicaDisk, ReplicaDriver};
+use crate::clock::{Now, UnixMillis};
 use crate::crdt::MemberId;
 use crate::gossip::KnownPeer;
 use crate::node::metadata::{GossipPeer, GossipView, PublishedMetadata};
@@ -37,8 +37,8 @@ impl ReplicaDriver {
     ///
     /// If the members' configurations differ, the majority wins.
     pub(super) fn decide_durability(&mut self) {
-        let Some(member_list) = &self.member_list_in_use else { return };
-        let Some(persister) = &mut self.persister else { return };
+        let Some(ReplicaDisk { persister, .. }) = &mut self.disk else { return };
+        let Some(member_list) = persister.member_list_in_use() else { return };
 
         // Each member configures its namespaces as durable or volatile. Collect the settings of the
         // other members, and count the members that we haven't heard from.
@@ -96,7 +96,10 @@ impl ReplicaDriver {
             spaces: replicas,
             sights: peers,
             disputes: durability_conflicts,
-            reserved: self.timestamp_limit_on_disk(),
+            reserved: self
+                .disk
+                .as_ref()
+                .map_or(UnixMillis(0), |disk| disk.persister.metadata_on_disk().reserved_until),
             clock_refusals: self.writes.clock_rejections,
             malformed: self.gossip_node.malformed(),
             lost: self.channels.gossip_messages.dropped(),

@@ -47,10 +47,14 @@ def stall(process):
     next(changes)
     for _ in range(3):
         os.kill(int(process), signal.SIGSTOP)
+        # The threads of the server stop some time after the signal, and may still answer.
+        while store.Get.future(get("k"), timeout=0.2).code() == grpc.StatusCode.NOT_FOUND:
+            pass
         hasty = []
         for _ in range(3):
             hasty += [store.Get.future(get("k"), timeout=0.2) for _ in range(700)]
-            assert all(it.code() == grpc.StatusCode.DEADLINE_EXCEEDED for it in hasty)
+            codes = {it.code() for it in hasty}
+            assert codes == {grpc.StatusCode.DEADLINE_EXCEEDED}, codes
         patient = store.Put.future(put("patient"), timeout=60)
         time.sleep(0.1)
         os.kill(int(process), signal.SIGCONT)

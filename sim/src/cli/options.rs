@@ -1,0 +1,135 @@
+//! The options that `cargo sim` and `cargo madsim` share.
+
+use std::num::NonZero;
+use std::path::PathBuf;
+use std::thread;
+use std::time::Duration;
+
+use super::own_bug::{self, SimulatorKind};
+use crate::names::parse_node;
+use crate::runner::RunOptions;
+use crate::trace::Filter;
+
+/// Number of seeds to run if the command line sets no limit.
+const DEFAULT_SEED_COUNT: u64 = 20;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Options {
+    /// Run only the simulation with this seed.
+    #[arg(long, conflicts_with = "seeds")]
+    seed: Option<u64>,
+    /// Number of seeds to run. The default is 20, 200 with --bug, and 3,000 per bug with --mutants
+    /// (cargo madsim: 100 with either).
+    #[arg(long)]
+    pub seeds: Option<u64>,
+    /// First seed to run. Further runs count up from this seed.
+    #[arg(long, default_value_t = 1)]
+    start: u64,
+    /// Number of threads; by default one for each processor.
+    #[arg(long)]
+    jobs: Option<usize>,
+    /// Keep running new seeds for this duration, such as 90s, 10m or 2h.
+    #[arg(long = "for", value_parser = parse_duration)]
+    pub duration: Option<Duration>,
+    /// Continue after a failure.
+    #[arg(long)]
+    pub keep_going: bool,
+    /// Print all events.
+    #[arg(long)]
+    pub trace: bool,
+    /// With --trace: first simulation step to print.
+    #[arg(long, default_value_t = 0)]
+    from: u64,
+    /// With --trace: last simulation step to print.
+    #[arg(long, default_value_t = u64::MAX)]
+    to: u64,
+    /// With --trace: print only events of this node, such as n1.
+    #[arg(long, value_parser = parse_node)]
+    node: Option<u8>,
+    /// Check whether the simulator catches the bug in this file, such as sim/example.bug. Exits
+    /// with 1 if it does, with 0 if it does not, and with 2 after an error.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["mutant", "mutants"])]
+    pub bug: Option<PathBuf>,
+    /// Enable the deliberate bug with this name, to check that the simulator finds it.
+    #[arg(long)]
+    pub mutant: Option<String>,
+    /// Enable one deliberate bug after the other, and print how many seeds it takes to find each.
+    #[arg(long, conflicts_with = "mutant")]
+    pub mutants: bool,
+    /// Run each seed only once. By default, each seed runs twice to check determinism.
+    #[arg(long)]
+    once: bool,
+    /// Print how often each fault and notable event, such as a change of leader, occurred. Fail if
+    /// any of them never occurred.
+    #[arg(long)]
+    pub coverage: bool,
+}
+
+impl Options {
+    /// Returns `--seed`, or else all seeds from `--start` on. The caller decides when to stop.
+    pub fn all_seeds(&self) -> impl Iterator<Item = u64> + Send + use<> {
+        self.seed.map_or(self.start..=u64::MAX, |seed| seed..=seed)
+    }
+
+    /// Returns the largest number of runs. With `--for`, only the time limits them.
+    pub fn runs_max(&self, kind: SimulatorKind) -> u64 {
+        match self.seeds {
+            _ if self.duration.is_some() => u64::MAX,
+            Some(count) => count,
+            None if self.bug.is_some() => kind.seeds_for_own_bug(),
+            None => DEFAULT_SEED_COUNT,
+        }
+    }
+
+    pub fn run_options(&self) -> RunOptions {
+        RunOptions {
+            printed: self.trace.then_some(Filter { from: self.from, to: self.to, node: self.node }),
+            mutant: self.mutant.clone(),
+            is_repeated: !self.once && !self.trace,
+        }
+    }
+
+    pub fn thread_count(&self) -> usize {
+        // The traces of parallel runs would be interleaved.
+        if self.trace {
+            return 1;
+        }
+        let processors = thread::available_parallelism().map_or(1, NonZero::get);
+        self.jobs.unwrap_or(processors).max(1)
+    }
+
+    /// Returns ` --mutant "name"`, ` --bug PATH` or nothing, for a command that repeats a run.
+    pub fn bug_argument(&self) -> String {
+        let mutant = self.mutant.as_ref().map(|name| format!(" --mutant {name:?}"));
+        self.bug.as_deref().map(own_bug::argument).or(mutant).unwrap_or_default()
+    }
+}
+
+/// Parses a duration such as `90s`, `10m` or `2h`.
+fn parse_duration(text: &str) -> Result<Duration, String> {
+    let error = || format!("{text:?} is not a duration, such as 90s, 10m or 2h");
+    let unit_position = text.len().saturating_sub(1);
+    let (number, unit) = text.split_at_checked(unit_position).ok_or_else(error)?;
+    let unit_seconds = match unit {
+        "s" => 1,
+        "m" => 60,
+        "h" => 3_600,
+        _ => return Err(error()),
+    };
+    let number: u64 = number.parse().map_err(|_| error())?;
+    Ok(Duration::from_secs(number * unit_seconds))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_have_a_unit() {
+        assert_eq!(parse_duration("90s"), Ok(Duration::from_secs(90)));
+        assert_eq!(parse_duration("10m"), Ok(Duration::from_secs(600)));
+        for bad in ["", "m", "10", "1d", "-1s"] {
+            assert!(parse_duration(bad).is_err(), "{bad:?}");
+        }
+    }
+}

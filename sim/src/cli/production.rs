@@ -1,0 +1,186 @@
+//! `cargo madsim`: runs seeds of production nodes, and checks that each run is repeatable.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use clap::Parser;
+use plimsoll::limits::simulated::ByLimit;
+
+use super::known_bugs::InvisibleBug;
+use super::options::Options;
+use super::own_bug::SimulatorKind;
+use super::simulator::{Simulator, judge, run_jobs, search_for_bugs, start};
+use super::totals::Outcome;
+use crate::limits;
+use crate::production::faults::FaultKind;
+use crate::production::replica_checker::ReplicaCounts;
+use crate::production::run::{Report, has_automatic_membership, run};
+use crate::report::Failure;
+use crate::runner::{self, REPEATABLE, RunOptions};
+
+/// Names of the deliberate bugs in the replacement of unreachable voters that this simulator must
+/// find.
+///
+/// The unit tests in `src/node/membership` find the other deliberate bugs in that code.
+const MEMBERSHIP_BUGS: &[&str] = &[
+    "failure domains are ignored",
+    "ineligible node becomes a voter",
+    "unreachable voter is removed",
+    "voter is demoted without a replacement",
+    "voters are swapped without a benefit",
+];
+/// Number of seeds from which every kind of fault must occur, even without `--coverage`.
+const SEEDS_TO_COVER_ALL_FAULTS: u64 = 40;
+/// Number of seeds from which some leader must demote a voter, even without `--coverage`.
+const SEEDS_TO_COVER_DEMOTION: u64 = 60;
+
+/// Runs production nodes in simulated processes, with every fault there is
+#[derive(Debug, Parser)]
+#[command(name = "cargo madsim", mut_arg("mutants", |flag| flag.conflicts_with("seed")))]
+struct Args {
+    #[command(flatten)]
+    options: Options,
+}
+
+#[derive(Default)]
+struct Coverage {
+    faults: BTreeMap<FaultKind, u64>,
+    replicas: ReplicaCounts,
+    demoted_voters: u64,
+    crossed_limits: ByLimit,
+}
+
+/// Runs the simulator with the given command-line arguments, and returns the exit code.
+#[must_use]
+pub fn main(arguments: impl Iterator<Item = String>) -> ExitCode {
+    let args = Args::parse_from(arguments);
+    let options = &args.options;
+    start(&args, || {
+        if !options.mutants {
+            let jobs = (1..=options.runs_max(Args::KIND)).zip(options.all_seeds());
+            return judge(&args, || run_jobs(&args, jobs));
+        }
+        #[cfg(deliberate_bugs)]
+        let bugs = &[plimsoll::mutant::NODE, plimsoll::mutant::REPLICAS, MEMBERSHIP_BUGS].concat();
+        #[cfg(not(deliberate_bugs))]
+        let bugs = &[];
+        Ok(search_for_bugs(&args, bugs, |bug| {
+            // Only some seeds let the leader change the membership, and so run a bug in that code.
+            let runs_bug = move |seed: &u64| {
+                !MEMBERSHIP_BUGS.contains(&bug) || has_automatic_membership(*seed)
+            };
+            (options.all_seeds().filter(runs_bug), "")
+        }))
+    })
+}
+
+impl Simulator for Args {
+    const KIND: SimulatorKind = SimulatorKind::Madsim;
+    const SEEDS_PER_BUG: u64 = 100;
+    const INVISIBLE_BUGS: &[InvisibleBug] = &[InvisibleBug {
+        name: "durable replica resumes after its disk has failed",
+        why_invisible: "the power fails together with the disk",
+        test: "tests/node/replica_mutants.rs",
+    }];
+    type Job = u64;
+    type Report = Report;
+    type Coverage = Coverage;
+
+    fn options(&self) -> &Options {
+        &self.options
+    }
+
+    fn prints_json(&self) -> bool {
+        false
+    }
+
+    fn name(seed: &u64) -> String {
+        format!("seed {seed} of cargo madsim")
+    }
+
+    fn run(seed: &u64, options: &RunOptions) -> Report {
+        let run_once =
+            |filter| runner::in_new_thread(options.mutant.as_deref(), || run(*seed, filter));
+        let first = run_once(options.printed);
+        if first.result.is_err() || !options.is_repeated {
+            return first;
+        }
+        let second = run_once(None);
+        if first.hash == second.hash && second.result.is_ok() {
+            return first;
+        }
+        let details = format!("hash {:016x}, and {:016x}", first.hash, second.hash);
+        Report {
+            result: Err(REPEATABLE.broken(details)),
+            failure: Some(Failure::default()),
+            ..first
+        }
+    }
+
+    fn outcome(report: &Report) -> Outcome<'_> {
+        let is_weak = report.result.as_ref().is_ok_and(|summary| {
+            report.fault_counts.is_empty()
+                || summary.operations == 0
+                || summary.definite * 2 < summary.operations
+                || report.replica_counts.tests_too_little()
+        });
+        Outcome {
+            result: &report.result,
+            is_weak,
+            steps: None,
+            faults: report.fault_counts.values().sum(),
+            simulated_time: report.simulated_time,
+            real_time: report.real_time,
+        }
+    }
+
+    fn print_run(&self, seed: &u64, report: &Report) {
+        let Err(violation) = &report.result else { return };
+        let failure = report.failure.clone().unwrap_or_default();
+        print!("{}", failure.report(&Self::name(seed), violation));
+        println!("all events: add --trace; limit them with --from STEP, --to STEP and --node NAME");
+        println!("reproduce: cargo madsim --seed {seed}{}", self.options.bug_argument());
+    }
+
+    fn add_coverage(coverage: &mut Coverage, report: &Report) {
+        for (kind, count) in &report.fault_counts {
+            *coverage.faults.entry(*kind).or_default() += count;
+        }
+        coverage.replicas.add(&report.replica_counts);
+        coverage.demoted_voters += report.demoted_voters;
+        limits::add(&mut coverage.crossed_limits, &report.crossed_limits);
+    }
+
+    fn print_coverage(&self, coverage: &Coverage, runs: u64) -> Vec<String> {
+        let count = |kind| coverage.faults.get(&kind).copied().unwrap_or(0);
+        let counts = FaultKind::all().map(|kind| format!("{} {}", kind.as_str(), count(kind)));
+        println!("faults: {}", counts.collect::<Vec<_>>().join(", "));
+        println!("replicas: {}", coverage.replicas);
+        println!("voters made learners by leaders: {}", coverage.demoted_voters);
+
+        let mut gaps = Vec::new();
+        if runs == 0 {
+            gaps.push("no seed was run".to_owned());
+        }
+        if self.options.coverage {
+            println!("limits: {}", limits::list(&coverage.crossed_limits));
+            let missing = limits::never_crossed(limits::NODE, &coverage.crossed_limits);
+            gaps.extend(missing.iter().map(|limit| format!("never reached: {limit}")));
+        }
+        // A few seeds may miss a rare fault by chance.
+        let is_expected_after = |seeds| self.options.coverage || runs >= seeds;
+        let missing = FaultKind::all().filter(|kind| count(*kind) == 0);
+        let missing: Vec<_> = missing.map(FaultKind::as_str).collect();
+        if is_expected_after(SEEDS_TO_COVER_ALL_FAULTS) && !missing.is_empty() {
+            gaps.push(format!("faults that never fired: {}", missing.join(", ")));
+        }
+        if is_expected_after(SEEDS_TO_COVER_ALL_FAULTS) && !coverage.replicas.has_full_coverage() {
+            let gap = "the replicas never merged a write, lost a write or collected tombstones";
+            gaps.push(format!("{gap}, or most calls to them have an unknown outcome"));
+        }
+        if is_expected_after(SEEDS_TO_COVER_DEMOTION) && coverage.demoted_voters == 0 {
+            gaps.push("no leader has made a voter a learner".to_owned());
+        }
+        gaps
+    }
+}

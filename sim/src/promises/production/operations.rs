@@ -1,0 +1,23 @@
+//! Promises to an operator. `run/operations.rs` and `durability.rs` check them.
+
+use super::Promise;
+
+pub(crate) const LEADER_HANDS_OVER: Promise = Promise {
+    name: "leader hands over",
+    sentence: "while the leader is stopped, no write to another node fails or waits for an election timeout",
+};
+
+pub(crate) const WATCHES_LEAVE_A_STALLED_NODE: Promise = Promise {
+    name: "watches leave a stalled node",
+    sentence: "a client receives changes even if the disk of its first node hangs",
+};
+
+pub(crate) const TOKENS_OUTLIVE_A_RESTORE: Promise = Promise {
+    name: "tokens outlive a restore",
+    sentence: "a restored cluster continues above all revisions of the old one",
+};
+
+pub(crate) const DURABLE_BEFORE_VISIBLE: Promise = Promise {
+    name: "durable before visible",
+    sentence: "an applied entry and an acknowledged write would survive a power failure at that moment",
+};

@@ -1,0 +1,62 @@
+//! After the repair, nodes and clients have their full capacity again.
+//!
+//! During faults, "too many requests" and "disk full" are correct answers, so a leak looks like
+//! load. Checked when the cluster is idle at the end of a run. `cargo madsim` also uses the
+//! capacity of its connections (`production/run/load.rs`).
+
+use plimsoll::limits::{HISTORY_REVISIONS_MAX, SESSION_REPLIES_MAX, simulated};
+use plimsoll::raft::{ClientSession, Node};
+use plimsoll::storage::{MemDisk, Storage};
+
+use super::{Promise, Violation};
+use crate::names::NodeName;
+use crate::scenario::Plan;
+
+pub(crate) const TEMPORARY_ERRORS_END: Promise = Promise {
+    name: "temporary errors end",
+    sentence: "after the repair, nodes and clients have their full capacity, and logs are compacted",
+};
+
+/// Checks a client that has no running write.
+pub(crate) fn check_idle_session(client: usize, session: &ClientSession) -> Result<(), Violation> {
+    let mut session = session.clone();
+    if session.needs_opening() {
+        return Ok(());
+    }
+    let writes = simulated::value("SESSION_REPLIES_MAX", SESSION_REPLIES_MAX);
+    (0..writes).try_for_each(|_| session.begin().map(drop)).map_err(|error| {
+        TEMPORARY_ERRORS_END.broken(format!("client {client} is idle, but receives: {error}"))
+    })
+}
+
+/// Checks a node that has answered all requests of the clients.
+pub(crate) fn check_idle_node(host: u8, node: &Node) -> Result<(), Violation> {
+    let (machine, waiting) = (node.machine(), node.status().waiting);
+    let revisions_max = simulated::value("HISTORY_REVISIONS_MAX", HISTORY_REVISIONS_MAX) as u64;
+    let too_old = machine.revision().checked_sub(revisions_max + 1);
+    let problem = if waiting > 0 {
+        format!("counts {waiting} waiting requests")
+    } else if too_old.is_some_and(|revision| machine.changes_after(revision).is_some()) {
+        format!("keeps more than {revisions_max} revisions")
+    } else {
+        return Ok(());
+    };
+    Err(TEMPORARY_ERRORS_END.broken(format!("{} {problem}", NodeName(host))))
+}
+
+/// Checks that snapshots keep the log on a disk short.
+pub(crate) fn check_compacted(host: u8, disk: MemDisk, plan: &Plan) -> Result<(), Violation> {
+    let bytes = disk.bytes();
+    let Ok((_, log)) = Storage::open(disk, plan.storage_options()) else { return Ok(()) };
+    let snapshot_bytes = log.snapshot.map_or(0, |(_, bytes)| bytes.len() as u64);
+    // An entry counts at least 80 bytes towards the next snapshot, and takes a sector or two.
+    let entries_max = 2 * plan.snapshot_threshold + snapshot_bytes / 80 + 100;
+    let bytes_max = 4 * (snapshot_bytes + plan.segment_bytes) + entries_max * 1_024;
+    let (node, entries) = (NodeName(host), log.entries.len() as u64);
+    if entries > entries_max || bytes > bytes_max {
+        let details =
+            format!("{node} keeps {bytes} bytes, and {entries} entries after its snapshot");
+        return Err(TEMPORARY_ERRORS_END.broken(details));
+    }
+    Ok(())
+}

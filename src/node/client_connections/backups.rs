@@ -1,0 +1,89 @@
+//! The node's side of a backup.
+//!
+//! The node encodes and sends a copy of its data part by part, so that encoding never blocks the
+//! async runtime for long. The last response has the length and the digest of all parts.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use xxhash_rust::xxh3::Xxh3;
+
+use super::{RunningRequest, rate_limited};
+use crate::codec::Writer;
+use crate::error::ErrorKind;
+use crate::gossip::ReplicaKind;
+use crate::kv::FIRST_FORMAT;
+use crate::limits::{BACKUP_CHUNK_BYTES, CLIENT_BACKUPS_MAX, crossed, exceeds, limit, reaches};
+use crate::node::backup::encode_replica_entry;
+use crate::protocol::{ClientResponse, time_left};
+use crate::raft::{Failure, FailureReason};
+
+type LastResponse = Result<ClientResponse, Failure>;
+
+impl RunningRequest {
+    /// Runs a backup, unless the node already sends too many to all of its clients together.
+    pub(super) async fn limit_backups(
+        &self,
+        backup: impl Future<Output = LastResponse>,
+    ) -> LastResponse {
+        let Ok(_permit) = self.node.backup_permits.try_acquire() else {
+            crossed!(CLIENT_BACKUPS_MAX, true);
+            let message = format!("this node already sends {CLIENT_BACKUPS_MAX} backups");
+            return Ok(rate_limited(message));
+        };
+        backup.await
+    }
+
+    pub(super) async fn stream_machine(&self) -> LastResponse {
+        let mut machine = self.linearizable_state().await?.machine;
+        if self.responses.is_client_older && machine.format() != FIRST_FORMAT {
+            machine = spawn_blocking(move || machine.in_first_format()).await.map_err(stopped)?;
+        }
+        self.send_parts(machine.snapshot_parts()).await
+    }
+
+    pub(super) async fn stream_replica(&self) -> LastResponse {
+        let (crdt, kind) = (self.node.crdt(), ReplicaKind::Durable);
+        // A replica that is still joining must be reported before the client gives up.
+        _ = timeout(time_left(self.deadline) * 4 / 5, crdt.until_readable(kind)).await;
+        let replica = match crdt.replica(kind).await {
+            Ok(replica) => replica,
+            // This node runs without replicas.
+            Err(error) if error.kind() == ErrorKind::Invalid => return self.send_parts(None).await,
+            Err(error) => return Ok(ClientResponse::Error(error)),
+        };
+        let entries = replica.range(Bound::Unbounded, crdt.wall());
+        let mut entries = entries.expect("the copy of the replica is readable");
+        self.send_parts(std::iter::from_fn(|| {
+            let mut part = Writer::new();
+            while !reaches!(part.len(), BACKUP_CHUNK_BYTES)
+                && let Some(entry) = entries.next()
+            {
+                encode_replica_entry(&mut part, entry);
+            }
+            (!part.is_empty()).then(|| part.finish())
+        }))
+        .await
+    }
+
+    async fn send_parts(&self, parts: impl IntoIterator<Item = Bytes>) -> LastResponse {
+        let (mut hasher, mut bytes) = (Xxh3::new(), 0);
+        for part in parts {
+            hasher.update(&part);
+            bytes += part.len() as u64;
+            exceeds!(part.len(), BACKUP_CHUNK_BYTES);
+            for chunk in part.chunks(limit!(BACKUP_CHUNK_BYTES)) {
+                self.respond(ClientResponse::Chunk(part.slice_ref(chunk)))
+                    .await
+                    .map_err(stopped)?;
+            }
+        }
+        Ok(ClientResponse::BackupEnd { bytes, digest: hasher.digest() })
+    }
+}
+
+fn stopped(_cause: impl Sized) -> Failure {
+    Failure::without_effect(FailureReason::Stopped)
+}

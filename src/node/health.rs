@@ -1,0 +1,135 @@
+//! Finds out whether a node makes progress.
+//!
+//! Heartbeats prove little: a member still hears its leader while its disk hangs, or while its own
+//! messages get lost. So the driver measures two things:
+//! 1. How long each disk has been busy with its current operation.
+//! 2. How long ago the member applied an entry or completed a linearizable read. An idle member
+//!    starts such a read itself, a *probe*.
+//!
+//! Both times are counted in ticks, so that a pause of the whole process raises no alarm.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+use super::events::{DISK, RAFT};
+use super::options::NodeOptions;
+use crate::limits::{NODE_STALL_MS_MAX, exceeds, reaches};
+use crate::storage::Disk;
+
+/// Time without progress after which a member starts a probe.
+const PROBE_AFTER_MS: u64 = 1_000;
+
+/// Problems of a running node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Health {
+    pub is_disk_stalled: bool,
+    /// True if the node can't confirm that it has the changes of the other members.
+    pub is_behind: bool,
+}
+
+impl Health {
+    /// Describes what is wrong, if anything.
+    #[cfg(any(feature = "http", feature = "store"))]
+    pub const fn problem(self) -> Option<&'static str> {
+        match self {
+            Self { is_disk_stalled: true, .. } => Some("the disk of the node does not respond"),
+            Self { is_behind: true, .. } => Some("the node gets no answers from a leader"),
+            _ => None,
+        }
+    }
+}
+
+/// Age of the running operation of one disk in milliseconds, or 0 while the disk is idle.
+#[derive(Clone, Default)]
+pub(super) struct DiskTimer(Arc<AtomicU64>);
+
+/// Operation of a disk, which lasts until this value is dropped.
+pub(super) struct DiskOperation(DiskTimer);
+
+impl DiskTimer {
+    pub fn start(&self) -> DiskOperation {
+        self.0.store(1, Ordering::Relaxed);
+        DiskOperation(self.clone())
+    }
+
+    /// Lets time pass for a running operation, and returns its age before that.
+    fn advance(&self, ms: u64) -> u64 {
+        let advance = |age_ms| (age_ms > 0).then_some(age_ms + ms);
+        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance).unwrap_or(0)
+    }
+}
+
+impl Drop for DiskOperation {
+    fn drop(&mut self) {
+        self.0.0.store(0, Ordering::Relaxed);
+    }
+}
+
+struct WatchedDisk {
+    location: String,
+    timer: DiskTimer,
+    is_stalled: bool,
+}
+
+/// Publishes and logs the [`Health`] of a node.
+#[derive(Default)]
+pub(super) struct HealthMonitor {
+    pub health: watch::Sender<Health>,
+    disks: Vec<WatchedDisk>,
+    ms_without_progress: u64,
+}
+
+impl HealthMonitor {
+    /// Returns the timer for the operations of a disk. `content` names a disk without a location.
+    pub fn watch_disk(&mut self, disk: &impl Disk, content: &str) -> DiskTimer {
+        let location = disk.location().unwrap_or_else(|| content.to_owned());
+        let timer = DiskTimer::default();
+        self.disks.push(WatchedDisk { location, timer: timer.clone(), is_stalled: false });
+        timer
+    }
+
+    pub fn needs_probe(&self) -> bool {
+        reaches!(self.ms_without_progress, PROBE_AFTER_MS)
+    }
+
+    pub fn record_progress(&mut self, options: &NodeOptions) {
+        let has_waited = std::mem::take(&mut self.ms_without_progress) > 0;
+        if has_waited && self.health.send_if_modified(|it| std::mem::take(&mut it.is_behind)) {
+            info!(target: RAFT, node = options.name, "keeps up with the cluster again");
+        }
+    }
+
+    /// Lets one tick pass. Returns true if a disk has just become stalled.
+    pub fn tick(&mut self, options: &NodeOptions, has_other_members: bool) -> bool {
+        let (node, tick_ms) = (&options.name, options.raft.tick_ms);
+        for WatchedDisk { location: disk, timer, is_stalled } in &mut self.disks {
+            let was_stalled = *is_stalled;
+            *is_stalled = exceeds!(timer.advance(tick_ms), NODE_STALL_MS_MAX);
+            if *is_stalled && !was_stalled {
+                warn!(target: DISK, node, disk, "the disk does not respond");
+            } else if was_stalled && !*is_stalled {
+                info!(target: DISK, node, disk, "the disk responds again");
+            }
+        }
+
+        self.ms_without_progress =
+            if has_other_members { self.ms_without_progress + tick_ms } else { 0 };
+        // An election with a split vote is no stall.
+        let limit_ms = NODE_STALL_MS_MAX.max(PROBE_AFTER_MS + 4 * options.raft.election_ms());
+        let health = Health {
+            is_disk_stalled: self.disks.iter().any(|disk| disk.is_stalled),
+            is_behind: self.ms_without_progress > limit_ms,
+        };
+        let before = *self.health.borrow();
+        if health != before {
+            self.health.send_replace(health);
+        }
+        if health.is_behind && !before.is_behind {
+            warn!(target: RAFT, node, "does not keep up with the cluster");
+        }
+        health.is_disk_stalled && !before.is_disk_stalled
+    }
+}

@@ -1,0 +1,58 @@
+//! Follows `docs/operations.md` with real processes, `openssl`, `curl` and Python's HTTP client.
+//!
+//! Each test runs the function of its name in the folder `operations`.
+
+use std::process::Command;
+
+use crate::support::ports::free_ports;
+use crate::support::processes::skipped;
+
+fn run(module: &str, test: &str) {
+    let has_tools = "command -v python3 && command -v cc && command -v curl && openssl req -help 2>&1 | grep -e -CAkey";
+    if !Command::new("sh").args(["-c", has_tools]).output().unwrap().status.success() {
+        return skipped("python3, cc, curl or OpenSSL 3 is not installed");
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let output = Command::new("python3")
+        .args(["-B", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/node/operations/hosts.py")])
+        .args([env!("CARGO_BIN_EXE_plimsoll"), &free_ports(30).to_string(), module, test])
+        .current_dir(&folder)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
+fn cluster_survives_the_steps_of_the_manual() {
+    run("manual", "cluster_survives_the_steps_of_the_manual");
+}
+
+#[test]
+fn tokens_grow_across_restores_and_recoveries() {
+    run("cases", "tokens_grow_across_restores_and_recoveries");
+}
+
+#[test]
+fn credentials_follow_their_files() {
+    run("cases", "credentials_follow_their_files");
+}
+
+#[test]
+fn lone_node_is_repaired_after_a_wrong_clock() {
+    run("cases", "lone_node_is_repaired_after_a_wrong_clock");
+}
+
+#[test]
+fn members_are_repaired_after_wrong_clocks() {
+    run("cases", "members_are_repaired_after_wrong_clocks");
+}
+
+#[test]
+fn init_rejects_unusable_hosts_before_it_writes() {
+    run("cases", "init_rejects_unusable_hosts_before_it_writes");
+}
+
+#[test]
+fn nodes_find_each_other_after_their_addresses_are_swapped() {
+    run("cases", "nodes_find_each_other_after_their_addresses_are_swapped");
+}
