@@ -2,9 +2,8 @@
 
 use std::path::Path;
 
-use crate::catalogue::NamedModel;
 use crate::engine_bug::EngineBug;
-use crate::group::{ModelGroup, MutantTest};
+use crate::group::{ModelGroup, MutantTest, NamedModel};
 use crate::search::{Progress, SearchResult, Violation, search_with_progress};
 
 /// Folder for the scripts of counterexamples.

@@ -11,13 +11,12 @@ use std::thread::available_parallelism;
 
 use clap::Parser;
 
-use crate::catalogue::NamedModel;
 use crate::check::{CheckOptions, check_model, check_mutant};
 use crate::collection::TombstoneModel;
 use crate::conditional_write::ConditionalWriteModel;
 use crate::engine_bug::EngineBug;
 use crate::exchange::ExchangeModel;
-use crate::group::{ModelGroup, MutantTest};
+use crate::group::{ModelGroup, MutantTest, NamedModel};
 use crate::jobs::{Job, run_in_parallel};
 use crate::lock::LockModel;
 use crate::lww_map::LwwMapModel;

@@ -6,8 +6,6 @@ use std::str::FromStr;
 
 use stateright::Model;
 
-use crate::catalogue::NamedModel;
-
 /// A protocol model that the model checker can run.
 ///
 /// Each implementation provides a group of named variants, which allow different numbers of writes
@@ -55,6 +53,28 @@ where
         let test = Self::MUTANTS.iter().find(|test| test.mutant == mutant);
         test.expect("every deliberate bug has a test")
     }
+}
+
+/// A protocol model for the model checker, which the user selects by name on the command line.
+#[derive(Clone, Copy, Debug)]
+pub struct NamedModel<B: 'static> {
+    /// Name of the model on the command line.
+    pub name: &'static str,
+    /// One-line description, shown by `cargo models --list`.
+    pub about: &'static str,
+    /// Size of the model check that runs by default.
+    pub standard: SearchScope<B>,
+    /// Size of the larger model check that the option `--deep` selects.
+    pub deep: SearchScope<B>,
+}
+
+/// The size of a model check: how many writes and faults may happen, and how many states result.
+#[derive(Clone, Copy, Debug)]
+pub struct SearchScope<B> {
+    /// Limits for the number of writes and faults.
+    pub bounds: B,
+    /// Expected number of distinct states. A mismatch reveals an unintended change to the model.
+    pub unique_states: usize,
 }
 
 /// A condition that must hold in every state of a model.

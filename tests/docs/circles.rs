@@ -12,13 +12,16 @@ type Module = Vec<String>;
 
 #[test]
 fn sibling_modules_import_each_other_one_way_only() {
-    let mut sources = BTreeMap::new();
-    read_modules(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &[], &mut sources);
-    assert!(sources.len() > 100, "the sources were found");
     let mut circles = Vec::new();
-    for (parent, imports) in sibling_imports(&sources) {
-        for sibling in in_circles(&imports) {
-            circles.push(format!("{parent}::{sibling} imports {:?}", imports[&sibling]));
+    for folder in ["src", "sim/src", "models/src"] {
+        let mut sources = BTreeMap::new();
+        read_modules(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder), &[], &mut sources);
+        assert!(sources.len() > 20, "the sources in {folder} were found");
+        for (parent, imports) in sibling_imports(&sources) {
+            for sibling in in_circles(&imports) {
+                let imported = &imports[&sibling];
+                circles.push(format!("{folder}: {parent}::{sibling} imports {imported:?}"));
+            }
         }
     }
     assert!(circles.is_empty(), "import circles: {circles:#?}");

@@ -37,9 +37,8 @@ use std::sync::Arc;
 
 use stateright::{Model, Property};
 
-use crate::catalogue::NamedModel;
 use crate::engine_bug::EngineBug;
-use crate::group::{Invariant, ModelGroup, MutantTest, event_between};
+use crate::group::{Invariant, ModelGroup, MutantTest, NamedModel, event_between};
 use crate::search::RunMode;
 pub use bounds::Bounds;
 pub(crate) use entry::{Content, node_names};

@@ -30,6 +30,7 @@
 //! which members agree on their list, and clocks that differ by more than their bound.
 
 pub mod bounds;
+pub(crate) mod catalogue;
 pub mod effects;
 pub mod events;
 pub mod mutants;
@@ -42,8 +43,7 @@ pub mod types;
 
 use stateright::{Model, Property};
 
-use crate::catalogue::{self, NamedModel};
-use crate::group::{Invariant, ModelGroup, MutantTest};
+use crate::group::{Invariant, ModelGroup, MutantTest, NamedModel};
 use crate::search::RunMode;
 use bounds::Bounds;
 use events::Event;
@@ -117,7 +117,7 @@ impl ModelGroup for TombstoneModel {
     type Bounds = Bounds;
     type Mutant = Mutant;
 
-    const MODELS: &'static [NamedModel<Bounds>] = catalogue::TOMBSTONE_COLLECTION;
+    const MODELS: &'static [NamedModel<Bounds>] = catalogue::MODELS;
     const INVARIANTS: &'static [Invariant] = properties::INVARIANTS;
     const MUTANTS: &'static [MutantTest<Mutant, Bounds>] = mutants::MUTANTS;
 

@@ -4,9 +4,8 @@ use super::bounds::Bounds;
 use super::invariants::{
     APPLIED_ONCE, LINEARIZABLE, REVISIONS, SESSIONS, SNAPSHOTS, UNIQUE_VERSIONS,
 };
-use crate::catalogue::{NamedModel, SearchScope};
 use crate::engine_bug::EngineBug;
-use crate::group::MutantTest;
+use crate::group::{MutantTest, NamedModel, SearchScope};
 
 const BASE: Bounds = Bounds::BASE;
 

@@ -59,9 +59,8 @@ mod write;
 
 use stateright::{Model, Property};
 
-use crate::catalogue::NamedModel;
 use crate::engine_bug::EngineBug;
-use crate::group::{Invariant, ModelGroup, MutantTest, event_between, violation_line};
+use crate::group::{Invariant, ModelGroup, MutantTest, NamedModel, event_between, violation_line};
 use crate::search::RunMode;
 use crate::trace_format::step_line;
 pub use bounds::Bounds;

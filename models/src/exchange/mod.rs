@@ -21,6 +21,7 @@
 //! all older writes to the key.
 
 pub mod bounds;
+pub(crate) mod catalogue;
 pub mod events;
 pub mod mutants;
 pub mod properties;
@@ -30,8 +31,7 @@ pub mod trace;
 
 use stateright::{Model, Property};
 
-use crate::catalogue::{self, NamedModel};
-use crate::group::{Invariant, ModelGroup, MutantTest};
+use crate::group::{Invariant, ModelGroup, MutantTest, NamedModel};
 use crate::search::RunMode;
 use bounds::Bounds;
 use events::Event;
@@ -80,7 +80,7 @@ impl ModelGroup for ExchangeModel {
     type Bounds = Bounds;
     type Mutant = Mutant;
 
-    const MODELS: &'static [NamedModel<Bounds>] = catalogue::EXCHANGE;
+    const MODELS: &'static [NamedModel<Bounds>] = catalogue::MODELS;
     const INVARIANTS: &'static [Invariant] = properties::INVARIANTS;
     const MUTANTS: &'static [MutantTest<Mutant, Bounds>] = mutants::MUTANTS;
 

@@ -23,10 +23,10 @@ use plimsoll::entry::{Condition, Version};
 use plimsoll::lock::{Answer, End, Phase, Request};
 use stateright::{Model, Property};
 
-use crate::catalogue::{NamedModel, SearchScope};
 use crate::engine_bug::EngineBug;
 use crate::group::{
-    Invariant, ModelGroup, MutantTest, event_between, parse_bounds, violation_line,
+    Invariant, ModelGroup, MutantTest, NamedModel, SearchScope, event_between, parse_bounds,
+    violation_line,
 };
 use crate::search::RunMode;
 use crate::trace_format::step_line;

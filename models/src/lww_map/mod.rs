@@ -17,6 +17,7 @@
 //! The replicas do not drop tombstones, because the model `collection` checks that.
 
 pub mod bounds;
+pub(crate) mod catalogue;
 pub mod events;
 pub mod history;
 pub mod mutants;
@@ -27,8 +28,7 @@ pub mod trace;
 
 use stateright::{Model, Property};
 
-use crate::catalogue::{self, NamedModel};
-use crate::group::{Invariant, ModelGroup, MutantTest};
+use crate::group::{Invariant, ModelGroup, MutantTest, NamedModel};
 use crate::search::RunMode;
 use bounds::Bounds;
 use events::Event;
@@ -83,7 +83,7 @@ impl ModelGroup for LwwMapModel {
     type Bounds = Bounds;
     type Mutant = Mutant;
 
-    const MODELS: &'static [NamedModel<Bounds>] = catalogue::LWW_MAP;
+    const MODELS: &'static [NamedModel<Bounds>] = catalogue::MODELS;
     const INVARIANTS: &'static [Invariant] = properties::INVARIANTS;
     const MUTANTS: &'static [MutantTest<Mutant, Bounds>] = mutants::MUTANTS;
 

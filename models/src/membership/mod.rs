@@ -30,13 +30,12 @@
 
 use stateright::Property;
 
-use crate::catalogue::{NamedModel, SearchScope};
 use crate::cluster::{
     ALLOWED_STEPS, Bounds, Check, Cluster, ClusterModel, Content, RemovalNotice, State, Subject,
     invariants_of, node_names,
 };
 use crate::engine_bug::EngineBug;
-use crate::group::{Invariant, MutantTest};
+use crate::group::{Invariant, MutantTest, NamedModel, SearchScope};
 use crate::raft::Raft;
 
 /// The model `membership` and its variants.

@@ -46,10 +46,9 @@ mod variants;
 
 use stateright::Property;
 
-use crate::catalogue::NamedModel;
 use crate::cluster::{Bounds, Check, ClusterModel, Subject, invariants_of};
 use crate::engine_bug::EngineBug;
-use crate::group::{Invariant, MutantTest};
+use crate::group::{Invariant, MutantTest, NamedModel};
 
 /// The model `raft` and its variants.
 pub type RaftModel = ClusterModel<Raft>;

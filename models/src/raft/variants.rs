@@ -4,10 +4,9 @@ use super::invariants::{
     ACKNOWLEDGED_IS_COMMITTED, CORRECT_TIMESTAMPS, EQUAL_LOGS, EQUAL_STATES, LEADER_COMPLETENESS,
     NO_NODE_STOPS, ONE_LEADER,
 };
-use crate::catalogue::{NamedModel, SearchScope};
 use crate::cluster::{ALLOWED_STEPS, Bounds};
 use crate::engine_bug::EngineBug;
-use crate::group::MutantTest;
+use crate::group::{MutantTest, NamedModel, SearchScope};
 
 pub const MODELS: &[NamedModel<Bounds>] = &[
     NamedModel {

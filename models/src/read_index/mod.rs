@@ -26,10 +26,9 @@
 
 use stateright::Property;
 
-use crate::catalogue::{NamedModel, SearchScope};
 use crate::cluster::{Bounds, Check, Cluster, ClusterModel, State, Subject, invariants_of};
 use crate::engine_bug::EngineBug;
-use crate::group::{Invariant, MutantTest};
+use crate::group::{Invariant, MutantTest, NamedModel, SearchScope};
 use crate::raft::Raft;
 
 /// The model `read_index` and its variants.

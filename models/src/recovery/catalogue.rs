@@ -2,9 +2,8 @@
 
 use super::bounds::Bounds;
 use super::properties::{DURABLE, GENUINE, OPENS};
-use crate::catalogue::{NamedModel, SearchScope};
 use crate::engine_bug::EngineBug;
-use crate::group::MutantTest;
+use crate::group::{MutantTest, NamedModel, SearchScope};
 
 const RECOVERY: &str = "recovery";
 const ERRORS: &str = "recovery-errors";

@@ -54,9 +54,8 @@ mod trace;
 
 use stateright::{Model, Property};
 
-use crate::catalogue::NamedModel;
 use crate::engine_bug::EngineBug;
-use crate::group::{Invariant, ModelGroup, MutantTest};
+use crate::group::{Invariant, ModelGroup, MutantTest, NamedModel};
 use crate::search::RunMode;
 pub use bounds::Bounds;
 pub use state::{Event, State};
