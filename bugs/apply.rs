@@ -67,10 +67,14 @@ pub fn copy_with_bugs(
 
 /// Reads all `.bug` files below a folder. The name of a bug is that of its file.
 pub fn read_bugs(folder: &Path) -> Result<Vec<Bug>> {
-    let mut bugs = Vec::new();
+    let mut bugs: Vec<Bug> = Vec::new();
     for path in files_in(folder)? {
         if path.extension().is_some_and(|extension| extension == "bug") {
             let name = path.file_stem().expect("the file has a name").to_string_lossy();
+            if let Some(other) = bugs.iter().find(|bug| bug.name == name) {
+                let (path, other) = (path.display(), other.path.display());
+                return Err(format!("{path} has the same name as {other}; rename one"));
+            }
             let changes = format::read(&path).map_err(|mistake| mistake.describe(&path))?;
             bugs.push(Bug { name: name.into_owned(), path, changes });
         }
@@ -97,6 +101,15 @@ fn insert_bugs(file: &str, text: &str, bugs: &[Bug], errors: &mut Vec<String>) -
             let edit = (place.clone(), on_one_line(&change.new));
             let Some(function) = function_around(text, place) else {
                 // A new constant, field or function: it is always there, and only the bug uses it.
+                let is_in_body = |at| function_around(text, &(at..at)).is_some();
+                let is_addition = change.old.lines().all(|line| change.new.contains(line.trim()));
+                if !is_addition || place.clone().any(is_in_body) {
+                    errors.push(format!(
+                        "{:?}: this change would always be active; keep it within the body of one \
+                         function:\n{}",
+                        bug.name, change.old
+                    ));
+                }
                 edits.push(edit);
                 continue;
             };
