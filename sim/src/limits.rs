@@ -1,8 +1,8 @@
 //! Limits and timeouts of the engine that runs must cross, and the small values that runs give them.
 //!
 //! A bug behind a limit stays hidden until some run reaches that limit. The engine counts each
-//! crossing, and `--coverage` fails if a limit of this file was never crossed.
-
+//! crossing, and `--coverage` fails if a limit of this file was never crossed. `docs/simulation.md`
+//! names the tests of the other limits.
 //!
 //! A run lowers about half of the limits, because a small limit can keep the run from reaching
 //! another one. The choice depends only on the plan and on the name of the limit, so a recorded
@@ -107,6 +107,7 @@ pub(crate) const NODE: &[Limit] = &[
     ("PAUSE_THRESHOLD_MS", &[]),
     ("PEER_SILENCE_TIMEOUT", &[]),
     ("PROBE_AFTER_MS", &[]),
+    ("QUICK_RECONNECT_TIMEOUTS", &[]),
     ("REQUESTS_PER_BATCH_MAX", &[1, 4]),
     ("RESPONSES_PER_BATCH_MAX", &[1, 4]),
     ("RESPONSE_GRACE_PERIOD", &[]),

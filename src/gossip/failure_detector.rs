@@ -380,6 +380,35 @@ mod tests {
     }
 
     #[test]
+    fn news_of_too_many_peers_stays_within_the_limits() {
+        let mut node = new_node(1, 1);
+        let peer = |id| Peer::new(MemberId(id), 1, &address(id), vec![0; 1_000].into());
+        let news = (2..GOSSIP_PEERS_MAX as u64 + 10).map(|id| foca::Member::alive(peer(id)));
+        node.swim_protocol.apply_many(news, true, &mut node.runtime).unwrap();
+        assert_eq!(node.peers().count(), GOSSIP_PEERS_MAX);
+
+        node.tick(PING_INTERVAL_MS);
+        let largest =
+            std::iter::from_fn(|| node.poll_transmit()).map(|it| it.1.len()).max().unwrap();
+        assert!(
+            (GOSSIP_PACKET_BYTES_MAX / 2..=GOSSIP_PACKET_BYTES_MAX).contains(&largest),
+            "{largest}"
+        );
+    }
+
+    #[test]
+    fn node_that_is_down_for_a_day_is_forgotten() {
+        let mut cluster = Cluster::new(3);
+        cluster.run_for_ms(5_000);
+        cluster.crash(3);
+        cluster.run_for_ms(20_000);
+        assert!(cluster.nodes[&1].known_peer(MemberId(3)).is_some());
+        cluster.now_ms += FORGET_AFTER.as_millis() as u64;
+        cluster.run_for_ms(1_000);
+        assert!(cluster.nodes[&1].known_peer(MemberId(3)).is_none());
+    }
+
+    #[test]
     fn nodes_with_one_common_address_find_each_other_and_detect_a_failure() {
         // At first, the nodes know only the address of node 1.
         let mut cluster = Cluster::new(5);

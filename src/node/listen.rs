@@ -23,6 +23,7 @@ use super::frames::Frame;
 use super::handle::NodeHandle;
 use super::links::KEEPALIVE_INTERVAL;
 use super::metrics::{ConnectionKind, ConnectionRejection};
+use super::options::NodeObserver;
 use super::owned_task::OwnedTask;
 use super::replica_driver::ClusterMembers;
 use crate::fork::Marked;
@@ -54,6 +55,7 @@ pub(super) struct Acceptor {
     pub secret: Secret,
     pub greeting: Greeting,
     pub node: NodeHandle,
+    pub observer: Option<Arc<dyn NodeObserver>>,
     /// Latest cluster id and member list, published by the Raft driver.
     pub members: watch::Receiver<ClusterMembers>,
     /// Rate limiter for warnings about rejected connections. All listening sockets share it.
@@ -147,7 +149,14 @@ impl Acceptor {
         match role {
             Role::Peer => self.receive_from_peer(connection.receiver, remote, from).await,
             Role::Client => {
-                serve(self.node, connection.sender, connection.receiver, pending()).await
+                let goodbye_after = self.observer.and_then(|observer| observer.goodbye_after());
+                let closing = async {
+                    match goodbye_after {
+                        Some(time) => sleep(time).await,
+                        None => pending().await,
+                    }
+                };
+                serve(self.node, connection.sender, connection.receiver, closing).await
             }
         }
     }

@@ -93,3 +93,52 @@ impl std::fmt::Debug for LocalServer {
         f.write_str("LocalServer")
     }
 }
+
+#[cfg(all(test, unix))]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::clock::{ManualClock, UnixMillis};
+    use crate::node::{ClusterNode, Disks, NetworkOptions, NodeOptions, RandomNumbers};
+    use crate::storage_fs::FsDisk;
+    use crate::transport::Secret;
+
+    #[tokio::test]
+    async fn server_waits_only_briefly_for_its_replicas_and_for_a_silent_client() {
+        // The node never finds the other founders, so its replicas never become ready.
+        let folder = tempfile::tempdir().unwrap();
+        let network = NetworkOptions {
+            secret: Secret::parse(&"0123456789abcdef".repeat(4)).unwrap(),
+            listen: "127.0.0.1:0".into(),
+            listen_clients: None,
+            advertise: "127.0.0.1:0".into(),
+            join: Vec::new(),
+        };
+        let alone = NodeOptions::alone("n1", Arc::new(ManualClock::new(UnixMillis(1))));
+        let options = NodeOptions { bootstrap_expect: 3, network: Some(network), ..alone };
+        let disk = |name| FsDisk::open(&folder.path().join(name)).unwrap();
+        let disks = Disks { raft: disk("raft"), crdt: Some(disk("crdt")) };
+        let node =
+            ClusterNode::open_on(disks, options, RandomNumbers::from_system()).await.unwrap();
+        let (socket, start) = (folder.path().join("socket"), Instant::now());
+        let server = LocalServer::start(
+            local::Listener::bind(&socket).unwrap(),
+            node.handle().clone(),
+            "n1".into(),
+        );
+
+        let greeting = Greeting {
+            role: Role::Client,
+            cluster: None,
+            id: None,
+            name: "c".into(),
+            address: String::new(),
+        };
+        let patience = Duration::from_secs(15);
+        let _silent = local::connect(&socket, &greeting, patience).await.unwrap();
+        assert!(start.elapsed() >= READY_TIMEOUT);
+        timeout(patience, server.close()).await.expect("the server gives up on the client");
+        assert!(start.elapsed() >= READY_TIMEOUT + GOODBYE_TIMEOUT);
+    }
+}

@@ -199,5 +199,17 @@ mod tests {
         let too_long = with_domain_length(GOSSIP_METADATA_BYTES_MAX);
         assert!(PublishedMetadata::from_options(&well_below_limit).is_ok());
         assert!(PublishedMetadata::from_options(&too_long).is_err());
+
+        for extra_bytes in [0, 1] {
+            let network = Some(super::super::options::NetworkOptions {
+                secret: crate::transport::Secret::parse(&"0123456789abcdef".repeat(4)).unwrap(),
+                listen: String::new(),
+                listen_clients: None,
+                advertise: "x".repeat(GOSSIP_ADDRESS_BYTES_MAX + extra_bytes),
+                join: Vec::new(),
+            });
+            let options = NodeOptions { network, ..with_domain_length(1) };
+            assert_eq!(PublishedMetadata::from_options(&options).is_ok(), extra_bytes == 0);
+        }
     }
 }

@@ -441,6 +441,7 @@ async fn start_listeners(
     }
 
     let acceptor = Acceptor {
+        observer: options.observer().cloned(),
         secret: network.secret.clone(),
         greeting: greeting(options, identity),
         node: node.clone(),

@@ -98,6 +98,14 @@ pub trait NodeObserver: Send + Sync {
     /// Returns the simulated disk latency, for which the node waits in each operation of its storage.
     fn disk_wait(&self) -> Duration;
 
+    /// Returns the time after which the node says goodbye on a new connection of a client, if ever.
+    ///
+    /// Real nodes say goodbye only on their Unix socket, which a simulator does not have.
+    #[doc(hidden)]
+    fn goodbye_after(&self) -> Option<Duration> {
+        None
+    }
+
     /// Returns true if the simulated network carries messages to an address, false to drop them.
     fn carries(&self, _address: &str) -> bool {
         true

@@ -112,6 +112,8 @@ async fn two_clients_see_each_others_writes() {
         let seen = one.record(key("ours"), PATIENCE).await.unwrap().unwrap();
         assert_eq!(seen.value.decode(), Value::from("theirs"));
     }
+    // A timeout beyond `CLIENT_TIMEOUT_MS_MAX` counts as that limit.
+    assert!(one.record(key("ours"), Duration::MAX).await.unwrap().is_some());
 }
 
 /// Counters that grow by conditional writes: a write that was applied twice, or was answered as if it

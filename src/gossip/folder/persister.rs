@@ -120,6 +120,18 @@ impl Persister {
         !self.commands.is_empty()
     }
 
+    /// Names what the persister waits for, if anything. With an idle disk, that wait would never end.
+    #[must_use]
+    pub fn awaited_work(&self) -> Option<&'static str> {
+        let work = [
+            (self.newest_metadata != self.metadata_on_disk, "its metadata"),
+            (self.last_record_sent_to_disk != self.last_durable_record, "a record"),
+            (self.unsaved_snapshots > 0, "a snapshot"),
+            (self.replica_awaiting_new_log.is_some(), "a new log"),
+        ];
+        work.into_iter().find_map(|(is_awaited, name)| is_awaited.then_some(name))
+    }
+
     /// Lets the replicas use what a command has made durable.
     pub fn handle_event(&mut self, event: DiskEvent, node: &mut Node, now: Now) -> Progress {
         match event {
