@@ -17,7 +17,7 @@ fn replicas_converge_and_deleted_values_do_not_return() {
     let mut marks: BTreeMap<_, u64> = BTreeMap::new();
     for seed in first..first + runs {
         let seen = World::run(seed).unwrap_or_else(|wrong| {
-            panic!("{wrong}\n\nSEED={seed} RUNS=1 cargo test --test crdt_schedules")
+            panic!("{wrong}\n\nSEED={seed} RUNS=1 cargo test --test crdt schedules")
         });
         for (mark, count) in seen {
             *marks.entry(mark).or_default() += count;

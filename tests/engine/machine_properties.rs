@@ -13,7 +13,7 @@ fn state_machine_matches_the_specification() {
         seed: explore::seed(None),
         steps_min: 100_000,
         shrinks_max: 20_000,
-        command: "cargo test --test machine_properties",
+        command: "cargo test --test engine machine_properties",
     };
     let report = machine::check(plan).unwrap_or_else(|failure| panic!("{failure}"));
     println!("{report}");

@@ -247,7 +247,7 @@ fn replicas_converge_after_kills_partitions_and_replacements() {
     let of_clock = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_micros() as u64 % 1_000_000;
     let seed = from_environment("PLIMSOLL_PROCESSES_SEED").unwrap_or_else(of_clock);
     println!(
-        "again: PLIMSOLL_PROCESSES_SECONDS={seconds} PLIMSOLL_PROCESSES_SEED={seed} cargo test --test \
+        "again: PLIMSOLL_PROCESSES_SECONDS={seconds} PLIMSOLL_PROCESSES_SEED={seed} cargo test --test node \
          processes_crdt"
     );
     let began = Instant::now();

@@ -33,7 +33,7 @@ fn check(kind: Kind, steps_min: u64, calls_min: u64, marks: &[&str]) {
         seed: explore::seed(None),
         steps_min,
         shrinks_max: 5_000,
-        command: "cargo test --test leaks",
+        command: "cargo test --test stores leaks",
     };
     let report = leaks::check(kind, plan).unwrap_or_else(|failure| panic!("{failure}"));
     println!("{kind:?}: {report}");

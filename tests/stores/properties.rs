@@ -44,7 +44,7 @@ fn check(kind: Kind, steps_min: u64, marks: &[&str]) {
         seed: explore::seed(None),
         steps_min,
         shrinks_max: 5_000,
-        command: "cargo test --test store_properties",
+        command: "cargo test --test stores properties",
     };
     let report = stores::check(kind, plan).unwrap_or_else(|failure| panic!("{failure}"));
     println!("{kind:?}: {report}");

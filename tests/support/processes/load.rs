@@ -279,7 +279,11 @@ impl Worker {
     }
 
     fn end_write(&mut self, call: u32, answer: Result<ReturnValue, Error>) {
-        self.did.done += 1;
+        // A write that found no leader has no place in the order of the history.
+        self.did.done += u64::from(!answer.as_ref().is_err_and(|error| {
+            matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout)
+                && error.outcome() != Some(Outcome::Unknown)
+        }));
         match answer {
             Ok(answer) => self.end(call, Ended::Ok(answer)),
             Err(error) if error.outcome() == Some(Outcome::Unknown) => {
