@@ -36,7 +36,7 @@
 //! | `raft`, `crdt`, `gossip` | the protocols, without IO |
 //! | `node`, `http` | the networked node; its metrics and health checks |
 //! | `grpc` | a server for other languages: gRPC, and JSON over HTTP |
-//! | `simulation` | hooks with which the simulators lower limits; programs do not need it |
+//! | `explain`, `simulation` | pages of failures and lower limits, for the test suites; programs need neither |
 //! | `cli` | the program `plimsoll` |
 //!
 //! The default features are `cli`, `serde` and `blocking`, which together include all others
@@ -56,7 +56,8 @@ cfg_if::cfg_if! {
         pub mod hlc;
         pub mod keyspace;
         pub mod limits;
-        #[cfg(feature = "node")]
+        #[cfg(any(feature = "explain", feature = "node"))]
+        #[cfg_attr(not(feature = "node"), allow(dead_code))]
         mod quote;
         pub mod value;
         mod value_types;
@@ -79,6 +80,9 @@ cfg_if::cfg_if! {
         pub mod raft;
 
         // Layers 3 and 4: files, databases, connections, and the recording of histories.
+        #[cfg(feature = "explain")]
+        #[doc(hidden)]
+        pub mod explain;
         #[cfg(any(feature = "blocking", feature = "fs", feature = "sql"))]
         mod fork;
         #[cfg(any(feature = "raft", feature = "store"))]

@@ -25,6 +25,8 @@ pub mod certificate;
 mod deliveries;
 pub mod history;
 mod operations;
+#[cfg(feature = "explain")]
+pub(crate) mod reasons;
 pub mod search;
 pub mod session;
 pub mod spec;

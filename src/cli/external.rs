@@ -15,9 +15,13 @@ use crate::error::Error;
 ///
 /// This happens before the arguments are parsed, because the parser would remove `--` and `--help` from them.
 pub fn run_if_requested(mut arguments: ArgsOs) -> Option<Exit> {
-    let name = arguments.nth(1)?;
+    let mut name = arguments.nth(1)?;
+    let help = (name == "help").then(|| OsString::from("--help"));
+    if help.is_some() {
+        name = arguments.next()?;
+    }
     let command = COMMANDS.iter().find(|command| name == **command)?;
-    Some(run(command, &arguments.collect::<Vec<_>>()))
+    Some(run(command, &arguments.chain(help).collect::<Vec<_>>()))
 }
 
 /// Runs an external command with these arguments.
@@ -34,8 +38,8 @@ pub fn run(command: &str, arguments: &[OsString]) -> Exit {
     };
     let message = match error.kind() {
         io::ErrorKind::NotFound => format!(
-            "{program} is not installed; in a clone of Plimsoll, run cargo install --locked --path \
-             {command}"
+            "{program} is not installed; in a clone of Plimsoll, run PLIMSOLL_BUGS=all cargo install \
+             --locked --path {command}"
         ),
         _ => format!("{program} can't be started: {error}"),
     };

@@ -18,9 +18,8 @@ use crate::keyspace::Keyspace;
 const SEARCH_LIMITS: Limits = Limits { states_max: 500_000, steps_max: 10_000_000 };
 const BLIND_DELETES_MAX: usize = 8;
 
-/// Searches for an order of the calls. In a violation, the id of a call is its index plus one.
-pub fn linearize(calls: &[Exchange], reports_deletes: bool) -> SearchResult {
-    let start_us = calls.iter().map(|call| call.sent_us).min().unwrap_or(0);
+/// Returns the calls as a history. The id of a call is its index plus one.
+pub fn history_of(calls: &[Exchange]) -> History {
     let as_call = |(id, exchange): (u64, &Exchange)| Call {
         id,
         client: exchange.client as u32,
@@ -33,8 +32,13 @@ pub fn linearize(calls: &[Exchange], reports_deletes: bool) -> SearchResult {
         outcome: exchange.result.clone(),
         label: None,
     };
-    let mut history =
-        History { calls: (1..).zip(calls).map(as_call).collect(), ..History::default() };
+    History { calls: (1..).zip(calls).map(as_call).collect(), ..History::default() }
+}
+
+/// Searches for an order of the calls. In a violation, the id of a call is its index plus one.
+pub fn linearize(calls: &[Exchange], reports_deletes: bool) -> SearchResult {
+    let start_us = calls.iter().map(|call| call.sent_us).min().unwrap_or(0);
+    let mut history = history_of(calls);
     if calls.iter().all(|call| call.answered_us - start_us < LONG_TTL_MS * 900) {
         history.calls.iter_mut().for_each(|call| remove_long_ttls(&mut call.request));
     }

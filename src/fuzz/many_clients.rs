@@ -80,6 +80,8 @@ fn judge(mut calls: Vec<Exchange>, are_keys_readable: bool, store: &Capabilities
                 sentence: format!("the calls are not linearizable: {}", violation.explanation),
                 lines: shown().map(|index| Exchange::line(&calls, index)).collect(),
                 wrong_call: shown().max_by_key(last_answer).unwrap_or(0),
+                decisive_calls: shown().collect(),
+                key_prefix: String::new(),
                 calls,
                 is_key_absent: false,
             })

@@ -18,6 +18,7 @@ use super::program::Step;
 use super::results::{Contradiction, Verdict};
 use crate::check::history::{CallResult, Request, ReturnValue};
 use crate::check::spec::{Profile, Rejection, Spec};
+use crate::check::violation::CALLS_MAX;
 use crate::clock::UnixMillis;
 use crate::entry::{Condition, Key, Operation, OperationResult, PutOptions, Version};
 use crate::error::{ErrorKind, Result};
@@ -73,6 +74,11 @@ pub async fn run(
                 sentence: format!("`{step}` {mismatch}"),
                 lines: times_ms.into_iter().zip(&calls).map(line).collect(),
                 wrong_call: calls.len() - 1,
+                // A shrunk program needs all its calls. Of a longer one, the wrong call leads to the others.
+                decisive_calls: (if calls.len() <= CALLS_MAX { 0 } else { calls.len() - 1 }
+                    ..calls.len())
+                    .collect(),
+                key_prefix: String::new(),
                 calls,
                 is_key_absent,
             }));

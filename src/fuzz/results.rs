@@ -2,9 +2,13 @@
 
 use super::client::Exchange;
 use super::faults::Fault;
+use super::linearize::history_of;
 use super::program::Program;
 use super::promise::Promise;
 use super::totals::Event;
+use crate::check::history::Call;
+use crate::check::reasons::with_guilty_writes;
+use crate::check::violation::Violation;
 
 /// Result of one run of a program.
 #[derive(Debug)]
@@ -27,17 +31,37 @@ pub struct Contradiction {
     pub wrong_call: usize,
     /// True if the key of that call is known to be absent in a correct store.
     pub is_key_absent: bool,
+    /// Indexes of the calls that the contradiction needs.
+    pub decisive_calls: Vec<usize>,
+    /// Start of all keys, which the texts leave out.
+    pub key_prefix: String,
 }
 
 impl Contradiction {
     /// Shortens the texts: keys lose the prefix that they share, and versions an epoch of 0.
-    pub fn without_key_prefix(self, prefix: &str) -> Self {
-        let shorten = |text: &String| text.replace(prefix, "").replace("0000000000000000-", "");
+    pub fn without_key_prefix(mut self, prefix: &str) -> Self {
+        prefix.clone_into(&mut self.key_prefix);
         Self {
-            sentence: shorten(&self.sentence),
-            lines: self.lines.iter().map(shorten).collect(),
+            sentence: self.shorten(&self.sentence),
+            lines: self.lines.iter().map(|line| self.shorten(line)).collect(),
             ..self
         }
+    }
+
+    pub fn shorten(&self, text: &str) -> String {
+        text.replace(&self.key_prefix, "").replace("0000000000000000-", "")
+    }
+
+    /// Returns all calls, numbered from 1, and those that contradict each other.
+    pub fn all_and_guilty_calls(&self) -> (Vec<Call>, Vec<Call>) {
+        let history = history_of(&self.calls);
+        let mut calls: Vec<_> =
+            self.decisive_calls.iter().map(|at| history.calls[*at].clone()).collect();
+        if calls.len() == 1 {
+            calls = with_guilty_writes(&Violation { explanation: String::new(), calls }, &history)
+                .calls;
+        }
+        (history.calls, calls)
     }
 }
 

@@ -27,6 +27,7 @@ const LAYERS: &[(&str, u32)] = &[
     ("crdt", 2),
     ("gossip", 2),
     ("raft", 2),
+    ("explain", 3),
     ("fork", 3),
     ("json", 3),
     ("private_files", 3),

@@ -370,6 +370,7 @@ fn external_commands_run_the_installed_programs() {
     );
     let ran = run(&["models", "--", "--help", "-x", "a b", ""]);
     assert_eq!((ran.status.code(), &*text(&ran.stdout)), (Some(7), "path -- --help -x a b \n"));
+    assert_eq!(text(&run(&["help", "models"]).stdout), "path --help\n");
     let ran = run(&["sim"]);
     assert_eq!(text(&ran.stdout), "beside\n");
     assert_eq!(std::os::unix::process::ExitStatusExt::signal(&ran.status), Some(15));

@@ -39,6 +39,26 @@ fn a_linearizable_history_exits_with_zero() {
 }
 
 #[test]
+fn page_has_the_writes_behind_two_reads_and_never_replaces_the_history() {
+    let folder = tempfile::tempdir().unwrap();
+    let [history, page] =
+        ["history", "page"].map(|name| folder.path().join(name).display().to_string());
+    std::fs::copy(
+        "tests/histories/newer_version_is_read_before_the_one_it_replaced.jsonl",
+        &history,
+    )
+    .unwrap();
+    assert_eq!(run(&[&history, "--page", &history], "").0, 2);
+    for (file, code, part) in [
+        (&*history, 1, r#"call 4 saw in "x" what call 1 wrote"#),
+        (RIGHT, 0, "The history is linearizable."),
+    ] {
+        assert_eq!(run(&[file, "--page", &page], "").0, code);
+        assert!(std::fs::read_to_string(&page).unwrap().contains(part), "{part}");
+    }
+}
+
+#[test]
 fn non_linearizable_history_exits_with_one_and_the_reason() {
     let (code, stdout, stderr) = run(&[WRONG], "");
     assert_eq!((code, stderr.as_str()), (1, ""));

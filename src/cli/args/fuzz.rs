@@ -77,6 +77,9 @@ pub struct FuzzArgs {
     /// Also write each violation to this file, as Markdown for the store's maintainers
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, value_parser = parse_path())]
     pub report: Option<PathBuf>,
+    /// Also write each violation to this file, as an HTML page that draws its calls
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, value_parser = parse_path())]
+    pub page: Option<PathBuf>,
     #[command(flatten)]
     pub location: LocationArgs,
 }

@@ -369,6 +369,9 @@ pub struct CheckHistoryArgs {
     /// The value with which every register of a Jepsen history starts, in EDN or JSON [default: nil]
     #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
     pub initial: Option<String>,
+    /// Also write each violation to this file, as an HTML page that draws its calls
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, value_parser = parse_path())]
+    pub page: Option<PathBuf>,
     /// Print the verdict as JSON
     #[arg(long)]
     pub json: bool,

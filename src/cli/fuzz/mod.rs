@@ -5,6 +5,7 @@
 
 mod junit;
 mod markdown;
+mod page;
 mod report;
 mod setup;
 
@@ -24,6 +25,7 @@ use crate::fuzz::drivers::without_secrets;
 use crate::fuzz::{Options, Promise, Promises, Run};
 use junit::write_junit_error;
 use markdown::{about_error, about_run, write_markdown};
+use page::write_page;
 use report::Report;
 use setup::Setup;
 
@@ -57,6 +59,7 @@ pub async fn fuzz(args: FuzzArgs) -> Exit {
 
 fn write_error_files(args: &FuzzArgs, message: &str) -> Result<()> {
     write_junit_error(args, message)?;
+    write_page(args, None)?;
     write_markdown(args, || about_error(message))
 }
 
@@ -118,6 +121,7 @@ async fn run(args: &FuzzArgs, setup: &mut Setup) -> Result<Exit> {
     };
     let exit = report.publish()?;
     write_markdown(args, || about_run(&report))?;
+    write_page(args, Some(&report))?;
     match (exit, first_signal) {
         (Exit::Done, Some(signal)) => Ok(Exit::Stopped(signal)),
         (exit, _) => Ok(exit),

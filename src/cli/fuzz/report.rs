@@ -93,7 +93,7 @@ impl Report<'_> {
         count(&self.totals.programs) * 1_000_000 / program_us.max(1)
     }
 
-    fn lines(&self) -> Vec<String> {
+    pub fn lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for failure in &self.evidence.failures {
             lines.push(format!("FAILED: {}", failure.contradiction.sentence));

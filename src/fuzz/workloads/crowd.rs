@@ -158,8 +158,15 @@ impl Crowd {
         calls.sort_by_key(|call| call.sent_us);
         let lines = (0..calls.len()).map(|index| Exchange::line(&calls, index)).collect();
         let wrong_call = calls.len() - 1;
-        let contradiction =
-            Contradiction { sentence, lines, calls, wrong_call, is_key_absent: false };
+        let contradiction = Contradiction {
+            sentence,
+            lines,
+            decisive_calls: (0..calls.len()).collect(),
+            key_prefix: String::new(),
+            calls,
+            wrong_call,
+            is_key_absent: false,
+        };
         self.situations.push((promise, Some(contradiction.without_key_prefix(&self.key_prefix))));
     }
 

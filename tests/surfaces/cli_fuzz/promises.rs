@@ -102,7 +102,17 @@ fn report_has_the_messages_the_kill_and_the_log_as_text() {
         return;
     }
     let (folder, arguments) = planted("durability");
-    fuzz(&folder, &with(&arguments, &["--promise=durability", "--report=bugs.md"]), 1);
+    fuzz(
+        &folder,
+        &with(&arguments, &["--promise=durability", "--report=bugs.md", "--page=bugs.html"]),
+        1,
+    );
+    let html = fs::read_to_string(folder.path().join("bugs.html")).unwrap();
+    for part in
+        ["Violated: durability", "absent after call ", "server 1 is killed", "--promise durability"]
+    {
+        assert!(html.contains(part), "no {part:?}: {html}");
+    }
     let page = fs::read_to_string(folder.path().join("bugs.md")).unwrap();
     let mut rest = page.as_str();
     for part in [

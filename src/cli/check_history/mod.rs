@@ -4,6 +4,8 @@
 //! history without calls to check also results in exit code 2, because 0 would suggest that the checker had
 //! verified something.
 
+mod page;
+
 use std::fs::File;
 use std::io::BufReader;
 
@@ -14,6 +16,7 @@ use super::args::CheckHistoryArgs;
 use super::inherited::stdin;
 use super::output::say;
 use crate::check::history::{Call, History};
+use crate::check::reasons::with_guilty_writes;
 use crate::check::search::{self, Findings, Limits, SearchResult, ValueHistory};
 use crate::check::verdict::{Verdict, judge};
 use crate::check::violation::Violation;
@@ -23,13 +26,21 @@ use crate::history::formats::{self, Recording};
 use crate::history::jepsen::{self, INITIAL_CALL, JepsenHistory};
 
 pub fn check_history(args: &CheckHistoryArgs) -> Result<Exit, Error> {
-    match read(args)? {
-        Recording::Plimsoll(history) => check_plimsoll(&history, args.json),
-        Recording::Jepsen(history) => check_jepsen(&history, args),
+    // The history is read first: with swapped arguments, the page would replace it.
+    let recording = read(args)?;
+    page::write_sentence(args, "The check has reached no verdict.")?;
+    let exit = match recording {
+        Recording::Plimsoll(history) => check_plimsoll(&history, args)?,
+        Recording::Jepsen(history) => check_jepsen(&history, args)?,
+    };
+    if matches!(exit, Exit::Done) {
+        page::write_sentence(args, "The history is linearizable.")?;
     }
+    Ok(exit)
 }
 
-fn check_plimsoll(history: &History, json: bool) -> Result<Exit, Error> {
+fn check_plimsoll(history: &History, args: &CheckHistoryArgs) -> Result<Exit, Error> {
+    let json = args.json;
     let calls = history.calls.len();
     let deliveries = history.deliveries.len(); // Changes that watches received.
     let findings = match judge(history) {
@@ -54,6 +65,7 @@ fn check_plimsoll(history: &History, json: bool) -> Result<Exit, Error> {
         return report_order(&findings, calls, deliveries, &unchecked, json);
     }
     report_violations(&findings, json, Call::to_string);
+    page::write_page(args, history, &findings.violations, Call::to_string)?;
     Ok(Exit::Negative)
 }
 
@@ -68,6 +80,7 @@ fn check_jepsen(recorded: &JepsenHistory, args: &CheckHistoryArgs) -> Result<Exi
         return report_order(&findings, calls().count(), 0, &[], args.json);
     }
     report_violations(&findings, args.json, |call| recorded.describe(call));
+    page::write_page(args, history, &findings.violations, |call| recorded.describe(call))?;
     // A call that is wrong on its own saw a value before any write had finished.
     let has_lone_call = findings.violations.iter().any(|violation| violation.calls.len() == 1);
     if has_lone_call && args.initial.is_none() && !args.json {
@@ -89,6 +102,7 @@ fn search_every_key(
 
 /// Returns the one violation that `judge` found, followed by those that a search finds for other keys.
 fn with_other_keys(first: Violation, history: &History) -> Findings {
+    let first = with_guilty_writes(&first, history);
     // The verdict is certain already, so this search gives up sooner.
     let limits = Limits { steps_max: Limits::default().steps_max / 10, ..Limits::default() };
     let mut findings = search_every_key(history, None, limits);
