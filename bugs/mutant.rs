@@ -30,6 +30,12 @@ pub fn set(name: Option<&str>) {
     SELECTION.set(bug.map_or(Selection::NoBug, Selection::Bug));
 }
 
+/// Returns true if there is a bug with this name.
+#[must_use]
+pub fn exists(name: &str) -> bool {
+    LISTS.iter().any(|list| list.contains(&name))
+}
+
 /// Returns true if the bug is active on this thread.
 #[must_use]
 pub fn is_active(name: &str) -> bool {

@@ -1,29 +1,42 @@
 //! Runs the model checker on one model or mutant, and compares the result with the expected one.
 
-use std::path::Path;
+use std::fs;
+use std::path::PathBuf;
+
+use plimsoll::explain::{Suite, to_html};
+use stateright::Expectation;
 
 use crate::engine_bug::EngineBug;
 use crate::group::{ModelGroup, MutantTest, NamedModel};
+use crate::page;
 use crate::search::{Progress, SearchResult, Violation, search_with_progress};
 
-/// Folder for the scripts of counterexamples.
-const SCRIPT_FOLDER: &str = "target/models";
+pub const SUITE: Suite = Suite("models");
 
 /// The options of the command line that affect a check.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub struct CheckOptions<B> {
     pub is_deep: bool,
     /// The user's bounds, or None for those of the model or mutant.
     pub bounds: Option<B>,
+    /// The same as an argument of the command line, or empty.
+    pub bounds_argument: String,
     pub threads: usize,
+    pub page: Option<PathBuf>,
+}
+
+impl<B> CheckOptions<B> {
+    fn command(&self, arguments: &str) -> String {
+        format!("{} {arguments}{}", SUITE.command(), self.bounds_argument)
+    }
 }
 
 /// The output of a check.
 pub struct Report {
     /// The counterexample or other problems, and then the result.
     pub lines: Vec<String>,
-    /// None if the check has passed. Otherwise, the arguments that repeat it, without `--bounds`.
-    pub failed_arguments: Option<String>,
+    /// None if the check has passed. Otherwise, the command that repeats it.
+    pub failed_command: Option<String>,
 }
 
 /// Receives a line that describes the progress of a check.
@@ -32,10 +45,11 @@ pub type ShowProgress<'a> = &'a dyn Fn(String);
 /// Checks that all invariants of a model hold, and that the model has the expected number of states.
 pub fn check_model<G: ModelGroup>(
     named_model: &NamedModel<G::Bounds>,
-    options: CheckOptions<G::Bounds>,
+    options: &CheckOptions<G::Bounds>,
     show_progress: ShowProgress<'_>,
 ) -> Report {
     let name = named_model.name;
+    let arguments = format!("{name}{}", if options.is_deep { " --deep" } else { "" });
     let preset = if options.is_deep { named_model.deep } else { named_model.standard };
     let expected_states = options.bounds.is_none().then_some(preset.unique_states);
     let model = G::for_search(None, options.bounds.unwrap_or(preset.bounds));
@@ -46,7 +60,7 @@ pub fn check_model<G: ModelGroup>(
     let mut lines = Vec::new();
     if let Some(violation) = &result.violation {
         lines = model.describe(&violation.states, violation.invariant);
-        lines.extend(save_script(&model, violation, name, None));
+        lines.extend(save(&model, violation, (name, &arguments), None, options));
     } else if let Some(expected) = expected_states.filter(|count| *count != result.unique_states) {
         // A different number of states reveals a change to the model, or to the engine.
         lines.push(format!("{} states were reached instead of {expected}", result.unique_states));
@@ -57,17 +71,27 @@ pub fn check_model<G: ModelGroup>(
         result.unreached_situations.iter().map(|it| format!("it never happened that {it}")),
     );
 
+    let mut verdict = if lines.is_empty() { "holds" } else { "violated" };
+    if lines.is_empty() && result.unique_states == 1 {
+        lines.push("no event is possible within these bounds; raise them".to_owned());
+        verdict = "untested";
+    }
     let has_failed = !lines.is_empty();
-    let verdict = if has_failed { "violated" } else { "holds" };
+    let has_hard_case =
+        model.properties().iter().any(|it| it.expectation == Expectation::Sometimes);
+    if !has_failed && !has_hard_case && options.bounds.is_some() {
+        lines.push(
+            "these bounds allow none of the hard cases, so the search proves little".to_owned(),
+        );
+    }
     lines.push(format!("{name} {} {verdict}", format_statistics(&result)));
-    let deep_option = if options.is_deep { " --deep" } else { "" };
-    Report { lines, failed_arguments: has_failed.then(|| format!("{name}{deep_option}")) }
+    Report { lines, failed_command: has_failed.then(|| options.command(&arguments)) }
 }
 
 /// Injects a deliberate bug into a model, and checks that the model checker finds the expected violation.
 pub fn check_mutant<G: ModelGroup>(
     test: &MutantTest<G::Mutant, G::Bounds>,
-    options: CheckOptions<G::Bounds>,
+    options: &CheckOptions<G::Bounds>,
     show_progress: ShowProgress<'_>,
 ) -> Report {
     let title = format!("{} mutant={}", test.model, test.name);
@@ -81,11 +105,11 @@ pub fn check_mutant<G: ModelGroup>(
     let summary = format!("{title} {}", format_statistics(&result));
     let Some(violation) = &result.violation else {
         let lines = vec![format!("{summary} survived")];
-        return Report { lines, failed_arguments: Some(arguments) };
+        return Report { lines, failed_command: Some(options.command(&arguments)) };
     };
 
     let mut lines = model.describe(&violation.states, violation.invariant);
-    lines.extend(save_script(&model, violation, test.name, EngineBug::of(test)));
+    lines.extend(save(&model, violation, (test.name, &arguments), EngineBug::of(test), options));
 
     // The expected counterexample is known only for the default bounds.
     let (invariant, steps) = (violation.invariant, result.depth);
@@ -98,31 +122,38 @@ pub fn check_mutant<G: ModelGroup>(
         ));
     }
     lines.push(format!("{summary} refuted"));
-    Report { lines, failed_arguments: is_unexpected.then_some(arguments) }
+    Report { lines, failed_command: is_unexpected.then(|| options.command(&arguments)) }
 }
 
-/// Saves a counterexample for the simulator, and returns the line that explains how to replay it.
-/// Returns None if the model has no scripts.
-fn save_script<G: ModelGroup>(
+/// Saves the page of a counterexample, and its script for the simulator if the model has scripts.
+/// Returns the lines that name the files. `arguments` repeat the check.
+fn save<G: ModelGroup>(
     model: &G,
     violation: &Violation<G::State>,
-    name: &str,
+    (name, arguments): (&str, &str),
     bug: Option<EngineBug>,
-) -> Option<String> {
-    let script = model.script(&violation.states)?;
-    let path = Path::new(SCRIPT_FOLDER).join(format!("{name}.script"));
-    let saved = std::fs::create_dir_all(SCRIPT_FOLDER).and_then(|()| std::fs::write(&path, script));
-    let bug_option = bug.map(|bug| format!(" --mutant \"{}\"", bug.name_in_engine()));
-    Some(match saved {
-        Ok(()) => {
-            format!(
-                "replay: cargo sim --replay {}{}",
-                path.display(),
-                bug_option.unwrap_or_default()
-            )
-        }
+    options: &CheckOptions<G::Bounds>,
+) -> Vec<String> {
+    let write = |path: PathBuf, text: &str, line: &dyn Fn(String) -> String| match path
+        .parent()
+        .map_or(Ok(()), fs::create_dir_all)
+        .and_then(|()| fs::write(&path, text))
+    {
+        Ok(()) => line(path.display().to_string()),
         Err(error) => format!("cannot save the counterexample in {}: {error}", path.display()),
-    })
+    };
+    let page =
+        page::draw(model, violation, &format!("model {arguments}"), options.command(arguments));
+    let mut lines = Vec::new();
+    if !page.schedule.is_empty() {
+        let bug =
+            bug.map_or(String::new(), |bug| format!(" --mutant \"{}\"", bug.name_in_engine()));
+        let replay = |path| format!("replay: {} --replay {path}{bug}", Suite("sim").command());
+        lines.push(write(SUITE.folder().join(format!("{name}.script")), &page.schedule, &replay));
+    }
+    let path = options.page.clone().unwrap_or_else(|| SUITE.folder().join(format!("{name}.html")));
+    lines.push(write(path, &to_html(&[page]), &|path| format!("page: {path}")));
+    lines
 }
 
 fn format_statistics<S>(result: &SearchResult<S>) -> String {

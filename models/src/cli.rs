@@ -6,12 +6,13 @@
 use std::io::{IsTerminal as _, Write as _, stdout};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::num::NonZero;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::thread::available_parallelism;
 
-use clap::Parser;
+use clap::{CommandFactory as _, FromArgMatches as _, Parser};
 
-use crate::check::{CheckOptions, check_model, check_mutant};
+use crate::check::{CheckOptions, SUITE, check_model, check_mutant};
 use crate::collection::TombstoneModel;
 use crate::conditional_write::ConditionalWriteModel;
 use crate::engine_bug::EngineBug;
@@ -48,7 +49,7 @@ const GROUPS: &[Group] = &[
 
 /// The functions of the command line for one [`ModelGroup`].
 struct Group {
-    print_list: fn(),
+    list: fn(&Args) -> Vec<String>,
     has_model: fn(&str) -> bool,
     jobs: fn(&Args) -> Result<Vec<Job>, String>,
     explore: fn(&Args) -> Result<(), String>,
@@ -57,7 +58,7 @@ struct Group {
 impl Group {
     const fn of<G: ModelGroup>() -> Self {
         Self {
-            print_list: print_list::<G>,
+            list: list::<G>,
             has_model: |name| G::MODELS.iter().any(|model| model.name == name),
             jobs: jobs::<G>,
             explore: explore::<G>,
@@ -68,18 +69,19 @@ impl Group {
 /// Arguments of `cargo models`.
 #[derive(Clone, Debug, Parser)]
 #[command(
-    name = "cargo models",
+    name = "plimsoll-models",
+    version,
     about = "Tries every possible order of events in small clusters, and checks every invariant",
     arg_required_else_help = true
 )]
 struct Args {
     /// Name of the model to check.
-    #[arg(required_unless_present_any = ["all", "list"], conflicts_with_all = ["all", "list"])]
+    #[arg(required_unless_present_any = ["all", "list"], conflicts_with = "all")]
     name: Option<String>,
     /// Check all models, and then verify that the checker finds each deliberate bug.
-    #[arg(long, conflicts_with = "list")]
+    #[arg(long)]
     all: bool,
-    /// List the models, their invariants and their mutants (deliberate bugs).
+    /// List the models. With a name or --all, also list invariants and mutants (deliberate bugs).
     #[arg(long)]
     list: bool,
     /// Use bounds with more states. The check then takes minutes.
@@ -91,6 +93,9 @@ struct Args {
     /// Inject this deliberate bug into the model, and expect the checker to find a violation.
     #[arg(long, requires = "name")]
     mutant: Option<String>,
+    /// Write the page of a counterexample to this file, instead of the default folder.
+    #[arg(long, requires = "name", value_name = "FILE")]
+    page: Option<PathBuf>,
     /// Explore the states of the model in a web browser, instead of checking them.
     #[arg(long, requires = "name", conflicts_with = "deep")]
     explore: bool,
@@ -112,12 +117,8 @@ struct Args {
 /// The exit code is 0 on success, 1 if a model check failed, and 2 if the arguments are invalid.
 #[must_use]
 pub fn main() -> ExitCode {
-    let args = Args::parse();
-    if args.list {
-        GROUPS.iter().for_each(|group| (group.print_list)());
-        return ExitCode::SUCCESS;
-    }
-
+    let matches = Args::command().bin_name(SUITE.command()).get_matches();
+    let args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match run(&args) {
         Ok(exit_code) => exit_code,
         Err(error) => {
@@ -138,6 +139,15 @@ fn run(args: &Args) -> Result<ExitCode, String> {
             return (group.explore)(args).map(|()| ExitCode::SUCCESS);
         }
     }
+    if args.list {
+        let mut lines: Vec<_> = groups.iter().flat_map(|group| (group.list)(args)).collect();
+        if args.name.is_none() && !args.all {
+            lines.push(format!("{} NAME --list shows its invariants and mutants", SUITE.command()));
+        }
+        // The reader may be `head`, which does not wait for the end.
+        let _ = writeln!(stdout(), "{}", lines.join("\n"));
+        return Ok(ExitCode::SUCCESS);
+    }
     let mut jobs = Vec::new();
     for group in groups {
         jobs.extend((group.jobs)(args)?);
@@ -156,9 +166,8 @@ fn run(args: &Args) -> Result<ExitCode, String> {
             // The program that reads the output has ended.
             std::process::exit(EXIT_CHECK_FAILED.into());
         }
-        if let Some(arguments) = report.failed_arguments {
-            let bounds = args.bounds.as_ref().map(|bounds| format!(" --bounds {bounds}"));
-            eprintln!("again: cargo models {arguments}{}", bounds.unwrap_or_default());
+        if let Some(command) = report.failed_command {
+            eprintln!("again: {command}");
             exit_code = ExitCode::from(EXIT_CHECK_FAILED);
         }
     });
@@ -170,10 +179,18 @@ fn jobs<G: ModelGroup>(args: &Args) -> Result<Vec<Job>, String> {
     let options = CheckOptions {
         is_deep: args.deep,
         bounds: args.bounds.as_deref().map(str::parse).transpose()?,
+        bounds_argument: args.bounds.as_ref().map_or(String::new(), |it| format!(" --bounds {it}")),
         threads: args.threads.into(),
+        page: args.page.clone(),
     };
-    let model_job = |model| -> Job { Box::new(move |show| check_model::<G>(model, options, show)) };
-    let mutant_job = |test| -> Job { Box::new(move |show| check_mutant::<G>(test, options, show)) };
+    let model_job = |model| -> Job {
+        let options = options.clone();
+        Box::new(move |show| check_model::<G>(model, &options, show))
+    };
+    let mutant_job = |test| -> Job {
+        let options = options.clone();
+        Box::new(move |show| check_mutant::<G>(test, &options, show))
+    };
     Ok(match (selected_model::<G>(args), selected_mutant::<G>(args)?) {
         (_, Some(test)) => vec![mutant_job(test)],
         (Some(model), None) => vec![model_job(model)],
@@ -211,21 +228,20 @@ fn bounds_to_explore<G: ModelGroup>(
     custom_bounds.unwrap_or(preset)
 }
 
-/// Prints the models, invariants and mutants (deliberate bugs) of one protocol, for `cargo models --list`.
-fn print_list<G: ModelGroup>() {
-    println!("models");
-    for model in G::MODELS {
-        println!("  {:<28}{}", model.name, model.about);
+/// Returns the lines of `--list` for one protocol. Only a name or `--all` adds more than its models.
+fn list<G: ModelGroup>(args: &Args) -> Vec<String> {
+    let mut lines =
+        Vec::from_iter(G::MODELS.iter().map(|it| format!("  {:<28}{}", it.name, it.about)));
+    if args.name.is_some() || args.all {
+        lines.insert(0, "models".to_owned());
+        lines.push("invariants".to_owned());
+        lines.extend(G::INVARIANTS.iter().map(|it| format!("  {:<28}{}", it.name, it.meaning)));
+        lines.push("mutants".to_owned());
+        lines.extend(G::MUTANTS.iter().map(|MutantTest { name, model, weakens, .. }| {
+            format!("  {:<57}model {model}, weakens {weakens}", name.replace('-', " "))
+        }));
     }
-    println!("invariants");
-    for invariant in G::INVARIANTS {
-        println!("  {:<28}{}", invariant.name, invariant.meaning);
-    }
-    println!("mutants");
-    for test in G::MUTANTS {
-        // A mutant is a deliberate bug that weakens one rule of the protocol.
-        println!("  {:<57}model {}, weakens {}", test.name, test.model, test.weakens);
-    }
+    lines
 }
 
 fn selected_model<G: ModelGroup>(args: &Args) -> Option<&'static NamedModel<G::Bounds>> {
@@ -234,8 +250,9 @@ fn selected_model<G: ModelGroup>(args: &Args) -> Option<&'static NamedModel<G::B
 
 fn selected_mutant<G: ModelGroup>(args: &Args) -> Result<Option<&'static TestOf<G>>, String> {
     let Some(name) = &args.mutant else { return Ok(None) };
-    let test = G::MUTANTS.iter().find(|test| test.name == name);
-    let test = test.ok_or_else(|| format!("unknown mutant {name:?}; --list shows all mutants"))?;
+    let test = G::MUTANTS.iter().find(|test| test.name == name.replace(' ', "-"));
+    let test =
+        test.ok_or_else(|| format!("unknown mutant {name:?}; --all --list shows all mutants"))?;
     if Some(test.model) != args.name.as_deref() {
         return Err(format!("--mutant {name}: this mutant belongs to the model {}", test.model));
     }

@@ -47,6 +47,13 @@ where
         None
     }
 
+    /// Returns what each numbered line of [`Self::describe`] changes, as node, name and value, unless
+    /// the lines say that themselves.
+    #[doc(hidden)]
+    fn changes(&self, _states: &[Self::State]) -> Vec<Vec<(String, String, String)>> {
+        Vec::new()
+    }
+
     /// Returns the test for a deliberate bug.
     #[must_use]
     fn mutant_test(mutant: Self::Mutant) -> &'static MutantTest<Self::Mutant, Self::Bounds> {

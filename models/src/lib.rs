@@ -34,6 +34,7 @@ cfg_if::cfg_if! {
         pub mod membership;
         mod mutant;
         mod old_names;
+        mod page;
         pub mod raft;
         pub mod read_index;
         pub mod recovery;

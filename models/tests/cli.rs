@@ -6,12 +6,18 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
+use tempfile::{TempDir, tempdir};
+
+/// Runs the program outside the repository, as if it were installed.
 fn run_cli(arguments: &str) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_plimsoll-models"))
-        .current_dir(env!("CARGO_TARGET_TMPDIR"))
-        .args(arguments.split_whitespace())
-        .output()
-        .unwrap()
+    run_in(&tempdir().unwrap(), arguments)
+}
+
+fn run_in(folder: &TempDir, arguments: &str) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_plimsoll-models"));
+    // An underscore stands for a space in the name of a mutant.
+    command.args(arguments.split_whitespace().map(|word| word.replace('_', " ")));
+    command.current_dir(folder).output().unwrap()
 }
 
 fn last_line(output: &Output) -> String {
@@ -40,16 +46,18 @@ fn refuted_mutant_is_reported_after_its_counterexample() {
 #[cfg(deliberate_bugs)]
 #[test]
 fn counterexample_in_the_manual_is_printed_and_saved() {
-    let (_, example) = include_str!("../../docs/models.md").split_once("$ cargo models ").unwrap();
+    let (_, example) =
+        include_str!("../../docs/models.md").split_once("$ plimsoll models ").unwrap();
     let (arguments, rest) = example.split_once('\n').unwrap();
     let (expected, _) = rest.split_once("```").unwrap();
-    let text = String::from_utf8(run_cli(arguments).stdout).unwrap();
+    let folder = tempdir().unwrap();
+    let text = String::from_utf8(run_in(&folder, arguments).stdout).unwrap();
 
     // Several counterexamples are equally short, and differ in the names of the nodes.
     let without_names = |text: &str| text.replace(['0', '1', '2'], "");
     assert!(without_names(&text).starts_with(&without_names(expected)), "{text}");
     let path = expected.split_whitespace().find(|word| word.ends_with(".script")).unwrap();
-    let script = std::fs::read_to_string(format!("{}/{path}", env!("CARGO_TARGET_TMPDIR")));
+    let script = std::fs::read_to_string(folder.path().join(path));
     assert!(script.unwrap().starts_with("nodes 3 voters 3\n"));
 }
 
@@ -86,7 +94,7 @@ fn rerun_command_keeps_the_bounds() {
         "collection --mutant replica-without-data-accepts-reads-and-writes --bounds puts=1,plain=2",
     ] {
         let hint = String::from_utf8(run_cli(arguments).stderr).unwrap();
-        assert_eq!(hint, format!("again: cargo models {arguments}\n"));
+        assert_eq!(hint, format!("again: plimsoll models {arguments}\n"));
     }
 }
 
@@ -166,17 +174,38 @@ fn unknown_arguments_are_rejected() {
         assert_eq!(output.status.code(), Some(2), "{arguments}");
         assert!(!output.stderr.is_empty());
     }
-    let list = run_cli("--list");
-    assert_eq!(list.status.code(), Some(0));
-    let text = String::from_utf8_lossy(&list.stdout);
-    for name in [
-        "collection",
-        "replica-without-data-accepts-reads-and-writes",
-        "exchange",
-        "no-walk",
-        "lww-map",
-        "ties-by-arrival",
-    ] {
-        assert!(text.contains(&format!("  {name}  ")), "{text}");
+}
+
+#[test]
+fn list_has_mutants_only_on_request() {
+    let names = ["lww-map", "exchange", "no walk", "ties by arrival"];
+    for (arguments, expected) in
+        [("--list", 0..2), ("exchange --list", 1..3), ("--all --list", 0..4)]
+    {
+        let text = String::from_utf8(run_cli(arguments).stdout).unwrap();
+        let listed: Vec<_> =
+            names.into_iter().filter(|it| text.contains(&format!("  {it}  "))).collect();
+        assert_eq!(listed, names[expected], "{text}");
+    }
+}
+
+#[test]
+fn bounds_without_an_event_do_not_hold() {
+    let output = run_cli("raft --bounds timeouts=0");
+    assert!(
+        output.status.code() == Some(1) && last_line(&output).ends_with(" untested"),
+        "{output:?}"
+    );
+}
+
+#[test]
+fn counterexample_has_a_page() {
+    let folder = tempdir().unwrap();
+    assert!(run_in(&folder, "lww-map --mutant last_arrival_wins --page a.html").status.success());
+    let page = std::fs::read_to_string(folder.path().join("a.html")).unwrap();
+    for part in
+        ["Violated: buried", "plimsoll models lww-map --mutant", r#"["step 2","n0","gets L1","sg""#]
+    {
+        assert!(page.contains(part), "no {part}: {page}");
     }
 }

@@ -11,17 +11,26 @@
 //! changes: the simulator skips and counts each fault whose subject never occurs or that can no
 //! longer occur. Tools that shrink, fuzz or enumerate runs only need to write schedules.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::str::FromStr;
 
-use crate::faults::Fault;
+use crate::faults::{Fault, FaultKind};
 use crate::names::{NodeName, parse_node};
 use crate::rng::{Rng, mix};
 use crate::scenario::Plan;
 
 /// First line of a schedule file. The number is the version of the file format.
 const FILE_HEADER: &str = "plimsoll schedule 1";
+/// The same for a schedule of `cargo madsim`.
+pub(crate) const MADSIM_HEADER: &str = "plimsoll madsim schedule 1";
+/// Stands in a schedule for an operation that its client leaves out. It counts as no fault.
+pub(crate) const OMITTED: Fault = Fault::new(FaultKind::Drop);
+/// Largest number of faults and omitted operations in a schedule. A run has some thousands.
+const DEVIATIONS_MAX: usize = 1_000_000;
+
+/// Time of an event in microseconds, and the number of earlier events of its series at that time.
+pub(crate) type Moment = (u64, u32);
 
 /// Identifies one simulated event, such as a message or the start of a node.
 ///
@@ -73,6 +82,11 @@ pub enum Subject {
 }
 
 impl Subject {
+    /// Returns the id of the event's series, such as all messages on its link.
+    const fn series(self) -> u64 {
+        self.id() >> u32::BITS
+    }
+
     /// Returns a unique number for this event, which seeds the event's random choices.
     #[must_use]
     pub const fn id(self) -> u64 {
@@ -156,14 +170,47 @@ impl Schedule {
     pub(crate) const fn faults(&self) -> &BTreeMap<Subject, Fault> {
         &self.deviations
     }
+
+    /// Returns the number of faults, without the omitted operations.
+    pub(crate) fn fault_count(&self) -> usize {
+        self.deviations.keys().filter(|it| !matches!(it, Subject::Operation { .. })).count()
+    }
+
+    /// Adds a line such as `message n0>n2 17: drop`, or `operation 2 1-40: drop` for several events.
+    pub(crate) fn add_line(&mut self, line: &str) -> Result<(), String> {
+        let invalid = || format!("{line:?} is not a fault, such as `message n0>n2 17: drop`");
+        let (subject, fault) = line.split_once(": ").ok_or_else(invalid)?;
+        let fault = fault.parse()?;
+        let Some((first, last)) = subject.split_once('-') else {
+            self.deviations.insert(subject.parse()?, fault);
+            return Ok(());
+        };
+        let Subject::Operation { client, n: first } = first.parse()? else { return Err(invalid()) };
+        let last: u32 = last.parse().ok().filter(|last| *last >= first).ok_or_else(invalid)?;
+        if self.deviations.len().saturating_add((last - first) as usize) >= DEVIATIONS_MAX {
+            return Err(format!(
+                "{line:?}: a schedule can omit at most {DEVIATIONS_MAX} operations"
+            ));
+        }
+        self.deviations.extend((first..=last).map(|n| (Subject::Operation { client, n }, fault)));
+        Ok(())
+    }
 }
 
 impl fmt::Display for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{FILE_HEADER}")?;
         write!(f, "{}", self.plan)?;
-        for (subject, fault) in self.faults() {
-            writeln!(f, "{subject}: {fault}")?;
+        let all: Vec<_> = self.faults().iter().collect();
+        let ranges = all.chunk_by(|(a, a_fault), (b, b_fault)| {
+            matches!(a, Subject::Operation { .. }) && a.id() + 1 == b.id() && a_fault == b_fault
+        });
+        for range in ranges {
+            let (subject, fault) = range[0];
+            match range[1..].last() {
+                Some((Subject::Operation { n, .. }, _)) => writeln!(f, "{subject}-{n}: {fault}")?,
+                _ => writeln!(f, "{subject}: {fault}")?,
+            }
         }
         Ok(())
     }
@@ -174,25 +221,27 @@ impl FromStr for Schedule {
 
     /// Parses a schedule file, ignoring empty lines and `#` comments.
     fn from_str(text: &str) -> Result<Self, String> {
-        let mut lines =
-            text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-        if lines.next() != Some(FILE_HEADER) {
-            return Err(format!("a schedule file must begin with `{FILE_HEADER}`"));
+        let mut lines = content_lines(text);
+        match lines.next() {
+            Some(FILE_HEADER) => {}
+            Some(MADSIM_HEADER) => {
+                return Err("this schedule needs `cargo madsim --replay`".to_owned());
+            }
+            _ => return Err(format!("a schedule file must begin with `{FILE_HEADER}`")),
         }
 
-        let mut setting_lines = Vec::new();
-        let mut faults = BTreeMap::new();
-        for line in lines {
-            // A fault looks like `message n0>n2 17: drop`: the event that it hits, and its kind.
-            // A setting looks like `nodes 3`.
-            if let Some((subject, fault)) = line.split_once(": ") {
-                faults.insert(subject.parse()?, fault.parse()?);
-            } else {
-                setting_lines.push(line);
-            }
-        }
-        Ok(Self::new(Plan::parse(&setting_lines)?, faults))
+        // A fault looks like `message n0>n2 17: drop`, and a setting like `nodes 3`.
+        let (faults, settings): (Vec<_>, Vec<_>) = lines.partition(|line| line.contains(": "));
+        let mut schedule = Self::new(Plan::parse(&settings)?, BTreeMap::new());
+        faults.into_iter().try_for_each(|line| schedule.add_line(line))?;
+        Ok(schedule)
     }
+}
+
+/// Returns the lines of a schedule, without empty ones, comments and a byte order mark.
+pub(crate) fn content_lines(text: &str) -> impl Iterator<Item = &str> {
+    let lines = text.trim_start_matches('\u{feff}').split(['\n', '\r']).map(str::trim);
+    lines.filter(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
 /// Whether a run draws its faults at random or replays recorded ones.
@@ -216,6 +265,21 @@ pub struct Choices {
     faults: BTreeMap<Subject, Fault>,
     /// Number of chosen faults that could not occur, for example because their node was down.
     skipped: u32,
+    /// Simulated time in microseconds.
+    pub(crate) now_us: u64,
+    /// None unless the run is a trial of the shrinker.
+    trial: Option<Trial>,
+}
+
+/// The times of the faults, by which the shrinker keeps them in place while the run changes.
+#[derive(Clone, Debug, Default)]
+struct Trial {
+    /// For each series, the faults that hit its first event from their moment on.
+    aimed: BTreeMap<u64, VecDeque<(Moment, Fault)>>,
+    /// Moment of the latest event of each series.
+    latest: BTreeMap<u64, Moment>,
+    faults: Vec<(Moment, Subject)>,
+    operations: Vec<Subject>,
 }
 
 impl Choices {
@@ -229,6 +293,8 @@ impl Choices {
             fault_mode: FaultMode::Random { seed: fault_seed },
             faults: BTreeMap::new(),
             skipped: 0,
+            now_us: 0,
+            trial: None,
         }
     }
 
@@ -240,6 +306,8 @@ impl Choices {
             fault_mode: FaultMode::Replay { remaining: schedule.faults().clone() },
             faults: BTreeMap::new(),
             skipped: 0,
+            now_us: 0,
+            trial: None,
         }
     }
 
@@ -261,16 +329,58 @@ impl Choices {
         draw_random_fault: impl FnOnce(&mut Rng) -> Option<Fault>,
     ) -> Option<Fault> {
         // The subject is the event that a fault may hit, such as one message or disk operation.
-        let fault = match &mut self.fault_mode {
+        let mut fault = match &mut self.fault_mode {
             FaultMode::Random { seed } => draw_random_fault(&mut fault_rng(*seed, subject)),
             FaultMode::Replay { remaining } => remaining.remove(&subject),
         };
+
+        if let Some(trial) = &mut self.trial {
+            let moment = trial.latest.entry(subject.series()).or_default();
+            *moment = (self.now_us, if moment.0 == self.now_us { moment.1 + 1 } else { 0 });
+            if let Some(aimed) = trial.aimed.get_mut(&subject.series()) {
+                fault = aimed.pop_front_if(|(due, _)| due <= moment).map(|(_, fault)| fault);
+            }
+            trial.faults.extend(fault.map(|_| (*moment, subject)));
+        }
 
         // If there is a fault, record it, so that this run can be replayed.
         if let Some(fault) = fault {
             self.faults.insert(subject, fault);
         }
         fault
+    }
+
+    /// Returns true if the schedule omits an operation. Random runs omit none.
+    ///
+    /// A client of Raft and a client of the replicas with the same number get the same answer.
+    pub(crate) fn omits(&mut self, operation: Subject) -> bool {
+        let FaultMode::Replay { remaining } = &mut self.fault_mode else { return false };
+        self.faults.extend(remaining.remove_entry(&operation));
+        let is_omitted = self.faults.contains_key(&operation);
+        if let Some(trial) = self.trial.as_mut().filter(|_| !is_omitted) {
+            trial.operations.push(operation);
+        }
+        is_omitted
+    }
+
+    /// Makes a replay a trial, in which these faults occur at their moments, whatever the number
+    /// of the event is by then.
+    pub(crate) fn aim_at(&mut self, moments: &[(Moment, Subject)]) {
+        let FaultMode::Replay { remaining } = &mut self.fault_mode else { return };
+        let trial = self.trial.insert(Trial::default());
+        // Membership changes are so rare that their numbers say more than their times.
+        for (moment, subject) in moments.iter().filter(|it| !matches!(it.1, Subject::Joint { .. }))
+        {
+            let fault = remaining.remove(subject).map(|fault| (*moment, fault));
+            trial.aimed.entry(subject.series()).or_default().extend(fault);
+        }
+    }
+
+    /// Ends a trial, and returns its faults and its operations in the order in which they occurred.
+    pub(crate) fn take_order(&mut self) -> (Vec<(Moment, Subject)>, Vec<Subject>) {
+        let Trial { mut faults, operations, .. } = self.trial.take().unwrap_or_default();
+        faults.retain(|(_, subject)| self.faults.contains_key(subject));
+        (faults, operations)
     }
 
     /// Cancels the fault that was chosen for an event, and counts it as skipped.
@@ -312,7 +422,6 @@ const fn fault_rng(fault_seed: u64, subject: Subject) -> Rng {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::faults::FaultKind;
     use crate::scenario::Scenario;
 
     const fn time_slot(number: u32) -> Subject {
@@ -352,6 +461,17 @@ mod tests {
         // Older files name a node `2` instead of `n2`.
         let old_text = text.replace("message n0>n2", "message 0>2").replace("node=n", "node=");
         assert_eq!(old_text.parse(), Ok(schedule));
+    }
+
+    #[test]
+    fn omitted_operations_share_a_line_and_are_no_faults() {
+        let text = format!("\u{feff}{}operation 3 5-9: drop\n", sample_schedule());
+        let schedule: Schedule = text.replace('\n', "\r\n").parse().unwrap();
+        assert!(schedule.to_string().contains("\noperation 3 4-9: drop\n"));
+        assert_eq!(schedule.fault_count(), 4);
+        for range in ["9-5", "1-4000000000", "1-"] {
+            assert!(text.replace("5-9", range).parse::<Schedule>().is_err(), "{range}");
+        }
     }
 
     #[test]

@@ -5,7 +5,9 @@
 //!
 //! `simulator` runs both commands with the shared `options`, and sums up their runs in `totals`.
 //! `world` adds what only `cargo sim` has, and `production` what only `cargo madsim` has.
+//! `failure` shrinks, saves and reports a failed run.
 
+mod failure;
 mod known_bugs;
 mod options;
 mod own_bug;

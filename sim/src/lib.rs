@@ -7,14 +7,14 @@
 //! | [`clients`] | send operations, and check the results at the end |
 //! | [`promises`] | are the invariants, which the world checks after every step |
 //! | [`runner`] | runs a seed or a recorded schedule; `cli` is the command `cargo sim` |
-//! | [`report`] | explains a failed run |
+//! | [`report`] | explains a failed run, after `shrink` has made it small |
 //!
 //! A [`scenario`] sets the rates of the faults and the parts of a node that take part. The seed of
 //! a run determines all [`choices`], such as message delays and faults.
 //!
 //! Imports point one way. From the bottom: `names`, `rng`, `packet`; `faults`, `trace`, `coverage`;
 //! `scenario`, `choices`; `promises`, `report`, `replica_workload`; `world`; `clients`; `runner`,
-//! `production`; `cli`.
+//! `production`; `link`, `shrink`; `cli`.
 //!
 //! `docs/simulation.md` explains the simulator. Its examples run as tests of this crate.
 //!
@@ -36,6 +36,8 @@ pub mod convergence;
 pub mod coverage;
 pub mod faults;
 mod limits;
+#[doc(hidden)]
+pub mod link;
 mod names;
 mod old_names;
 mod packet;
@@ -48,6 +50,8 @@ pub mod report;
 pub mod rng;
 pub mod runner;
 pub mod scenario;
+#[cfg(not(target_family = "wasm"))]
+mod shrink;
 pub mod trace;
 pub mod world;
 

@@ -7,6 +7,10 @@ use std::process::ExitCode;
 #[cfg(not(madsim))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+#[cfg(madsim)]
+#[global_allocator]
+static ALLOCATOR: plimsoll_sim::production::CountingAllocator =
+    plimsoll_sim::production::CountingAllocator;
 
 fn main() -> ExitCode {
     match std::env::args().nth(1).as_deref() {
@@ -28,8 +32,13 @@ fn madsim_main() -> ExitCode {
 #[cfg(not(madsim))]
 fn madsim_main() -> ExitCode {
     eprintln!(
-        "error: this was built without the cfg `madsim`: RUSTFLAGS or a build configuration of yours \
-         wins over sim/madsim.toml. Unset RUSTFLAGS and CARGO_ENCODED_RUSTFLAGS, and try again."
+        "error: this program was built without madsim, which needs a build of its own. In a clone \
+         of Plimsoll, run `cargo madsim`."
     );
+    if std::env::var_os("CARGO").is_some() {
+        eprintln!(
+            "RUSTFLAGS and CARGO_ENCODED_RUSTFLAGS replace its flags, so they must be unset."
+        );
+    }
     ExitCode::from(2)
 }

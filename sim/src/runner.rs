@@ -11,6 +11,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use plimsoll::explain::Page;
 use plimsoll::limits::simulated;
 
 use crate::choices::Schedule;
@@ -26,7 +27,7 @@ pub use crate::panics::quiet_panics;
 pub(crate) use crate::promises::REPEATABLE;
 use crate::promises::Violation;
 use crate::report::Failure;
-use crate::report::text::Replacements;
+use crate::report::text::{Replacements, counted};
 use crate::rng::Rng;
 use crate::scenario::{Plan, Scenario};
 use crate::trace::{Filter, SimTime};
@@ -175,20 +176,70 @@ impl Report {
         let has_faults = self.coverage.faults_fired() > 0;
         let known_outcomes = summary.definite;
         let are_most_outcomes_unknown = known_outcomes * 2 < summary.operations;
-        !has_faults || are_most_outcomes_unknown
+        !has_faults || summary.operations == 0 || are_most_outcomes_unknown
     }
 }
 
 /// Runs a simulation with the default clients. For custom clients, use `run_with`.
 #[must_use]
 pub fn run(job: &Job, options: &RunOptions) -> Report {
-    let new_workload = |plan: &Plan| -> Box<dyn Workload> {
-        match plan.scenario == locks::SCENARIO {
-            true => Box::new(LockClients::new(plan)),
-            false => Box::new(Clients::new(plan)),
-        }
-    };
-    run_with(job, options, new_workload, |_| {})
+    run_with(job, options, default_workload, |_| {})
+}
+
+fn default_workload(plan: &Plan) -> Box<dyn Workload> {
+    match plan.scenario == locks::SCENARIO {
+        true => Box::new(LockClients::new(plan)),
+        false => Box::new(Clients::new(plan)),
+    }
+}
+
+/// Creates the world of a job with the default clients, and lets `simulate` run it.
+pub(crate) fn with_world<T: Send>(
+    job: &Job,
+    deliberate_bug: Option<&str>,
+    simulate: impl FnOnce(&mut World) -> T + Send,
+) -> T {
+    in_new_thread(deliberate_bug, || simulate(&mut new_world(job, None, &default_workload).0))
+}
+
+/// Repeats the run of `report` to draw its page. The page lacks the name of the run and a command.
+pub(crate) fn draw(job: &Job, deliberate_bug: Option<&str>, report: &Report) -> Page {
+    with_world(job, deliberate_bug, |world| {
+        let page = record(world, report, World::run);
+        let plan = &report.schedule.plan;
+        let size = format!(
+            "{}, {} and {}.",
+            counted(report.schedule.fault_count() as u64, "fault"),
+            counted(plan.nodes + plan.spares, "node"),
+            counted(world.request_count(), "request"),
+        );
+        Page { size, schedule: report.schedule.to_string(), ..page }
+    })
+}
+
+/// Like [`draw`], for a script.
+pub(crate) fn draw_script(script: &Script, deliberate_bug: Option<&str>, report: &Report) -> Page {
+    in_new_thread(deliberate_bug, || {
+        let play = |world: &mut World| Player::default().play(script, world);
+        record(&mut world_of_script(script, None), report, |world| world.catch_panic(play))
+    })
+}
+
+fn record(
+    world: &mut World,
+    report: &Report,
+    simulate: impl FnOnce(&mut World) -> Result<Summary, Violation>,
+) -> Page {
+    let violation = report.result.as_ref().err();
+    world.start_recording(violation.map_or("", |violation| &violation.details));
+    let _ = simulate(world);
+    world.finish_recording(violation)
+}
+
+fn world_of_script(script: &Script, trace_filter: Option<Filter>) -> World {
+    let no_faults = FaultSource::Drawn(0, Rates::none());
+    World::new(script.plan(), no_faults, Box::new(ScriptedClient::new(script)), trace_filter)
+        .expect("a new cluster violates no invariant")
 }
 
 /// Runs a simulation with custom clients.
@@ -219,10 +270,7 @@ pub fn run_with(
 pub fn run_script(script: &Script, options: &RunOptions) -> (Report, Option<String>) {
     in_new_thread(options.deliberate_bug(), || {
         let started_at = (!IS_WEBASSEMBLY).then(Instant::now);
-        let no_faults = FaultSource::Drawn(0, Rates::none());
-        let client = Box::new(ScriptedClient::new(script));
-        let mut world = World::new(script.plan(), no_faults, client, options.trace_filter())
-            .expect("a new cluster violates no invariant");
+        let mut world = world_of_script(script, options.trace_filter());
         let mut player = Player::default();
         let result = world.catch_panic(|world| player.play(script, world));
         (report_end_of_run(&world, result, started_at), player.early_end)
@@ -292,21 +340,28 @@ fn run_on_this_thread(
     prepare: &impl Fn(&mut World),
 ) -> Report {
     let started_at = (!IS_WEBASSEMBLY).then(Instant::now);
-    let plan = job.plan();
-    let trace_filter = options.trace_filter();
-
-    let lowered = limits::draw(plan.natural, limits::of_scenario(&plan.scenario));
-    let lowered_text = limits::describe(&lowered);
-    simulated::start(lowered);
-
-    let clients = new_workload(&plan);
-    let mut world = World::new(plan, job.fault_source(), clients, trace_filter)
-        .expect("a new cluster violates no invariant");
+    let (mut world, lowered_text) = new_world(job, options.trace_filter(), new_workload);
     prepare(&mut world);
     let result = world.run().map_err(|violation| violation.with_details(&lowered_text));
     let mut report = report_end_of_run(&world, result, started_at);
     report.coverage.crossed_limits = simulated::finish();
     report
+}
+
+/// Creates a world, and lowers this thread's limits for it. Also returns the text of these limits.
+fn new_world(
+    job: &Job,
+    trace_filter: Option<Filter>,
+    new_workload: &impl Fn(&Plan) -> Box<dyn Workload>,
+) -> (World, String) {
+    let plan = job.plan();
+    let lowered = limits::draw(plan.natural, limits::of_scenario(&plan.scenario));
+    let lowered_text = limits::describe(&lowered);
+    simulated::start(lowered);
+
+    let clients = new_workload(&plan);
+    let world = World::new(plan, job.fault_source(), clients, trace_filter);
+    (world.expect("a new cluster violates no invariant"), lowered_text)
 }
 
 /// Returns the report of a finished run. `started_at` is the real time at which its setup began.
@@ -335,6 +390,16 @@ fn report_end_of_run(
         ));
     }
     Report::from_world(world, result, failure, real_time)
+}
+
+/// Returns the name of a deliberate bug, which the user may write with hyphens, as in its file.
+pub(crate) fn find_deliberate_bug(name: &str) -> Result<String, String> {
+    let name = name.replace('-', " ");
+    #[cfg(deliberate_bugs)]
+    if plimsoll::mutant::exists(&name) {
+        return Ok(name);
+    }
+    Err(format!("no deliberate bug {name:?}; --mutants --list shows them"))
 }
 
 /// Enables the named deliberate bug on this thread. None disables all deliberate bugs.

@@ -62,7 +62,8 @@ fn every_cluster_mutant_is_caught() {
 fn command_prints_time_node_invariant_and_reproduction() {
     let mutant = "vote sent before it is durable";
     let output = Command::new(env!("CARGO_BIN_EXE_plimsoll-sim"))
-        .args(["--seed", "1", "--scenario", "elections", "--mutant", mutant, "--schedules"])
+        .args(["--seed", "1", "--scenario", "elections", "--mutant", mutant])
+        .args(["--no-shrink", "--schedules"])
         .arg(env!("CARGO_TARGET_TMPDIR"))
         .output()
         .unwrap();

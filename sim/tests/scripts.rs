@@ -22,6 +22,7 @@ fn pass(text: &str) -> Report {
 /// Runs `cargo sim --replay`, and returns the exit code and all output.
 fn replay(file: &str, arguments: &[&str]) -> (i32, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_plimsoll-sim"));
+    command.args(["--schedules", env!("CARGO_TARGET_TMPDIR")]);
     let output = command.args(["--replay", file]).args(arguments).output().unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     (output.status.code().unwrap(), text)

@@ -196,6 +196,10 @@ impl<S: Subject> ModelGroup for ClusterModel<S> {
         lines
     }
 
+    fn changes(&self, states: &[State]) -> Vec<Vec<(String, String, String)>> {
+        trace::changes(&self.bounds, &states[0].cluster, &self.events_between(states))
+    }
+
     fn script(&self, states: &[State]) -> Option<String> {
         let (_, mut events) = events::start(&self.steps, &self.bounds);
         events.extend(self.events_between(states));

@@ -11,12 +11,44 @@ use super::host::{LEARNER, WRONG_CLOCK_NODE};
 use super::input::{ClientRequest, Input, Message};
 use super::member::{Member, Step};
 use super::script::describe_change;
+use super::state::Cluster;
 use crate::trace_format::step_line;
 
 pub fn numbered_lines(bounds: &Bounds, events: &[Event]) -> Vec<String> {
     let sentences = events.iter().filter_map(|event| describe_event(bounds, event));
     let numbered = [describe_start(bounds)].into_iter().chain(sentences).enumerate();
     numbered.map(|(number, sentence)| step_line(number, &sentence)).collect()
+}
+
+/// Returns the parts of the state that each line changes, as node, name and value.
+pub fn changes(
+    bounds: &Bounds,
+    start: &Cluster,
+    events: &[Event],
+) -> Vec<Vec<(String, String, String)>> {
+    let printed = events.iter().filter(|event| describe_event(bounds, event).is_some());
+    let mut before = Vec::new();
+    let changes_to = |cluster: &Cluster| {
+        let after: Vec<_> = cluster.members.iter().flat_map(|member| state_of(member)).collect();
+        let changed = after.iter().filter(|part| !before.contains(*part)).cloned().collect();
+        before = after;
+        changed
+    };
+    [start].into_iter().chain(printed.map(|event| &*event.effect.cluster)).map(changes_to).collect()
+}
+
+fn state_of(member: &Member) -> [(String, String, String); 6] {
+    let Member { index, status, durable, .. } = member;
+    let synced = durable.log.last().map_or(durable.snapshot_index, |entry| entry.index);
+    let parts = [
+        ("role", format!("{:?}", status.role).to_lowercase()),
+        ("term", status.term.to_string()),
+        ("vote", status.vote.map_or("none".to_owned(), |id| format!("n{}", node_index(id)))),
+        ("log", status.last_index.to_string()),
+        ("committed", status.commit.to_string()),
+        ("synced", format!("{synced}, term {}", durable.hard_state.term)),
+    ];
+    parts.map(|(name, value)| (format!("n{index}"), name.to_owned(), value))
 }
 
 fn describe_start(bounds: &Bounds) -> String {

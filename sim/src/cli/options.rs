@@ -6,12 +6,16 @@ use std::thread;
 use std::time::Duration;
 
 use super::own_bug::{self, SimulatorKind};
+use super::quote::shell_path;
 use crate::names::parse_node;
 use crate::runner::RunOptions;
 use crate::trace::Filter;
 
 /// Number of seeds to run if the command line sets no limit.
 const DEFAULT_SEED_COUNT: u64 = 20;
+const DEFAULT_SHRINK_TIME: Duration = Duration::from_secs(30);
+/// Version of the program, with the commit of its sources if the build knew it.
+pub(super) const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), env!("PLIMSOLL_SIM_COMMIT"));
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Options {
@@ -51,7 +55,7 @@ pub(super) struct Options {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["mutant", "mutants"])]
     pub bug: Option<PathBuf>,
     /// Enable the deliberate bug with this name, to check that the simulator finds it.
-    #[arg(long)]
+    #[arg(long, value_parser = |name: &str| Ok::<_, String>(name.replace('-', " ")))]
     pub mutant: Option<String>,
     /// Enable one deliberate bug after the other, and print how many seeds it takes to find each.
     #[arg(long, conflicts_with = "mutant")]
@@ -63,6 +67,31 @@ pub(super) struct Options {
     /// any of them never occurred.
     #[arg(long)]
     pub coverage: bool,
+    /// Replay a schedule. Without madsim, also a script whose name ends with .script, or an address
+    /// of the playground.
+    #[arg(long, conflicts_with = "seed")]
+    pub replay: Option<PathBuf>,
+    /// Folder for the schedule and the page of each failed run. The default is in target/ in a clone,
+    /// and plimsoll-failures elsewhere.
+    #[arg(long = "schedules", value_name = "SCHEDULES")]
+    pub schedule_folder: Option<PathBuf>,
+    /// Write the page of the first failure to this file. With --seed or --replay, also draw a run
+    /// that passes.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["mutants", "keep_going"])]
+    pub page: Option<PathBuf>,
+    /// Shrink a failed run for at most this long. The default is 30s for a seed; a replay is shrunk
+    /// only with this option.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    shrink: Option<Duration>,
+    /// Report a failed run as it is.
+    #[arg(long, conflicts_with = "shrink")]
+    no_shrink: bool,
+    /// Print results as JSON lines.
+    #[arg(long)]
+    pub json: bool,
+    /// List scenarios and invariants. With --mutants, list the deliberate bugs.
+    #[arg(long)]
+    pub list: bool,
 }
 
 impl Options {
@@ -81,6 +110,18 @@ impl Options {
         }
     }
 
+    /// Returns None if a failed run is not shrunk. The report after a trace describes the traced run.
+    pub fn shrink_time(&self) -> Option<Duration> {
+        let is_wanted = !self.no_shrink && !self.trace && self.replay.is_none();
+        self.shrink.or(is_wanted.then_some(DEFAULT_SHRINK_TIME))
+    }
+
+    /// Returns true if a run gets a page even if it passes.
+    pub fn draws_any_run(&self) -> bool {
+        self.page.is_some()
+            && (self.seed.is_some() || self.replay.is_some() || self.seeds == Some(1))
+    }
+
     pub fn run_options(&self) -> RunOptions {
         RunOptions {
             printed: self.trace.then_some(Filter { from: self.from, to: self.to, node: self.node }),
@@ -96,6 +137,11 @@ impl Options {
         }
         let processors = thread::available_parallelism().map_or(1, NonZero::get);
         self.jobs.unwrap_or(processors).max(1)
+    }
+
+    /// Returns `--replay FILE`, as the user has given it.
+    pub fn replay_argument(&self) -> String {
+        format!("--replay {}", shell_path(self.replay.as_ref().expect("the run is a replay")))
     }
 
     /// Returns ` --mutant "name"`, ` --bug PATH` or nothing, for a command that repeats a run.
@@ -117,7 +163,7 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
         _ => return Err(error()),
     };
     let number: u64 = number.parse().map_err(|_| error())?;
-    Ok(Duration::from_secs(number * unit_seconds))
+    Ok(Duration::from_secs(number.saturating_mul(unit_seconds)))
 }
 
 #[cfg(test)]

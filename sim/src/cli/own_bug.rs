@@ -13,6 +13,7 @@ use std::path::{self, Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::{env, fs};
 
+use plimsoll::explain::Suite;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::quote::{json_object, json_string, shell_word};
@@ -47,11 +48,15 @@ impl SimulatorKind {
         }
     }
 
-    const fn command(self) -> &'static str {
+    pub const fn suite(self) -> Suite {
         match self {
-            Self::Sim => "cargo sim",
-            Self::Madsim => "cargo madsim",
+            Self::Sim => Suite("sim"),
+            Self::Madsim => Suite("madsim"),
         }
+    }
+
+    pub fn command(self) -> String {
+        self.suite().command()
     }
 }
 
@@ -111,7 +116,10 @@ impl OwnBug {
     /// Reads the user's bug file, and checks that its changes apply to the repository's sources.
     fn load(simulator: SimulatorKind, path: &Path) -> Result<Self, String> {
         // A bug file is a patch for the engine's sources. Apply it in memory to validate it.
-        let repository = find_repository()?;
+        let repository = Suite::repository().ok_or(
+            "--bug compiles the engine, so it needs a clone of the Plimsoll repository, and the \
+             working directory is not in one; clone the repository and run the command there",
+        )?;
         let changes = format::read(path).map_err(|mistake| mistake.describe(path))?;
         let patched_sources =
             patch::apply(&repository, &changes).map_err(|mistake| mistake.describe(path))?;
@@ -134,20 +142,6 @@ impl OwnBug {
     fn affects_simulator(&self) -> bool {
         self.uncompiled_files != self.changed_files
     }
-}
-
-fn find_repository() -> Result<PathBuf, String> {
-    let working_dir = env::current_dir().map_err(|error| format!("working directory: {error}"))?;
-    for folder in working_dir.ancestors() {
-        if folder.join("bugs/apply.rs").is_file() && folder.join("sim/Cargo.toml").is_file() {
-            return Ok(folder.to_owned());
-        }
-    }
-    Err(format!(
-        "--bug compiles the engine, so it needs a clone of the Plimsoll repository, and {} is not \
-         in one; clone the repository and run the command there",
-        working_dir.display()
-    ))
 }
 
 /// Returns the `files` that a dep-info file lacks. Without that file, all count as compiled.
@@ -200,23 +194,29 @@ fn rebuild_and_rerun(bug: &OwnBug) -> Result<ExitCode, String> {
 
 /// Rebuilds the simulator with all deliberate bugs, and reruns the same command line.
 pub(super) fn rerun_with_all_bugs(simulator: SimulatorKind) -> Result<ExitCode, String> {
+    let repository = Suite::repository().ok_or(
+        "this program was installed without the deliberate bugs; in a clone of Plimsoll, run \
+         PLIMSOLL_BUGS=all cargo install --locked --path sim",
+    )?;
+    let mut cargo = cargo_with_bugs("run", simulator, &repository);
     // The build has its own folder, so that it does not replace the usual build.
-    let mut cargo = cargo_with_bugs("run");
-    match simulator {
-        SimulatorKind::Sim => cargo.args(["--target-dir", "target/mutants"]),
-        SimulatorKind::Madsim => {
-            cargo.args(["--config", "sim/madsim.toml", "--target-dir", "target/madsim-mutants"])
-        }
-    };
+    cargo.arg("--target-dir").arg(repository.join(match simulator {
+        SimulatorKind::Sim => "target/mutants",
+        SimulatorKind::Madsim => "target/madsim-mutants",
+    }));
     let status = cargo.arg("--").args(env::args_os().skip(1)).status();
     let code = status.map_err(|error| format!("cargo can't be run: {error}"))?.code();
     Ok(code.and_then(|code| u8::try_from(code).ok()).map_or(ExitCode::FAILURE, ExitCode::from))
 }
 
-fn cargo_with_bugs(subcommand: &str) -> Command {
+fn cargo_with_bugs(subcommand: &str, simulator: SimulatorKind, repository: &Path) -> Command {
     let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.arg(subcommand);
     cargo.args(["--quiet", "--release", "--package", "plimsoll-sim"]);
+    cargo.arg("--manifest-path").arg(repository.join("Cargo.toml"));
+    if simulator == SimulatorKind::Madsim {
+        cargo.arg("--config").arg(repository.join("sim/madsim.toml"));
+    }
     cargo.env("PLIMSOLL_BUGS", "all");
     // A bug file in the user's environment would replace the deliberate bugs.
     cargo.env_remove(PATH_VARIABLE).env_remove(HASH_VARIABLE);
@@ -224,12 +224,8 @@ fn cargo_with_bugs(subcommand: &str) -> Command {
 }
 
 fn cargo(subcommand: &str, bug: &OwnBug) -> Command {
-    let mut cargo = cargo_with_bugs(subcommand);
+    let mut cargo = cargo_with_bugs(subcommand, bug.simulator, &bug.repository);
     cargo.env(PATH_VARIABLE, &bug.absolute_path).env(HASH_VARIABLE, &bug.hash);
-    cargo.arg("--manifest-path").arg(bug.repository.join("Cargo.toml"));
-    if bug.simulator == SimulatorKind::Madsim {
-        cargo.arg("--config").arg(bug.repository.join("sim/madsim.toml"));
-    }
 
     // Compile incrementally, because the user edits the bug often. With this changed profile, the
     // intermediate files also get their own names and do not replace those of the usual build.

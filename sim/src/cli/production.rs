@@ -4,19 +4,27 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::Parser;
+use plimsoll::explain::Page;
 use plimsoll::limits::simulated::ByLimit;
 
+use super::failure::{Drawing, within_budget};
 use super::known_bugs::InvisibleBug;
 use super::options::Options;
-use super::own_bug::SimulatorKind;
-use super::simulator::{Simulator, judge, run_jobs, search_for_bugs, start};
+use super::own_bug::{SimulatorKind, Verdict};
+use super::simulator::{
+    Simulator, judge, parse_arguments, parse_file, run_jobs, search_for_bugs, start,
+};
 use super::totals::Outcome;
 use crate::limits;
 use crate::production::faults::FaultKind;
 use crate::production::replica_checker::ReplicaCounts;
-use crate::production::run::{Report, has_automatic_membership, run};
-use crate::report::Failure;
+use crate::production::run::{Report, draw, has_automatic_membership, run};
+use crate::production::schedule::Schedule;
+use crate::promises::Violation;
+use crate::report::text::counted;
 use crate::runner::{self, REPEATABLE, RunOptions};
+use crate::shrink::Case as _;
+use crate::shrink::production::shrink;
 
 /// Names of the deliberate bugs in the replacement of unreachable voters that this simulator must
 /// find.
@@ -36,7 +44,8 @@ const SEEDS_TO_COVER_DEMOTION: u64 = 60;
 
 /// Runs production nodes in simulated processes, with every fault there is
 #[derive(Debug, Parser)]
-#[command(name = "cargo madsim", mut_arg("mutants", |flag| flag.conflicts_with("seed")))]
+#[command(mut_arg("list", |flag| flag.requires("mutants").help("With --mutants: list the deliberate bugs")))]
+#[command(mut_arg("mutants", |flag| flag.conflicts_with("seed")))]
 struct Args {
     #[command(flatten)]
     options: Options,
@@ -53,11 +62,16 @@ struct Coverage {
 /// Runs the simulator with the given command-line arguments, and returns the exit code.
 #[must_use]
 pub fn main(arguments: impl Iterator<Item = String>) -> ExitCode {
-    let args = Args::parse_from(arguments);
+    let args: Args = parse_arguments(arguments);
     let options = &args.options;
     start(&args, || {
+        if let Some(path) = &options.replay {
+            let job = std::iter::once((1, parse_file(path)?.0));
+            return judge(&args, || Verdict { is_replay: true, ..run_jobs(&args, job) });
+        }
         if !options.mutants {
-            let jobs = (1..=options.runs_max(Args::KIND)).zip(options.all_seeds());
+            let jobs =
+                (1..=options.runs_max(Args::KIND)).zip(options.all_seeds().map(Schedule::of_seed));
             return judge(&args, || run_jobs(&args, jobs));
         }
         #[cfg(deliberate_bugs)]
@@ -69,7 +83,7 @@ pub fn main(arguments: impl Iterator<Item = String>) -> ExitCode {
             let runs_bug = move |seed: &u64| {
                 !MEMBERSHIP_BUGS.contains(&bug) || has_automatic_membership(*seed)
             };
-            (options.all_seeds().filter(runs_bug), "")
+            (options.all_seeds().filter(runs_bug).map(Schedule::of_seed), "")
         }))
     })
 }
@@ -82,7 +96,7 @@ impl Simulator for Args {
         why_invisible: "the power fails together with the disk",
         test: "tests/node/replica_mutants.rs",
     }];
-    type Job = u64;
+    type Job = Schedule;
     type Report = Report;
     type Coverage = Coverage;
 
@@ -90,17 +104,14 @@ impl Simulator for Args {
         &self.options
     }
 
-    fn prints_json(&self) -> bool {
-        false
+    fn name(job: &Schedule) -> String {
+        let replay = if job.faults.is_some() { "the schedule of " } else { "" };
+        format!("{replay}seed {} of madsim", job.seed)
     }
 
-    fn name(seed: &u64) -> String {
-        format!("seed {seed} of cargo madsim")
-    }
-
-    fn run(seed: &u64, options: &RunOptions) -> Report {
+    fn run(job: &Schedule, options: &RunOptions) -> Report {
         let run_once =
-            |filter| runner::in_new_thread(options.mutant.as_deref(), || run(*seed, filter));
+            |filter| runner::in_new_thread(options.mutant.as_deref(), || run(job, filter));
         let first = run_once(options.printed);
         if first.result.is_err() || !options.is_repeated {
             return first;
@@ -110,11 +121,7 @@ impl Simulator for Args {
             return first;
         }
         let details = format!("hash {:016x}, and {:016x}", first.hash, second.hash);
-        Report {
-            result: Err(REPEATABLE.broken(details)),
-            failure: Some(Failure::default()),
-            ..first
-        }
+        Report { result: Err(REPEATABLE.broken(details)), ..first }
     }
 
     fn outcome(report: &Report) -> Outcome<'_> {
@@ -134,12 +141,34 @@ impl Simulator for Args {
         }
     }
 
-    fn print_run(&self, seed: &u64, report: &Report) {
-        let Err(violation) = &report.result else { return };
-        let failure = report.failure.clone().unwrap_or_default();
-        print!("{}", failure.report(&Self::name(seed), violation));
-        println!("all events: add --trace; limit them with --from STEP, --to STEP and --node NAME");
-        println!("reproduce: cargo madsim --seed {seed}{}", self.options.bug_argument());
+    fn draw(&self, job: &Schedule, report: &Report) -> Drawing {
+        let violation = report.result.clone().err();
+        let shrunk = violation
+            .as_ref()
+            .and_then(|_| within_budget(&self.options, |it| shrink(&report.schedule, it)));
+        let schedule = shrunk.as_ref().map_or(&report.schedule, |(schedule, _)| schedule);
+        let mut page = runner::in_new_thread(self.options.mutant.as_deref(), || draw(schedule));
+        // A run that is not repeatable can pass the next time.
+        if let (None, Some(Violation { name, sentence, details })) = (&page.invariant, &violation) {
+            (page.invariant, page.details) =
+                (Some((name.to_string(), sentence.to_string())), details.clone());
+        }
+        let (suffix, arguments) = match job.faults {
+            Some(_) => ("-replayed", self.options.replay_argument()),
+            None => ("", format!("--seed {}", job.seed)),
+        };
+        let size = format!("{}.", counted(schedule.fault_count() as u64, "fault"));
+        Drawing {
+            name: Self::name(job),
+            file_stem: format!("madsim-{}{suffix}", job.seed),
+            arguments,
+            violation,
+            step: report.steps,
+            faults: report.schedule.fault_count(),
+            schedule: Some(report.schedule.to_string()),
+            page: Page { size, schedule: schedule.to_string(), ..page },
+            shrunk: shrunk.map(|(schedule, is_minimal)| (schedule.fault_count(), is_minimal)),
+        }
     }
 
     fn add_coverage(coverage: &mut Coverage, report: &Report) {
@@ -154,9 +183,11 @@ impl Simulator for Args {
     fn print_coverage(&self, coverage: &Coverage, runs: u64) -> Vec<String> {
         let count = |kind| coverage.faults.get(&kind).copied().unwrap_or(0);
         let counts = FaultKind::all().map(|kind| format!("{} {}", kind.as_str(), count(kind)));
-        println!("faults: {}", counts.collect::<Vec<_>>().join(", "));
-        println!("replicas: {}", coverage.replicas);
-        println!("voters made learners by leaders: {}", coverage.demoted_voters);
+        if !self.options.json {
+            println!("faults: {}", counts.collect::<Vec<_>>().join(", "));
+            println!("replicas: {}", coverage.replicas);
+            println!("voters made learners by leaders: {}", coverage.demoted_voters);
+        }
 
         let mut gaps = Vec::new();
         if runs == 0 {

@@ -1,5 +1,13 @@
 //! Quotes texts for JSON, and for the shell commands that reports suggest.
 
+use std::path::Path;
+
+/// Quotes a path for a shell, so that it does not look like an option either.
+pub(super) fn shell_path(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    shell_word(&if text.starts_with('-') { format!("./{text}") } else { text.into_owned() })
+}
+
 /// Quotes a text, if necessary, so that a POSIX shell treats it as one argument.
 pub(super) fn shell_word(text: &str) -> String {
     let is_plain = |char: char| char.is_ascii_alphanumeric() || "_-./:+".contains(char);

@@ -2,15 +2,19 @@
 //!
 //! A *mutant* is a deliberate bug that a build with `PLIMSOLL_BUGS=all` puts into the engine.
 
+use std::ffi::OsString;
 use std::io::{self, IsTerminal, Write};
+use std::path::Path;
 use std::process::ExitCode;
+use std::str::FromStr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Instant;
 
+use super::failure::Drawing;
 use super::known_bugs::InvisibleBug;
-use super::options::Options;
+use super::options::{Options, VERSION};
 use super::own_bug::{self, Catch, EXIT_CANNOT_START, SimulatorKind, Verdict};
 use super::totals::{Outcome, Totals};
 use crate::runner::{self, RunOptions};
@@ -27,16 +31,32 @@ pub(super) trait Simulator: Sync {
     type Coverage: Default + Send;
 
     fn options(&self) -> &Options;
-    fn prints_json(&self) -> bool;
     /// Returns the name of a run in reports, such as `seed 7 of elections`.
     fn name(job: &Self::Job) -> String;
     fn run(job: &Self::Job, options: &RunOptions) -> Self::Report;
     fn outcome(report: &Self::Report) -> Outcome<'_>;
-    /// Prints the failure of a run, if it has failed, and what else the user has asked for.
-    fn print_run(&self, job: &Self::Job, report: &Self::Report);
+    /// Shrinks a run if it has failed, and draws it.
+    fn draw(&self, job: &Self::Job, report: &Self::Report) -> Drawing;
+    /// Prints what else the user has asked for about each run.
+    fn print_run(&self, _name: &str, _report: &Self::Report) {}
     fn add_coverage(coverage: &mut Self::Coverage, report: &Self::Report);
     /// Prints what the runs have tested, and returns the gaps that fail the command.
     fn print_coverage(&self, coverage: &Self::Coverage, runs: u64) -> Vec<String>;
+}
+
+/// Parses the arguments. The help names the command as the user runs it.
+pub(super) fn parse_arguments<S: Simulator + clap::Parser>(
+    arguments: impl Iterator<Item: Into<OsString> + Clone>,
+) -> S {
+    let command = S::command().name("plimsoll-sim").version(VERSION).bin_name(S::KIND.command());
+    S::from_arg_matches(&command.get_matches_from(arguments)).unwrap_or_else(|error| error.exit())
+}
+
+/// Reads a file, and returns what it means and its text.
+pub(super) fn parse_file<T: FromStr<Err = String>>(path: &Path) -> Result<(T, String), String> {
+    let file_name = path.display();
+    let text = std::fs::read_to_string(path).map_err(|error| format!("{file_name}: {error}"))?;
+    Ok((text.parse().map_err(|error| format!("{file_name}: {error}"))?, text))
 }
 
 /// Calls `command` in a build that has the deliberate bugs, if the options need them.
@@ -50,7 +70,12 @@ pub(super) fn start<S: Simulator>(
     } else {
         // A panic appears in the report of its run, so it is not also printed when it happens.
         runner::quiet_panics();
-        command()
+        options
+            .mutant
+            .as_deref()
+            .map(runner::find_deliberate_bug)
+            .transpose()
+            .and_then(|_| command())
     };
     result.unwrap_or_else(|error| {
         eprintln!("error: {error}");
@@ -64,7 +89,7 @@ pub(super) fn judge<S: Simulator>(
     simulate: impl FnOnce() -> Verdict,
 ) -> Result<ExitCode, String> {
     match &simulator.options().bug {
-        Some(path) => own_bug::try_bug(S::KIND, path, simulator.prints_json(), simulate),
+        Some(path) => own_bug::try_bug(S::KIND, path, simulator.options().json, simulate),
         None => Ok(simulate().exit_code()),
     }
 }
@@ -92,7 +117,10 @@ pub(super) fn run_jobs<S: Simulator>(
         // Without --keep-going, only the first thread that fails prints its report.
         if !is_over(totals) {
             show_progress("");
-            simulator.print_run(&job, &report);
+            if S::outcome(&report).result.is_err() || options.draws_any_run() {
+                totals.lacks_page |= !simulator.draw(&job, &report).publish(S::KIND, options);
+            }
+            simulator.print_run(&S::name(&job), &report);
             totals.add(number, &S::name(&job), &S::outcome(&report));
             S::add_coverage(coverage, &report);
             show_progress(&totals.summary(start.elapsed(), false));
@@ -115,7 +143,7 @@ pub(super) fn summarize<S: Simulator>(
     for gap in &gaps {
         println!("{gap}");
     }
-    println!("{}", totals.summary(start.elapsed(), simulator.prints_json()));
+    println!("{}", totals.summary(start.elapsed(), simulator.options().json));
     let Totals { runs, first_violation, .. } = *totals;
     let has_failed = first_violation.is_some() || !gaps.is_empty();
     Verdict { runs, first_violation, has_failed, is_replay: false }
@@ -129,6 +157,12 @@ pub(super) fn search_for_bugs<S: Simulator, Jobs: Iterator<Item = S::Job> + Send
     bugs: &[&'static str],
     jobs_for: impl Fn(&'static str) -> (Jobs, &'static str),
 ) -> ExitCode {
+    if simulator.options().list {
+        let visible = bugs.iter().filter(|bug| S::INVISIBLE_BUGS.iter().all(|it| it.name != **bug));
+        // The reader may be `head`, which does not wait for the end.
+        let _ = writeln!(io::stdout(), "{}", Vec::from_iter(visible.copied()).join("\n"));
+        return ExitCode::SUCCESS;
+    }
     let has_scenarios = S::KIND == SimulatorKind::Sim;
     let print_row = |bug: &str, scenario: &str, seeds: &str, invariant: &str| {
         let cells = [Some(bug), has_scenarios.then_some(scenario), Some(seeds), Some(invariant)];
@@ -170,6 +204,12 @@ fn first_catch<S: Simulator>(
     let passes = |(runs, job)| {
         let report = S::run(&job, &with_bug);
         let Err(violation) = S::outcome(&report).result else { return true };
+        // A run that also fails without the bug shows nothing about the bug.
+        let control = S::run(&job, &RunOptions::default());
+        if let Err(violation) = S::outcome(&control).result {
+            eprintln!("error: {} fails without any bug: {violation}", S::name(&job));
+            return false;
+        }
         catches.lock().expect("no worker panics").push(Catch { invariant: violation.name, runs });
         false
     };

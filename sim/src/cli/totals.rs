@@ -13,6 +13,8 @@ use crate::world::Summary;
 /// Largest number of weak runs that the summary lists by name.
 const WEAK_EXAMPLES_MAX: usize = 20;
 const WEAK_PERCENT_MAX: u64 = 5;
+/// Number of weak runs that are allowed beyond that share, because a few seeds can be weak by chance.
+const WEAK_BY_CHANCE: u64 = 2;
 
 /// What both simulators report about one run.
 pub(super) struct Outcome<'a> {
@@ -31,6 +33,8 @@ pub(super) struct Outcome<'a> {
 pub(super) struct Totals {
     pub runs: u64,
     pub first_violation: Option<Catch>,
+    /// True if a page could not be saved.
+    pub lacks_page: bool,
     failed_runs: u64,
     weak_runs: u64,
     weak_examples: Vec<String>,
@@ -70,8 +74,10 @@ impl Totals {
 
     /// Lists what the runs have failed to test, by the rules that hold for both simulators.
     pub fn gaps(&self) -> Vec<String> {
-        let mut gaps = Vec::new();
-        if self.weak_runs * 100 > self.runs * WEAK_PERCENT_MAX {
+        let mut gaps = Vec::from_iter(
+            (self.lacks_page && self.failed_runs == 0).then(|| "the page was not saved".to_owned()),
+        );
+        if self.weak_runs.saturating_sub(WEAK_BY_CHANCE) * 100 > self.runs * WEAK_PERCENT_MAX {
             let examples = self.weak_examples.join(", ");
             gaps.push(format!(
                 "too many weak seeds: {} of {}: {examples}",

@@ -1,29 +1,33 @@
 //! `cargo sim`: scenarios, replays, and the output as text or JSON, whose keys must not change.
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
-use std::str::FromStr;
+use std::iter;
+use std::path::Path;
+use std::process::ExitCode;
 use std::time::Instant;
-use std::{fs, iter};
 
 use clap::Parser;
+use plimsoll::explain::Page;
 
+use super::failure::{Drawing, within_budget};
 use super::known_bugs::{self, InvisibleBug};
 use super::options::Options;
 use super::own_bug::{SimulatorKind, Verdict};
-use super::quote::{json_object, json_string, shell_word};
-use super::simulator::{Simulator, judge, run_jobs, search_for_bugs, start, summarize};
+use super::quote::{json_object, json_string};
+use super::simulator::{
+    Simulator, judge, parse_arguments, parse_file, run_jobs, search_for_bugs, start, summarize,
+};
 use super::totals::{Outcome, Totals};
 use crate::coverage::Coverage;
 use crate::limits;
-use crate::promises::{PROMISES, Violation};
+use crate::link::Link;
+use crate::promises::PROMISES;
 use crate::runner::{self, Job, Report, RunOptions};
 use crate::scenario::Scenario;
+use crate::shrink::world::shrink;
 use crate::world::script::Script;
 
 /// Runs simulated clusters under all kinds of faults, and checks every invariant
 #[derive(Debug, Parser)]
-#[command(name = "cargo sim")]
 struct Args {
     #[command(flatten)]
     options: Options,
@@ -34,12 +38,6 @@ struct Args {
     /// Number of nodes that bootstrap the cluster. By default, the seed decides.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=7))]
     nodes: Option<u64>,
-    /// Replay the run in this file: a schedule, or a script whose name ends with .script.
-    #[arg(long, conflicts_with = "seed")]
-    replay: Option<PathBuf>,
-    /// Folder in which each failed run saves a file for --replay.
-    #[arg(long = "schedules", value_name = "SCHEDULES", default_value = "target/sim")]
-    schedule_folder: PathBuf,
     /// With --coverage: also print untested combinations, such as a full disk and a snapshot in the
     /// same run.
     #[arg(long = "pairs")]
@@ -47,19 +45,13 @@ struct Args {
     /// Print the hash of each run. Equal hashes show that two runs had the same effects.
     #[arg(long = "hashes")]
     print_hashes: bool,
-    /// Print results as JSON lines.
-    #[arg(long)]
-    json: bool,
-    /// List scenarios and invariants.
-    #[arg(long)]
-    list: bool,
 }
 
 /// Runs the command line and returns its exit code.
 #[must_use]
 pub fn main() -> ExitCode {
-    let args = Args::parse();
-    if args.list {
+    let mut args: Args = parse_arguments(std::env::args_os());
+    if args.options.list && !args.options.mutants {
         println!("scenarios");
         for scenario in Scenario::all() {
             println!("  {:<16} {}", scenario.name, scenario.about);
@@ -70,13 +62,23 @@ pub fn main() -> ExitCode {
         }
         return ExitCode::SUCCESS;
     }
-    start(&args, || match &args.replay {
+    let address =
+        args.options.replay.as_ref().filter(|path| !path.exists()).and_then(|it| it.to_str());
+    let link = address.filter(|address| address.contains("scenario=")).map(str::parse::<Link>);
+    if let (Some(Ok(link)), None, None) = (&link, &args.options.mutant, &args.options.bug) {
+        args.options.mutant = link.bug.as_ref().map(|name| name.replace('-', " "));
+    }
+    start(&args, || match &args.options.replay {
         Some(path) if path.extension().is_some_and(|extension| extension == "script") => {
-            let script = parse_file(path)?;
-            judge(&args, || Verdict { is_replay: true, ..args.replay_script(path, &script) })
+            let (script, text) = parse_file(path)?;
+            judge(&args, || Verdict { is_replay: true, ..args.replay_script(path, &script, text) })
         }
         Some(path) => {
-            let job = iter::once((1, Job::Schedule(Box::new(parse_file(path)?))));
+            let schedule = match link {
+                Some(link) => link?.schedule(args.options.mutant.as_deref()),
+                None => parse_file(path)?.0,
+            };
+            let job = iter::once((1, Job::Schedule(Box::new(schedule))));
             judge(&args, || Verdict { is_replay: true, ..run_jobs(&args, job) })
         }
         None if args.options.mutants => Ok(args.search(&args.scenarios()?)),
@@ -85,12 +87,6 @@ pub fn main() -> ExitCode {
             judge(&args, || run_jobs(&args, jobs))
         }
     })
-}
-
-fn parse_file<T: FromStr<Err: std::fmt::Display>>(path: &Path) -> Result<T, String> {
-    let file_name = path.display();
-    let text = fs::read_to_string(path).map_err(|error| format!("{file_name}: {error}"))?;
-    text.parse().map_err(|error| format!("{file_name}: {error}"))
 }
 
 impl Simulator for Args {
@@ -103,10 +99,6 @@ impl Simulator for Args {
 
     fn options(&self) -> &Options {
         &self.options
-    }
-
-    fn prints_json(&self) -> bool {
-        self.json
     }
 
     fn name(job: &Job) -> String {
@@ -131,13 +123,52 @@ impl Simulator for Args {
         }
     }
 
-    fn print_run(&self, job: &Job, report: &Report) {
-        if let Err(violation) = &report.result {
-            let file = self.save_schedule(job, report);
-            let file = file.inspect_err(|error| eprintln!("error: {error}")).ok();
-            println!("{}", self.describe_failure(job, report, violation, file.as_deref()));
+    fn draw(&self, job: &Job, report: &Report) -> Drawing {
+        let (file_stem, arguments) = match job {
+            Job::Seed { scenario: Scenario { name, .. }, seed, nodes } => {
+                let nodes = nodes.map_or(String::new(), |nodes| format!(" --nodes {nodes}"));
+                (format!("{name}-{seed}"), format!("--seed {seed} --scenario {name}{nodes}"))
+            }
+            Job::Schedule(schedule) => {
+                // The name comes from a file, and must not lead out of the folder.
+                let name = schedule.plan.scenario.replace(|it: char| !it.is_alphanumeric(), "-");
+                (format!("{name}-replayed"), self.options.replay_argument())
+            }
+        };
+        let violation = report.result.clone().err();
+        let shrunk = violation
+            .as_ref()
+            .and_then(|_| within_budget(&self.options, |it| shrink(&report.schedule, it)));
+        let bug = self.options.mutant.as_deref();
+        let page = if let Some((schedule, _)) = &shrunk {
+            let job = Job::Schedule(Box::new(schedule.clone()));
+            let options = RunOptions { printed: None, ..self.options.run_options() };
+            runner::draw(&job, bug, &runner::run(&job, &options))
+        } else {
+            runner::draw(job, bug, report)
+        };
+        Drawing {
+            name: Self::name(job),
+            file_stem,
+            arguments,
+            violation,
+            step: report.steps,
+            faults: report.schedule.fault_count(),
+            schedule: Some(report.schedule.to_string()),
+            shrunk: shrunk.map(|(schedule, is_minimal)| (schedule.fault_count(), is_minimal)),
+            page,
         }
-        self.print_hash(&Self::name(job), report);
+    }
+
+    fn print_run(&self, name: &str, report: &Report) {
+        let (hash, steps) = (format!("{:016x}", report.hash), report.steps.to_string());
+        if self.print_hashes && self.options.json {
+            let fields =
+                [("run", json_string(name)), ("hash", json_string(&hash)), ("steps", steps)];
+            println!("{}", json_object(&fields));
+        } else if self.print_hashes {
+            println!("{name}: hash {hash} after {steps} steps");
+        }
     }
 
     fn add_coverage(coverage: &mut Coverage, report: &Report) {
@@ -202,102 +233,40 @@ impl Args {
         })
     }
 
-    fn replay_script(&self, path: &Path, script: &Script) -> Verdict {
+    fn replay_script(&self, path: &Path, script: &Script, text: String) -> Verdict {
         let start = Instant::now();
         let (report, early_end) = runner::run_script(script, &self.options.run_options());
-        let file = path.to_string_lossy();
-        let name = format!("the script {file}");
-        if let Err(violation) = &report.result {
-            let command = self.replay_command(&file);
-            if self.json {
-                println!("{}", failure_object(&name, &report, violation, Some(&file), &command));
-            } else {
-                let failure = report.failure.clone().unwrap_or_default();
-                println!("{}reproduce: {command}", failure.report(&name, violation));
-            }
+        let name = format!("the script {}", path.display());
+        let (mut totals, mut coverage) = (Totals::default(), Coverage::default());
+        if report.result.is_err() || self.options.draws_any_run() {
+            let page = runner::draw_script(script, self.options.mutant.as_deref(), &report);
+            let size = format!("a script of {} lines.", text.lines().count());
+            let drawing = Drawing {
+                name: name.clone(),
+                file_stem: path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+                arguments: self.options.replay_argument(),
+                violation: report.result.clone().err(),
+                step: report.steps,
+                faults: report.coverage.faults_fired() as usize,
+                schedule: None,
+                shrunk: None,
+                page: Page { size, schedule: text, ..page },
+            };
+            totals.lacks_page = !drawing.publish(Self::KIND, &self.options);
         }
         match early_end {
-            Some(text) if self.json => {
+            Some(text) if self.options.json => {
                 println!("{}", json_object(&[("ended", json_string(&text))]))
             }
             Some(text) => println!("{text}"),
             None => {}
         }
-        self.print_hash(&name, &report);
+        self.print_run(&name, &report);
 
         // A script tests exactly the events that it lists, so its run never counts as weak.
-        let (mut totals, mut coverage) = (Totals::default(), Coverage::default());
         totals.add(1, &name, &Outcome { is_weak: false, ..Self::outcome(&report) });
         coverage.add(&report.coverage);
         summarize(self, &totals, &coverage, start)
-    }
-
-    fn print_hash(&self, name: &str, report: &Report) {
-        let (hash, steps) = (format!("{:016x}", report.hash), report.steps.to_string());
-        if self.print_hashes && self.json {
-            let fields =
-                [("run", json_string(name)), ("hash", json_string(&hash)), ("steps", steps)];
-            println!("{}", json_object(&fields));
-        } else if self.print_hashes {
-            println!("{name}: hash {hash} after {steps} steps");
-        }
-    }
-
-    /// Describes a failed run. `file` is its schedule, or None if that could not be saved.
-    fn describe_failure(
-        &self,
-        job: &Job,
-        report: &Report,
-        violation: &Violation,
-        file: Option<&str>,
-    ) -> String {
-        let command = match job {
-            Job::Schedule(_) => {
-                let original = self.replay.as_ref().expect("a schedule comes from --replay");
-                self.replay_command(file.unwrap_or(&original.to_string_lossy()))
-            }
-            Job::Seed { scenario, seed, nodes } => {
-                let nodes = nodes.map_or(String::new(), |nodes| format!(" --nodes {nodes}"));
-                let bug = self.options.bug_argument();
-                format!("cargo sim --seed {seed} --scenario {}{nodes}{bug}", scenario.name)
-            }
-        };
-        if self.json {
-            return failure_object(&Self::name(job), report, violation, file, &command);
-        }
-        let mut text =
-            report.failure.clone().unwrap_or_default().report(&Self::name(job), violation);
-        text += &format!("faults: {}", report.schedule.faults().len());
-        if let Some(file) = file {
-            text += &format!(", listed in {file}");
-            // A seed reproduces the run only at this commit, but its schedule survives code changes.
-            if let Job::Seed { .. } = job {
-                text += &format!("\nreproduce at a later commit: {}", self.replay_command(file));
-            }
-        }
-        format!("{text}\nreproduce: {command}")
-    }
-
-    fn replay_command(&self, file: &str) -> String {
-        format!("cargo sim --replay {}{}", shell_word(file), self.options.bug_argument())
-    }
-
-    /// Saves the settings and faults of a run for `--replay`, and returns the path of the file.
-    fn save_schedule(&self, job: &Job, report: &Report) -> Result<String, String> {
-        let path = self.schedule_folder.join(match job {
-            Job::Seed { scenario, seed, .. } => format!("{}-{seed}.schedule", scenario.name),
-            Job::Schedule(schedule) => format!("{}-replayed.schedule", schedule.plan.scenario),
-        });
-        let commit = match Command::new("git").args(["describe", "--always", "--dirty"]).output() {
-            Ok(git) if git.status.success() => String::from_utf8_lossy(&git.stdout).into_owned(),
-            _ => "unknown".to_owned(),
-        };
-        let text = format!("# Recorded at commit {}.\n{}", commit.trim(), report.schedule);
-        let file = path.display().to_string();
-        fs::create_dir_all(&self.schedule_folder)
-            .and_then(|()| fs::write(&path, text))
-            .map_err(|error| format!("{file}: {error}; set --schedules to a writable folder"))?;
-        Ok(file)
     }
 
     /// Returns what occurred in no run: first the gaps that fail the command, then the optional ones.
@@ -319,74 +288,16 @@ impl Args {
     }
 }
 
-/// Returns a failed run as a JSON object. `command` reproduces the failure.
-fn failure_object(
-    name: &str,
-    report: &Report,
-    violation: &Violation,
-    replay_file: Option<&str>,
-    command: &str,
-) -> String {
-    json_object(&[
-        ("failed", json_string(name)),
-        ("step", report.steps.to_string()),
-        // The JSON format calls an invariant a "promise", and the replay file a "schedule".
-        ("promise", json_string(violation.name)),
-        ("sentence", json_string(violation.sentence)),
-        ("details", json_string(&violation.details)),
-        ("schedule", replay_file.map_or("null".to_owned(), json_string)),
-        ("reproduce", json_string(command)),
-    ])
-}
-
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use std::collections::BTreeMap;
-
     use clap::CommandFactory;
 
     use super::*;
-    use crate::choices::Schedule;
     use crate::coverage::Situation;
     use crate::faults::FaultKind;
 
     fn parse_args(arguments: &str) -> Args {
         Args::parse_from(std::iter::once("sim").chain(arguments.split_whitespace()))
-    }
-
-    #[test]
-    fn failure_report_omits_an_unsaved_schedule() {
-        let scenario = Scenario::named("calm").unwrap();
-        let schedule = Schedule { plan: scenario.plan_for_seed(1), deviations: BTreeMap::new() };
-        let violation = crate::promises::REPEATABLE.broken("the runs differ");
-        let report = Report {
-            result: Err(violation.clone()),
-            hash: 0,
-            steps: 0,
-            simulated: Duration::ZERO,
-            wall: Duration::ZERO,
-            coverage: Coverage::default(),
-            schedule: schedule.clone(),
-            skipped: 0,
-            newest: Vec::new(),
-            overview: String::new(),
-            failure: None,
-        };
-        for (arguments, job) in [
-            ("--seed 1 --scenario calm", Job::Seed { scenario, seed: 1, nodes: None }),
-            ("--replay original.schedule", Job::Schedule(Box::new(schedule))),
-        ] {
-            let args = parse_args(arguments);
-            let text = args.describe_failure(&job, &report, &violation, None);
-            let ending = format!("\nfaults: 0\nreproduce: cargo sim {arguments}");
-            assert!(text.ends_with(&ending), "{text}");
-            let args = Args { json: true, ..args };
-            let json = args.describe_failure(&job, &report, &violation, None);
-            let ending = format!(r#""schedule":null,"reproduce":"cargo sim {arguments}"}}"#);
-            assert!(json.ends_with(&ending), "{json}");
-        }
     }
 
     #[test]

@@ -88,7 +88,7 @@ impl Clients {
         let operation_id = self.next_operation_id(client_index);
 
         // The replay of a failed run may omit operations, to make the failure easier to study.
-        if is_omitted_from_replay(operation_id, context) {
+        if context.choices.omits(operation_id) {
             return;
         }
 
@@ -529,15 +529,6 @@ fn client_rng(client: u8, seed: u32, context: &Context<'_>) -> Rng {
 fn retry_rng(client: u8, retry_id: u32, context: &Context<'_>) -> Rng {
     // The offset keeps these random numbers apart from those of operations and watches.
     client_rng(client, RETRY_RNG_OFFSET + retry_id, context)
-}
-
-/// Returns true if the client must skip this operation.
-///
-/// The replay of a failed simulation may omit operations, to make the failure easier to study.
-fn is_omitted_from_replay(operation: Subject, context: &mut Context<'_>) -> bool {
-    // A schedule file lists omitted operations among its faults. Random runs omit no operations.
-    let draw_no_fault = |_: &mut Rng| None;
-    context.choices.choose_fault(operation, draw_no_fault).is_some()
 }
 
 fn request_timeout_ms(origin: &RequestOrigin, plan: &Plan) -> u64 {

@@ -36,6 +36,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use plimsoll::check::history::LogPosition;
 use plimsoll::entry::EventKind;
 use plimsoll::error::ErrorKind;
+use plimsoll::explain::Contradiction;
 use plimsoll::history::recorder::Execution;
 use plimsoll::kv::{Action, SessionStamp, StateMachine};
 use plimsoll::raft::{AppliedCommand, ClientSession, RequestId, Response, StateChange};
@@ -399,6 +400,10 @@ impl Workload for Clients {
             }
         }
         lines
+    }
+
+    fn contradiction(&self) -> Option<Contradiction> {
+        self.history.contradiction()
     }
 
     fn finish(&mut self) -> Result<Summary, Violation> {

@@ -13,6 +13,7 @@ use plimsoll::check::history::{
 use plimsoll::check::verdict::{self, Verdict};
 use plimsoll::check::violation::Violation;
 use plimsoll::check::zones;
+use plimsoll::explain::{Contradiction, with_guilty_writes};
 use plimsoll::history::recorder::{Execution, Recorder};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::SessionStamp;
@@ -205,12 +206,9 @@ impl ClientHistory {
     /// Checks that the recorded client operations are linearizable.
     ///
     /// # Errors
-    /// Fails if they are not, or if none was recorded. The error text explains the violation and
-    /// lists the conflicting operations.
+    /// Fails if they are not. The error text explains the violation and lists the conflicting
+    /// operations.
     pub fn check(&self) -> Result<HistoryVerdict, String> {
-        if self.recorder.history.calls.is_empty() {
-            return Err("no call was recorded".to_owned());
-        }
         check_linearizable(&self.recorder.history)
             .map_err(|violation| self.describe_violation(violation))
     }
@@ -219,13 +217,29 @@ impl ClientHistory {
     fn describe_violation(&self, violation: Violation) -> String {
         // The violation refers to internal event numbers. Repeat the check on a copy with simulated
         // times and request ids, so that the text matches the trace.
-        let recheck = check_linearizable(&self.history_for_report());
-        let violation = recheck.err().unwrap_or(violation);
+        let history = self.history_for_report();
+        let violation = check_linearizable(&history).err().unwrap_or(violation);
+        let violation = with_guilty_writes(&violation, &history);
         let mut text = self.reword_explanation(&violation.explanation);
         for call in &violation.calls {
             text += &format!("\n{}", self.describe_call(call));
         }
         text
+    }
+
+    /// Returns the calls that contradict each other, or None if no call takes part in a violation.
+    pub fn contradiction(&self) -> Option<Contradiction> {
+        let history = self.history_for_report();
+        let violation = check_linearizable(&history).err()?;
+        let Violation { explanation, calls } = with_guilty_writes(&violation, &history);
+        let describe = |call: &Call| self.describe_call(call).lines().take(1).collect();
+        let time = |timestamp_ns| Seconds(timestamp_ns / 1_000).to_string();
+        let Contradiction { bars, mut reasons } = Contradiction::of_calls(&calls, describe, time);
+        if reasons.len() < 2 {
+            reasons.push(explanation);
+        }
+        let reasons = reasons.iter().map(|reason| self.reword_explanation(reason)).collect();
+        (!bars.is_empty()).then_some(Contradiction { bars, reasons })
     }
 
     /// Returns a copy of the recorded client operations, prepared for a failure report.

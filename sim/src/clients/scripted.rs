@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use plimsoll::check::history;
 use plimsoll::entry::{self, Condition, PutOptions, Ttl, Version};
+use plimsoll::explain::Contradiction;
 use plimsoll::history::recorder::answers;
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{
@@ -284,12 +285,16 @@ impl Workload for ScriptedClient {
             .or_else(|| self.descriptions.get(&request).map(|&it| it.into()))
     }
 
+    fn contradiction(&self) -> Option<Contradiction> {
+        self.history.contradiction()
+    }
+
     fn finish(&mut self) -> Result<Summary, Violation> {
         // The history's checker does not know that a write can remove the expired entries of other keys.
         let mut requests = self.requests.values();
         let makes_room =
             requests.any(|(_, it)| matches!(it, Operation::Write(it) if it.makes_room));
-        if self.history.call_count() > 0 && !makes_room {
+        if !makes_room {
             self.history.check().map_err(|details| LINEARIZABLE.broken(details))?;
         }
         Ok(Summary { operations: self.history.call_count() as u64, definite: self.success_count })

@@ -77,7 +77,7 @@ fault_kinds! {
     LostDisk = "lost-disk",
     /// A durable CRDT replica restarts from an older snapshot, and knows that its data is outdated.
     SetBack = "set-back",
-    /// A sync fails.
+    /// The next sync fails. With an `amount` of n, the nth disk operation from now fails instead.
     SyncError = "sync-error",
     /// A disk is full for a while.
     DiskFull = "disk-full",

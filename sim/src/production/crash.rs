@@ -63,6 +63,7 @@ impl SharedState {
             state.deadlines.remove_requests_to(host_index);
             state.replica_checker.lose_replica(host_index, ReplicaKind::Volatile);
             state.event_log.add(Some(host_index), EventKind::Major, format_args!("{description}"));
+            state.event_log.observe(host_index, || vec![("role".to_owned(), "down".to_owned())]);
         }
 
         // The simulated clients lose their connections to this node.

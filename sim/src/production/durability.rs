@@ -23,7 +23,7 @@ impl RunState {
     /// Checks an entry that `node` is the first to apply.
     pub fn check_entry_is_durable(&mut self, node: u8, index: u64) {
         // The voters may be changing, so this demands the majority of a slightly smaller cluster.
-        let voters = self.host(node).status.as_ref().map_or(1, |(_, it)| it.raft.voters.len());
+        let voters = self.host(node).status.as_ref().map_or(1, |it| it.raft.voters.len());
         let needed = voters.div_ceil(2);
         let has_entry = |host: &&Host| {
             host.disks_replaced_at_us.is_some_and(|at| now_us() < at + LATE_ACKNOWLEDGEMENT_US)

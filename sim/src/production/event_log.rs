@@ -5,37 +5,26 @@
 //! available after a panic has shut down the simulated runtime, and the failure report shows those
 //! that matter.
 
-use std::collections::VecDeque;
 use std::fmt;
 
 use xxhash_rust::xxh3::Xxh3;
 
 use super::runtime::{now, now_us};
-use crate::promises::Violation;
-use crate::report::Failure;
-use crate::report::text::Replacements;
-use crate::report::timeline::{Event, NumbersInViolation};
+use crate::report::recording::{Recording, State};
+use crate::report::timeline::Event;
 use crate::trace::{Filter, Importance, SimTime, event_line};
-
-/// Largest number of events that the log keeps. It drops the oldest ones first.
-const EVENTS_MAX: usize = 300_000;
 
 /// Log of the events of a run, oldest first.
 pub(super) struct EventLog {
-    /// Hash of all events so far, including those that the log has dropped.
+    /// Hash of all events so far.
     hash: Xxh3,
-    lines: VecDeque<Line>,
+    /// The events themselves, if the run is drawn.
+    pub recording: Option<Recording>,
+    last_time: SimTime,
     /// Number of the latest event, or 0 before the first event.
     last_step: u64,
     /// Selects the events that are printed during the simulation; None prints nothing.
     trace_filter: Option<Filter>,
-}
-
-/// One line of the simulation's event log: an event, its node, and a readable description.
-struct Line {
-    event: Event,
-    node: Option<u8>,
-    text: String,
 }
 
 /// Category of an event, which decides whether a failure report shows the event.
@@ -57,7 +46,13 @@ pub(super) enum EventKind {
 impl EventLog {
     /// Creates an empty log. `trace_filter` selects the events to print; None prints nothing.
     pub fn new(trace_filter: Option<Filter>) -> Self {
-        Self { hash: Xxh3::new(), lines: VecDeque::new(), last_step: 0, trace_filter }
+        Self {
+            hash: Xxh3::new(),
+            recording: None,
+            last_time: SimTime::default(),
+            last_step: 0,
+            trace_filter,
+        }
     }
 
     /// Adds an event that happens now. `node` is the node that it concerns, or None.
@@ -73,12 +68,22 @@ impl EventLog {
             println!("{}", event_line(step_and_time, node, &text));
         }
 
-        // Keep the latest events for the failure report.
-        if self.lines.len() == EVENTS_MAX {
-            self.lines.pop_front();
+        self.last_time = step_and_time;
+        if let Some(recording) = &mut self.recording {
+            recording.push(event_metadata(step_and_time, node, event_kind), text, None, None);
         }
-        let event = event_metadata(step_and_time, node, event_kind);
-        self.lines.push_back(Line { event, node, text });
+    }
+
+    /// Records the state of a node if the run is drawn. This is no step, so it leaves the run as it is.
+    pub fn observe(&mut self, node: u8, state: impl FnOnce() -> State) {
+        let time = self.step_and_time();
+        let Some(recording) = &mut self.recording else { return };
+        let changes = recording.changes(node, state());
+        if !changes.is_empty() {
+            let event = event_metadata(time, Some(node), EventKind::Routine);
+            let position = recording.push(event, "has a new status".to_owned(), None, None);
+            recording.add_changes(position, changes);
+        }
     }
 
     /// Adds an event that happens now at a client, and so concerns no particular node.
@@ -103,7 +108,7 @@ impl EventLog {
 
     /// Returns the time of the latest event. Works even after the simulation has shut down.
     pub fn last_time(&self) -> SimTime {
-        self.lines.back().map_or_else(SimTime::default, |line| line.event.time)
+        self.last_time
     }
 
     /// Returns the timestamp for the next event: its number in the log, and the current simulated
@@ -116,41 +121,6 @@ impl EventLog {
     /// Returns the hash of all events so far.
     pub fn hash(&self) -> u64 {
         self.hash.digest()
-    }
-
-    /// Builds the failure report for a violation that happened at `end_us`.
-    pub fn failure_report(
-        &self,
-        violation: &Violation,
-        end_us: u64,
-        readable_names: &Replacements,
-        node_descriptions: Vec<String>,
-        is_found_at_end_of_run: bool,
-    ) -> Failure {
-        let end_time = SimTime { step: self.last_step, at_us: end_us };
-        let all_events: Vec<_> = self.lines.iter().map(|line| line.event).collect();
-
-        // In the text of an event, replace long node ids with readable names such as "n1".
-        let format_event = |position: usize| {
-            let Line { event, node, text } = &self.lines[position];
-            event_line(event.time, *node, &readable_names.apply(text))
-        };
-
-        // Keep only the relevant events, such as those of a request that the violation mentions.
-        let mentioned_numbers = NumbersInViolation::in_text(&violation.details);
-        Failure::with_relevant_events(
-            end_time,
-            &all_events,
-            &mentioned_numbers,
-            is_found_at_end_of_run,
-            format_event,
-            node_descriptions,
-        )
-    }
-
-    /// Removes all events, to free their memory.
-    pub fn clear(&mut self) {
-        self.lines = VecDeque::new();
     }
 }
 

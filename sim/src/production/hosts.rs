@@ -5,7 +5,6 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::time::Duration;
 
 use madsim::runtime::Handle;
 use madsim::task::NodeId as ProcessId;
@@ -68,8 +67,8 @@ pub(super) struct Host {
     pub disk_delay_us: Arc<AtomicU64>,
     /// Channel through which the simulator asks the running node to shut down.
     pub close_sender: Option<oneshot::Sender<()>>,
-    /// Last status that the node has reported, and the simulated time of the report.
-    pub status: Option<(Duration, MemberStatus)>,
+    /// Status that the node has last reported.
+    pub status: Option<MemberStatus>,
 }
 
 /// Identifies a simulated node by its host and by how often the host's disks were replaced.

@@ -18,8 +18,9 @@
 //! - `replica_checker` records the writes to the replicas, `deadlines` the unfinished requests, and
 //!   `event_log` the trace.
 //! - `hosts` are the simulated computers, each with a `disk` and a `clock`.
+//! - `schedule` holds the faults of one run.
 //! - `faults` lists the kinds of faults and their rates, and `membership` the rules for voters.
-//! - `runtime` creates processes and tells the simulated time.
+//! - `runtime` creates processes and tells the simulated time, and `heap` counts the memory.
 //! - `proxy` forwards the connections between hosts and from clients to hosts.
 //!
 //! Each source of randomness mixes a *salt* of its own into the seed, so that its choices do not
@@ -35,6 +36,7 @@ mod disk;
 mod durability;
 mod event_log;
 pub(crate) mod faults;
+mod heap;
 mod hosts;
 mod lifecycle;
 mod membership;
@@ -47,6 +49,9 @@ mod replica_checks;
 mod replica_clients;
 pub(crate) mod run;
 mod runtime;
+pub(crate) mod schedule;
 mod state;
 
 pub use crate::old_names::production_cli as cli;
+#[doc(hidden)]
+pub use heap::CountingAllocator;

@@ -14,6 +14,7 @@ use plimsoll::value::Encoded;
 
 use super::durability::DURABILITY_CHECK_PERIOD;
 use super::event_log::EventKind;
+use super::runtime::now_us;
 use super::state::{RunState, SharedState};
 use crate::rng::Rng;
 use crate::world::Workload;
@@ -62,6 +63,14 @@ impl NodeObserver for HostObserver {
         replicas: &BTreeMap<ReplicaKind, Replica>,
     ) {
         self.shared.lock().check_replicas(self.host_index, member, list, replicas);
+    }
+
+    fn goodbye_after(&self) -> Option<Duration> {
+        let plan = &self.shared.lock().plan;
+        let after_us = Rng::for_purpose(self.latency_seed, now_us()).between(50_000, 1_000_000);
+        let is_due =
+            plan.natural.is_multiple_of(4) && now_us() + after_us < plan.duration_ms * 1_000;
+        is_due.then(|| Duration::from_micros(after_us))
     }
 
     fn disk_wait(&self) -> Duration {

@@ -35,8 +35,10 @@ use super::proxy::{
     member_listen_address,
 };
 use super::runtime::{create_process, now, now_us, spawn_in};
+use super::schedule::{Fault, Schedule};
 use super::state::SharedState;
 use crate::promises::Violation;
+use crate::report::recording::raft_state;
 use crate::rng::Rng;
 use crate::scenario::Plan;
 use crate::trace::Filter;
@@ -55,7 +57,7 @@ mod setup;
 mod small_faults;
 
 use membership_rules::MembershipMonitor;
-pub(crate) use report::{Report, run};
+pub(crate) use report::{Report, draw, run};
 use setup::draw_remote_clients;
 pub(crate) use setup::has_automatic_membership;
 
@@ -77,6 +79,10 @@ struct Run {
     shared: SharedState,
     proxy: Proxy,
     fault_rates: FaultRates,
+    /// The faults to replay, or None to draw them from `fault_rng`.
+    recorded_faults: Option<Vec<Fault>>,
+    fault_rng: Rng,
+    /// Decides the details of faults and checks. Each fault seeds it anew.
     rng: Rng,
     /// Future events in the order in which they are due. The key is the due time in microseconds,
     /// plus a sequence number that breaks ties.
@@ -155,9 +161,10 @@ impl Run {
     fn new(
         plan: Plan,
         membership_rules: Option<MembershipRules>,
-        seed: u64,
+        schedule: &Schedule,
         trace_filter: Option<Filter>,
     ) -> Self {
+        let seed = schedule.seed;
         let mut rng = Rng::for_purpose(seed, FAULT_SEED_SALT);
         let hosts = new_hosts(&plan, membership_rules, &mut rng);
         let host_count = u8::try_from(hosts.len()).expect("a run has few hosts");
@@ -173,6 +180,8 @@ impl Run {
             shared,
             proxy: Proxy::default(),
             fault_rates: FaultRates::draw(&mut rng),
+            recorded_faults: schedule.faults.clone(),
+            fault_rng: Rng::for_purpose(rng.next(), FAULT_SEED_SALT),
             rng,
             scheduled_events: BTreeMap::new(),
             scheduled_count: 0,
@@ -218,9 +227,9 @@ impl Run {
 
         // Inject random faults for the planned duration of the run.
         let duration = Duration::from_millis(self.shared.lock().plan.duration_ms);
-        while now() < duration {
+        for slot in (1..).take_while(|_| now() < duration) {
             self.run_cluster_briefly().await?;
-            self.inject_faults().await;
+            self.inject_faults(slot).await;
         }
 
         // After the repair of all faults, the cluster must recover completely.
@@ -235,6 +244,7 @@ impl Run {
         self.expect_tolerance_of_small_faults().await?;
         let summary = self.check_history()?;
         self.expect_full_capacity().await?;
+        self.expect_constant_memory().await?;
         self.expect_tolerance_of_operations().await?;
         Ok(summary)
     }
@@ -338,8 +348,9 @@ impl Run {
         let Phase::Member(boxed_status) = response.phase else { return None };
         let status = *boxed_status;
 
-        // Keep a copy for the failure report.
-        self.shared.lock().host_mut(host_index).status = Some((now(), status.clone()));
+        let mut state = self.shared.lock();
+        state.host_mut(host_index).status = Some(status.clone());
+        state.event_log.observe(host_index, || raft_state(&status.raft));
         Some(status)
     }
 

@@ -34,6 +34,7 @@ use super::membership::MembershipRules;
 use super::proxy::Endpoint;
 use super::replica_checker::ReplicaChecker;
 use super::runtime::{now_us, spawn_in};
+use super::schedule::Fault;
 use crate::choices::Choices;
 use crate::clients::Clients;
 use crate::coverage::Coverage;
@@ -60,6 +61,8 @@ pub(super) struct RunState {
     pub leader: Option<u8>,
     /// Number of injected faults of each kind.
     pub fault_counts: BTreeMap<FaultKind, u64>,
+    /// The faults so far, including those that turned out to be impossible.
+    pub faults: Vec<Fault>,
     pub event_log: EventLog,
     pub random_choices: Choices,
     test_coverage: Coverage,
@@ -139,6 +142,7 @@ impl SharedState {
             event_log: EventLog::new(trace_filter),
             are_faults_repaired: false,
             fault_counts: BTreeMap::new(),
+            faults: Vec::new(),
             demoted_voters: 0,
             test_coverage: Coverage::default(),
         })))
@@ -318,7 +322,7 @@ impl RunState {
         }
     }
 
-    /// Frees the large buffers of a finished simulation, such as its event log.
+    /// Frees the large buffers of a finished simulation, such as its history.
     ///
     /// The simulated runtime can leak tasks that refer to this [`RunState`], so it may never be
     /// dropped.
@@ -327,7 +331,6 @@ impl RunState {
         self.replica_workload = ReplicaWorkload::new(&self.plan);
         self.applied_commands = AppliedCommands::default();
         self.remote_sessions.clear();
-        self.event_log.clear();
     }
 
     /// Returns the id for a new request. The trace and the failure report use it.

@@ -84,7 +84,7 @@ pub(crate) use replicas::{
 };
 
 pub(crate) use temporary_errors_end::{
-    TEMPORARY_ERRORS_END, check_compacted, check_idle_node, check_idle_session,
+    TEMPORARY_ERRORS_END, check_compacted, check_idle_node, check_idle_session, check_one_snapshot,
 };
 
 /// A promise that the system must always keep (an invariant), with its name and description.

@@ -2,11 +2,12 @@
 //!
 //! During faults, "too many requests" and "disk full" are correct answers, so a leak looks like
 //! load. Checked when the cluster is idle at the end of a run. `cargo madsim` also uses the
-//! capacity of its connections (`production/run/load.rs`).
+//! capacity of its connections, and counts its memory (`production/run/load.rs`). A replica must
+//! never wait for a disk that is idle (`world/replicas/drive.rs`).
 
 use plimsoll::limits::{HISTORY_REVISIONS_MAX, SESSION_REPLIES_MAX, simulated};
 use plimsoll::raft::{ClientSession, Node};
-use plimsoll::storage::{MemDisk, Storage};
+use plimsoll::storage::{Disk as _, MemDisk, Storage};
 
 use super::{Promise, Violation};
 use crate::names::NodeName;
@@ -42,6 +43,20 @@ pub(crate) fn check_idle_node(host: u8, node: &Node) -> Result<(), Violation> {
         return Ok(());
     };
     Err(TEMPORARY_ERRORS_END.broken(format!("{} {problem}", NodeName(host))))
+}
+
+/// Checks that a compaction has removed all older snapshots, also those that a crash has left.
+pub(crate) fn check_one_snapshot(host: u8, disk: &MemDisk) -> Result<(), Violation> {
+    let mut names = disk.names().unwrap_or_default();
+    names.retain(|name| name.starts_with("snapshot-"));
+    if names.len() > 1 {
+        return Err(TEMPORARY_ERRORS_END.broken(format!(
+            "{} keeps {}",
+            NodeName(host),
+            names.join(", ")
+        )));
+    }
+    Ok(())
 }
 
 /// Checks that snapshots keep the log on a disk short.

@@ -3,8 +3,11 @@
 //! A [`Failure`] contains the time of the violation, the events that explain it, and the state of each node.
 //! `timeline` selects the events. It finds them through the text of the violation: the report shows the
 //! events of every step, request and log index that this text names. `text` makes the text readable.
+//! `recording` makes the page of a run, with the help of `milestones`.
 
 pub(crate) mod command;
+mod milestones;
+pub(crate) mod recording;
 pub(crate) mod text;
 pub(crate) mod timeline;
 
@@ -40,22 +43,8 @@ impl Failure {
         let notes = trace.notes();
         let events: Vec<_> = notes.iter().map(Event::from).collect();
         let mentioned = NumbersInViolation::in_text(&violation.details);
-        let format_event = |position: usize| format_note(&notes[position]);
-        Self::with_relevant_events(time, &events, &mentioned, is_whole_run, format_event, nodes)
-    }
-
-    /// Creates a failure report, keeping only the events that help to explain the violated invariant.
-    pub(crate) fn with_relevant_events(
-        time: SimTime,
-        all_events: &[Event],
-        mentioned: &NumbersInViolation,
-        is_whole_run: bool,
-        format_event: impl Fn(usize) -> String,
-        nodes: Vec<String>,
-    ) -> Self {
-        // Keep only the relevant events, such as those that the violation mentions by number.
-        let positions = timeline::select_relevant_events(all_events, mentioned, is_whole_run);
-        let events = positions.into_iter().map(format_event).collect();
+        let positions = timeline::select_relevant_events(&events, &mentioned, is_whole_run);
+        let events = positions.into_iter().map(|position| format_note(&notes[position])).collect();
         Self { time, is_whole_run, events, nodes }
     }
 

@@ -56,6 +56,11 @@ impl Replacements {
     }
 }
 
+/// Returns a number with its noun, such as `1 fault` or `2 faults`.
+pub(crate) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 /// Shortens quoted values and very long lines.
 pub(crate) fn shorten(text: &str) -> String {
     let lines: Vec<_> =

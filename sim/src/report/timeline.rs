@@ -36,7 +36,7 @@ pub(crate) struct Event {
 
 impl Event {
     /// Returns true if this event is mentioned in the error message of a failed simulation.
-    fn is_mentioned(&self, mentioned: &NumbersInViolation) -> bool {
+    pub fn is_mentioned(&self, mentioned: &NumbersInViolation) -> bool {
         // Match an applied command only by its log index, since hundreds can share one step.
         if let Some(index) = self.applied_index {
             return mentioned.log_indexes.contains(&index);
@@ -80,6 +80,10 @@ pub(crate) struct NumbersInViolation {
 }
 
 impl NumbersInViolation {
+    pub fn last_step(&self) -> Option<u64> {
+        self.steps.last().copied()
+    }
+
     /// Extracts the request numbers, step numbers and log indexes from the text of a violation.
     pub fn in_text(text: &str) -> Self {
         // For example, "request 17 found nothing at index 120" has one request and one log index.

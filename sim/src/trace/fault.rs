@@ -42,6 +42,7 @@ impl fmt::Display for FaultText {
             FaultKind::SetBack => {
                 write!(f, "{node} restarts after {duration:?} from an older copy of its data")
             }
+            FaultKind::SyncError if count > 0 => write!(f, "disk operation {count} from now fails"),
             FaultKind::SyncError => f.write_str("the next sync fails"),
             FaultKind::DiskFull => write!(f, "the disk of {node} is full for {duration:?}"),
             FaultKind::SlowDisk => {

@@ -86,6 +86,12 @@ impl Note {
         &self,
         look_up_contents: impl FnOnce(Payload) -> Option<String>,
     ) -> String {
+        let time = SimTime { step: self.step, at_us: self.at_us };
+        event_line(time, self.node, &self.text(look_up_contents))
+    }
+
+    /// Like [`Self::format_line`], without the time and the node.
+    pub(crate) fn text(&self, look_up_contents: impl FnOnce(Payload) -> Option<String>) -> String {
         // An event stores only a request number or a log index, so look up the contents.
         let contents = match *self.kind() {
             EventKind::Ask { request } => look_up_contents(Payload::Request(request)),
@@ -93,8 +99,8 @@ impl Note {
             _ => None,
         };
         match contents {
-            Some(contents) => format!("{self}: {contents}"),
-            None => self.to_string(),
+            Some(contents) => format!("{}: {contents}", self.kind()),
+            None => self.kind().to_string(),
         }
     }
 }
@@ -138,6 +144,8 @@ impl Filter {
 #[derive(Debug)]
 pub struct Trace {
     notes: VecDeque<Note>,
+    /// Number of notes so far, including the dropped ones.
+    count: u64,
     print_filter: Option<Filter>,
 }
 
@@ -145,7 +153,7 @@ impl Trace {
     /// Creates an empty trace. Events that match `print_filter` are also printed as they occur.
     #[must_use]
     pub fn new(print_filter: Option<Filter>) -> Self {
-        Self { notes: VecDeque::with_capacity(EVENTS_EXPECTED), print_filter }
+        Self { notes: VecDeque::with_capacity(EVENTS_EXPECTED), count: 0, print_filter }
     }
 
     /// Records an event, and prints it if the filter selects it.
@@ -159,6 +167,7 @@ impl Trace {
             self.notes.pop_front();
         }
         self.notes.push_back(note);
+        self.count += 1;
 
         // Print the note if the user has asked for it. A note stores only the id of a request or
         // command. `look_up_contents` turns that id into text, such as the request's key and value.
@@ -169,6 +178,12 @@ impl Trace {
 
     pub(crate) const fn notes(&self) -> &VecDeque<Note> {
         &self.notes
+    }
+
+    /// Returns the notes after the first `count`, and raises `count` by their number.
+    pub(crate) fn notes_since(&self, count: &mut u64) -> Vec<Note> {
+        let new = (self.count - std::mem::replace(count, self.count)) as usize;
+        self.notes.range(self.notes.len().saturating_sub(new)..).copied().collect()
     }
 
     /// Returns the latest events as text, oldest first.

@@ -73,15 +73,22 @@ pub(super) fn draw_sync_error_or_power_failure(
         let process_only = rng.pick(&[0, 0xf << 60]);
         let fault =
             fault.with_operations_until_crash(rng.below(2 * POWER_FAILURE_WINDOW_OPERATIONS));
+        // Sometimes that operation only fails: half a write, a rename, or a sync of the folder.
+        let kind =
+            if fault.crash_seed().is_multiple_of(8) { FaultKind::SyncError } else { fault.kind };
+        let fault = Fault { kind, ..fault };
         return Some(fault.lasting(DOWN_MIN_MS).with_crash_seed(fault.crash_seed() | process_only));
     }
     None
 }
 
-/// Prepares a simulated disk to fail: its next sync returns an error, or it loses power after the
-/// number of operations that the fault specifies.
+/// Prepares a simulated disk to fail: a sync or another operation returns an error, or it loses
+/// power after the number of operations that the fault specifies.
 pub(crate) fn arm_disk_fault(disk: &mut MemDisk, fault: Fault) {
     match fault.kind {
+        FaultKind::SyncError if fault.amount > 0 => {
+            disk.fail_operation(disk.operations() + fault.amount.unsigned_abs() - 1)
+        }
         FaultKind::SyncError => disk.fail_next_sync(),
         FaultKind::CrashInWrite => {
             disk.stop_after(disk.operations() + fault.operations_until_crash());
@@ -90,9 +97,10 @@ pub(crate) fn arm_disk_fault(disk: &mut MemDisk, fault: Fault) {
     }
 }
 
-/// Cancels a power failure that [`arm_disk_fault`] has prepared.
+/// Cancels a power failure or a failing operation that [`arm_disk_fault`] has prepared.
 pub(super) fn cancel_power_failure(disk: &mut MemDisk) {
     disk.stop_after(u64::MAX);
+    disk.fail_operation(u64::MAX);
 }
 
 pub(super) fn is_power_failure(disk_fault: Option<Fault>) -> bool {

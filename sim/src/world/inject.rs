@@ -41,7 +41,7 @@ impl World {
         };
         let Some(fault) = fault else { return Ok(()) };
 
-        match self.inject(fault)? {
+        match self.inject(fault).inspect_err(|_| self.run.trace_injected_fault(fault))? {
             Injection::Done => {
                 self.raft.stability.allow_reads_to_fail_during(fault, self.run.now_us);
                 self.run.coverage.count_fault(fault.kind);

@@ -9,7 +9,7 @@
 //! node's output, and checks the invariants that the event can affect. At the end, it repairs all
 //! faults, and the cluster must recover.
 //!
-//! All random decisions come from [`Choices`](crate::choices::Choices). Two runs with the same
+//! All random decisions come from [`Choices`]. Two runs with the same
 //! schedule are therefore identical, and [`World::hash`] covers every effect to prove it. A *crash
 //! seed* decides whether a crash is a power failure, and which unsynced data survives.
 //!
@@ -20,7 +20,7 @@
 //!   has its own state, and borrows the run, the hosts and the network for one call. As in
 //!   production, the Raft part starts the replicas; the replica part never calls the Raft part.
 //! - `process` passes each event to its part. `inject` injects the faults, and repairs them.
-//! - [`script`] runs a given list of events instead of the queue.
+//! - [`script`] runs a given list of events instead of the queue. `recorder` draws a run.
 
 mod clock;
 mod disk_faults;
@@ -32,6 +32,7 @@ mod network;
 mod node_set;
 mod process;
 mod raft;
+mod recorder;
 mod replicas;
 mod run;
 pub mod script;
@@ -46,18 +47,17 @@ pub use clock::HostClock;
 #[cfg(madsim)]
 pub(crate) use disk_faults::{crash_and_maybe_lose_power, cut_power};
 pub use host::Host;
-#[cfg(madsim)]
-pub(crate) use host::raft::status_text;
 pub use run::FaultSource;
 /// Source of the faults in a simulated cluster. This is the former name of [`FaultSource`].
 pub use run::FaultSource as Deviations;
+pub(crate) use run::SLOT_US;
 #[cfg(madsim)]
 pub(crate) use workload::ClientAction;
 pub use workload::{Context, Nodes, Summary, Workload};
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use crate::choices::Schedule;
+use crate::choices::{Choices, Schedule};
 use crate::coverage::Coverage;
 use crate::panics;
 use crate::promises::{Promise, Violation};
@@ -67,8 +67,9 @@ use events::{Event, Packet};
 use host::Hosts;
 use network::Network;
 use raft::{RaftCluster, RaftPart};
+use recorder::Recorder;
 use replicas::{ReplicaCluster, ReplicaPart};
-use run::{Run, SLOT_US};
+use run::Run;
 
 /// Simulated cluster with its network, its clients and its invariant checks.
 pub struct World {
@@ -79,6 +80,10 @@ pub struct World {
     replicas: ReplicaCluster,
     /// Invariants that the user has added with [`World::add_invariant`].
     custom_invariants: Vec<Box<dyn Invariant>>,
+    recorder: Recorder,
+    /// Does nothing unless the run is recorded. As a pointer, it keeps the recorder's code out of
+    /// programs that draw no pages.
+    after_event: fn(&mut Self),
 }
 
 impl World {
@@ -103,6 +108,8 @@ impl World {
             raft: RaftCluster::new(&plan, workload),
             replicas: ReplicaCluster::new(&plan, host_count),
             custom_invariants: Vec::new(),
+            recorder: Recorder::default(),
+            after_event: |_| {},
             run: Run::new(plan, fault_source, print_filter),
         };
         world.schedule_first_events();
@@ -140,10 +147,28 @@ impl World {
     /// # Errors
     /// Returns the first violated invariant.
     pub fn run(&mut self) -> Result<Summary, Violation> {
+        self.run_until(u64::MAX)
+    }
+
+    /// Like [`Self::run`], but stops after `end_us`, without the checks of the whole run.
+    pub(crate) fn run_until(&mut self, end_us: u64) -> Result<Summary, Violation> {
         self.catch_panic(|world| {
-            while world.step()? {}
+            while world.step()? {
+                if world.now_us() > end_us {
+                    return Ok(Summary::default());
+                }
+            }
             world.finish()
         })
+    }
+
+    pub(crate) const fn choices_mut(&mut self) -> &mut Choices {
+        &mut self.run.choices
+    }
+
+    /// Returns the number of requests that the nodes have been sent.
+    pub(crate) const fn request_count(&self) -> u64 {
+        self.run.request_count
     }
 
     /// Calls `run_to_end`, and reports a panic as a violation by the node of the last trace entry.
@@ -201,6 +226,7 @@ impl World {
                 self.with_replicas(|part| part.handle_replica_event(event))?
             }
         }
+        (self.after_event)(self);
         Ok(())
     }
 

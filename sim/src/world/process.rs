@@ -73,6 +73,7 @@ impl World {
         host.last_crash_or_pause_us = self.run.now_us;
         let resumed_process = self.run.current_process(index);
         self.run.record_text(Some(index), "continues after a pause", HashedEvent::Resume as u64);
+        (self.after_event)(self);
 
         if pause.was_leader {
             let own_term = self.hosts[index].last_term_as_leader();

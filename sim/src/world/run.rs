@@ -17,7 +17,7 @@ use crate::trace::{EventKind, Filter, Note, Payload, SimTime, Trace};
 /// Passed instead of a host index for an event that concerns the whole cluster.
 pub(super) const WHOLE_CLUSTER: Option<HostIndex> = None;
 /// Interval at which the simulator decides whether to inject a fault, in microseconds.
-pub(super) const SLOT_US: u64 = 100_000;
+pub(crate) const SLOT_US: u64 = 100_000;
 /// Time between the starts of two members at the beginning of a run, in microseconds.
 pub(super) const START_INTERVAL_US: u64 = 7_919;
 /// Delay for an event that should happen as soon as possible, in microseconds.
@@ -120,6 +120,7 @@ impl Run {
         }
         let (at_us, event) = self.queue.pop()?;
         self.now_us = at_us;
+        self.choices.now_us = at_us;
         self.steps += 1;
         Some(event)
     }

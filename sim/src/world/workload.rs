@@ -5,6 +5,7 @@
 //! should take its random numbers from the run's [`Choices`], so that the run is repeatable.
 
 use plimsoll::check::history::LogPosition;
+use plimsoll::explain::Contradiction;
 use plimsoll::kv::StateMachine;
 use plimsoll::raft::{AppliedCommand, Node, Request, RequestId, Response, StateChange};
 
@@ -95,6 +96,12 @@ pub trait Workload {
     /// events of that request.
     fn describe_pending(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    /// Returns the calls that contradict each other, after a failed check of the history.
+    #[doc(hidden)]
+    fn contradiction(&self) -> Option<Contradiction> {
+        None
     }
 
     /// Called at the end of the simulation. Checks the results, and returns the counts of the

@@ -16,6 +16,8 @@ use crate::production::disk::HostDisk;
 use crate::production::event_log::EventKind;
 use crate::production::hosts::{Host, ProcessState};
 use crate::production::runtime::spawn_in;
+use crate::production::schedule::Fault;
+use crate::rng::Rng;
 use crate::world::Workload;
 
 /// When a fault crashes all hosts, the crashes are spread over this many milliseconds.
@@ -60,13 +62,28 @@ enum DiskKind {
 }
 
 impl Run {
-    /// Injects the random faults for the next 100 ms of simulated time.
-    pub(super) async fn inject_faults(&mut self) {
+    /// Injects the faults that begin after a time slot.
+    pub(super) async fn inject_faults(&mut self, slot: u64) {
         let host_count = self.host_count();
-        for kind in self.fault_rates.draw_faults(&mut self.rng) {
-            let host_index = random_host(&mut self.rng, host_count);
+        let faults: Vec<_> = if let Some(recorded) = &self.recorded_faults {
+            recorded.iter().filter(|it| it.slot == slot && it.host < host_count).copied().collect()
+        } else {
+            let rng = &mut self.fault_rng;
+            let kinds = self.fault_rates.draw_faults(rng).into_iter();
+            kinds
+                .map(|kind| Fault {
+                    slot,
+                    kind,
+                    host: random_host(rng, host_count),
+                    seed: rng.next(),
+                })
+                .collect()
+        };
+        for fault in faults {
+            self.shared.lock().faults.push(fault);
+            self.rng = Rng::for_purpose(fault.seed, 0);
             if !self.should_skip_fault() {
-                self.inject_fault(kind, host_index).await;
+                self.inject_fault(fault.kind, fault.host).await;
             }
         }
     }

@@ -23,6 +23,7 @@ use super::network_faults::links_between;
 use super::operations::{client_of, download_backup, key, keyspace, put};
 use super::{FaultKind, Run, ScheduledEvent};
 use crate::names::NodeName;
+use crate::production::heap;
 use crate::production::proxy::client_proxy_address;
 use crate::production::runtime::spawn_in;
 use crate::promises::{TEMPORARY_ERRORS_END, Violation, check_compacted};
@@ -30,6 +31,10 @@ use crate::promises::{TEMPORARY_ERRORS_END, Violation, check_compacted};
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Most sessions, connections, watches or requests that a run uses to reach a limit.
 const AFFORDABLE: usize = 48;
+/// Number of reads in a round of the check for leaks.
+const READS_PER_ROUND: isize = 100;
+/// Memory that a read may seem to leave behind, in bytes. Timers and queues of the runtime vary.
+const BYTES_PER_READ_MAX: isize = 150;
 
 impl Run {
     /// Evicts all client sessions while the clients wait for responses, and then cuts their
@@ -91,6 +96,38 @@ impl Run {
         let state = self.shared.lock();
         let mut members = state.hosts.iter().filter(|host| host.role.should_be_member());
         members.try_for_each(|host| check_compacted(host.index, host.raft_disk.copy(), &state.plan))
+    }
+
+    /// Checks that reads leave no memory behind. A buffer can grow once, but a leak grows in each round.
+    pub(super) async fn expect_constant_memory(&mut self) -> Result<(), Violation> {
+        // A pause makes the run a fifth longer.
+        if self.rng.below(3) != 0 {
+            return Ok(());
+        }
+        let hosts = self.expected_member_hosts();
+        let host = self.rng.pick(&hosts);
+        let (sender, result) = oneshot::channel();
+        spawn_in(self.helper_processes.operator, async move {
+            let (client, mut least) = (client_of(&[host]), isize::MAX);
+            for _ in 0..3 {
+                let before = heap::bytes_in_use();
+                for _ in 0..READS_PER_ROUND {
+                    _ = client.has(key(), Duration::from_millis(200)).await;
+                }
+                // The runtime keeps even a canceled timer until it is due.
+                sleep(Duration::from_secs(21)).await;
+                least = least.min((heap::bytes_in_use() - before) / READS_PER_ROUND);
+                if least <= BYTES_PER_READ_MAX {
+                    break;
+                }
+            }
+            _ = sender.send(least);
+        });
+        match result.await.expect("no fault ends the operator") {
+            ..=BYTES_PER_READ_MAX => Ok(()),
+            bytes => Err(TEMPORARY_ERRORS_END
+                .broken(format!("each read at {} leaks about {bytes} bytes", NodeName(host)))),
+        }
     }
 
     async fn check_capacity(

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use madsim::Config;
 use madsim::runtime::Runtime;
+use plimsoll::explain::Page;
 use plimsoll::limits::simulated::{self, ByLimit};
 
 use super::setup::draw_settings;
@@ -14,23 +15,27 @@ use super::{FaultKind, Run};
 use crate::limits;
 use crate::names::NodeName;
 use crate::panics::{self, last_panicked_process};
-use crate::production::hosts::{Host, HostAndDisks, ProcessState};
+use crate::production::hosts::HostAndDisks;
 use crate::production::replica_checker::ReplicaCounts;
 use crate::production::runtime::now;
+use crate::production::schedule::Schedule;
 use crate::production::state::{RunState, SharedState};
 use crate::promises::Violation;
-use crate::report::Failure;
+use crate::report::recording::Recording;
 use crate::report::text::Replacements;
 use crate::scenario::Plan;
-use crate::trace::Filter;
-use crate::world::{Summary, status_text};
+use crate::trace::{Filter, SimTime};
+use crate::world::{Summary, Workload as _};
 
 /// Result of a run, with its statistics.
 #[derive(Debug)]
 pub(crate) struct Report {
     pub result: Result<Summary, Violation>,
-    /// Events and node states that explain a failed simulation; None if it succeeded.
-    pub failure: Option<Failure>,
+    /// The seed and the faults that repeat the run.
+    pub schedule: Schedule,
+    /// None unless the run was recorded.
+    pub page: Option<Page>,
+    pub steps: u64,
     /// Hash of all recorded events. Two runs of a seed must have the same hash.
     pub hash: u64,
     pub simulated_time: Duration,
@@ -44,21 +49,32 @@ pub(crate) struct Report {
     pub crossed_limits: ByLimit,
 }
 
-/// Runs one simulation with the given random seed.
+/// Runs one simulation from its seed or its recorded faults.
 ///
 /// Call this from a new thread, so that no thread-local state of an earlier run affects the result.
-pub(crate) fn run(seed: u64, trace_filter: Option<Filter>) -> Report {
-    run_with_start_hook(seed, trace_filter, |_| {})
+pub(crate) fn run(schedule: &Schedule, trace_filter: Option<Filter>) -> Report {
+    run_with_start_hook(schedule, trace_filter, |_| {})
+}
+
+/// Like [`run`], but returns the page of the run.
+pub(crate) fn draw(schedule: &Schedule) -> Page {
+    run_with_start_hook(schedule, None, start_recording).page.unwrap_or_default()
+}
+
+fn start_recording(shared: &SharedState) {
+    shared.lock().event_log.recording = Some(Recording::default());
 }
 
 /// Simulates one seed. Tests use `before_cluster_starts` to inject faults of their own.
 fn run_with_start_hook(
-    seed: u64,
+    schedule: &Schedule,
     trace_filter: Option<Filter>,
     before_cluster_starts: impl FnOnce(&SharedState),
 ) -> Report {
     let start = Instant::now();
-    let (plan, membership_rules) = draw_settings(seed);
+    let seed = schedule.seed;
+    let (mut plan, membership_rules) = draw_settings(seed);
+    plan.duration_ms = schedule.duration_ms.unwrap_or(plan.duration_ms);
     let lowered = limits::draw(seed, &[limits::RAFT, limits::REPLICAS, limits::NODE].concat());
     let lowered_text = limits::describe(&lowered);
     simulated::start(lowered);
@@ -70,18 +86,22 @@ fn run_with_start_hook(
     // Run the simulation. We keep a handle to its shared state, so that the state survives a panic.
     let mut shared_state = None;
     let result = block_on_and_catch_panic(runtime, seed, async {
-        let run = Run::new(plan, membership_rules, seed, trace_filter);
+        let run = Run::new(plan, membership_rules, schedule, trace_filter);
         shared_state = Some(run.shared.clone());
         before_cluster_starts(&run.shared);
         run.simulate_and_report().await
     });
 
     // After a panic, we build the report from the shared state, if the setup got that far.
-    let report = match (result, &shared_state) {
+    let mut report = match (result, &shared_state) {
         (Ok(report), _) => report,
         (Err(panic), Some(shared)) => report_panic(&*panic, shared),
         (Err(panic), None) => report_panic_during_setup(&*panic),
     };
+    report.schedule.seed = seed;
+    if let (Some(page), Err(_)) = (&mut report.page, &report.result) {
+        page.details += &format!("\n{lowered_text}");
+    }
     let result = report.result.map_err(|violation| violation.with_details(&lowered_text));
     Report { result, real_time: start.elapsed(), ..report }
 }
@@ -122,8 +142,9 @@ fn with_deterministic_channels<T>(seed: u64, simulate: impl FnOnce() -> T) -> T 
 fn report_panic_during_setup(panic: &(dyn Any + Send)) -> Report {
     Report {
         result: Err(panics::violation(panic, None)),
-        // The run has no events and no nodes yet, so the details of the failure are empty.
-        failure: Some(Failure::default()),
+        schedule: Schedule::default(),
+        page: None,
+        steps: 0,
         hash: 0,
         simulated_time: Duration::ZERO,
         real_time: Duration::ZERO,
@@ -158,11 +179,6 @@ impl Run {
     async fn simulate_and_report(mut self) -> Report {
         let result = self.simulate().await;
 
-        // Asking for a node's status also saves the status for the report.
-        for host_index in self.host_indexes() {
-            let _ = self.status(host_index).await;
-        }
-
         let mut state = self.shared.lock();
         let report = state.report(result, now());
         state.free_large_buffers();
@@ -172,7 +188,7 @@ impl Run {
 
 impl RunState {
     /// Builds the report of a simulation that has ended at the simulated time `end_time`.
-    fn report(&self, result: Result<Summary, Violation>, end_time: Duration) -> Report {
+    fn report(&mut self, result: Result<Summary, Violation>, end_time: Duration) -> Report {
         // To make the report readable, we replace long node ids by names such as `n1`.
         let readable_names = self.readable_names();
         let result = result.map_err(|violation| Violation {
@@ -180,14 +196,21 @@ impl RunState {
             ..violation
         });
 
-        // If an invariant was violated, we add the events and host states that explain the failure.
-        let failure = match &result {
-            Ok(_) => None,
-            Err(violation) => Some(self.explain_failure(violation, end_time, &readable_names)),
-        };
+        let steps = self.event_log.last_time().step;
+        let page = self.event_log.recording.take().map(|recording| {
+            // Only the check of the history finds a violation long after it has happened.
+            let end = SimTime { step: steps, at_us: end_time.as_micros() as u64 };
+            let end = (!self.is_checking_history).then_some(end);
+            let calls = self.is_checking_history.then(|| self.clients.contradiction()).flatten();
+            recording.into_page(result.as_ref().err(), end, calls, &readable_names)
+        });
+        let (duration_ms, faults) = (Some(self.plan.duration_ms), Some(self.faults.clone()));
         Report {
             result,
-            failure,
+            // The caller fills in the seed.
+            schedule: Schedule { seed: 0, duration_ms, faults },
+            page,
+            steps,
             hash: self.event_log.hash(),
             simulated_time: end_time,
             // The caller measures the real time, and fills it in.
@@ -197,31 +220,6 @@ impl RunState {
             demoted_voters: self.demoted_voters,
             crossed_limits: simulated::finish(),
         }
-    }
-
-    fn explain_failure(
-        &self,
-        violation: &Violation,
-        end_time: Duration,
-        readable_names: &Replacements,
-    ) -> Failure {
-        // Describe each host, with readable names such as "n1" in place of long node ids.
-        let mut host_descriptions = Vec::new();
-        for host in &self.hosts {
-            host_descriptions.push(readable_names.apply(&describe_host(host, end_time)));
-        }
-        let end_us =
-            u64::try_from(end_time.as_micros()).expect("the simulated time fits into 64 bits");
-
-        // Only the linearizability check finds a violation at the end, long after it has happened.
-        let is_found_at_end_of_run = self.is_checking_history;
-        self.event_log.failure_report(
-            violation,
-            end_us,
-            readable_names,
-            host_descriptions,
-            is_found_at_end_of_run,
-        )
     }
 
     /// Returns the text substitutions that make a failure report readable. For example, a long node
@@ -248,28 +246,6 @@ impl RunState {
     }
 }
 
-/// Describes the last known state of a host.
-fn describe_host(host: &Host, run_end_time: Duration) -> String {
-    let name = NodeName(host.index);
-    let state = match host.process_state {
-        ProcessState::Down => return format!("{name}: down"),
-        ProcessState::NodeStoppedByItself => return format!("{name}: stopped"),
-        ProcessState::NodeClosedOnRequest => return format!("{name}: closed"),
-        ProcessState::Up if host.is_paused => "paused",
-        ProcessState::Up => "running",
-    };
-
-    // Add the last Raft status that the node has reported. If it is outdated, add its age too.
-    let Some((reported_at, status)) = &host.status else { return format!("{name}: {state}") };
-    let raft_status = status_text(&status.raft);
-    let age = run_end_time.saturating_sub(*reported_at);
-    if age < Duration::from_millis(1) {
-        format!("{name}: {state}, {raft_status}")
-    } else {
-        format!("{name}: {state} {age:.1?} before the end, {raft_status}")
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use madsim::time::sleep;
@@ -280,6 +256,7 @@ mod tests {
     const PANIC_MESSAGE: &str = "index 7 is missing";
 
     fn panic_on_n1_after_five_seconds(shared: &SharedState) {
+        start_recording(shared);
         let (client_process, process) = {
             let state = shared.lock();
             (state.client_process, state.hosts[1].process)
@@ -301,7 +278,11 @@ mod tests {
         panics::quiet_panics();
         let seed = 3;
         let trace_filter = None;
-        let report = run_with_start_hook(seed, trace_filter, panic_on_n1_after_five_seconds);
+        let report = run_with_start_hook(
+            &Schedule::of_seed(seed),
+            trace_filter,
+            panic_on_n1_after_five_seconds,
+        );
         restore_default_panic_hook();
 
         // The result says what went wrong: node n1 has violated the invariant "no panic".
@@ -310,10 +291,12 @@ mod tests {
         assert!(violation.details.starts_with("n1 panicked at sim/src/production/run/report.rs"));
         assert!(violation.details.contains(PANIC_MESSAGE), "{}", violation.details);
 
-        // The failure adds the context: the time (five seconds), earlier events and node states.
-        let failure = report.failure.expect("the run has failed");
-        assert!((4_900_000..5_100_000).contains(&failure.time.at_us), "{}", failure.time);
-        assert!(failure.events.len() > 10, "{:?}", failure.events);
-        assert!(failure.nodes[1].starts_with("n1: running"), "{:?}", failure.nodes);
+        let page = report.page.expect("the run was recorded");
+        assert!(
+            page.title.starts_with(", at 4.9") || page.title.starts_with(", at 5.0"),
+            "{}",
+            page.title
+        );
+        assert!(page.events.iter().any(|event| event.lane == "n1" && !event.changes.is_empty()));
     }
 }

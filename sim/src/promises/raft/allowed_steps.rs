@@ -38,10 +38,7 @@ impl StepChecker {
             let rule = spec.take(step).err()?;
             let action = step.describe(|id| MemberName(id.0).to_string());
             let (at, number) = (Seconds(time.at_us), time.step);
-            Some(ALLOWED_STEPS.broken(format!(
-                "at {at} (step {number}), {action}\nrule: {rule}\n\
-                 to see the events before it, add --trace --to {number}"
-            )))
+            Some(ALLOWED_STEPS.broken(format!("at {at} (step {number}), {action}\nrule: {rule}")))
         });
     }
 

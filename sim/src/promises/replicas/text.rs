@@ -44,7 +44,7 @@ impl WriteLog {
     /// Lists the newest writes of a key, one per line, each with the nodes that have received it.
     pub(super) fn describe_key_history(&self, key: &QualifiedKey) -> String {
         let Some(writes) = self.writes_by_key.get(key) else { return String::new() };
-        let mut text = format!("\nwrites of {key:?} by timestamp, oldest first:");
+        let mut text = format!("\nthe last writes of {key:?} by timestamp, oldest first:");
 
         let skipped = writes.len().saturating_sub(LISTED_WRITES_MAX);
         for id in writes.values().skip(skipped) {

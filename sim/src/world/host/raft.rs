@@ -303,7 +303,7 @@ impl Host {
 }
 
 /// Describes the Raft state of a node for failure reports.
-pub(crate) fn status_text(status: &Status) -> String {
+fn status_text(status: &Status) -> String {
     let names = |ids: &BTreeSet<RaftId>| member_names(ids.iter().map(|id| id.0));
     let leader = status.leader.map_or("none".to_owned(), |id| MemberName(id.0).to_string());
     let mut text = format!(

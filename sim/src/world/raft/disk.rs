@@ -11,7 +11,7 @@ use plimsoll::storage::{Batch, StorageError};
 use super::RaftPart;
 use crate::coverage::Situation;
 use crate::faults::Fault;
-use crate::promises::{STORAGE_FAILED, Violation};
+use crate::promises::{STORAGE_FAILED, Violation, check_one_snapshot};
 use crate::trace::EventKind;
 use crate::world::disk_faults::{
     DOWN_MIN_MS, RARE_OPERATION_FAULT_FACTOR, SNAPSHOT_DURATION_FACTOR, is_power_failure,
@@ -175,10 +175,11 @@ impl RaftPart<'_> {
         let last_obsolete_log_index = node.handle_snapshot_saved(saved, now);
 
         // Remove the log entries that the snapshot replaces.
-        if let Some(log_index) = last_obsolete_log_index
-            && let Err(error) = host.storage_mut().compact(log_index)
-        {
-            return self.handle_storage_error(host_index, &error, fault);
+        if let Some(log_index) = last_obsolete_log_index {
+            if let Err(error) = host.storage_mut().compact(log_index) {
+                return self.handle_storage_error(host_index, &error, fault);
+            }
+            check_one_snapshot(host_index, host.storage_mut().disk_mut())?;
         }
         self.process_outputs(host_index)
     }

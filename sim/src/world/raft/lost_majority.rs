@@ -15,6 +15,7 @@ use std::fmt::Display;
 
 use bytes::Bytes;
 use plimsoll::check::history::LogPosition;
+use plimsoll::clock::UnixMillis;
 use plimsoll::kv::LogEntry;
 use plimsoll::raft::{AppliedCommand, ClusterId, Identity, Recovery, force_new_cluster};
 use plimsoll::storage::{MemDisk, SnapshotMeta, Storage, StorageError};
@@ -80,6 +81,7 @@ impl RaftPart<'_> {
         // The recovery applies the rest of the survivor's log. Compute the results for our checks
         // while the survivor still runs.
         let recovered_commands = self.preview_unapplied_commands(survivor);
+        let log_time = self.hosts[survivor].node().expect("the survivor runs").machine().log_time();
         self.stop_all_and_wipe_disks_except(survivor)?;
 
         // Make the survivor the only member of a new cluster. The cluster gets a random id, and a
@@ -88,7 +90,12 @@ impl RaftPart<'_> {
         self.raft.id = ClusterId(rng.next());
         let epoch = rng.next();
         let first_snapshot = self.recover_cluster_on_disk(survivor, epoch)?;
-        self.update_checks_after_recovery(first_snapshot.index, epoch, &recovered_commands)?;
+        self.update_checks_after_recovery(
+            first_snapshot.index,
+            epoch,
+            &recovered_commands,
+            log_time,
+        )?;
 
         // The recovered cluster has only one member. The simulated operator adds the others.
         self.raft.operator.start_managing_members();
@@ -241,6 +248,7 @@ impl RaftPart<'_> {
         snapshot_index: u64,
         epoch: u64,
         recovered_commands: &[AppliedCommand],
+        survivor_log_time: UnixMillis,
     ) -> Result<(), Violation> {
         for command in recovered_commands {
             self.check_key_expiry(command)?;
@@ -249,7 +257,8 @@ impl RaftPart<'_> {
         // The new cluster's clock (log time) continues from the last applied command.
         let log_time = match recovered_commands.last() {
             Some(last_command) => last_command.log_time,
-            None => self.raft.checker.machines.log_time(),
+            // Before the first command, it is the time of the bootstrap.
+            None => self.raft.checker.machines.log_time().max(survivor_log_time),
         };
 
         // Its log continues after the snapshot, which includes the recovered commands.

@@ -187,6 +187,13 @@ impl ReplicaPart<'_> {
         let client = self.replicas.clients.client_mut(client_index);
         client.started_operations += 1;
         let Client { host_index, started_operations } = *client;
+        if self
+            .run
+            .choices
+            .omits(Subject::Operation { client: client_index, n: started_operations })
+        {
+            return;
+        }
         let number = self.begin_operation(host_index);
 
         let mut rng = self.client_rng(client_index, started_operations);

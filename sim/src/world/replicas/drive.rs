@@ -8,7 +8,8 @@ use plimsoll::clock::Now;
 use plimsoll::gossip::Node;
 
 use super::ReplicaPart;
-use crate::promises::Violation;
+use crate::names::NodeName;
+use crate::promises::{TEMPORARY_ERRORS_END, Violation};
 use crate::world::events::{Event, ReplicaProcessEvent};
 
 impl ReplicaPart<'_> {
@@ -83,6 +84,19 @@ impl ReplicaPart<'_> {
 
         self.call_replicas(host_index, Node::tick)?;
         self.time_out_pending_writes(host_index);
+
+        let host = &self.hosts[host_index];
+        let disk = &host.replicas.disk;
+        let is_idle = !disk.queue.is_busy && disk.queue.snapshot_job.is_none();
+        if host.runs_replicas()
+            && is_idle
+            && !disk.has_failed()
+            && let Some(work) = disk.persister().awaited_work()
+        {
+            let node = NodeName(host_index);
+            return Err(TEMPORARY_ERRORS_END
+                .broken(format!("{node} waits for its idle disk to save {work}")));
+        }
         Ok(())
     }
 }

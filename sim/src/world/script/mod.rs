@@ -161,6 +161,7 @@ impl Player {
             world.run.now_us += u64::from(world.run.now_us % 1_000 < 999);
             world.run.steps = u64::from(*number);
             self.play_line(*number, line, world)?;
+            (world.after_event)(world);
             if self.early_end.is_some() {
                 break;
             }

@@ -1,0 +1,317 @@
+//! All events of a run with the states that they leave, and the choice of those that a page shows.
+//!
+//! Recording costs several times the run, so a simulator repeats a run to draw it. The first run
+//! also tells which keys the violation names; the recording follows only these.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use plimsoll::explain::{self, Bar, Contradiction, Page};
+use plimsoll::raft::{RaftId, Status};
+
+use super::milestones;
+use super::text::{Replacements, numbers_after};
+use super::timeline::{Event, NumbersInViolation, select_relevant_events};
+use crate::names::{MemberName, NodeName, member_names};
+use crate::promises::Violation;
+use crate::trace::{Importance, Seconds, SimTime};
+
+/// Number of events on which the page of a failure opens.
+const SHOWN_MAX: usize = 50;
+/// The same for a run that passes, whose page shows the faults and elections.
+const SHOWN_MAX_WITHOUT_FAILURE: usize = 300;
+/// Number of steps before the violation that the part "Why" shows.
+const WITNESSES_MAX: usize = 3;
+/// Delay from which the arrival of a message names the time of its sending, in microseconds.
+const LATE_US: u64 = 20_000;
+
+/// The parts of a node's state, each with its name.
+pub(crate) type State = Vec<(String, String)>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Recording {
+    /// The facts by which events are selected, and at the same positions their rows and causes.
+    events: Vec<Event>,
+    rows: Vec<explain::Event>,
+    causes: Vec<Option<usize>>,
+    states: BTreeMap<u8, State>,
+    client_of_request: BTreeMap<u64, u64>,
+}
+
+impl Recording {
+    /// Adds an event and returns its position. `sender` is the node whose message it receives.
+    pub fn push(
+        &mut self,
+        event: Event,
+        mut text: String,
+        sender: Option<u8>,
+        cause: Option<usize>,
+    ) -> usize {
+        let mut lane = event.node.map_or(String::new(), |node| NodeName(node).to_string());
+        let mut arrow = sender.map(|sender| (NodeName(sender).to_string(), lane.clone()));
+        if let Some(request) = event.request {
+            let named = numbers_after(&text, "client").last().copied();
+            self.client_of_request.extend(named.map(|client| (request, client)));
+            match self.client_of_request.get(&request).map(|client| format!("client {client}")) {
+                Some(client) if lane.is_empty() => lane = client,
+                Some(client) if named.is_some() => arrow = Some((client, lane.clone())),
+                Some(client) => arrow = Some((lane.clone(), client)),
+                None => {}
+            }
+        }
+        if let Some(sent_us) = sender.and(cause).map(|at| self.events[at].time.at_us)
+            && event.time.at_us - sent_us > LATE_US
+        {
+            text += &format!(", sent at {}", Seconds(sent_us));
+        }
+        let (time, is_fault) = (Seconds(event.time.at_us).to_string(), milestones::is_fault(&text));
+        self.rows.push(explain::Event { time, lane, text, arrow, is_fault, ..Default::default() });
+        self.events.push(event);
+        self.causes.push(cause);
+        self.events.len() - 1
+    }
+
+    /// Returns how the state of a node differs from the last one, and remembers it.
+    pub fn changes(&mut self, node: u8, state: State) -> Vec<(String, String, String)> {
+        let old = self.states.entry(node).or_default();
+        let gone = old.iter().filter(|(name, _)| state.iter().all(|(other, _)| other != name));
+        let gone = gone.map(|(name, _)| (name.clone(), String::new()));
+        let changed = state.iter().filter(|part| !old.contains(part)).cloned().chain(gone);
+        let changes =
+            changed.map(|(name, value)| (NodeName(node).to_string(), name, value)).collect();
+        *old = state;
+        changes
+    }
+
+    pub fn add_changes(&mut self, position: usize, changes: Vec<(String, String, String)>) {
+        self.rows[position].changes.extend(changes);
+    }
+
+    /// Returns the page, without the schedule. Its title is what follows the name of the run.
+    ///
+    /// `end` is the time of the failed check, or None if it has judged the whole run. `calls` are
+    /// the calls that contradict each other, if the history is wrong.
+    pub fn into_page(
+        mut self,
+        violation: Option<&Violation>,
+        end: Option<SimTime>,
+        calls: Option<Contradiction>,
+        readable: &Replacements,
+    ) -> Page {
+        for row in &mut self.rows {
+            row.text = readable.apply(&row.text);
+            row.changes.iter_mut().for_each(|(_, _, value)| *value = readable.apply(value));
+        }
+        let mut page = Page { faults: self.faults(), ..Page::default() };
+        if let Some(violation) = violation {
+            let details = readable.apply(&violation.details);
+            // The bars show the calls, so the details need not repeat them.
+            let is_call =
+                |line: &str| line.starts_with("request ") || line.starts_with("    sent at");
+            let lines = details.lines().enumerate();
+            let lines = lines.filter(|(at, line)| *at == 0 || calls.is_none() || !is_call(line));
+            page.details = Vec::from_iter(lines.map(|(_, line)| line)).join("\n");
+            page.title =
+                end.map_or(", found at the end of the run".to_owned(), |it| format!(", at {it}"));
+            page.invariant = Some((violation.name.to_owned(), violation.sentence.to_owned()));
+            page.why = self.explain(&Violation { details, ..*violation }, end, calls);
+        } else {
+            page.details =
+                "Every invariant has held. The page opens on the faults and the elections."
+                    .to_owned();
+            let mut shown = self.latest(usize::MAX, |event, row| {
+                let is_vote = row.arrow.is_some() && row.text.contains("vote");
+                event.importance == Importance::Major || is_vote || changes(row, |it| it == "role")
+            });
+            shown.reverse();
+            self.rank(shown, SHOWN_MAX_WITHOUT_FAILURE);
+        }
+        Page { events: self.rows, ..page }
+    }
+
+    /// Lists the faults, and the crashes that they cause later, such as a second one after a restart.
+    fn faults(&self) -> Vec<String> {
+        let (mut faults, mut last_time) = (Vec::new(), "");
+        for explain::Event { time, lane, text, .. } in self.rows.iter().filter(|row| row.is_fault) {
+            let place = if lane.is_empty() { String::new() } else { format!(", {lane}") };
+            match text.strip_prefix("fault: ") {
+                Some(fault) => faults.push(format!("{time}{place}: {fault}")),
+                None if time != last_time => {
+                    faults.push(format!("{time}: as a later effect, {lane} {text}"))
+                }
+                None => {}
+            }
+            last_time = time;
+        }
+        faults
+    }
+
+    /// Ends the events at the violation, and ranks those that led to it.
+    fn explain(
+        &mut self,
+        violation: &Violation,
+        end: Option<SimTime>,
+        calls: Option<Contradiction>,
+    ) -> Contradiction {
+        let headline = violation.details.lines().next().unwrap_or_default();
+        let mentioned = NumbersInViolation::in_text(&violation.details);
+        if let (None, Some(last_step)) = (end, mentioned.last_step()) {
+            let count = self.events.partition_point(|event| event.time.step <= last_step);
+            self.events.truncate(count);
+            self.rows.truncate(count);
+            self.causes.truncate(count);
+        }
+        let mut nodes = nodes_in(if calls.is_some() { &violation.details } else { headline });
+        // A violation of storage is about the first node that it names.
+        let is_on_disk = milestones::concerns_storage(violation.name);
+        nodes.truncate(if is_on_disk { 1 } else { nodes.len() });
+        let is_involved =
+            |event: &Event| event.node.is_none_or(|it| nodes.is_empty() || nodes.contains(&it));
+        let guilty = match calls {
+            Some(_) => self.latest(12, |it, _| it.request.is_some() && it.is_mentioned(&mentioned)),
+            None => self.witnesses(violation.name, headline, is_involved),
+        };
+        let causes_of = |at: &usize| std::iter::successors(self.causes[*at], |at| self.causes[*at]);
+        let last = self.latest(1, |event, _| is_involved(event));
+        let groups = [
+            guilty.clone(),
+            self.latest(6, |event, row| row.is_fault && event.importance > Importance::Routine),
+            last.iter().copied().chain(last.iter().flat_map(causes_of).take(5)).collect(),
+            self.latest(8, |_, row| changes(row, |name| name.contains('/'))),
+            self.latest(8, |event, row| event.importance == Importance::Major && !row.is_fault),
+            guilty.iter().flat_map(|at| causes_of(at).take(2)).collect(),
+            self.latest(10, |event, row| {
+                let is_telling = |name: &str| match is_on_disk {
+                    true => name.contains("synced"),
+                    false => name == "role" || name.ends_with(" replica"),
+                };
+                is_involved(event) && changes(row, is_telling)
+            }),
+            select_relevant_events(&self.events, &mentioned, end.is_none())
+                .into_iter()
+                .rev()
+                .filter(|at| !is_on_disk || is_involved(&self.events[*at]))
+                .collect(),
+        ];
+
+        let time = end.or(self.events.last().map(|event| event.time)).unwrap_or_default();
+        let why = calls.unwrap_or_else(|| self.contradiction(&guilty, headline, time));
+        let event = Event {
+            time,
+            node: None,
+            importance: Importance::Major,
+            request: None,
+            applied_index: None,
+        };
+        let verdict = self.push(event, format!("\"{}\" is violated", violation.name), None, None);
+        guilty.iter().chain([&verdict]).for_each(|at| self.rows[*at].is_guilty = true);
+        self.rank([vec![verdict], groups.concat()].concat(), SHOWN_MAX);
+        why
+    }
+
+    /// Returns the steps that the violation contradicts, in order: those that it names, the
+    /// milestones of its invariant, and the last changes of its keys.
+    fn witnesses(
+        &self,
+        invariant: &str,
+        headline: &str,
+        is_involved: impl Fn(&Event) -> bool,
+    ) -> Vec<usize> {
+        let named = NumbersInViolation::in_text(headline);
+        let mut found = self.latest(8, |event, _| {
+            event.is_mentioned(&named) && (event.applied_index.is_none() || is_involved(event))
+        });
+        // The first event of a step says what the step is about.
+        found.reverse();
+        found.dedup_by_key(|at| self.events[*at].time.step);
+        found.truncate(2);
+        // An entry that a check rejects has just changed, and its change before that is often the cause.
+        let culprit = nodes_in(headline).first().copied();
+        let key_changes = self.latest(2, |it, row| {
+            culprit.is_none_or(|_| it.node == culprit) && changes(row, |it| it.contains('/'))
+        });
+        found.splice(..0, key_changes);
+        if milestones::concerns_storage(invariant) {
+            found.retain(|at| self.events[*at].applied_index.is_none());
+        }
+        for milestone in milestones::of_violation(invariant, headline) {
+            let all = self.latest(2, |it, row| is_involved(it) && milestone.matches(&row.text));
+            found.extend(all.into_iter().find(|at| !found.contains(at)));
+        }
+        found.extend(self.latest(1, |event, row| is_involved(event) && row.is_fault));
+        if found.len() < 2 {
+            found.extend(self.latest(1, |event, _| is_involved(event)));
+        }
+        let mut steps = BTreeSet::new();
+        found.retain(|at| steps.insert(self.events[*at].time.step));
+        found.truncate(WITNESSES_MAX);
+        found.sort_unstable();
+        found
+    }
+
+    fn contradiction(&self, witnesses: &[usize], headline: &str, end: SimTime) -> Contradiction {
+        let bar = |text: &str, time: SimTime| {
+            let from = (time.step, time.to_string());
+            Bar { text: text.trim().to_owned(), to: Some(from.clone()), from }
+        };
+        let mut why = Contradiction::default();
+        for &at in witnesses {
+            let row = &self.rows[at];
+            why.bars.push(bar(&format!("{} {}", row.lane, row.text), self.events[at].time));
+            why.reasons.push(format!("at {}, {}", row.time, milestones::consequence(row)));
+        }
+        why.bars.push(bar("the check fails", end));
+        why.reasons.push(format!("but then: {headline}"));
+        why
+    }
+
+    /// Returns the positions of the last events that match, the latest first.
+    fn latest(
+        &self,
+        count: usize,
+        matches: impl Fn(&Event, &explain::Event) -> bool,
+    ) -> Vec<usize> {
+        let positions = (0..self.events.len()).rev();
+        positions.filter(|at| matches(&self.events[*at], &self.rows[*at])).take(count).collect()
+    }
+
+    fn rank(&mut self, mut positions: Vec<usize>, count: usize) {
+        let mut seen = BTreeSet::new();
+        positions.retain(|at| seen.insert(*at));
+        (0..count).zip(positions).for_each(|(rank, at)| self.rows[at].rank = Some(rank));
+    }
+}
+
+fn changes(row: &explain::Event, is_wanted: impl Fn(&str) -> bool) -> bool {
+    row.changes.iter().any(|(_, name, _)| is_wanted(name))
+}
+
+fn nodes_in(text: &str) -> Vec<u8> {
+    let words = text.split(|it: char| !it.is_ascii_alphanumeric());
+    words.filter_map(|word| word.strip_prefix('n')?.parse().ok()).collect()
+}
+
+/// Returns the state of a Raft member. Its first part is the role.
+pub(crate) fn raft_state(status: &Status) -> State {
+    let name = |id: Option<RaftId>| id.map_or(String::new(), |id| MemberName(id.0).to_string());
+    let names = |ids: &BTreeSet<RaftId>| match ids.is_empty() {
+        true => String::new(),
+        false => member_names(ids.iter().map(|id| id.0)),
+    };
+    let parts = [
+        ("role", format!("{:?}", status.role).to_lowercase()),
+        ("term", status.term.to_string()),
+        ("vote", name(status.vote)),
+        ("leader", name(status.leader)),
+        ("log", status.last_index.to_string()),
+        ("committed", status.commit.to_string()),
+        ("applied", status.applied.to_string()),
+        ("voters", names(&status.voters)),
+        ("old voters", names(&status.outgoing)),
+        ("learners", names(&status.learners)),
+    ];
+    parts
+        .into_iter()
+        .filter(|it| !it.1.is_empty())
+        .map(|(name, it)| (name.to_owned(), it))
+        .collect()
+}
