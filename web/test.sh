@@ -2,6 +2,7 @@
 # Builds the package and runs its tests in Node and in Chromium: test.sh [build] [run]. Without arguments, it does both.
 #
 # The variable CHROMIUM can name the browser, and PLIMSOLL_SIM the native simulator, which `cargo sim` builds otherwise.
+# It needs the deliberate bugs. PLIMSOLL can name the program `plimsoll`.
 set -euo pipefail
 cd "$(dirname "$0")"
 . ./toolchain.sh
@@ -13,6 +14,9 @@ build() {
     cargo clippy --locked --all-features --target-dir target -- -D warnings
     ./build.sh
     npx tsc --noEmit --strict --target es2022 --module nodenext test/types.ts
+    npx tsc --noEmit --strict --target es2023 --module nodenext --moduleDetection force --allowJs \
+        playground/*.js playground/*.d.ts ../src/explain/timeline.js
+    (cd .. && web/node_modules/.bin/eslint --config web/eslint.config.js web/playground web/test/playground.test.js src/explain)
 }
 
 run() {

@@ -1,4 +1,4 @@
-// Builds `dist/index.html`: one file with the styles, the scripts and the engine. `js/lua.wasm` must exist.
+// Builds a page in `dist`, as one file with the styles, the scripts and the engine: build.js FOLDER MODULE NAME.
 
 import { mkdir, readFile, writeFile } from "node:fs/promises";
 import { fileURLToPath } from "node:url";
@@ -6,9 +6,10 @@ import { gzipSync } from "node:zlib";
 
 import { build } from "esbuild";
 
-const locate = (path) => fileURLToPath(new URL(path, import.meta.url));
+const [folder, module, name] = process.argv.slice(2);
+const locate = (path) => fileURLToPath(new URL(`../${folder}/${path}`, import.meta.url));
 
-const wasm = gzipSync(await readFile(locate("../js/lua.wasm")), { level: 9 });
+const wasm = gzipSync(await readFile(locate(`../${module}`)), { level: 9 });
 const worker = await bundle("worker.js", { WASM_GZIP_BASE64: wasm.toString("base64") });
 const inlined = {
   '<link rel="stylesheet" href="style.css">': `<style>${await bundle("style.css")}</style>`,
@@ -22,8 +23,8 @@ for (const [tag, content] of Object.entries(inlined)) {
   page = page.replace(tag, () => content);
 }
 await mkdir(locate("../dist"), { recursive: true });
-await writeFile(locate("../dist/index.html"), page);
-console.log(`dist/index.html: ${Buffer.byteLength(page)} bytes`);
+await writeFile(locate(`../dist/${name}`), page);
+console.log(`dist/${name}: ${Buffer.byteLength(page)} bytes`);
 
 /** Returns the bundle of a file. `constants` are strings that replace global names. */
 async function bundle(file, constants = {}) {

@@ -1,4 +1,4 @@
-// Uses `dist/index.html` in Chromium as a user does. Run `node page/build.js` first.
+// Uses `dist/index.html` in Chromium as a user does. Run `build.sh lua page` first.
 
 import assert from "node:assert/strict";
 import test, { after } from "node:test";
