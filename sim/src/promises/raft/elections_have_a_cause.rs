@@ -36,7 +36,9 @@ impl CampaignMonitor {
     /// Records a received message, if it shows that the leader is alive or transfers leadership.
     pub fn record_message(&mut self, envelope: &Envelope, node: &Node) {
         let Body::Raft(message) = &envelope.body else { return };
-        if message.term < node.term() {
+        // A leader may still send to the member that ran on this host before it lost its disk.
+        let is_for_node = (envelope.cluster, envelope.to) == (node.cluster(), node.id());
+        if !is_for_node || message.term < node.term() {
             return;
         }
         match envelope.body.kind() {
