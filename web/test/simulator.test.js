@@ -7,7 +7,8 @@ import { promisify } from "node:util";
 
 import { createSimulator } from "../js/simulator.js";
 
-const SEEDS = 20;
+// The scenarios take turns, so each one gets a seed.
+const SEEDS = (await createSimulator()).scenarios.length;
 
 /** Returns the runs of `cargo sim`. The variable PLIMSOLL_SIM can name a program that is already built. */
 async function runNatively() {
