@@ -49,6 +49,8 @@ fault_kinds! {
     /// A node shuts down cleanly and restarts. No data may be lost, even if the power fails right
     /// after the shutdown.
     CloseNode, report_name: "close", chance_ppm_per_100_ms: 5_000;
+    /// All nodes shut down cleanly while writes wait for their disks, so clients find no node.
+    CloseAll, report_name: "close-all", chance_ppm_per_100_ms: 2_000;
     /// An fsync fails on the disk that stores the Raft log. The node must stop.
     RaftSyncError, report_name: "sync-error", chance_ppm_per_100_ms: 4_000;
     /// An fsync fails on the disk that stores the CRDT replicas. The node must stop.
@@ -68,6 +70,8 @@ fault_kinds! {
     HangDisk, report_name: "hang", chance_ppm_per_100_ms: 2_000;
     /// A host or client is cut off for longer than any timeout of its connections.
     Blackout, report_name: "blackout", chance_ppm_per_100_ms: 1_200;
+    /// Requests reach the nodes, but no response reaches a client until it has left its node.
+    LoseResponses, report_name: "lose-responses", chance_ppm_per_100_ms: 2_500;
     /// The cluster evicts the sessions of clients that wait for the responses to their writes.
     EndSessions, report_name: "end-sessions", chance_ppm_per_100_ms: 15_000;
     /// A node receives more requests, watches, backups and connections than it may accept.

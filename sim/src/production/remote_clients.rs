@@ -255,6 +255,10 @@ impl RemoteClient {
             && let Some(write_id) = write_id_from_error(&error)
         {
             self.record_unknown_outcome(&mut operation, write_id);
+            // Many programs never ask for the outcome.
+            if operation.history_index().is_multiple_of(7) {
+                return self.finish(&operation, CallResult::Unknown);
+            }
             self.resolve_unknown_outcome(operation, write_id).await;
         } else if has_reason(&error, "session_expired") && error.outcome() == Some(Outcome::Unknown)
         {

@@ -35,6 +35,8 @@ const TEST_WRITE_CLIENT: u8 = LOCAL_REPLICA_CLIENTS + REMOTE_REPLICA_CLIENTS;
 /// Timeout of a test write. At the end of a simulation, test writes check that each CRDT replica
 /// has recovered from the faults.
 const TEST_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout of a call that waits until its client has left a silent node, in milliseconds.
+const PATIENT_TIMEOUT_MS: u64 = 7_000;
 /// Arbitrary constant that is mixed into the simulation's seed to get a seed for each CRDT client.
 const SEED_SALT: u64 = 0x7772_6974_6572;
 /// Delay between the start of one client and the next, in milliseconds.
@@ -149,8 +151,11 @@ impl ReplicaClient {
         let text = format_args!("replica client {} calls {description}", self.index);
         state.event_log.add_client_event(EventKind::Normal, text);
 
-        // Use 25 % to 100 % of the full timeout, so that some calls time out during a fault.
-        let timeout_ms = state.client_timeout_ms() * self.rng.between(1, 4) / 4;
+        // Some calls time out during a fault. Others outlast the timeouts of their connection.
+        let timeout_ms = match self.rng.below(5) {
+            0 if matches!(self.route, Route::Remote { .. }) => PATIENT_TIMEOUT_MS,
+            quarters => state.client_timeout_ms() * quarters / 4,
+        };
 
         // In case the request is a list, choose how many keys it fetches per page.
         let page_size = self.rng.between(1, state.plan.keys);

@@ -108,6 +108,8 @@ enum ScheduledEvent {
     StartNode(u8),
     /// Crashes a host, and restarts it after a random downtime.
     Crash { host: u8, data_loss: DataLoss },
+    /// Shuts down the node on the host with this index cleanly.
+    CloseNode(u8),
     /// Resumes the paused process of the host with this index.
     Resume(u8),
     /// Ends the network partition with this id.
@@ -129,7 +131,10 @@ enum ScheduledEvent {
 
 impl ScheduledEvent {
     const fn begins_fault(self) -> bool {
-        matches!(self, Self::Crash { .. } | Self::RestartWithEarlierClock { .. })
+        matches!(
+            self,
+            Self::Crash { .. } | Self::CloseNode(_) | Self::RestartWithEarlierClock { .. }
+        )
     }
 }
 

@@ -84,7 +84,8 @@ pub(crate) use replicas::{
 };
 
 pub(crate) use temporary_errors_end::{
-    TEMPORARY_ERRORS_END, check_compacted, check_idle_node, check_idle_session, check_one_snapshot,
+    TEMPORARY_ERRORS_END, check_compacted, check_idle_node, check_idle_session,
+    check_no_unused_segment, check_one_snapshot,
 };
 
 /// A promise that the system must always keep (an invariant), with its name and description.

@@ -7,7 +7,7 @@
 
 use plimsoll::limits::{HISTORY_REVISIONS_MAX, SESSION_REPLIES_MAX, simulated};
 use plimsoll::raft::{ClientSession, Node};
-use plimsoll::storage::{Disk as _, MemDisk, Storage};
+use plimsoll::storage::{Batch, Disk as _, MemDisk, Storage};
 
 use super::{Promise, Violation};
 use crate::names::NodeName;
@@ -55,6 +55,29 @@ pub(crate) fn check_one_snapshot(host: u8, disk: &MemDisk) -> Result<(), Violati
             NodeName(host),
             names.join(", ")
         )));
+    }
+    Ok(())
+}
+
+/// Checks that recovery has left no log file beyond the one that it continues.
+///
+/// After the next crash, such a file would look like a sign of lost data.
+pub(crate) fn check_no_unused_segment(
+    host: u8,
+    disk: MemDisk,
+    plan: &Plan,
+) -> Result<(), Violation> {
+    let newest_segment = |disk: &MemDisk| {
+        let name = disk.names().ok()?.into_iter().rfind(|name| name.starts_with("log-"))?;
+        Some((disk.read(&name).ok()?, name))
+    };
+    let Ok((mut storage, _)) = Storage::open(disk, plan.storage_options()) else { return Ok(()) };
+    let Some(before) = newest_segment(storage.disk_mut()) else { return Ok(()) };
+    if storage.write(&Batch::default()).is_ok()
+        && newest_segment(storage.disk_mut()).as_ref() == Some(&before)
+    {
+        let details = format!("{} keeps the unused file {}", NodeName(host), before.1);
+        return Err(TEMPORARY_ERRORS_END.broken(details));
     }
     Ok(())
 }

@@ -89,7 +89,13 @@ impl Watcher {
 
         // A new watch has no last received version yet, so use the stream's starting version.
         self.watch.last.get_or_insert(stream.resume_version());
-        self.receive_changes(stream).await
+
+        // A watch that has started outlasts every outage.
+        self.receive_changes(stream).await.inspect_err(|error| {
+            if !has_reason(error, "compacted") {
+                self.record_bug(resume_after, error);
+            }
+        })
     }
 
     /// Receives and records key changes, until the stream has been idle for a random total time.

@@ -42,6 +42,11 @@ impl Run {
     /// Each replica must accept writes again. The replicas must then become equal and drop all
     /// tombstones.
     pub(super) async fn expect_equal_replicas(&mut self) -> Result<(), Violation> {
+        let deadline = now() + SETTLE_TIME;
+        while self.shared.lock().replica_checker.counts.pending > 0 && now() < deadline {
+            self.run_cluster_briefly().await?;
+        }
+
         // Clock faults may have left writes with timestamps far in the future. Other replicas
         // reject them until their own clocks get there, so advance the clocks instead of waiting.
         self.advance_clocks_past_all_writes();

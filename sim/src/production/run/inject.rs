@@ -98,6 +98,7 @@ impl Run {
             FaultKind::CrashAll => self.crash_all(),
             FaultKind::KillProcess => self.kill_process(host_index),
             FaultKind::CloseNode => self.close_node(host_index),
+            FaultKind::CloseAll => self.close_all(),
             FaultKind::Pause => self.pause(host_index),
             FaultKind::LongOutage => self.begin_long_outage(host_index),
 
@@ -125,6 +126,11 @@ impl Run {
             }
 
             // Faults of clients.
+            FaultKind::LoseResponses => {
+                self.shared.lock().record_fault(kind, None, "");
+                let duration_ms = self.random_duration_ms((4_200, 6_000));
+                self.lose_responses(duration_ms);
+            }
             FaultKind::EndSessions => self.end_sessions(host_index),
             FaultKind::Flood => self.flood(host_index),
 
@@ -174,6 +180,14 @@ impl Run {
             let delay_ms = self.rng.below(CRASH_ALL_WITHIN_MS);
             let data_loss = self.random_loss_of_unsynced_data();
             self.schedule(delay_ms, ScheduledEvent::Crash { host, data_loss });
+        }
+    }
+
+    fn close_all(&mut self) {
+        self.shared.lock().record_fault(FaultKind::CloseAll, None, "");
+        for host in self.host_indexes() {
+            self.slow_down_disks(FaultKind::SlowDisk, host, 400_000, 2_000);
+            self.schedule(500, ScheduledEvent::CloseNode(host));
         }
     }
 
@@ -389,6 +403,7 @@ impl Run {
             ScheduledEvent::RestartWithEarlierClock { host, seed } => {
                 self.restart_with_earlier_clock(host, seed);
             }
+            ScheduledEvent::CloseNode(host) => self.close_node(host),
             ScheduledEvent::ShutDownRemoved(host) => self.shut_down_removed(host),
 
             // These events end a fault whose time is over.

@@ -19,9 +19,8 @@ use plimsoll::node::NodeHandle;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
-use super::network_faults::links_between;
 use super::operations::{client_of, download_backup, key, keyspace, put};
-use super::{FaultKind, Run, ScheduledEvent};
+use super::{FaultKind, Run};
 use crate::names::NodeName;
 use crate::production::heap;
 use crate::production::proxy::client_proxy_address;
@@ -45,10 +44,7 @@ impl Run {
             return;
         }
         self.record_fault(FaultKind::EndSessions, host, "");
-        let clients: Vec<_> = self.shared.lock().remote_clients.iter().map(|it| it.0).collect();
-        let links = links_between(&self.host_indexes().collect::<Vec<_>>(), &clients);
-        self.schedule(900, ScheduledEvent::CutPartition(self.partition_count));
-        self.block_links(links, 1_000);
+        self.lose_responses(1_000);
         let client = client_of(&[host]);
         spawn_in(self.helper_processes.operator, async move {
             sleep(Duration::from_millis(400)).await;

@@ -61,7 +61,15 @@ impl Run {
         self.block_links(links, duration_ms);
     }
 
-    pub(super) fn block_links(&mut self, links: BTreeSet<Link>, duration_ms: u64) {
+    /// Holds back all that the hosts send to the remote clients, and then cuts these connections.
+    pub(super) fn lose_responses(&mut self, duration_ms: u64) {
+        let clients: Vec<_> = self.shared.lock().remote_clients.iter().map(|it| it.0).collect();
+        let links = links_between(&self.host_indexes().collect::<Vec<_>>(), &clients);
+        self.schedule(duration_ms - 100, ScheduledEvent::CutPartition(self.partition_count));
+        self.block_links(links, duration_ms);
+    }
+
+    fn block_links(&mut self, links: BTreeSet<Link>, duration_ms: u64) {
         // Partitions can overlap, so each gets its own id.
         let partition_id = self.partition_count;
         self.partition_count += 1;
@@ -179,7 +187,7 @@ fn describe_partition(
 }
 
 /// Returns the links from each of the senders to each of the receivers.
-pub(super) fn links_between(senders: &[Endpoint], receivers: &[Endpoint]) -> BTreeSet<Link> {
+fn links_between(senders: &[Endpoint], receivers: &[Endpoint]) -> BTreeSet<Link> {
     let mut links = BTreeSet::new();
     for &from in senders {
         links.extend(receivers.iter().map(|&to| Link { from, to }));

@@ -11,7 +11,9 @@ use crate::choices::Subject;
 use crate::coverage::Situation;
 use crate::faults::Fault;
 use crate::names::NodeName;
-use crate::promises::{Violation, disk_does_not_open, start_violation, undetected_damage};
+use crate::promises::{
+    Violation, check_no_unused_segment, disk_does_not_open, start_violation, undetected_damage,
+};
 use crate::rng::Rng;
 use crate::trace::EventKind;
 use crate::world::disk_faults::{
@@ -47,6 +49,8 @@ impl RaftPart<'_> {
         if self.hosts[index].raft.damage.has_corrupt_data {
             return Err(undetected_damage(index, "a synced sector"));
         }
+
+        check_no_unused_segment(index, disk, &self.run.plan)?;
 
         // If we injected a power failure and it hasn't struck during the open, cancel it.
         cancel_power_failure(storage.disk_mut());
