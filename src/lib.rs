@@ -1,7 +1,7 @@
 //! Plimsoll is a formally tested key-value engine with stores in memory, on SQL databases, on a Raft
 //! cluster and on CRDT replicas.
 //!
-//! Most programs need [`Plimsoll`], [`Config`] and [`StoreHandle`](store::StoreHandle):
+//! Most programs need [`Plimsoll`], [`Config`] and [`StoreHandle`]:
 //!
 //! ```
 //! # #[cfg(feature = "sql")] {
@@ -18,6 +18,20 @@
 //! # Ok::<(), plimsoll::error::Error>(()) }).unwrap();
 //! # }
 //! ```
+//!
+//! | to | use |
+//! |---|---|
+//! | open stores | [`Plimsoll`], [`Config`], [`MemoryOptions`], [`SqlOptions`]; [`blocking`] without async |
+//! | read and write | [`StoreHandle`], [`Value`], [`Entry`], [`ListQuery`], [`Page`] |
+//! | write on a condition | [`PutOptions`], [`Condition`], [`Version`], [`Ttl`], [`Operation`] |
+//! | watch and lock | [`Watch`], [`Change`], [`Lock`] |
+//! | handle failures | [`Error`], [`ErrorKind`], [`Outcome`] |
+//!
+//! # The core
+//!
+//! The core decides everything and does no IO, so another runtime can drive it: the state machine
+//! [`kv`], the log [`storage`], the protocols [`raft`](crate::raft), [`crdt`] and [`gossip`], and the
+//! checkers [`check`].
 //!
 //! `docs/embedding.md` explains how to embed the engine, `docs/guarantees.md` lists its guarantees,
 //! and `docs/ARCHITECTURE.md` describes the code.
@@ -42,104 +56,53 @@
 //! The default features are `cli`, `serde` and `blocking`, which together include all others
 //! except `simulation`.
 
-// The groups follow the layers of the architecture. A module imports only from lower layers.
+// The wings, from the bottom. A wing imports only from the wings before it.
 cfg_if::cfg_if! {
     if #[cfg(deliberate_bugs)] {
         // The same modules, from a copy with the deliberate bugs of `bugs/`.
         include!(concat!(env!("OUT_DIR"), "/src/modules.rs"));
     } else {
-        // Layer 0: shared types.
-        pub mod clock;
-        pub mod codec;
-        pub mod entry;
-        pub mod error;
-        pub mod hlc;
-        pub mod keyspace;
-        pub mod limits;
-        #[cfg(any(feature = "explain", feature = "node"))]
-        #[cfg_attr(not(feature = "node"), allow(dead_code))]
-        mod quote;
-        pub mod value;
-        mod value_types;
+        mod core;
 
-        // Layer 1: the state machine, its specification, locks, permissions and storage.
-        pub mod check;
-        pub mod kv;
-        pub mod kv_api;
-        #[doc(hidden)]
-        pub mod lock;
-        pub mod policy;
-        pub mod storage;
+        mod adapters;
 
-        // Layer 2: the protocols, without IO.
-        #[cfg(feature = "crdt")]
-        pub mod crdt;
-        #[cfg(feature = "gossip")]
-        pub mod gossip;
-        #[cfg(feature = "raft")]
-        pub mod raft;
+        mod network;
 
-        // Layers 3 and 4: files, databases, connections, and the recording of histories.
-        #[cfg(feature = "explain")]
-        #[doc(hidden)]
-        pub mod explain;
-        #[cfg(any(feature = "blocking", feature = "fs", feature = "sql"))]
-        mod fork;
-        #[cfg(any(feature = "raft", feature = "store"))]
-        pub mod history;
-        #[cfg(feature = "store")]
-        pub mod json;
-        #[cfg(any(feature = "fs", feature = "sql"))]
-        mod private_files;
-        #[cfg(feature = "sql")]
-        pub mod sql;
-        #[cfg(feature = "fs")]
-        pub mod storage_fs;
-        #[cfg(feature = "node")]
-        pub mod transport;
+        mod stores;
 
-        // Layers 4 to 6: nodes, clients, and access to a cluster through either.
-        #[cfg(feature = "node")]
-        pub mod client;
-        #[cfg(feature = "node")]
-        pub mod cluster;
-        #[cfg(feature = "node")]
-        pub mod node;
-        #[cfg(feature = "node")]
-        pub mod protocol;
+        mod api;
 
-        // Layers 6 to 11: stores, configuration, the engine that opens them, and the APIs.
-        #[cfg(feature = "blocking")]
-        pub mod blocking;
-        #[cfg(feature = "cli")]
-        pub mod cli;
-        #[cfg(feature = "store")]
-        pub mod config;
-        #[cfg(feature = "store")]
-        pub mod engine;
-        #[cfg(feature = "cli")]
-        mod fuzz;
-        #[cfg(feature = "http")]
-        pub mod http;
-        #[cfg(feature = "lua-api")]
-        pub mod lua;
-        #[cfg(feature = "grpc")]
-        pub mod server;
-        #[cfg(feature = "store")]
-        pub mod store;
+        mod tools;
 
         mod old_names;
     }
 }
 
+// Each module has its path at the root, without its wing.
+#[allow(unused_imports, reason = "without its features, a wing is empty")]
+pub use self::{adapters::*, api::*, core::*, network::*, stores::*, tools::*};
+
 #[cfg(feature = "store")]
-pub use config::Config;
+pub use self::config::{Config, LoadOptions};
 #[cfg(feature = "store")]
-pub use engine::Plimsoll;
+pub use self::engine::Plimsoll;
+pub use self::entry::{
+    Change, Condition, Entry, Event, EventKind, Key, ListQuery, Operation, OperationResult, Page,
+    PutOptions, Ttl, Version,
+};
+pub use self::error::{Error, ErrorKind, Outcome, Result};
 #[cfg(feature = "cli")]
 #[doc(hidden)]
-pub use fuzz::check_fuzzer_input;
-pub use old_names::modules::*;
+pub use self::fuzz::check_fuzzer_input;
+pub use self::old_names::modules::*;
+pub use self::policy::Actor;
+#[cfg(feature = "sql")]
+pub use self::store::SqlOptions;
+#[cfg(feature = "store")]
+pub use self::store::{
+    Info, Lock, LockOptions, MemoryOptions, ResolvedWrite, StoreHandle, Watch, WatchQuery,
+};
+pub use self::value::{Table, TableKey, Value};
 
 /// The Rust examples of the page run as documentation tests.
 #[cfg(all(doctest, feature = "store"))]

@@ -15,8 +15,8 @@ build() {
     ./build.sh
     npx tsc --noEmit --strict --target es2022 --module nodenext test/types.ts
     npx tsc --noEmit --strict --target es2023 --module nodenext --moduleDetection force --allowJs \
-        playground/*.js playground/*.d.ts ../src/explain/timeline.js
-    (cd .. && web/node_modules/.bin/eslint --config web/eslint.config.js web/playground web/test/playground.test.js src/explain)
+        playground/*.js playground/*.d.ts ../src/adapters/explain/timeline.js
+    (cd .. && web/node_modules/.bin/eslint --config web/eslint.config.js web/playground web/test/playground.test.js src/adapters/explain)
 }
 
 run() {

@@ -200,7 +200,7 @@ fn examples_of_the_configuration_page_are_valid() {
         };
         parse(&text, LoadOptions::default()).unwrap_or_else(|error| panic!("{block}\n{error}"));
     }
-    let builtin = include_str!("../../src/config/builtin.yaml");
+    let builtin = include_str!("../../src/stores/config/builtin.yaml");
     assert!(page.contains(builtin), "the page shows the built-in configuration as it is");
 }
 

@@ -7,7 +7,7 @@ fn read(path: &str) -> Option<String> {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).ok()
 }
 
-/// Returns the function and the file of each phrase like "`Node::propose` in `src/raft/node.rs`".
+/// Returns the function and the file of each phrase like "`Node::propose` in `src/core/raft/node.rs`".
 fn functions_with_files(page: &str) -> Vec<(&str, &str)> {
     let parts: Vec<&str> = page.split('`').collect();
     let mut found = Vec::new();

@@ -1,78 +1,16 @@
-//! Checks the architecture: modules import only from lower layers, the core does not use banned
-//! APIs, and files stay readable. `docs/ARCHITECTURE.md` gives the reasons.
+//! Checks the architecture: a wing imports only from lower wings, and files stay readable.
+//! `docs/ARCHITECTURE.md` gives the reasons.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Layer of each top-level module of `src/`. A module may use those in lower layers, and those in its
-/// own layer where [`SIDEWAYS`] or [`BESIDE`] allows it.
-const LAYERS: &[(&str, u32)] = &[
-    ("clock", 0),
-    ("codec", 0),
-    ("entry", 0),
-    ("error", 0),
-    ("hlc", 0),
-    ("keyspace", 0),
-    ("limits", 0),
-    ("quote", 0),
-    ("value", 0),
-    ("value_types", 0),
-    ("check", 1),
-    ("kv", 1),
-    ("policy", 1),
-    ("kv_api", 1),
-    ("lock", 1),
-    ("storage", 1),
-    ("crdt", 2),
-    ("gossip", 2),
-    ("raft", 2),
-    ("explain", 3),
-    ("fork", 3),
-    ("json", 3),
-    ("private_files", 3),
-    ("sql", 3),
-    ("storage_fs", 3),
-    ("transport", 3),
-    ("history", 4),
-    ("protocol", 4),
-    ("client", 5),
-    ("node", 5),
-    ("cluster", 6),
-    ("http", 6),
-    ("store", 7),
-    ("config", 8),
-    ("engine", 9),
-    ("blocking", 10),
-    ("fuzz", 10),
-    ("lua", 10),
-    ("server", 10),
-    ("cli", 11),
-];
-
-/// Layers whose modules may use each other. In layer 1 they may not: a specification that shares
-/// code with the state machine would check the state machine with itself.
-const SIDEWAYS: &[u32] = &[0];
-
-/// Further uses in the same layer, as pairs of the user and the used module.
-const BESIDE: &[(&str, &str)] = &[
-    ("gossip", "crdt"),
-    ("sql", "fork"),
-    ("sql", "json"),
-    ("sql", "private_files"),
-    ("storage_fs", "fork"),
-    ("storage_fs", "private_files"),
-    ("transport", "fork"),
-];
-
-/// Layers 0 to 2 are the core: no clock, no random number, no IO, no thread, no hash order.
-const CORE_LAYERS: std::ops::RangeInclusive<u32> = 0..=2;
-
 const FILE_LINES_MAX: usize = 800;
 
 struct Source {
     path: PathBuf,
-    /// The top-level module that the file belongs to; empty for `lib.rs`, `main.rs`, and files with former names.
+    wing: String,
+    /// The module of the wing, or of `core/types`, that the file belongs to.
     module: String,
     text: String,
 }
@@ -87,14 +25,12 @@ fn sources() -> Vec<Source> {
             if path.is_dir() {
                 folders.push(path);
             } else if path.extension().is_some_and(|extension| extension == "rs") {
-                let relative = path.strip_prefix(&root).unwrap();
-                let first = relative.iter().next().unwrap().to_str().unwrap();
-                let module = match first {
-                    "lib.rs" | "main.rs" | "old_names" => String::new(),
-                    first => first.trim_end_matches(".rs").to_owned(),
-                };
+                let relative = path.strip_prefix(&root).unwrap().with_extension("");
+                let mut names = relative.iter().map(|name| name.to_str().unwrap().to_owned());
+                let wing = names.next().unwrap();
+                let module = names.find(|name| name != "types").unwrap_or_default();
                 let text = fs::read_to_string(&path).unwrap();
-                sources.push(Source { path, module, text });
+                sources.push(Source { path, wing, module, text });
             }
         }
     }
@@ -120,52 +56,29 @@ fn used_modules(text: &str) -> Vec<(usize, String)> {
 }
 
 #[test]
-fn modules_import_only_from_lower_layers() {
-    let layers: BTreeMap<_, _> = LAYERS.iter().copied().collect();
+fn wings_import_only_from_lower_wings() {
+    let lib = include_str!("../../src/lib.rs");
+    let height = |source: &Source| lib.find(&format!(" mod {};", source.wing));
+    let mut sources = sources();
+    sources.retain(|source| height(source).is_some() && source.wing != "old_names");
+    let modules: BTreeMap<_, _> = sources.iter().map(|source| (&source.module, source)).collect();
     let mut edges = 0;
     let mut violations = Vec::new();
-    for source in sources().iter().filter(|source| !source.module.is_empty()) {
-        let own = *layers
-            .get(source.module.as_str())
-            .unwrap_or_else(|| panic!("{} has no layer", source.module));
+    for source in &sources {
         for (line, used) in used_modules(&source.text) {
             // Names at the crate's root, such as the public re-exports, are not modules.
-            let Some(&layer) = layers.get(used.as_str()) else { continue };
-            let is_beside = SIDEWAYS.contains(&own)
-                || BESIDE.contains(&(source.module.as_str(), used.as_str()));
-            let is_allowed = used == source.module || layer < own || layer == own && is_beside;
+            let Some(used) = modules.get(&used) else { continue };
+            // A specification that shares code with the state machine would check it with itself.
+            let is_shared =
+                matches!((&*source.module, &*used.module), ("check", "kv") | ("kv", "check"));
             edges += 1;
-            if !is_allowed {
-                let path = source.path.display();
-                violations.push(format!("{path}:{line}: layer {own} uses {used}, layer {layer}"));
+            if height(used) > height(source) || is_shared {
+                violations.push(format!("{}:{line} uses {}", source.path.display(), used.module));
             }
         }
     }
     assert!(edges > 50, "the imports were found");
     assert!(violations.is_empty(), "{violations:#?}");
-}
-
-#[test]
-fn core_files_deny_clocks_randomness_and_io() {
-    let layers: BTreeMap<_, _> = LAYERS.iter().copied().collect();
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let attribute = "#![deny(clippy::disallowed_types, clippy::disallowed_methods)]";
-    let bare: Vec<_> = sources()
-        .into_iter()
-        .filter(|source| {
-            layers.get(source.module.as_str()).is_some_and(|layer| CORE_LAYERS.contains(layer))
-        })
-        // This module contains only constants.
-        .filter(|source| source.module != "limits")
-        // Submodules inherit the attribute.
-        .filter(|source| {
-            let name = source.path.strip_prefix(&root).unwrap().with_extension("");
-            name.iter().count() == 1 || name.ends_with("mod") && name.iter().count() == 2
-        })
-        .filter(|source| !source.text.contains(attribute))
-        .map(|source| source.path)
-        .collect();
-    assert!(bare.is_empty(), "without {attribute}: {bare:?}");
 }
 
 #[test]

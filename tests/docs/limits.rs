@@ -177,7 +177,7 @@ fn constants_of_members_and_tools() -> BTreeMap<&'static str, u128> {
 
 #[test]
 fn every_constant_is_documented_with_its_value() {
-    let source = include_str!("../../src/limits.rs");
+    let source = include_str!("../../src/core/types/limits.rs");
     let in_source = source.lines().filter(|line| line.starts_with("pub const ")).count();
     assert_eq!(in_source, constants().len(), "a constant is missing in this test");
 

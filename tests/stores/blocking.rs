@@ -241,11 +241,11 @@ fn methods(files: &[&str]) -> BTreeSet<String> {
 
 #[test]
 fn blocking_handle_has_every_method_of_the_async_handle() {
-    let mut wanted = methods(&["src/store/handle.rs", "src/store/typed.rs"]);
+    let mut wanted = methods(&["src/stores/store/handle.rs", "src/stores/store/typed.rs"]);
     // These make handles, which is the engine's part here.
     assert!(wanted.remove("new") && wanted.remove("with_rights"));
     assert!(wanted.len() >= 19, "{wanted:?}");
-    let mut there = methods(&["src/blocking/store.rs", "src/blocking/typed.rs"]);
+    let mut there = methods(&["src/api/blocking/store.rs", "src/api/blocking/typed.rs"]);
     assert!(there.remove("handle"));
     assert_eq!(there, wanted);
 }

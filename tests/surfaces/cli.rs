@@ -388,7 +388,7 @@ fn demo_and_tour_script_run_to_their_end() {
     assert!(!ran.stdout.contains('\x1b'), "no colours where there is no terminal");
     assert!(!folder.path().join(".plimsoll").exists(), "the demo has a folder of its own");
 
-    let tour = concat!(env!("CARGO_MANIFEST_DIR"), "/src/cli/demo/tour.lua");
+    let tour = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tools/cli/demo/tour.lua");
     let ran = run(&folder, &["run", tour]);
     assert_eq!(ran.code, 0, "{ran:?}");
 }

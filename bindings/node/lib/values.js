@@ -1,4 +1,4 @@
-// Converts between JavaScript values and payloads, the JSON form that `src/json/payload.rs` of the engine defines.
+// Converts between JavaScript values and payloads, the JSON form that `src/adapters/json/payload.rs` of the engine defines.
 //
 // `decode(encode(value))` equals the value, or `encode` throws. The README lists the exceptions.
 "use strict";

@@ -32,7 +32,7 @@ def test_fuzzer_finds_no_wrong_answer() -> None:
 
 
 def test_command_line_reads_what_python_wrote_with_a_configuration() -> None:
-    Path("plimsoll.yaml").write_text((TESTS / "../../../src/config/builtin.yaml").read_text())
+    Path("plimsoll.yaml").write_text((TESTS / "../../../src/stores/config/builtin.yaml").read_text())
     python(EXAMPLES[0].replace("open()", 'open("plimsoll.yaml")'))
     output = run(os.environ["PLIMSOLL"], "get", "app:deployments", "report", "--config", "plimsoll.yaml")
     assert "".join(output.split()) == '{"owner":null,"rows":[]}'

@@ -15,7 +15,7 @@
 //! write that the server had at its first answer. If the server has deleted that value and dropped
 //! the tombstone, nothing would delete the value again.
 //!
-//! `src/crdt/exchange.rs` implements this in the engine, function by function. `docs/design/crdt.md`
+//! `src/core/crdt/exchange.rs` implements this in the engine, function by function. `docs/design/crdt.md`
 //! explains the rules. In the model, a chunk contains one entry, and each comparison concerns one key.
 
 use crate::collection::rule::merged_entry;

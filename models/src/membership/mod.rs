@@ -11,7 +11,7 @@
 //!
 //! # What is left out
 //! Everything that [`crate::raft`] leaves out, the removal of the leader, new nodes, and the rules by
-//! which a leader chooses changes by itself (`src/node/membership`).
+//! which a leader chooses changes by itself (`src/network/node/membership`).
 //!
 //! # Bounds
 //! The search starts with an elected leader. `promotions` and `removals` describe the change; the

@@ -29,7 +29,7 @@ use crate::shrink::production::shrink;
 /// Names of the deliberate bugs in the replacement of unreachable voters that this simulator must
 /// find.
 ///
-/// The unit tests in `src/node/membership` find the other deliberate bugs in that code.
+/// The unit tests in `src/network/node/membership` find the other deliberate bugs in that code.
 const MEMBERSHIP_BUGS: &[&str] = &[
     "failure domains are ignored",
     "ineligible node becomes a voter",

@@ -101,8 +101,10 @@ fn parse(text: &str) -> Result<Vec<Change>, Mistake> {
         let (marker, code) = split_marker(content).map_err(|error| Mistake::at(line, error))?;
         let Some((file, file_line)) = file.clone() else {
             let fix = match marker {
-                ' ' => "remove the indentation, or add a line such as `file: src/kv/machine.rs`",
-                _ => "add a line such as `file: src/kv/machine.rs`",
+                ' ' => {
+                    "remove the indentation, or add a line such as `file: src/core/kv/machine.rs`"
+                }
+                _ => "add a line such as `file: src/core/kv/machine.rs`",
             };
             return Err(Mistake::at(line, format!("code before the first line `file:`; {fix}")));
         };

@@ -52,7 +52,7 @@ fn read_source(package: &Path, file: &str) -> Result<String, String> {
     if !file.starts_with("src/") || file.split('/').any(|part| part == "..") {
         return Err(format!(
             "{file:?} is not a path in src/; a bug can change only the engine, so write a path \
-             such as src/kv/machine.rs"
+             such as src/core/kv/machine.rs"
         ));
     }
     // Cargo compiles the originals of these two files, not their copies.

@@ -1,0 +1,29 @@
+//! Files, sockets, databases and file formats. An adapter does IO, and runs no part of a cluster.
+//!
+//! | read in this order | job |
+//! |---|---|
+//! | `storage_fs` | the disk of `storage`, on real files |
+//! | `transport` | encrypted connections that carry frames |
+//! | `sql` | SQLite and PostgreSQL |
+//! | `json`, `history` | values as JSON; the recording of histories, and their files |
+//! | `explain` | the page of a failure |
+//! | `private_files`, `fork` | modes of new files; files that a forked child closes |
+
+#[cfg(feature = "explain")]
+#[doc(hidden)]
+pub mod explain;
+#[cfg(any(feature = "blocking", feature = "fs", feature = "sql"))]
+pub(crate) mod fork;
+#[cfg(any(feature = "raft", feature = "store"))]
+pub mod history;
+#[cfg(feature = "store")]
+pub mod json;
+#[cfg(any(feature = "fs", feature = "sql"))]
+pub(crate) mod private_files;
+#[cfg(feature = "sql")]
+pub mod sql;
+#[cfg(feature = "fs")]
+pub mod storage_fs;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod transport;

@@ -1,0 +1,385 @@
+//! The decisions of one holder of a lock, without IO.
+//!
+//! `StoreHandle::lock`, the model and the simulator drive this code; it is no API for programs.
+//!
+//! A lock is an entry whose value is unique to its [`Holder`]:
+//! 1. The holder writes the entry if the key is absent. The revision of this write is the fencing
+//!    token. If the key is taken, the holder reads it again after each [`Hint`].
+//! 2. The holder renews the entry after a third of the TTL, if it still has the holder's version.
+//! 3. The holder deletes that version when its caller releases the lock.
+//!
+//! A driver sends each [`Request`] of [`Holder::poll`] to the store, and passes in the [`Answer`].
+//! It polls again after every input, and at [`Holder::wake_at`]. All times are milliseconds on the
+//! holder's monotonic clock.
+//!
+//! Invariants:
+//! - The lock counts as held until the last confirmed write was *sent*, plus the TTL. The store
+//!   starts the entry's life no earlier, and [`entry_ttl_ms`] makes it longer.
+//! - A lock that has ended never counts as held again.
+//! - The holder has one write at a time, and resolves its outcome before the next one.
+//! - Only the caller's release deletes the entry. After a loss, the caller may still be working.
+
+use crate::entry::{Condition, Version};
+
+/// Time after which a waiting holder reads the entry even without a hint. A watch on a node that is
+/// cut off from the cluster reports nothing.
+const RECHECK_MS: u64 = 10_000;
+
+/// Returns the time to live of a lock's entry. The store may expire an entry `early_ms` too early.
+#[must_use]
+pub const fn entry_ttl_ms(ttl_ms: u64, early_ms: u64) -> u64 {
+    // The store's clock may also run faster than the holder's, here by up to 5%.
+    ttl_ms.saturating_add(ttl_ms / 20).saturating_add(early_ms)
+}
+
+/// Call of the store, on the key of the lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Request {
+    /// Writes the holder's value, with the time to live of [`entry_ttl_ms`].
+    Put(Condition),
+    /// Deletes the entry if it has this version.
+    Delete(Version),
+    /// Finds out the result of the last write, whose outcome is unknown.
+    Resolve,
+    /// Reads the entry.
+    Read,
+}
+
+/// Result of a [`Request`]. That of [`Request::Resolve`] is the result of the write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Answer {
+    /// The put has created this version.
+    Written(Version),
+    /// The delete has removed the entry.
+    Deleted,
+    /// The condition of the write did not hold.
+    Rejected,
+    /// The read has found no entry.
+    Absent,
+    /// The read has found an entry.
+    Present {
+        /// Version of the entry.
+        version: Version,
+        /// True if the entry has the value of this holder.
+        has_own_value: bool,
+        /// Time until the entry expires, if the store's watches report that late.
+        expires_in_ms: Option<u64>,
+    },
+    /// The call had no effect, and may succeed later.
+    Failed,
+    /// The call had no effect, and will fail again.
+    Refused,
+    /// The write may have taken effect, or may still do so.
+    Unknown,
+    /// The store cannot find out the result of the write.
+    Unresolvable,
+}
+
+/// Report of a watch. It may be late or lost, so it only makes the holder read the entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Hint {
+    /// The entry was deleted or has expired, or a new watch may have missed that.
+    MayBeGone,
+    /// Someone else has written the key.
+    ForeignWrite,
+}
+
+/// State of a lock as its caller sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Phase {
+    /// The lock is not acquired yet.
+    Waiting,
+    /// The lock counts as held.
+    Held {
+        /// The fencing token.
+        token: u64,
+    },
+    /// The lock is not held, and never will be.
+    Ended(End),
+}
+
+/// Reason why a lock has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum End {
+    /// The caller has released the lock, or no longer waits for it.
+    Released,
+    /// The holder has stopped waiting because of this obstacle.
+    GaveUp(Obstacle),
+    /// No renewal was confirmed within the TTL.
+    Expired,
+    /// The entry was deleted or overwritten.
+    Removed,
+}
+
+/// Reason why a holder waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Obstacle {
+    /// Someone else has the key.
+    Taken,
+    /// The last call has failed.
+    Failure,
+    /// The store needs more than half of the TTL for a write, so renewals would come too late.
+    SlowStore,
+}
+
+/// What a holder knows about the entry of the lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Known {
+    /// The holder has no entry, and knows of no other.
+    Free,
+    /// The holder has written this version.
+    Own(Version),
+    /// Someone else has the key. The holder reads it again at this time.
+    Taken { recheck_at_ms: u64 },
+    /// Only a read can show whether the holder has an entry.
+    Nothing,
+}
+
+/// One attempt to acquire, hold and release a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Holder {
+    ttl_ms: u64,
+    entry_ttl_ms: u64,
+    give_up_at_ms: u64,
+    phase: Phase,
+    obstacle: Option<Obstacle>,
+    known: Known,
+    /// Time at which the last confirmed put was sent.
+    confirmed_ms: u64,
+    /// Time at which the write was sent whose result the holder lacks.
+    unsettled_ms: Option<u64>,
+    /// True once a write could not be resolved. It may take effect at any later time.
+    has_stray_write: bool,
+    /// True if a hint has arrived since the last read was sent.
+    has_hint: bool,
+    is_calling: bool,
+    /// End of the pause after a failed call.
+    retry_at_ms: u64,
+    /// Time at which the holder stops trying to remove its entry. None until the lock is released.
+    quit_at_ms: Option<u64>,
+}
+
+impl Holder {
+    /// Creates a holder that waits until `give_up_at_ms`, but completes an attempt on a free key.
+    #[must_use]
+    pub const fn new(ttl_ms: u64, entry_ttl_ms: u64, give_up_at_ms: u64) -> Self {
+        Self {
+            ttl_ms,
+            entry_ttl_ms,
+            give_up_at_ms,
+            phase: Phase::Waiting,
+            obstacle: None,
+            known: Known::Free,
+            confirmed_ms: 0,
+            unsettled_ms: None,
+            has_stray_write: false,
+            has_hint: false,
+            is_calling: false,
+            retry_at_ms: 0,
+            quit_at_ms: None,
+        }
+    }
+
+    /// Returns the state of the lock at `now_ms`. A driver that has paused need not have polled.
+    #[must_use]
+    pub fn phase(&self, now_ms: u64) -> Phase {
+        match (self.phase, self.obstacle) {
+            (Phase::Held { .. }, _) if now_ms >= self.held_until_ms() => Phase::Ended(End::Expired),
+            (Phase::Waiting, Some(obstacle)) if now_ms >= self.give_up_at_ms => {
+                Phase::Ended(End::GaveUp(obstacle))
+            }
+            (phase, _) => phase,
+        }
+    }
+
+    /// Returns the time at which the lock ends unless it is renewed.
+    #[must_use]
+    pub fn held_until_ms(&self) -> u64 {
+        self.confirmed_ms + self.ttl_ms
+    }
+
+    /// Returns the reason for waiting, or None while the holder tries a key that seems free.
+    #[must_use]
+    pub const fn obstacle(&self) -> Option<Obstacle> {
+        self.obstacle
+    }
+
+    /// Returns true if the lock is released, and the holder has neither an entry nor an open write.
+    #[must_use]
+    pub const fn is_cleaned_up(&self) -> bool {
+        let has_no_entry = matches!(self.known, Known::Free | Known::Taken { .. });
+        self.quit_at_ms.is_some() && self.unsettled_ms.is_none() && has_no_entry
+    }
+
+    /// Returns true if the driver can stop: the holder has cleaned up, or its entry has had the time
+    /// to expire.
+    #[must_use]
+    pub fn is_done(&self, now_ms: u64) -> bool {
+        self.is_cleaned_up() || self.quit_at_ms.is_some_and(|quit_at_ms| now_ms >= quit_at_ms)
+    }
+
+    /// Returns the next time after `now_ms` at which something happens without an input.
+    #[must_use]
+    pub fn wake_at(&self, now_ms: u64) -> Option<u64> {
+        let phase_ends_ms = match self.phase {
+            Phase::Waiting => Some(self.give_up_at_ms),
+            Phase::Held { .. } => Some(self.held_until_ms()),
+            Phase::Ended(_) => self.quit_at_ms,
+        };
+        let call_at_ms = self.next_call(now_ms).map(|(at_ms, _)| at_ms);
+        [phase_ends_ms, call_at_ms].into_iter().flatten().filter(|at_ms| *at_ms > now_ms).min()
+    }
+
+    /// Returns the request to send now, if there is one.
+    pub fn poll(&mut self, now_ms: u64) -> Option<Request> {
+        self.advance(now_ms);
+        let (_, request) = self.next_call(now_ms).filter(|(at_ms, _)| *at_ms <= now_ms)?;
+        self.is_calling = true;
+        match request {
+            Request::Put(_) | Request::Delete(_) => self.unsettled_ms = Some(now_ms),
+            Request::Read => self.has_hint = false,
+            Request::Resolve => {}
+        }
+        Some(request)
+    }
+
+    /// Takes the answer to the last request.
+    pub fn answer(&mut self, now_ms: u64, answer: Answer) {
+        assert!(self.is_calling, "an answer follows a request");
+        self.advance(now_ms);
+        self.is_calling = false;
+        let sent_ms = self.unsettled_ms.take();
+        match answer {
+            Answer::Written(version) => {
+                self.confirm(version, sent_ms.expect("a put was sent"), now_ms);
+            }
+            Answer::Deleted => self.known = Known::Free,
+            // The stray write may have replaced the version that the holder knows.
+            Answer::Rejected if self.has_stray_write => self.known = Known::Nothing,
+            Answer::Rejected => self.find_no_own_entry(Known::Taken { recheck_at_ms: 0 }, now_ms),
+            Answer::Absent => self.find_no_own_entry(Known::Free, now_ms),
+            Answer::Present { version, has_own_value, expires_in_ms } => {
+                // A read does not show when the entry was written, so it extends nothing.
+                if self.known == Known::Own(version) || (has_own_value && self.has_stray_write) {
+                    self.known = Known::Own(version);
+                } else {
+                    let delay_ms = expires_in_ms.unwrap_or(RECHECK_MS);
+                    let recheck_at_ms = now_ms + delay_ms.clamp(self.pause_ms(), RECHECK_MS);
+                    self.find_no_own_entry(Known::Taken { recheck_at_ms }, now_ms);
+                }
+            }
+            Answer::Failed | Answer::Refused => {
+                // A read that has failed is still due.
+                self.has_hint |= sent_ms.is_none();
+                self.fail(now_ms);
+                if answer == Answer::Refused {
+                    self.give_up_at_ms = now_ms;
+                    self.quit_at_ms = self.quit_at_ms.map(|_| now_ms);
+                }
+            }
+            Answer::Unknown => {
+                self.unsettled_ms = sent_ms;
+                self.fail(now_ms);
+            }
+            Answer::Unresolvable => {
+                self.has_stray_write = true;
+                self.known = Known::Nothing;
+            }
+        }
+        self.advance(now_ms);
+    }
+
+    /// Takes a report of the watch.
+    pub fn hint(&mut self, hint: Hint) {
+        // For a holder that waits, the renewals of another one are no news.
+        self.has_hint |= hint == Hint::MayBeGone || self.phase != Phase::Waiting;
+    }
+
+    /// Ends the lock or the wait for it, and starts to remove the holder's entry.
+    pub fn release(&mut self, now_ms: u64) {
+        self.advance(now_ms);
+        if !matches!(self.phase, Phase::Ended(_)) {
+            self.phase = Phase::Ended(End::Released);
+        }
+        self.quit_at_ms.get_or_insert(now_ms + self.entry_ttl_ms);
+    }
+
+    /// Records an end that the passing of time has caused, so that no late answer undoes it.
+    fn advance(&mut self, now_ms: u64) {
+        self.phase = self.phase(now_ms);
+        if matches!(self.phase, Phase::Ended(End::GaveUp(_))) {
+            self.quit_at_ms.get_or_insert(now_ms + self.entry_ttl_ms);
+        }
+    }
+
+    /// Returns the next request and the time from which it is due.
+    fn next_call(&self, now_ms: u64) -> Option<(u64, Request)> {
+        let is_released = self.quit_at_ms.is_some();
+        let is_lost = matches!(self.phase, Phase::Ended(_)) && !is_released;
+        if self.is_calling || is_lost || self.is_done(now_ms) {
+            return None;
+        }
+        let renew_at_ms = match self.phase {
+            Phase::Held { .. } => self.confirmed_ms + self.ttl_ms / 3,
+            _ => 0,
+        };
+        let (at_ms, request) = match self.known {
+            _ if self.unsettled_ms.is_some() => (0, Request::Resolve),
+            Known::Nothing => (0, Request::Read),
+            Known::Free => (0, Request::Put(Condition::Absent)),
+            Known::Taken { .. } if self.has_hint => (0, Request::Read),
+            Known::Taken { recheck_at_ms } => (recheck_at_ms, Request::Read),
+            Known::Own(version) if is_released => (0, Request::Delete(version)),
+            Known::Own(_) if self.has_hint && now_ms < renew_at_ms => (0, Request::Read),
+            Known::Own(version) => (renew_at_ms, Request::Put(Condition::Version(version))),
+        };
+        Some((at_ms.max(self.retry_at_ms), request))
+    }
+
+    /// Records that the put that was sent at `sent_ms` has written `version`.
+    fn confirm(&mut self, version: Version, sent_ms: u64, now_ms: u64) {
+        let was_renewal = matches!(self.known, Known::Own(_));
+        self.known = Known::Own(version);
+        match (self.phase, version) {
+            (Phase::Ended(_), _) => {}
+            (Phase::Held { .. }, _) => self.confirmed_ms = sent_ms,
+            // Too little of the TTL is left to hand out the lock. The holder renews it first.
+            (Phase::Waiting, _) if now_ms - sent_ms > self.ttl_ms / 2 => {
+                if was_renewal {
+                    self.obstacle = Some(Obstacle::SlowStore);
+                }
+            }
+            (Phase::Waiting, Version::Numbered { revision, .. }) => {
+                self.phase = Phase::Held { token: revision };
+                self.confirmed_ms = sent_ms;
+            }
+            (Phase::Waiting, _) => unreachable!("a store with conditions numbers its versions"),
+        }
+    }
+
+    /// Records that the key is absent, or has the entry of someone else.
+    fn find_no_own_entry(&mut self, found: Known, now_ms: u64) {
+        let had_entry = matches!(self.known, Known::Own(_));
+        self.known = found;
+        match self.phase {
+            Phase::Waiting if found == Known::Free => self.obstacle = None,
+            Phase::Waiting => self.obstacle = Some(Obstacle::Taken),
+            Phase::Held { .. } => self.phase = Phase::Ended(End::Removed),
+            // The release is the first to notice that the entry did not last.
+            Phase::Ended(End::Released) if had_entry && now_ms < self.held_until_ms() => {
+                self.phase = Phase::Ended(End::Removed);
+            }
+            Phase::Ended(_) => {}
+        }
+    }
+
+    fn fail(&mut self, now_ms: u64) {
+        self.obstacle = Some(Obstacle::Failure);
+        self.retry_at_ms = now_ms + self.pause_ms();
+    }
+
+    /// Returns the time between two attempts. Several of them fit into the TTL.
+    fn pause_ms(&self) -> u64 {
+        (self.ttl_ms / 20).clamp(1, 250)
+    }
+}

@@ -1,0 +1,32 @@
+//! Everything that decides. The core does no IO, reads no clock and draws no random number.
+//!
+//! Time and messages come in as arguments, and what to send and store goes out as results. So the
+//! simulators and the models run this very code, and a seed repeats a run.
+//!
+//! | read in this order | job |
+//! |---|---|
+//! | `types` | values, entries, errors, time |
+//! | `kv` | the state machine: conditions, expiry, client sessions |
+//! | `storage` | the log and the snapshots, on an abstract disk |
+//! | `raft` | a member of a cluster, around raft-rs |
+//! | `crdt`, `gossip` | a replica; how replicas reach each other |
+//! | `check` | the specification and the checkers of histories, which share no code with `kv` |
+//! | `lock`, `policy`, `kv_api` | the holder of a lock; permissions; the rules of Lua's `KV` |
+#![deny(clippy::disallowed_types, clippy::disallowed_methods)]
+
+pub mod check;
+#[cfg(feature = "crdt")]
+pub mod crdt;
+#[cfg(feature = "gossip")]
+pub mod gossip;
+pub mod kv;
+pub mod kv_api;
+#[doc(hidden)]
+pub mod lock;
+pub mod policy;
+#[cfg(feature = "raft")]
+pub mod raft;
+pub mod storage;
+mod types;
+
+pub use types::*;

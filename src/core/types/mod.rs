@@ -1,0 +1,18 @@
+//! The types that every other module shares. They import only each other.
+//!
+//! Read `value` and `entry` (what a store holds), `error`, then `clock` and `hlc` (time) and
+//! `codec` (the primitives of all formats). `limits` has the limits that users can meet.
+
+pub mod clock;
+#[doc(hidden)]
+pub mod codec;
+pub mod entry;
+pub mod error;
+pub mod hlc;
+pub mod keyspace;
+pub mod limits;
+#[cfg(any(feature = "explain", feature = "node"))]
+#[cfg_attr(not(feature = "node"), allow(dead_code))]
+pub(crate) mod quote;
+pub mod value;
+pub(crate) mod value_types;

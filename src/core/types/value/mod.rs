@@ -1,0 +1,25 @@
+//! Values of entries: booleans, integers, floats, byte strings, and tables of them.
+//!
+//! A store returns exactly the value that was written. An integer remains an integer and a float
+//! remains a float, so `1.0` does not equal `1`. There is no value for `nil`: a table omits the key.
+//!
+//! Each value has one canonical [encoding]. Two values are equal exactly if their encodings are
+//! equal. This means that all NaNs are equal, and that `-0.0` does not equal `0.0`.
+//!
+//! [`Encoded::new`] checks the limits for size and depth. A [`Shape`] keeps what JSON and other
+//! languages have beyond a value: nulls, empty lists, and bytes that look like text.
+
+#[cfg(any(feature = "lua-api", feature = "serde"))]
+mod conversion_error;
+pub mod encoding;
+pub(crate) mod shape;
+#[cfg(feature = "serde")]
+mod typed;
+
+pub use crate::value_types::{Table, TableKey, Value};
+#[cfg(any(feature = "lua-api", feature = "serde"))]
+pub(crate) use conversion_error::ConversionError;
+pub use encoding::Encoded;
+pub use shape::Shape;
+#[cfg(feature = "serde")]
+pub use typed::{from_value, to_value};

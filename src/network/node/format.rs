@@ -1,0 +1,51 @@
+//! Format version of the cluster, as the tasks of a node see it.
+//!
+//! The Raft node decides when the cluster switches (`src/core/raft/node/format.rs`), and the driver
+//! publishes the [`FormatPhase`]. From the switch on, the node
+//! - exchanges no frames with nodes of an older release;
+//! - keeps the shapes of values in CRDT writes;
+//! - marks its directory, so that an older release refuses to open it.
+
+use crate::kv::{FIRST_FORMAT, NEWEST_FORMAT};
+use crate::raft;
+use crate::transport::{ALL_FORMATS, Formats};
+
+/// Progress of the cluster towards the newest format version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FormatPhase {
+    /// Some member may run an older release.
+    Mixed,
+    /// The node is starting, or all members know the newest format and the leader is about to switch.
+    Expected,
+    Switched,
+}
+
+impl FormatPhase {
+    /// Returns the phase of a node that starts with this encoded identity.
+    pub fn at_start(identity: Option<&[u8]>) -> Self {
+        if matches!(identity, Some([NEWEST_FORMAT, ..])) { Self::Switched } else { Self::Expected }
+    }
+
+    /// Returns the phase after a step of the Raft node.
+    ///
+    /// A switch is final, although a restarted node may have to apply it again.
+    pub fn after_step(self, node: &raft::Node) -> Self {
+        if self == Self::Switched || node.machine().format() == NEWEST_FORMAT {
+            Self::Switched
+        } else if node.are_all_members_upgraded() {
+            Self::Expected
+        } else {
+            Self::Mixed
+        }
+    }
+
+    /// Returns the format version of the cluster.
+    pub fn format(self) -> u8 {
+        if self == Self::Switched { NEWEST_FORMAT } else { FIRST_FORMAT }
+    }
+
+    /// Returns the formats in which this node may talk to another node.
+    pub fn formats_of_peers(self) -> Formats {
+        self.format()..=*ALL_FORMATS.end()
+    }
+}

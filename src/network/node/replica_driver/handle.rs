@@ -1,0 +1,310 @@
+//! Handle of the CRDT replicas. It sends writes to the background task that runs the replicas, and
+//! reads from copies that this task publishes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::time::{Instant, timeout};
+
+use super::durability::DurabilityDecisions;
+use super::gossip_queue::GossipSender;
+use super::writes::{Write, WriteAction};
+use crate::clock::{Clock, UnixMillis};
+use crate::crdt::{Replica, ReplicaRejection, WriteResult};
+use crate::entry::Ttl;
+use crate::error::{Error, Outcome, Result};
+use crate::gossip::ReplicaKind;
+use crate::hlc::ClockRejection;
+use crate::kv::QualifiedKey;
+use crate::limits::CRDT_CLOCK_BOUND_MS_DEFAULT;
+use crate::node::format::FormatPhase;
+use crate::protocol::{CrdtStatus, time_left};
+use crate::value::Encoded;
+
+/// Handle through which a program uses the CRDT replicas of a running node. Clones refer to the
+/// same node.
+#[derive(Clone)]
+pub struct CrdtHandle {
+    pub(super) requests: mpsc::Sender<Request>,
+    /// Signal that shuts down the background task of the CRDT replicas.
+    ///
+    /// It is separate from the `requests` channel, so that it works even if that channel is full.
+    pub(super) close_signal: Arc<Notify>,
+    /// Queue that passes gossip messages received from other nodes to the CRDT replicas.
+    pub(in crate::network::node) gossip: GossipSender,
+    pub(super) published: watch::Receiver<PublishedReplicas>,
+    pub(super) clock: Arc<dyn Clock>,
+    /// True if the node has a disk for CRDT replicas. Without one, it has no replicas.
+    pub(super) has_disk: bool,
+    pub(super) format_phase: watch::Receiver<FormatPhase>,
+}
+
+/// Request to the background task that runs the CRDT replicas.
+pub(super) enum Request {
+    Write(Write),
+    Status(oneshot::Sender<Box<CrdtStatus>>),
+}
+
+/// Read-only copies of the CRDT replicas, from which client reads are served.
+///
+/// The task that owns the replicas publishes new copies after each change.
+#[derive(Clone, Debug, Default)]
+pub(in crate::network::node) struct PublishedReplicas {
+    pub replicas: BTreeMap<ReplicaKind, Replica>,
+    /// Records for each CRDT namespace whether the cluster stores it on disk or only in memory.
+    pub durability: Arc<DurabilityDecisions>,
+    /// Reason why the replicas have stopped. None while they run.
+    pub stop_reason: Option<String>,
+}
+
+impl PublishedReplicas {
+    /// Returns the durable or the volatile replica, or the reason why it cannot serve reads.
+    fn readable_replica(&self, kind: ReplicaKind) -> Result<&Replica, ReplicaRejection> {
+        let replica = self.replicas.get(&kind).ok_or(ReplicaRejection::NotJoined)?;
+        // A replica rejects reads until it has received the data of the other nodes.
+        replica.check_readable()?;
+        Ok(replica)
+    }
+}
+
+impl CrdtHandle {
+    /// Writes a value, and waits until reads on this node can see it.
+    ///
+    /// A write to the durable replica also waits until the value is on disk.
+    ///
+    /// # Errors
+    /// - `UNAVAILABLE` if the replica rejects the write, which then has no effect. `details.reason`
+    ///   gives the cause.
+    /// - `UNAVAILABLE` with outcome `unknown` if the node stops in the meantime.
+    /// - `TIMEOUT` if the timeout has passed.
+    pub async fn put(
+        &self,
+        kind: ReplicaKind,
+        key: QualifiedKey,
+        value: Encoded,
+        ttl: Option<Ttl>,
+        timeout: Duration,
+    ) -> Result<WriteResult> {
+        let deadline = Instant::now() + timeout;
+        let loses_shape = value.has_shape() && !self.has_switched_within(timeout / 2).await;
+        let value = if loses_shape { value.without_shape() } else { value };
+        self.write(kind, key, WriteAction::Put(value, ttl), time_left(deadline)).await
+    }
+
+    /// Returns true if the cluster has the newest format. Waits for a switch that is about to happen.
+    async fn has_switched_within(&self, time_limit: Duration) -> bool {
+        let mut phase = self.format_phase.clone();
+        _ = timeout(time_limit, phase.wait_for(|phase| *phase != FormatPhase::Expected)).await;
+        *self.format_phase.borrow() == FormatPhase::Switched
+    }
+
+    /// Deletes a key. The deletion is replicated even if this node's replica does not have the key.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`CrdtHandle::put`].
+    pub async fn delete(
+        &self,
+        kind: ReplicaKind,
+        key: QualifiedKey,
+        timeout: Duration,
+    ) -> Result<WriteResult> {
+        self.write(kind, key, WriteAction::Delete, timeout).await
+    }
+
+    async fn write(
+        &self,
+        kind: ReplicaKind,
+        key: QualifiedKey,
+        action: WriteAction,
+        time_limit: Duration,
+    ) -> Result<WriteResult> {
+        // Each error states whether the write had no effect (`None`) or may have had one (`Unknown`).
+        let not_executed = |error: Error| error.with_outcome(Outcome::None);
+        let maybe_executed = |error: Error| error.with_outcome(Outcome::Unknown);
+        self.check_node_has_replicas().map_err(not_executed)?;
+        let deadline = Instant::now() + time_limit;
+
+        // Queue the write for the background task that owns the replicas. The queue closes when the
+        // node stops.
+        let (result_sender, result_receiver) = oneshot::channel();
+        let request = Request::Write(Write { replica_kind: kind, key, action, result_sender });
+        match timeout(time_limit, self.requests.send(request)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(_queue_closed)) => {
+                return Err(not_executed(stopped_error(&self.published.borrow())));
+            }
+            Err(_timed_out) => {
+                let error = Error::timeout("the node is busy: its queue for writes is full");
+                return Err(not_executed(error));
+            }
+        }
+
+        // Wait for the result. Without a result, the write may or may not have been executed.
+        let Ok(received) = timeout(time_left(deadline), result_receiver).await else {
+            return Err(maybe_executed(Error::timeout("the write was not durable in time")));
+        };
+        match received {
+            Ok(Ok(written)) => Ok(written),
+            Ok(Err(rejection)) => Err(not_executed(self.explain(kind, rejection))),
+            Err(_task_stopped) => Err(maybe_executed(stopped_error(&self.published.borrow()))),
+        }
+    }
+
+    /// Converts the rejection of a write. Correct clocks do not help if the data itself is ahead.
+    fn explain(&self, kind: ReplicaKind, rejection: ReplicaRejection) -> Error {
+        let used = self.with_replica(kind, Replica::timestamp_upper_bound).unwrap_or_default();
+        let lead_ms = used.0.saturating_sub(self.wall().0);
+        match rejection {
+            ReplicaRejection::Clock(ClockRejection::Ahead { .. })
+                if lead_ms > CRDT_CLOCK_BOUND_MS_DEFAULT =>
+            {
+                let message = format!(
+                    "earlier writes are {lead_ms} ms ahead of this node's clock; if the clock is \
+                     right now, stop the node and run plimsoll repair-clock"
+                );
+                Error::unavailable(message).with_detail("reason", "clock")
+            }
+            _ => rejection_error(rejection),
+        }
+    }
+
+    /// Returns a copy of this node's durable or volatile CRDT replica, with all acknowledged
+    /// writes.
+    ///
+    /// # Errors
+    /// Fails with `UNAVAILABLE` in each of these cases:
+    /// - The replica has not received the other nodes' data yet.
+    /// - This node has been removed from the cluster.
+    /// - This node has stopped.
+    pub async fn replica(&self, kind: ReplicaKind) -> Result<Replica> {
+        self.with_replica(kind, Replica::clone)
+    }
+
+    /// Calls `read` on a CRDT replica, without copying the replica. Fails in the same cases as
+    /// [`CrdtHandle::replica`].
+    ///
+    /// `read` must be quick, because new writes cannot become visible until `read` returns.
+    pub(crate) fn with_replica<T>(
+        &self,
+        kind: ReplicaKind,
+        read: impl FnOnce(&Replica) -> T,
+    ) -> Result<T> {
+        self.check_node_has_replicas()?;
+
+        // A background task owns the replicas, and publishes copies of them after each change. We
+        // read from the latest copies, so that we don't have to wait for the task.
+        let latest_copies = self.published.borrow();
+
+        // The copies are stale once the task has stopped. It normally leaves a stop reason. If it
+        // was aborted before it could, we can still tell, because its request queue is closed.
+        let has_task_stopped = latest_copies.stop_reason.is_some() || self.requests.is_closed();
+        if has_task_stopped {
+            return Err(stopped_error(&latest_copies));
+        }
+
+        let replica = latest_copies.readable_replica(kind).map_err(rejection_error)?;
+        Ok(read(replica))
+    }
+
+    /// Checks that the caller agrees with the cluster on whether a CRDT namespace is stored on
+    /// disk.
+    ///
+    /// # Errors
+    /// Fails with `INVALID` if `kind` is durable but the namespace is volatile, or vice versa.
+    pub(crate) fn check_durability(&self, kind: ReplicaKind, namespace: &str) -> Result<()> {
+        self.published.borrow().durability.check(kind, namespace)
+    }
+
+    /// Waits until a replica can be read. Also returns if the node has stopped or has no replicas.
+    pub(crate) async fn until_readable(&self, kind: ReplicaKind) {
+        // A node without a disk runs no replicas, so the wait would never end.
+        if !self.has_disk {
+            return;
+        }
+
+        // A background task owns the replicas, and publishes copies of them on a watch channel
+        // after each change. Waiting on that channel takes a receiver of our own.
+        let mut receiver = self.published.clone();
+        let is_readable_or_stopped = |copies: &PublishedReplicas| {
+            copies.readable_replica(kind).is_ok() || copies.stop_reason.is_some()
+        };
+
+        // The wait fails if the background task is gone. We then have nothing to wait for either.
+        _ = receiver.wait_for(is_readable_or_stopped).await;
+    }
+
+    /// Returns the current wall-clock time of this node, which is used to expire keys.
+    #[must_use]
+    pub fn wall(&self) -> UnixMillis {
+        self.clock.now()
+    }
+
+    /// Returns the status of the replicas and of gossip, or None if the node has stopped.
+    pub async fn status(&self) -> Option<CrdtStatus> {
+        let (status_sender, status_receiver) = oneshot::channel();
+        self.requests.send(Request::Status(status_sender)).await.ok()?;
+        status_receiver.await.ok().map(|status| *status)
+    }
+
+    /// Stops gossip and the CRDT replicas, and waits until all of their writes have ended.
+    pub(in crate::network::node) async fn close(&self) {
+        self.close_signal.notify_one();
+        // The task drops the sender when it ends.
+        let mut published = self.published.clone();
+        while published.changed().await.is_ok() {}
+    }
+
+    /// Returns an error if the node was started without CRDT replicas.
+    fn check_node_has_replicas(&self) -> Result<()> {
+        if self.has_disk {
+            return Ok(());
+        }
+        Err(Error::invalid("this node has no CRDT replicas: it was opened without a disk for them"))
+    }
+}
+
+impl std::fmt::Debug for CrdtHandle {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("CrdtHandle")
+    }
+}
+
+/// Returns the error for a call after the node has stopped.
+fn stopped_error(published: &PublishedReplicas) -> Error {
+    let why = published.stop_reason.as_deref().unwrap_or("it was closed");
+    Error::unavailable(format!("the node has stopped: {why}"))
+}
+
+/// Converts a CRDT replica's reason for rejecting a read or write into an error for the user.
+pub(crate) fn rejection_error(rejection: ReplicaRejection) -> Error {
+    let (reason, message) = match rejection {
+        ReplicaRejection::NotJoined => {
+            ("not_joined", "the replica has not joined the other replicas yet".to_owned())
+        }
+        ReplicaRejection::Removed => {
+            ("removed", "this node was removed from the cluster".to_owned())
+        }
+        ReplicaRejection::Superseded(other_process) => {
+            let start_number = other_process.0;
+            let message = format!(
+                "another process has started as the same node, with start number {start_number}"
+            );
+            ("superseded", message)
+        }
+        ReplicaRejection::Clock(ClockRejection::Ahead { ahead_ms }) => {
+            ("clock", format!("the clocks of the cluster differ too much: by {ahead_ms} ms"))
+        }
+        // A write needs a timestamp from a clock reservation, which must first be saved to disk.
+        ReplicaRejection::Clock(ClockRejection::Unreserved) => {
+            ("clock", "the clock reservation is not durable yet".to_owned())
+        }
+        ReplicaRejection::Tombstones => {
+            let message =
+                "the replica has reached its limit of deleted keys, so it accepts no new keys";
+            ("tombstones", message.to_owned())
+        }
+    };
+    Error::unavailable(message).with_detail("reason", reason)
+}
