@@ -1,12 +1,16 @@
-# Helpers for benches/cluster.sh and benches/million.sh: three servers each of Plimsoll, etcd and NATS, on
+# Helpers for benches/cluster.sh: three servers each of Plimsoll, etcd and NATS, on
 # free ports of the loopback, with their data in one temporary folder. It is sourced, not run.
 #
 # The caller must be in the repository root and have set -euo pipefail. On exit every
 # server that was started here is stopped, by its process id, and the folder is removed.
 
-run_prefix=()
 pids=()
 folder=""
+
+fail() {
+    echo "$1" >&2
+    exit 2
+}
 
 # Makes the folder of the run, in $TMPDIR: on the disk that is measured.
 make_folder() {
@@ -18,12 +22,19 @@ make_folder() {
 }
 
 clean() {
-    local status=$? pid
+    local status=$?
     trap '' HUP INT TERM
     if [ "$status" -ne 0 ]; then
         echo "failed with $status; the ends of what the servers said:" >&2
         tail -n 3 "$folder"/*/*.log >&2 2>/dev/null || true
     fi
+    stop_all
+    rm -rf "$folder"
+    exit "$status"
+}
+
+stop_all() {
+    local pid
     for pid in "${pids[@]}"; do kill -TERM "$pid" 2>/dev/null || true; done
     for _ in $(seq 50); do
         is_any_alive || break
@@ -31,8 +42,7 @@ clean() {
     done
     for pid in "${pids[@]}"; do kill -KILL "$pid" 2>/dev/null || true; done
     wait 2>/dev/null || true
-    rm -rf "$folder"
-    exit "$status"
+    pids=()
 }
 
 is_any_alive() {
@@ -76,34 +86,70 @@ free_ports() {
     next_base=$((base + count))
 }
 
-build() {
-    echo "building plimsoll and the load generator (release)" >&2
-    cargo build --quiet --release --bin plimsoll
-    cargo build --quiet --release --manifest-path benches/peers/Cargo.toml --target-dir target
-    plimsoll=$PWD/target/release/plimsoll
-    peers=$PWD/target/release/plimsoll-peers
+# Unpacks etcd and NATS from sid, through this system's Debian mirror. The state of the system's apt
+# stays as it is.
+install_peers() {
+    local mirror package apt=(apt-get -qq -o "Dir::Etc::sourcelist=$folder/apt/sid.list" -o Dir::Etc::sourceparts=-
+        -o "Dir::State::lists=$folder/apt" -o "Dir::Cache=$folder/apt" -o APT::Get::List-Cleanup=false)
+    mirror=$(apt-get indextargets --format "\$(REPO_URI)" 'Label: Debian' | sed -n 1p)
+    [ -n "$mirror" ] || fail "--install: apt knows no Debian mirror; run apt-get update, or put etcd and nats-server on the PATH"
+    mkdir -p "$folder/apt/partial" target/peers
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg target=Packages] $mirror sid main" >"$folder/apt/sid.list"
+    (cd "$folder/apt" && "${apt[@]}" update && "${apt[@]}" download etcd-server/sid nats-server/sid) >&2
+    for package in "$folder"/apt/*.deb; do dpkg -x "$package" target/peers; done
 }
+
+# Builds the programs that the caller has not given, sets $peers and $binaries, and prints the versions.
+build() {
+    local commit tree
+    [ -n "$plimsoll" ] || cargo build --release --bin plimsoll --target-dir target
+    [ -n "$peers" ] || cargo build --release --manifest-path benches/peers/Cargo.toml --target-dir target
+    peers=${peers:-target/release/plimsoll-peers}
+    binaries=([plimsoll]=${plimsoll:-target/release/plimsoll} [baseline]=$baseline)
+    echo "- plimsoll: $("${binaries[plimsoll]}" --version), ${plimsoll:-$(git describe --always --dirty 2>/dev/null || echo 'no commit known')}"
+    [ -n "$baseline" ] || return 0
+    if [ ! -f "$baseline" ]; then
+        commit=$(git rev-parse --quiet --verify "$baseline^{commit}") || fail "--baseline: $baseline is neither a file nor a commit"
+        tree=target/baseline/$commit
+        mkdir -p "$tree"
+        git archive "$commit" | tar -x -C "$tree"
+        (cd "$tree" && cargo build --release --bin plimsoll --target-dir target)
+        binaries[baseline]=$tree/target/release/plimsoll
+    fi
+    echo "- baseline: $("${binaries[baseline]}" --version), ${commit:-$baseline}"
+}
+
+# Runs the load generator. It stops by itself; the limit is for a server that hangs.
+generate() { timeout --foreground 3600 "${run_prefix[@]}" "$peers" "$@" --secret-file "$folder/secret"; }
+
+record() { tee -a "$folder/measurements" >&2; }
 
 # Each of these sets a list HOST:PORT=PID,... as the load generator takes it.
 
+# Starts an empty cluster of system $1: plimsoll or baseline.
 start_plimsoll() {
-    local number port
+    local number
     free_ports 30
     plimsoll_base=$base
-    "$plimsoll" init "$folder/plimsoll" --nodes 3 --base-port "$base" >/dev/null
-    secret=$folder/plimsoll/secret
+    rm -rf "${folder:?}/$1"
+    "${binaries[$1]}" init "$folder/$1" --nodes 3 --base-port "$base" >/dev/null
+    # All clusters share the first secret, and gRPC serves the keyspace of the native clients.
+    [ -f "$folder/secret" ] || cp "$folder/$1/secret" "$folder/secret"
+    cp "$folder/secret" "$folder/$1/secret"
+    sed -i 's/: deployments$/: bench/' "$folder/$1"/n?/plimsoll.yaml
     plimsoll_servers="" plimsoll_addresses="" plimsoll_pids=()
-    for number in 1 2 3; do start_plimsoll_node "$number"; done
     for number in 1 2 3; do
-        port=$((plimsoll_base + (number - 1) * 10 + 1))
-        plimsoll_addresses+=${plimsoll_addresses:+,}127.0.0.1:$port
-        plimsoll_servers+=${plimsoll_servers:+,}127.0.0.1:$port=${plimsoll_pids[number]}
+        start_plimsoll_node "$1" "$number"
+        plimsoll_addresses+=${plimsoll_addresses:+,}$address
+        plimsoll_servers+=${plimsoll_servers:+,}$address=$started
     done
 }
 
+# Starts node $2 of system $1; its client address is in $address.
 start_plimsoll_node() {
-    start "$folder/plimsoll/n$1.log" "$plimsoll" node --config "$folder/plimsoll/n$1/plimsoll.yaml"
-    plimsoll_pids[$1]=$started
+    start "$folder/$1/n$2.log" "${binaries[$1]}" node --config "$folder/$1/n$2/plimsoll.yaml"
+    plimsoll_pids[$2]=$started
+    address=127.0.0.1:$((plimsoll_base + ($2 - 1) * 10 + 1))
 }
 
 start_etcd() {
@@ -141,7 +187,7 @@ start_nats() {
 server_name: n$number
 host: 127.0.0.1
 port: $port
-jetstream { store_dir: "$folder/nats/n$number" }
+jetstream { store_dir: "$folder/nats/n$number", sync_interval: always }
 cluster { name: bench, host: 127.0.0.1, port: $((port + 1)), routes: [$routes] }
 CONFIGURATION
         start "$folder/nats/n$number.log" nats-server --config "$folder/nats/n$number.conf"
@@ -154,6 +200,6 @@ print_machine() {
     local model filesystem
     filesystem=$(df --output=fstype "$folder" | tail -n 1)
     model=$(sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -n 1)
-    echo "machine: $(nproc) processors${model:+ ($model)}, load $(cut -d ' ' -f 1 /proc/loadavg) before the run;" \
+    echo "- machine: $(nproc) processors${model:+ ($model)}, load $(cut -d ' ' -f 1 /proc/loadavg) before the run;" \
         "data on $filesystem"
 }

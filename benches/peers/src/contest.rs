@@ -1,4 +1,4 @@
-//! Runs the comparison: chooses the operations, the numbers of clients, the connections and the order.
+//! Runs the comparison: chooses the connections and the order, and prints each measurement as JSON.
 //!
 //! Every round measures every operation on every system, one system after the other. Each round
 //! begins with a different system, so that a temporary disturbance of the machine affects all of
@@ -8,17 +8,17 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::ContestArgs;
-use crate::load::{Load, Measured, Operation, fill};
+use crate::load::{Load, Measured, Operation, Work, fill};
 use crate::machine::{Machine, processor_time};
-use crate::report::{Report, Row};
 use crate::systems::{Cluster, Link, System};
 
 /// Connections that the clients of a system use.
 #[derive(Clone, Copy, Debug)]
-pub struct Wiring {
+struct Wiring {
     connections: usize,
     /// True if the connections go to all servers in turn, false if all go to the leader.
     spread: bool,
@@ -34,105 +34,113 @@ impl fmt::Display for Wiring {
 /// Measured system with its connections.
 struct Contender {
     cluster: Cluster,
-    /// Connections to the leader.
-    to_leader: Vec<Link>,
-    /// Connections to all servers in turn.
-    to_all: Vec<Link>,
-    /// Fastest connections for writes.
-    writes: Wiring,
-    /// Fastest connections for reads.
-    reads: Wiring,
+    leader: usize,
+    /// Open connections, by whether they use gRPC and whether they are spread.
+    links: BTreeMap<(bool, bool), Vec<Link>>,
+    /// Fastest connections, by whether they use gRPC and whether they write.
+    fastest: BTreeMap<(bool, bool), Wiring>,
 }
 
-/// Runs all measurements and prints the results.
+/// Runs all measurements.
 pub async fn run(args: &ContestArgs, clusters: Vec<Cluster>) -> Result<(), String> {
     let mut contenders = Vec::new();
     for cluster in clusters {
         contenders.push(Contender::new(cluster, args.keys).await?);
     }
-    let most = args.clients.iter().copied().max().ok_or("no number of clients is given")?;
     let time = Duration::from_millis(args.milliseconds);
-    for contender in &mut contenders {
-        contender.wire(most, args.keys, time.min(TRIAL_TIME)).await?;
-    }
-    let mut report = Report::default();
     for round in 1..=args.rounds {
-        let machine = Machine::measure(&args.folder)?;
-        report.machine(round, machine);
-        for operation in [Operation::Put, Operation::Cas, Operation::Get, Operation::List] {
-            for &clients in &args.clients {
-                let load = Load { operation, clients, keys: args.keys, time };
-                let count = contenders.len();
-                for place in 0..count {
-                    let contender = &contenders[(place + round as usize) % count];
-                    if contender.cluster.system.leaves_out(load) {
-                        continue;
-                    }
-                    settle(&contenders).await?;
-                    let (wiring, measured) = contender.measure(load).await?;
-                    let system = contender.cluster.system;
-                    report.row(Row { round, system, operation, clients, wiring, measured });
+        settle(&contenders).await?;
+        let Machine { fdatasync_us: sync, round_trip_us: trip } = Machine::measure(&args.folder)?;
+        println!("{}", json!({ "round": round, "fdatasync_us": sync, "round_trip_us": trip }));
+        for &work in &args.rows {
+            let load = Load { work, keys: args.keys, time };
+            for place in 0..contenders.len() {
+                let system = contenders[place].cluster.system;
+                if system.leaves_out(work) {
+                    continue;
                 }
+                let failed = |why| format!("{system}: {work}: {why}");
+                let wiring = match args.connections {
+                    Some(connections) => Wiring { connections: connections.into(), spread: false },
+                    None => contenders[place].wire(load).await.map_err(failed)?,
+                };
+                let wiring = Wiring { connections: wiring.connections.min(work.clients), ..wiring };
+                settle(&contenders).await?;
+                let of = contenders[place].measure(load, wiring).await.map_err(failed)?;
+                let rounded = |figure: f64| (figure * 10.0).round() / 10.0;
+                let line = json!({
+                    "round": round, "system": system.to_string(), "work": work.to_string(),
+                    "connections": wiring.to_string(), "per_second": of.per_second.round(),
+                    "p50_us": rounded(of.p50_us), "p99_us": rounded(of.p99_us),
+                    "max_us": rounded(of.max_us), "server_cpu_us": rounded(of.server_cpu_us),
+                    "client_cpu_us": rounded(of.client_cpu_us), "failures": of.failures,
+                    "last_failure": of.last_failure, "watch_failure": of.watch_failure,
+                });
+                println!("{line}");
             }
         }
+        contenders.rotate_left(1);
     }
-    report.print();
     Ok(())
 }
 
 impl Contender {
-    /// Waits until a cluster is ready, connects to it and fills it.
+    /// Waits until a cluster is ready, and fills it.
     async fn new(cluster: Cluster, keys: u64) -> Result<Self, String> {
-        let leader = cluster.ready().await?;
-        let (mut to_leader, mut to_all) = (Vec::new(), Vec::new());
-        for number in 0..CONNECTIONS {
-            to_leader.push(cluster.connect(leader).await?);
-            to_all.push(cluster.connect(number % cluster.servers.len()).await?);
-        }
+        let (system, leader) = (cluster.system, cluster.ready().await?);
+        let mut contender =
+            Self { cluster, leader, links: BTreeMap::new(), fastest: BTreeMap::new() };
+        let links =
+            contender.links(false, Wiring { connections: CONNECTIONS, spread: false }).await?;
         let began = Instant::now();
-        fill(&to_leader, keys).await.map_err(|why| format!("{}: {why}", cluster.system))?;
-        let took = began.elapsed().as_secs_f64();
-        eprintln!("{}: {keys} keys written in {took:.1} s", cluster.system);
-        let one = Wiring { connections: 1, spread: false };
-        Ok(Self { cluster, to_leader, to_all, writes: one, reads: one })
+        fill(&links, keys).await.map_err(|why| format!("{system}: {why}"))?;
+        eprintln!("{system}: {keys} keys written in {:.1?}", began.elapsed());
+        Ok(contender)
     }
 
-    /// Tries several sets of connections and keeps the one with the highest throughput.
-    async fn wire(&mut self, clients: usize, keys: u64, time: Duration) -> Result<(), String> {
-        for operation in [Operation::Put, Operation::Get] {
-            let mut tried = BTreeMap::new();
-            for wiring in WIRINGS {
-                let load = Load { operation, clients, keys, time };
-                let measured = load.run(&self.cluster, &self.links(wiring, clients)).await?;
-                let rate = measured.per_second as u64;
-                eprintln!("{}: {operation}, connections: {wiring}: {rate}/s", self.cluster.system);
-                tried.insert(rate, wiring);
-            }
-            let Some((_, best)) = tried.last_key_value() else { continue };
-            match operation {
-                Operation::Put => self.writes = *best,
-                _ => self.reads = *best,
+    /// Returns the fastest connections for a load. The first load of its kind tries several sets.
+    async fn wire(&mut self, load: Load) -> Result<Wiring, String> {
+        if load.work.clients == 1 {
+            return Ok(WIRINGS[0]);
+        }
+        let writes = matches!(load.work.operation, Operation::Put | Operation::Cas);
+        if let Some(wiring) = self.fastest.get(&(load.work.grpc, writes)) {
+            return Ok(*wiring);
+        }
+        let operation = if writes { Operation::Put } else { Operation::Get };
+        let work = Work { operation, watches: 0, ..load.work };
+        let trial = Load { work, time: load.time.min(TRIAL_TIME), ..load };
+        let (mut best, mut best_rate) = (WIRINGS[0], 0.0);
+        for wiring in WIRINGS {
+            let rate = self.measure(trial, wiring).await?.per_second;
+            eprintln!("{}: {work}, connections: {wiring}: {rate:.0}/s", self.cluster.system);
+            if rate > best_rate {
+                (best, best_rate) = (wiring, rate);
             }
         }
-        Ok(())
+        self.fastest.insert((work.grpc, writes), best);
+        Ok(best)
     }
 
-    /// Measures a load over the fastest connections. A single client uses one connection to the leader.
-    async fn measure(&self, load: Load) -> Result<(Wiring, Measured), String> {
-        let wiring = match load.operation {
-            _ if load.clients == 1 => Wiring { connections: 1, spread: false },
-            Operation::Put | Operation::Cas => self.writes,
-            Operation::Get | Operation::List => self.reads,
-        };
-        let links = self.links(wiring, load.clients);
-        let measured = load.run(&self.cluster, &links).await;
-        let measured = measured.map_err(|why| format!("{}: {why}", self.cluster.system))?;
-        Ok((Wiring { connections: links.len(), ..wiring }, measured))
+    async fn measure(&mut self, load: Load, wiring: Wiring) -> Result<Measured, String> {
+        let links = self.links(load.work.grpc, wiring).await?;
+        // The gRPC client does not reconnect, so it keeps no idle connections.
+        self.links.retain(|(grpc, _), _| !grpc);
+        load.run(&self.cluster, &links).await
     }
 
-    fn links(&self, wiring: Wiring, clients: usize) -> Vec<Link> {
-        let links = if wiring.spread { &self.to_all } else { &self.to_leader };
-        links[..wiring.connections.min(clients)].to_vec()
+    async fn links(&mut self, grpc: bool, wiring: Wiring) -> Result<Vec<Link>, String> {
+        let cluster = &self.cluster;
+        let links = self.links.entry((grpc, wiring.spread)).or_default();
+        for number in links.len()..wiring.connections {
+            let place = if wiring.spread { number % cluster.servers.len() } else { self.leader };
+            links.push(if grpc {
+                cluster.connect_grpc(place).await?
+            } else {
+                cluster.connect(place).await?
+            });
+        }
+        Ok(links[..wiring.connections].to_vec())
     }
 }
 
@@ -151,24 +159,13 @@ async fn settle(contenders: &[Contender]) -> Result<(), String> {
 }
 
 impl System {
-    /// Returns true if a load is not measured on this system. NATS 2.9 scans all keys for a list.
-    /// With many clients, the requests queue up, and the server still works on them long after the
-    /// clients have left.
-    fn leaves_out(self, load: Load) -> bool {
-        self == Self::Nats && load.operation == Operation::List && load.clients > 16
-    }
-
-    /// Returns the reason why the system's guarantees are weaker than the aims require, or None if
-    /// they are not.
-    pub const fn caveat(self) -> Option<&'static str> {
-        match self {
-            Self::Plimsoll | Self::Etcd => None,
-            Self::Nats => Some(
-                "not the same promises: NATS 2.9 answers a write before it is on any disk (it syncs every two \
-                 minutes, and has no option to sync each write), and its get is answered by any replica, \
-                 which may be behind; neither is compared with an aim",
-            ),
-        }
+    /// Returns true if a row is not measured on this system.
+    ///
+    /// NATS has no gRPC. Its bucket keeps one value for each key, so a watch may skip puts. Lists
+    /// from many clients queue up, and the server still works on them long after the clients have left.
+    fn leaves_out(self, work: Work) -> bool {
+        let many_lists = work.operation == Operation::List && work.clients > 16;
+        self == Self::Nats && (work.grpc || work.watches > 0 || many_lists)
     }
 }
 
@@ -180,7 +177,7 @@ const WIRINGS: [Wiring; 4] = [
     Wiring { connections: 9, spread: true },
 ];
 /// Maximum number of connections in a set.
-const CONNECTIONS: usize = 32;
+pub const CONNECTIONS: usize = 32;
 /// Maximum duration of each trial.
 const TRIAL_TIME: Duration = Duration::from_millis(700);
 /// Time for which the servers must be idle before each measurement. The wait ends after

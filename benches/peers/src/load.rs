@@ -1,9 +1,11 @@
 //! Runs clients that each have one operation in progress, and measures their operations.
 //!
 //! After a warm-up, the measured period begins. An operation counts if its response arrives within
-//! this period. The processor time is read at the start and the end of the same period.
+//! this period. The processor time is read at the start and the end of the same period. Latencies
+//! include later responses too, so that a stall at the end of the period shows.
 
 use std::fmt;
+use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::machine::processor_time;
 use crate::systems::{Cluster, Link, PAGE_KEYS, Revision, key, own_key};
+use crate::watches::{WATCHED_KEYS, Watches};
 
 /// Operation that the clients repeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,22 +30,61 @@ pub enum Operation {
     List,
 }
 
-impl fmt::Display for Operation {
+/// Row of the table, written as `[grpc-]OPERATION CLIENTS[+WATCHES]` without the space.
+#[derive(Clone, Copy, Debug)]
+pub struct Work {
+    pub operation: Operation,
+    pub clients: usize,
+    /// Number of open watches: 0, 1 or 100.
+    pub watches: u64,
+    pub grpc: bool,
+}
+
+impl FromStr for Work {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (text, watches) = text.split_once('+').unwrap_or((text, "0"));
+        let name = text.trim_end_matches(char::is_numeric);
+        let (operation, watches) = match (name, watches) {
+            ("put" | "grpc-put", "0") => (Operation::Put, 0),
+            ("put", "1") => (Operation::Put, 1),
+            ("put", "100") => (Operation::Put, 100),
+            ("cas", "0") => (Operation::Cas, 0),
+            ("get" | "grpc-get", "0") => (Operation::Get, 0),
+            ("list", "0") => (Operation::List, 0),
+            _ => return Err("unknown row; see benches/cluster.sh --help"),
+        };
+        let Ok(clients @ 1..) = text[name.len()..].parse() else {
+            return Err("no clients; write their number as in put256");
+        };
+        Ok(Self { operation, clients, watches, grpc: name.starts_with("grpc-") })
+    }
+}
+
+impl fmt::Display for Work {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Put => "put",
-            Self::Cas => "cas",
-            Self::Get => "get",
-            Self::List => "list",
-        })
+        let operation = match self.operation {
+            Operation::Put => "put",
+            Operation::Cas => "conditional put",
+            Operation::Get => "get",
+            Operation::List => "list 100 keys",
+        };
+        let protocol = if self.grpc { "gRPC " } else { "" };
+        let plural = if self.clients == 1 { "" } else { "s" };
+        write!(f, "{protocol}{operation}, {} client{plural}", self.clients)?;
+        match self.watches {
+            0 => Ok(()),
+            1 => write!(f, ", 1 watch"),
+            watches => write!(f, ", {watches} watches"),
+        }
     }
 }
 
 /// Parameters of a measurement.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
-    pub operation: Operation,
-    pub clients: usize,
+    pub work: Work,
     pub keys: u64,
     pub time: Duration,
 }
@@ -60,6 +102,7 @@ pub struct Measured {
     pub client_cpu_us: f64,
     pub failures: usize,
     pub last_failure: Option<String>,
+    pub watch_failure: Option<String>,
 }
 
 /// Results of a client: the time and the latency of each response, and the failures.
@@ -72,9 +115,13 @@ struct Seen {
 
 impl Load {
     /// Runs the clients against a cluster. The connections are assigned to the clients in turn.
-    pub async fn run(self, cluster: &Cluster, links: &[Link]) -> Result<Measured, String> {
+    pub async fn run(mut self, cluster: &Cluster, links: &[Link]) -> Result<Measured, String> {
         let value = value();
         let revisions = self.prepare(links, &value).await?;
+        if self.work.watches > 1 {
+            self.keys = WATCHED_KEYS;
+        }
+        let watches = Watches::open(links, self.work.watches).await?;
         let from = Instant::now() + WARM_UP;
         let until = from + self.time;
         let mut clients = JoinSet::new();
@@ -100,17 +147,18 @@ impl Load {
         // Each client that has not returned in time has one operation without a response.
         all.failures += clients.len();
         clients.shutdown().await;
-        all.answered.retain(|(at, _)| (from..until).contains(at));
-        Ok(all.measured(self.time, servers, client))
+        let watch_failure = watches.check(all.answered.len(), all.failures).await.err();
+        all.answered.retain(|(at, _)| *at >= from);
+        Ok(Measured { watch_failure, ..all.measured(until, self.time, servers, client) })
     }
 
     /// Returns the initial revision of each client's own key, for conditional writes.
     async fn prepare(self, links: &[Link], value: &Bytes) -> Result<Vec<Option<Revision>>, String> {
         let mut writes = JoinSet::new();
-        for client in 0..self.clients {
+        for client in 0..self.work.clients {
             let (link, value) = (links[client % links.len()].clone(), value.clone());
             writes.spawn(async move {
-                if self.operation != Operation::Cas {
+                if self.work.operation != Operation::Cas {
                     return Ok((client, None));
                 }
                 let written = link.update(&own_key(client), &value, None).await;
@@ -157,7 +205,7 @@ impl Client {
     }
 
     async fn once(&mut self, load: Load, number: u64) -> Result<(), String> {
-        match load.operation {
+        match load.work.operation {
             Operation::Put => self.link.put(&key(number), &self.value).await,
             Operation::Cas => {
                 let revision = self.revision.take();
@@ -178,12 +226,18 @@ impl Client {
 }
 
 impl Seen {
-    fn measured(self, time: Duration, servers: Duration, client: Duration) -> Measured {
+    fn measured(
+        self,
+        until: Instant,
+        time: Duration,
+        servers: Duration,
+        client: Duration,
+    ) -> Measured {
         let mut latencies: Vec<_> = self.answered.iter().map(|(_, took)| *took).collect();
         latencies.sort_unstable();
-        let count = latencies.len();
+        let count = self.answered.iter().filter(|(at, _)| *at < until).count();
         let quantile = |of_1000: usize| {
-            let place = (count * of_1000 / 1_000).min(count.saturating_sub(1));
+            let place = (latencies.len() * of_1000 / 1_000).min(latencies.len().saturating_sub(1));
             latencies.get(place).map_or(f64::NAN, |took| took.as_secs_f64() * 1e6)
         };
         let each = |time: Duration| time.as_secs_f64() * 1e6 / count as f64;
@@ -196,6 +250,7 @@ impl Seen {
             client_cpu_us: each(client),
             failures: self.failures,
             last_failure: self.last_failure,
+            watch_failure: None,
         }
     }
 }

@@ -14,6 +14,7 @@ mod machine;
 mod million;
 mod report;
 mod systems;
+mod watches;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -21,6 +22,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
+use load::Work;
 use systems::{Cluster, Server, System};
 
 #[derive(Parser)]
@@ -36,29 +38,34 @@ enum Command {
     /// Fill a Plimsoll cluster, and print the throughput and the longest pause between writes
     Fill(FillArgs),
     /// Wait until a linearizable read from Plimsoll succeeds, and print the time
-    FirstRead(PlimsollArgs),
+    FirstRead(ClusterArgs),
+    /// Print the table for the measurements on stdin
+    Report,
 }
 
 #[derive(Args)]
-struct PlimsollArgs {
+struct ClusterArgs {
     /// Plimsoll nodes as HOST:PORT=PID, separated by commas; PORT is the client port
     #[arg(long, value_delimiter = ',')]
     plimsoll: Vec<Server>,
-    /// File with the secret of the Plimsoll cluster
-    #[arg(long)]
-    secret_file: Option<PathBuf>,
-}
-
-#[derive(Args)]
-struct ContestArgs {
-    #[command(flatten)]
-    plimsoll: PlimsollArgs,
+    /// Nodes of another build of Plimsoll, in the same format
+    #[arg(long, value_delimiter = ',')]
+    baseline: Vec<Server>,
     /// etcd nodes, in the same format
     #[arg(long, value_delimiter = ',')]
     etcd: Vec<Server>,
     /// NATS servers, in the same format
     #[arg(long, value_delimiter = ',')]
     nats: Vec<Server>,
+    /// File with the secret of the Plimsoll clusters
+    #[arg(long)]
+    secret_file: PathBuf,
+}
+
+#[derive(Args)]
+struct ContestArgs {
+    #[command(flatten)]
+    clusters: ClusterArgs,
     /// Folder on the servers' disk, used to measure fdatasync
     #[arg(long)]
     folder: PathBuf,
@@ -67,28 +74,46 @@ struct ContestArgs {
     /// Duration of each measurement in milliseconds
     #[arg(long, default_value_t = 2_000)]
     milliseconds: u64,
-    #[arg(long, default_value_t = 100_000)]
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(100..))]
     keys: u64,
-    #[arg(long, value_delimiter = ',', default_value = "1,16,64,256")]
-    clients: Vec<usize>,
+    /// Number of connections to the leader; by default, the fastest of several trials
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=contest::CONNECTIONS as i64))]
+    connections: Option<u8>,
+    /// Rows to measure, such as put256, grpc-get1, or put256+100 with 100 open watches
+    rows: Vec<Work>,
 }
 
 #[derive(Args)]
 struct FillArgs {
     #[command(flatten)]
-    plimsoll: PlimsollArgs,
+    clusters: ClusterArgs,
     #[arg(long, default_value_t = 1_000_000)]
     keys: u64,
     #[arg(long, default_value_t = 256)]
     clients: u64,
 }
 
-impl PlimsollArgs {
-    fn cluster(&self) -> Result<Cluster, String> {
-        let file = self.secret_file.as_ref().ok_or("--secret-file is needed for Plimsoll")?;
-        let secret = plimsoll::transport::Secret::from_file(file);
+impl ClusterArgs {
+    /// Returns the given clusters: at least one.
+    fn all(&self) -> Result<Vec<Cluster>, String> {
+        let secret = plimsoll::transport::Secret::from_file(&self.secret_file);
         let secret = secret.map_err(|error| error.to_string())?;
-        Ok(Cluster::new(System::Plimsoll, self.plimsoll.clone(), Some(secret)))
+        let given = [
+            (System::Plimsoll, &self.plimsoll),
+            (System::Baseline, &self.baseline),
+            (System::Etcd, &self.etcd),
+            (System::Nats, &self.nats),
+        ];
+        let mut clusters = Vec::from(given.map(|(system, servers)| Cluster {
+            system,
+            servers: servers.clone(),
+            secret: secret.clone(),
+        }));
+        clusters.retain(|cluster| !cluster.servers.is_empty());
+        if clusters.is_empty() {
+            return Err("no servers; set --plimsoll".to_owned());
+        }
+        Ok(clusters)
     }
 }
 
@@ -112,14 +137,9 @@ fn main() -> ExitCode {
 
 async fn run(command: Command) -> Result<(), String> {
     match command {
-        Command::Contest(args) => {
-            let mut clusters = vec![args.plimsoll.cluster()?];
-            clusters.push(Cluster::new(System::Etcd, args.etcd.clone(), None));
-            clusters.push(Cluster::new(System::Nats, args.nats.clone(), None));
-            clusters.retain(|cluster| !cluster.servers.is_empty());
-            contest::run(&args, clusters).await
-        }
-        Command::Fill(args) => million::fill(&args, &args.plimsoll.cluster()?).await,
-        Command::FirstRead(args) => million::first_read(&args.cluster()?).await,
+        Command::Contest(args) => contest::run(&args, args.clusters.all()?).await,
+        Command::Fill(args) => million::fill(&args, &args.clusters.all()?[0]).await,
+        Command::FirstRead(args) => million::first_read(&args.all()?[0]).await,
+        Command::Report => report::print(),
     }
 }

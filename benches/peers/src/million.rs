@@ -51,6 +51,7 @@ pub async fn fill(args: &FillArgs, cluster: &Cluster) -> Result<(), String> {
     let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     let seconds = progress.began.elapsed().as_secs_f64();
     let line = json!({
+        "round": 1, "system": cluster.system.to_string(), "work": format!("{} keys", args.keys),
         "keys": args.keys, "clients": args.clients, "seconds": (seconds * 10.0).round() / 10.0,
         "per_second": (args.keys as f64 / seconds).round(), "failures": get(&progress.failures),
         "stall_ms": get(&progress.stall_us) / 1_000, "slowest_ms": get(&progress.slowest_us) / 1_000,

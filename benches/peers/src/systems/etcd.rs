@@ -3,8 +3,9 @@
 //! The client uses no TLS and no authentication, because the server is started without them. Every
 //! Range request is linearizable, which is etcd's default.
 
-use bytes::{BufMut as _, Bytes, BytesMut};
-use h2::client::SendRequest;
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use h2::client::{ResponseFuture, SendRequest};
+use h2::{RecvStream, SendStream};
 use http::Request;
 use prost::Message;
 use tokio::net::TcpStream;
@@ -75,30 +76,40 @@ impl Link {
     }
 
     pub async fn list(&self, prefix: &str, limit: usize) -> Result<usize, String> {
-        let mut end = prefix.as_bytes().to_vec();
-        // The prefix ends with a dot, so its last byte can be incremented.
-        if let Some(last) = end.last_mut() {
-            *last += 1;
-        }
-        let key = Bytes::copy_from_slice(prefix.as_bytes());
-        let range = RangeRequest { key, range_end: end.into(), limit: limit as i64 };
+        let range = RangeRequest { limit: limit as i64, ..range(prefix) };
         let found: RangeResponse = self.call("/etcdserverpb.KV/Range", &range).await?;
         Ok(found.kvs.len())
     }
 
-    /// Sends a unary gRPC request and returns the response.
-    async fn call<Q: Message, A: Message + Default>(
-        &self,
-        path: &str,
-        request: &Q,
-    ) -> Result<A, String> {
+    pub async fn watch(&self, prefix: &str) -> Result<Watch, String> {
+        let (response, mut requests) = self.start("/etcdserverpb.Watch/Watch").await?;
+        requests
+            .send_data(frame(&WatchRequest { create: Some(range(prefix)) }), false)
+            .map_err(words)?;
+        let responses = response.await.map_err(words)?.into_body();
+        let mut watch = Watch { _requests: requests, responses, input: BytesMut::new() };
+        // The first response confirms the watch.
+        watch.next().await?;
+        Ok(watch)
+    }
+
+    async fn start(&self, path: &str) -> Result<(ResponseFuture, SendStream<Bytes>), String> {
         let head = Request::post(format!("http://{}{path}", self.authority))
             .header("content-type", "application/grpc")
             .header("te", "trailers")
             .body(())
             .map_err(words)?;
         let mut requests = self.requests.clone().ready().await.map_err(words)?;
-        let (response, mut body) = requests.send_request(head, false).map_err(words)?;
+        requests.send_request(head, false).map_err(words)
+    }
+
+    /// Sends a unary gRPC request and returns the response.
+    pub async fn call<Q: Message, A: Message + Default>(
+        &self,
+        path: &str,
+        request: &Q,
+    ) -> Result<A, String> {
+        let (response, mut body) = self.start(path).await?;
         body.send_data(frame(request), true).map_err(words)?;
         let (head, mut body) = response.await.map_err(words)?.into_parts();
         let mut bytes = BytesMut::new();
@@ -119,6 +130,41 @@ impl Link {
         A::decode(message.get(HEAD_BYTES..).map_or(Bytes::new(), |text| message.slice_ref(text)))
             .map_err(words)
     }
+}
+
+/// Stream with one watch.
+pub struct Watch {
+    _requests: SendStream<Bytes>,
+    responses: RecvStream,
+    input: BytesMut,
+}
+
+impl Watch {
+    /// Waits for the next response and returns its number of events.
+    pub async fn next(&mut self) -> Result<usize, String> {
+        loop {
+            let end = self
+                .input
+                .get(1..HEAD_BYTES)
+                .map(|mut length| HEAD_BYTES + length.get_u32() as usize);
+            if let Some(end) = end.filter(|end| *end <= self.input.len()) {
+                let message = self.input.split_to(end).freeze().slice(HEAD_BYTES..);
+                return Ok(WatchResponse::decode(message).map_err(words)?.events.len());
+            }
+            let chunk = self.responses.data().await.ok_or("the watch has ended")?.map_err(words)?;
+            self.responses.flow_control().release_capacity(chunk.len()).map_err(words)?;
+            self.input.extend_from_slice(&chunk);
+        }
+    }
+}
+
+fn range(prefix: &str) -> RangeRequest {
+    let mut end = prefix.as_bytes().to_vec();
+    // The prefix is ASCII, so its last byte can be incremented.
+    if let Some(last) = end.last_mut() {
+        *last += 1;
+    }
+    RangeRequest { key: Bytes::copy_from_slice(prefix.as_bytes()), range_end: end.into(), limit: 0 }
 }
 
 /// Encodes a message for gRPC: uncompressed, with its length in front.
@@ -234,4 +280,17 @@ struct TxnResponse {
     header: Option<ResponseHeader>,
     #[prost(bool, tag = "2")]
     succeeded: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct WatchRequest {
+    /// A `WatchCreateRequest`, whose first two fields are those of a range.
+    #[prost(message, optional, tag = "1")]
+    create: Option<RangeRequest>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct WatchResponse {
+    #[prost(bytes = "bytes", repeated, tag = "11")]
+    events: Vec<Bytes>,
 }

@@ -5,10 +5,12 @@
 //! client, the one of the crate, retries writes itself.
 
 mod etcd;
+mod grpc;
 mod nats;
 mod plimsoll;
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -21,6 +23,8 @@ use tokio::time::{Instant, sleep, timeout};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum System {
     Plimsoll,
+    /// Another build of Plimsoll.
+    Baseline,
     Etcd,
     Nats,
 }
@@ -29,6 +33,7 @@ impl fmt::Display for System {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Plimsoll => "plimsoll",
+            Self::Baseline => "baseline",
             Self::Etcd => "etcd",
             Self::Nats => "nats",
         })
@@ -57,7 +62,7 @@ impl FromStr for Server {
 pub struct Cluster {
     pub system: System,
     pub servers: Vec<Server>,
-    secret: Option<Secret>,
+    pub secret: Secret,
 }
 
 /// Connection to a server. All clones share it.
@@ -66,6 +71,26 @@ pub enum Link {
     Plimsoll(plimsoll::Link),
     Etcd(etcd::Link),
     Nats(nats::Link),
+    Grpc(grpc::Link),
+}
+
+/// Open watch of a prefix.
+pub enum Watch {
+    Plimsoll(::plimsoll::store::Watch),
+    Etcd(etcd::Watch),
+}
+
+impl Watch {
+    /// Waits for the next events and returns their number.
+    pub async fn next(&mut self) -> Result<usize, String> {
+        match self {
+            Self::Plimsoll(watch) => {
+                let change = watch.next(None).await.map_err(|error| error.to_string())?;
+                Ok(change.ok_or("the watch has ended")?.events.len())
+            }
+            Self::Etcd(watch) => watch.next().await,
+        }
+    }
 }
 
 /// Revision that a conditional put compares.
@@ -76,10 +101,6 @@ pub enum Revision {
 }
 
 impl Cluster {
-    pub const fn new(system: System, servers: Vec<Server>, secret: Option<Secret>) -> Self {
-        Self { system, servers, secret }
-    }
-
     /// Waits until the cluster has a leader and can store the measured keys. Returns the leader's
     /// index in `servers`.
     pub async fn ready(&self) -> Result<usize, String> {
@@ -104,6 +125,7 @@ impl Cluster {
                 Link::Plimsoll(link) => link.leads().await?,
                 Link::Etcd(link) => link.leads().await?,
                 Link::Nats(link) => link.leads(self.servers.len()).await?,
+                Link::Grpc(_) => return Err(UNSUPPORTED.to_owned()),
             };
             if leads {
                 return Ok(Some(place));
@@ -116,13 +138,24 @@ impl Cluster {
     pub async fn connect(&self, place: usize) -> Result<Link, String> {
         let address = &self.servers[place].address;
         match self.system {
-            System::Plimsoll => {
-                let secret = self.secret.clone().ok_or("Plimsoll has a secret")?;
-                Ok(Link::Plimsoll(plimsoll::Link::new(address, secret)))
+            System::Plimsoll | System::Baseline => {
+                Ok(Link::Plimsoll(plimsoll::Link::new(address, self.secret.clone())))
             }
             System::Etcd => Ok(Link::Etcd(etcd::Link::open(address).await?)),
             System::Nats => Ok(Link::Nats(nats::Link::open(address).await?)),
         }
+    }
+
+    /// Opens a gRPC connection to the server at index `place`.
+    pub async fn connect_grpc(&self, place: usize) -> Result<Link, String> {
+        if self.system == System::Etcd {
+            return self.connect(place).await;
+        }
+        let address = self.servers[place].address.parse::<SocketAddr>();
+        let mut address = address.map_err(|error| error.to_string())?;
+        // `plimsoll init` puts the gRPC port two above the client port.
+        address.set_port(address.port() + 2);
+        Ok(Link::Grpc(grpc::Link(etcd::Link::open(&address.to_string()).await?)))
     }
 
     /// Returns the process IDs of the servers.
@@ -137,6 +170,7 @@ impl Link {
         match self {
             Self::Plimsoll(link) => link.put(key, value, None).await.map(|_| ()),
             Self::Etcd(link) => link.put(key, value).await,
+            Self::Grpc(link) => link.put(key, value).await,
             Self::Nats(link) => link.put(key, value, None).await.map(|_| ()),
         }
     }
@@ -162,6 +196,7 @@ impl Link {
             }
             Self::Etcd(link) => link.update(key, value, number).await.map(Revision::Number),
             Self::Nats(link) => link.put(key, value, number).await.map(Revision::Number),
+            Self::Grpc(_) => Err(UNSUPPORTED.to_owned()),
         }
     }
 
@@ -170,6 +205,7 @@ impl Link {
         match self {
             Self::Plimsoll(link) => link.get(key).await,
             Self::Etcd(link) => link.get(key).await,
+            Self::Grpc(link) => link.get(key).await,
             Self::Nats(link) => link.get(key).await,
         }
     }
@@ -181,6 +217,16 @@ impl Link {
             Self::Plimsoll(link) => link.list(&prefix, PAGE_KEYS).await,
             Self::Etcd(link) => link.list(&prefix, PAGE_KEYS).await,
             Self::Nats(link) => link.list(&prefix, PAGE_KEYS).await,
+            Self::Grpc(_) => Err(UNSUPPORTED.to_owned()),
+        }
+    }
+
+    /// Opens a watch that reports every later change under a prefix.
+    pub async fn watch(&self, prefix: &str) -> Result<Watch, String> {
+        match self {
+            Self::Plimsoll(link) => link.watch(prefix).await.map(Watch::Plimsoll),
+            Self::Etcd(link) => link.watch(prefix).await.map(Watch::Etcd),
+            Self::Nats(_) | Self::Grpc(_) => Err(UNSUPPORTED.to_owned()),
         }
     }
 }
@@ -205,5 +251,6 @@ pub fn own_key(client: usize) -> String {
 /// Number of keys in a page.
 pub const PAGE_KEYS: usize = 100;
 
+const UNSUPPORTED: &str = "this client lacks the operation";
 const READY_TIME: Duration = Duration::from_secs(30);
 const ATTEMPT_TIME: Duration = Duration::from_secs(2);

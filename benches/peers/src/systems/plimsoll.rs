@@ -10,7 +10,7 @@ use plimsoll::entry::{Condition, Key, ListQuery, PutOptions, Version};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::policy::Rights;
 use plimsoll::protocol::Phase;
-use plimsoll::store::{RaftStore, Store as _};
+use plimsoll::store::{RaftStore, Store as _, Watch, WatchQuery};
 use plimsoll::transport::Secret;
 use plimsoll::value::Value;
 
@@ -61,6 +61,11 @@ impl Link {
         let query = ListQuery::new().prefix(prefix).limit(limit);
         let page = self.store.list(&query, &Rights::unrestricted()).await.map_err(words)?;
         Ok(page.items.len())
+    }
+
+    pub async fn watch(&self, prefix: &str) -> Result<Watch, String> {
+        let query = WatchQuery { prefix: prefix.into(), after: None };
+        self.store.watch(&query, &Rights::unrestricted()).await.map_err(words)
     }
 
     /// Reads a key linearizably, with a timeout.
