@@ -2,8 +2,12 @@
 #![cfg(all(feature = "blocking", feature = "cli", feature = "serde"))]
 #![allow(clippy::unwrap_used)]
 
-#[path = "../support/mod.rs"]
-mod support;
+mod helpers;
+#[path = "../support"]
+mod support {
+    #[cfg(deliberate_bugs)]
+    pub mod mutants;
+}
 
 mod laws;
 #[cfg(deliberate_bugs)]

@@ -7,8 +7,8 @@
 //!
 //! `cargo mutants` prints what found each bug.
 
-use crate::support::crdt::run::World;
-use crate::support::crdt::trials::{self, Wrong};
+use crate::helpers::run::World;
+use crate::helpers::trials::{self, Wrong};
 use crate::support::mutants;
 use plimsoll::mutant;
 

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::support::crdt::run::World;
-use crate::support::crdt::trials;
+use crate::helpers::run::World;
+use crate::helpers::trials;
 
 #[test]
 fn replicas_converge_and_deleted_values_do_not_return() {

@@ -3,8 +3,15 @@
 #![cfg(all(feature = "blocking", feature = "cli", feature = "serde"))]
 #![allow(clippy::unwrap_used)]
 
-#[path = "../support/mod.rs"]
-mod support;
+#[allow(dead_code, reason = "each test program uses a part")]
+#[path = "../support"]
+mod support {
+    pub mod crdt_kind;
+    pub mod host;
+    pub mod kv_host;
+    pub mod ports;
+    pub mod reach;
+}
 
 mod blocks;
 mod circles;

@@ -4,10 +4,10 @@ use plimsoll::check::history::{Call, History};
 use plimsoll::check::search::{Limits, SearchResult, check, check_values};
 use plimsoll::history::formats::{Recording, read};
 
-use crate::support::brute::{Rules, is_linearizable_under};
-use crate::support::histories::Dice;
-use crate::support::searches;
-use crate::support::tiny::show;
+use crate::helpers::brute::{Rules, is_linearizable_under};
+use crate::helpers::histories::Dice;
+use crate::helpers::searches;
+use crate::helpers::tiny::show;
 
 /// Returns the listed calls, and this share of the other calls.
 fn with_others(history: &History, listed: &[Call], percent: usize, dice: &mut Dice) -> History {

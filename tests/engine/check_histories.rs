@@ -1,6 +1,6 @@
 //! Compares the output of the history checkers on small histories, word for word.
 
-use crate::support::verdicts;
+use crate::helpers::verdicts;
 use plimsoll::check::verdict::{Verdict, judge};
 
 #[test]

@@ -3,9 +3,9 @@
 //! The histories of `check_histories.rs` or the properties of `check_properties.rs` must find each
 //! bug. `cargo mutants` prints which of them did.
 
-use crate::support::searches;
-use crate::support::tiny;
-use crate::support::verdicts;
+use crate::helpers::searches;
+use crate::helpers::tiny;
+use crate::helpers::verdicts;
 use plimsoll::check::certificate::verify;
 use plimsoll::check::witness;
 use plimsoll::mutant;

@@ -1,9 +1,9 @@
 //! Compares the history checkers on generated histories with the specification and with each other.
 
-use crate::support::tiny;
+use crate::helpers::tiny;
 use std::collections::BTreeMap;
 
-use crate::support::histories::{Shape, generate};
+use crate::helpers::histories::{Shape, generate};
 use plimsoll::check::verdict::{Verdict, judge};
 use plimsoll::check::zones;
 

@@ -7,8 +7,8 @@ use plimsoll::entry::{Condition, PutOptions, Version};
 use plimsoll::error::ErrorKind;
 use plimsoll::value::Value;
 
-use crate::support::histories::{Shape, generate, key, keyspace};
-use crate::support::searches;
+use crate::helpers::histories::{Shape, generate, key, keyspace};
+use crate::helpers::searches;
 
 /// Leaves only the allowance for each call, so that the cost must be linear.
 const LINEAR: Limits = Limits { states_max: 0, steps_max: 0 };

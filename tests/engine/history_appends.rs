@@ -3,7 +3,7 @@
 use plimsoll::check::search::{Limits, SearchResult, check_values};
 use plimsoll::history::formats::{Recording, read};
 
-use crate::support::histories::Dice;
+use crate::helpers::histories::Dice;
 
 const HISTORIES: u64 = 10_000;
 /// These texts are prefixes and concatenations of each other.

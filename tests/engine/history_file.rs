@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::support::histories::{Shape, generate};
+use crate::helpers::histories::{Shape, generate};
 use plimsoll::check::history::{
     CallResult, CommandId, History, LogPosition, Maintenance, MaintenanceKind, Observation,
     Request, ReturnValue,

@@ -4,7 +4,7 @@ use plimsoll::check::search::{Limits, SearchResult, check_values};
 use plimsoll::history::formats::{Recording, read};
 use plimsoll::history::jepsen::JepsenHistory;
 
-use crate::support::histories::Dice;
+use crate::helpers::histories::Dice;
 
 fn parse(text: &str) -> JepsenHistory {
     match read(text.as_bytes()) {

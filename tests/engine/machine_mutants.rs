@@ -3,9 +3,9 @@
 //!
 //! `cargo mutants` prints the number of operations until each bug is found.
 
+use crate::helpers::machine;
 use crate::support::explore;
 use crate::support::explore::Plan;
-use crate::support::machine;
 use plimsoll::mutant;
 
 /// Each mutant must be caught within this many operations: far fewer than a run executes.

@@ -1,10 +1,10 @@
 //! Compares the state machine with its specification on generated sequences of all its operations.
 
+use crate::helpers::machine;
+use crate::helpers::machine::pair::Pair;
+use crate::helpers::machine::steps::{ActionStep, Step};
 use crate::support::explore;
 use crate::support::explore::{Plan, Recorder};
-use crate::support::machine;
-use crate::support::machine::pair::Pair;
-use crate::support::machine::steps::{ActionStep, Step};
 use crate::support::writes::{ConditionStep, KEYS, LARGE, WriteStep};
 
 #[test]

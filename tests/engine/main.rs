@@ -3,8 +3,17 @@
 #![cfg(all(feature = "blocking", feature = "cli", feature = "serde"))]
 #![allow(clippy::unwrap_used)]
 
-#[path = "../support/mod.rs"]
-mod support;
+mod helpers;
+#[allow(dead_code, reason = "each test program uses a part")]
+#[path = "../support"]
+mod support {
+    pub mod explore;
+    pub mod lent;
+    #[cfg(deliberate_bugs)]
+    pub mod mutants;
+    pub mod policies;
+    pub mod writes;
+}
 
 mod check_counterexamples;
 mod check_histories;

@@ -3,7 +3,7 @@
 //! The disk crashes at every operation, with every state of the unsynced data that a crash may
 //! leave.
 
-use crate::support::storage_runs as runs;
+use crate::helpers::storage_runs as runs;
 use std::sync::Arc;
 
 use crate::support::lent::Lent;

@@ -3,7 +3,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use crate::support::storage_runs::{OPTIONS, entry};
+use crate::helpers::storage_runs::{OPTIONS, entry};
 use plimsoll::limits::IDENTITY_BYTES_MAX;
 use plimsoll::storage::{
     Batch, Disk, DiskErrorKind, HardState, MemDisk, SnapshotMeta, Storage, StorageError,

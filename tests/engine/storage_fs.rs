@@ -1,7 +1,7 @@
 //! Tests the storage on real files: it writes the same bytes as in memory, allows only one writer,
 //! and survives killed processes.
 
-use crate::support::storage_runs as runs;
+use crate::helpers::storage_runs as runs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};

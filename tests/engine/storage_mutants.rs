@@ -2,8 +2,8 @@
 //!
 //! `cargo mutants` prints which trial found each bug, and with which seed.
 
+use crate::helpers::storage_runs as runs;
 use crate::support::mutants;
-use crate::support::storage_runs as runs;
 use plimsoll::mutant;
 
 /// Each mutant must be caught within this many seeds, as many as the trials make at least.

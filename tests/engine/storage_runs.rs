@@ -1,10 +1,10 @@
 //! Tests the storage with crashes, failing disks and damaged data, at every disk operation of whole
 //! runs.
 //!
-//! `tests/support/storage_runs.rs` defines a run and the expected state after it.
+//! `helpers/storage_runs.rs` defines a run and the expected state after it.
 //! `tests/engine/storage_mutants.rs` checks that these tests can fail.
 
-use crate::support::storage_runs as runs;
+use crate::helpers::storage_runs as runs;
 
 const SEEDS: std::ops::Range<u64> = 0..24;
 

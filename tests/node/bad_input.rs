@@ -4,15 +4,15 @@
 //! `client_attacks.rs` tests misbehaving clients, and `processes_bad_input.rs` the messages of
 //! processes at their start.
 
-use crate::support::transport;
+use crate::helpers::transport;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use crate::helpers::transport::RawPeer;
 use crate::support::nodes::{Nodes, PATIENCE, STALL, Wall, eventually, open, value_of, write};
-use crate::support::transport::RawPeer;
 use plimsoll::clock::Clock;
 use plimsoll::entry::{Condition, Key, Ttl};
 use plimsoll::error::ErrorKind;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::client::{Cluster, Session, delete, key, keyspace, put, put_if};
+use crate::helpers::client::{Cluster, Session, delete, key, keyspace, put, put_if};
 use crate::support::nodes::{PATIENCE, STALL};
 use bytes::BytesMut;
 use plimsoll::client::{Client, ClientOptions};

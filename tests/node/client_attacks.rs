@@ -1,13 +1,13 @@
 //! Tests nodes with clients that violate the protocol. The node closes the connection of such a
 //! client and serves all others as before.
 
+use crate::helpers::transport;
 use crate::support::nodes;
-use crate::support::transport;
 use std::time::{Duration, Instant};
 
-use crate::support::client::{Cluster, Session, key, keyspace, put};
+use crate::helpers::client::{Cluster, Session, key, keyspace, put};
+use crate::helpers::transport::RawPeer;
 use crate::support::nodes::PATIENCE;
-use crate::support::transport::RawPeer;
 use bytes::Bytes;
 use plimsoll::error::ErrorKind;
 use plimsoll::limits::{

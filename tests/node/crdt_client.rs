@@ -8,7 +8,7 @@ use crate::support::nodes;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::support::client::{Cluster, key, keyspace};
+use crate::helpers::client::{Cluster, key, keyspace};
 use crate::support::false_node::FalseNode;
 use crate::support::nodes::{PATIENCE, STALL, eventually};
 use plimsoll::client::{Client, ClientOptions};

@@ -2,8 +2,18 @@
 #![cfg(all(feature = "blocking", feature = "cli", feature = "serde"))]
 #![allow(clippy::unwrap_used)]
 
-#[path = "../support/mod.rs"]
-mod support;
+mod helpers;
+#[allow(dead_code, reason = "each test program uses a part")]
+#[path = "../support"]
+mod support {
+    pub mod false_node;
+    pub mod lent;
+    #[cfg(deliberate_bugs)]
+    pub mod mutants;
+    pub mod nodes;
+    pub mod ports;
+    pub mod processes;
+}
 
 mod bad_input;
 mod client;

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use crate::helpers::load::Load;
 use crate::support::processes::links::{CLIENTS, Links};
-use crate::support::processes::load::Load;
 use crate::support::processes::{NODES, PATIENCE, Processes, SNAPSHOT_THRESHOLD, skipped};
 use plimsoll::client::Client;
 use plimsoll::cluster::{ClusterAccess, ClusterSession};

@@ -2,7 +2,6 @@
 //! service under thousands of useless connections.
 #![cfg(unix)]
 
-use crate::support::processes;
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
@@ -10,6 +9,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::helpers::load::Load;
 use crate::support::ports::free_port;
 use crate::support::processes::{NODES, Processes};
 use plimsoll::transport::{Connection, Greeting, Role, Secret, TransportError, connect};
@@ -162,9 +162,7 @@ fn process_with_few_file_handles_rejects_excess_connections() {
     assert!((20..100).contains(&taken.len()), "{}", taken.len());
     assert!(full > 300, "{full} of {}: {:?}", told.len(), told.first());
     // It opens files of its own all the while: for snapshots, and segments of the log.
-    let load = processes::load::Load::start(runtime.handle(), 4, |n| {
-        processes.client_options(1 + n % (NODES - 1))
-    });
+    let load = Load::start(runtime.handle(), 4, |n| processes.client_options(1 + n % (NODES - 1)));
     std::thread::sleep(Duration::from_secs(6));
     let done = load.finish(runtime.handle(), || processes.logs());
     assert!(done.done > 100, "{done:?}");

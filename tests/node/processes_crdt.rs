@@ -14,9 +14,9 @@ use std::fs;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
-use crate::support::processes::book::{Ask, Book, Item, Promise, Shown, Told};
+use crate::helpers::book::{Ask, Book, Item, Promise, Shown, Told};
+use crate::helpers::residents::{Notes, Resident, Residents, SPACES};
 use crate::support::processes::links::{CLIENTS, Links};
-use crate::support::processes::residents::{Notes, Resident, Residents, SPACES};
 use crate::support::processes::{Draw, Processes};
 use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::{Author, Incarnation, MemberId, Stamp};

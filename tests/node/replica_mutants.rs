@@ -4,8 +4,8 @@
 //! A deliberate bug is active on one thread only. The tasks of a node run on that thread in these
 //! tests, but its disk operations run on others, without the bug.
 
+use crate::helpers::replicas;
 use crate::support::mutants;
-use crate::support::replicas;
 use plimsoll::mutant;
 
 fn run(trial: impl Future<Output = ()>) -> bool {

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::lent::Lent;
-use crate::support::nodes::{Nodes, PATIENCE, eventually};
-use crate::support::replicas::{
+use crate::helpers::replicas::{
     LARGE_RECORD, SPACES, alone, crash_and_set_back, crash_everywhere, fail_disk, joined, key,
     open_on, put, read, released, value,
 };
+use crate::support::lent::Lent;
+use crate::support::nodes::{Nodes, PATIENCE, eventually};
 use plimsoll::clock::{Clock, UnixMillis};
 use plimsoll::error::{ErrorKind, Outcome};
 use plimsoll::gossip::ReplicaKind;

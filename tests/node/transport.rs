@@ -1,7 +1,7 @@
 //! Tests connections between nodes. The receiver gets every frame that the sender pushes, whatever
 //! its size and even if a task stops waiting. Waiting frames cost almost nothing.
 
-use crate::support::transport as support;
+use crate::helpers::transport as support;
 use std::fmt::Write as _;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use crate::helpers::transport::{GREETING, LONG, RawPeer, accepted, frame, greeting, pair, secret};
 use crate::support::ports::free_address;
-use crate::support::transport::{GREETING, LONG, RawPeer, accepted, frame, greeting, pair, secret};
 use plimsoll::limits::{FRAME_BYTES_MAX, GREETING_TEXT_BYTES_MAX};
 use plimsoll::transport::{
     Connection, Secret, SecretError, TransportError, accept, connect, initiate, turn_away,

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::support::transport::{
+use crate::helpers::transport::{
     Edit, GREETING, LONG, Memory, PREAMBLE, RawPeer, Session, accepted, frame, greeting, opened,
     secret,
 };

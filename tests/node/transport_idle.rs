@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::support::transport::pair;
+use crate::helpers::transport::pair;
 use plimsoll::transport::FrameReceiver;
 
 /// Resident memory of this process, in bytes.

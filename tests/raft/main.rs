@@ -2,8 +2,7 @@
 #![cfg(all(feature = "blocking", feature = "cli", feature = "serde"))]
 #![allow(clippy::unwrap_used)]
 
-#[path = "../support/mod.rs"]
-mod support;
+mod helpers;
 
 #[cfg(deliberate_bugs)]
 mod mutants;

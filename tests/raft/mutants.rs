@@ -1,8 +1,8 @@
 //! Checks that a golden script finds every deliberate bug in the Raft node, and that all scripts
 //! pass without a bug.
 
-use crate::support::raft::script;
-use crate::support::raft::script::Script;
+use crate::helpers::script;
+use crate::helpers::script::Script;
 use plimsoll::mutant;
 
 /// The scripts whose output is not the golden one with a mutant active: a panic is another output.

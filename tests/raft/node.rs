@@ -1,7 +1,7 @@
 //! Tests the guarantees of the Raft node for its caller, step by step.
 
-use crate::support::raft as cluster;
-use crate::support::raft::{Cluster, member};
+use crate::helpers::persist_to;
+use crate::helpers::{Cluster, member};
 use plimsoll::clock::UnixMillis;
 use plimsoll::entry::{Condition, Key};
 use plimsoll::keyspace::Keyspace;
@@ -213,7 +213,7 @@ fn recovered_member_ignores_members_of_the_old_cluster() {
     let recovery =
         force_new_cluster(&host.identity, member(1), recovered, ClusterId(0xc2), 0xf).unwrap();
     let (snapshot, batch) = (Some(recovery.snapshot), recovery.batch);
-    cluster::persist_to(host.storage(), &DiskWrite { number: 0, snapshot, batch });
+    persist_to(host.storage(), &DiskWrite { number: 0, snapshot, batch });
     host.identity = recovery.identity;
     cluster.start(A);
     cluster.tick(40, None);
@@ -242,7 +242,7 @@ fn recovery_does_not_reuse_an_old_snapshot_of_the_same_index() {
     let recovery =
         force_new_cluster(&host.identity, member(1), recovered, ClusterId(0xc2), 0xf).unwrap();
     let (snapshot, batch) = (Some(recovery.snapshot), recovery.batch);
-    cluster::persist_to(host.storage(), &DiskWrite { number: 0, snapshot, batch });
+    persist_to(host.storage(), &DiskWrite { number: 0, snapshot, batch });
     host.identity = recovery.identity;
     cluster.start(A);
     cluster.tick(40, None);

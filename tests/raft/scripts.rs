@@ -2,10 +2,10 @@
 //! of a cluster, which is its name.
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test --test raft scripts::` writes the expected output again; review
-//! it before you commit it. `Line` in `tests/support/raft/script.rs` lists the commands.
+//! it before you commit it. `Line` in `helpers/script.rs` lists the commands.
 
-use crate::support::raft::script;
-use crate::support::raft::script::Script;
+use crate::helpers::script;
+use crate::helpers::script::Script;
 
 #[test]
 fn golden_scripts_print_the_expected_output() {

@@ -4,8 +4,8 @@
 //! The node differs from the thesis in places: it requests pre-votes first, and it always uses
 //! joint consensus to change several members. The tests mention this where it matters.
 
-use crate::support::raft::faults::Pick;
-use crate::support::raft::{CLUSTER, Cluster, member};
+use crate::helpers::faults::Pick;
+use crate::helpers::{CLUSTER, Cluster, member};
 use plimsoll::kv::{Action, Command, CommandResult, SessionStamp};
 use plimsoll::raft::{
     Body, Envelope, FailureReason, MemberChange, Node, Options, RaftId, Request, RequestId, Role,

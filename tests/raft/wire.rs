@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::support::raft::{Cluster, member};
+use crate::helpers::{Cluster, member};
 use bytes::Bytes;
 use plimsoll::clock::UnixMillis;
 use plimsoll::kv::{Action, Command, LogEntry, SessionId, SessionStamp};

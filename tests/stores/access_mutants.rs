@@ -3,10 +3,10 @@
 //!
 //! `cargo mutants` prints the number of operations until each bug is found.
 
+use crate::helpers::kinds::Kind;
+use crate::helpers::leaks;
 use crate::support::explore;
 use crate::support::explore::Plan;
-use crate::support::kinds::Kind;
-use crate::support::leaks;
 use plimsoll::mutant;
 
 /// Each mutant must be caught within this many operations: as many as a run executes.

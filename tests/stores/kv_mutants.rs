@@ -3,7 +3,7 @@
 //!
 //! `cargo mutants` prints the number of runs until each bug is found.
 
-use crate::support::kv_model;
+use crate::helpers::kv_model;
 use crate::support::mutants;
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! Compares namespaces on every backend with the model in `support/kv_model.rs`.
+//! Compares namespaces on every backend with the model in `helpers/kv_model.rs`.
 
+use crate::helpers::kv_model;
 use crate::support::kv_host::{KvFixture, KvKind};
-use crate::support::kv_model;
 use proptest::prelude::*;
 
 fn check(kind: KvKind, cases: u32, steps_max: usize) {

@@ -1,10 +1,10 @@
 //! Tests that no sequence of calls reveals data that a policy denies: not in a response, an error,
 //! a cursor or an event.
 
+use crate::helpers::kinds::Kind;
+use crate::helpers::leaks;
 use crate::support::explore;
 use crate::support::explore::Plan;
-use crate::support::kinds::Kind;
-use crate::support::leaks;
 
 #[test]
 fn memory_store_reveals_no_denied_data() {

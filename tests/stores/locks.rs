@@ -20,7 +20,7 @@ use plimsoll::value::Value;
 use plimsoll::{Plimsoll, blocking};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::support::kinds::{Fixture, Kind};
+use crate::helpers::kinds::{Fixture, Kind};
 
 const TTL: Duration = Duration::from_secs(30);
 /// Far less than the TTL, and than the time after which a waiting lock reads its key unasked.

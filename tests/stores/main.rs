@@ -2,8 +2,25 @@
 #![cfg(all(feature = "blocking", feature = "cli", feature = "serde"))]
 #![allow(clippy::unwrap_used)]
 
-#[path = "../support/mod.rs"]
-mod support;
+mod helpers;
+#[allow(dead_code, reason = "each test program uses a part")]
+#[path = "../support"]
+mod support {
+    pub mod crdt_kind;
+    pub mod explore;
+    pub mod expressions;
+    pub mod host;
+    pub mod kv_host;
+    #[cfg(deliberate_bugs)]
+    pub mod mutants;
+    pub mod nodes;
+    pub mod policies;
+    pub mod ports;
+    pub mod postgres;
+    pub mod processes;
+    pub mod reach;
+    pub mod writes;
+}
 
 #[cfg(deliberate_bugs)]
 mod access_mutants;

@@ -1,10 +1,10 @@
 //! Compares every kind of store with the specification on generated sequences of all its
 //! operations. Meanwhile time passes, handles are released, and stores are reopened.
 
+use crate::helpers::kinds::Kind;
+use crate::helpers::stores;
 use crate::support::explore;
 use crate::support::explore::Plan;
-use crate::support::kinds::Kind;
-use crate::support::stores;
 
 #[test]
 fn memory_store_matches_the_specification() {

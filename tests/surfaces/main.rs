@@ -2,8 +2,18 @@
 #![cfg(all(feature = "blocking", feature = "cli", feature = "serde"))]
 #![allow(clippy::unwrap_used)]
 
-#[path = "../support/mod.rs"]
-mod support;
+#[allow(dead_code, reason = "each test program uses a part")]
+#[path = "../support"]
+mod support {
+    pub mod crdt_kind;
+    pub mod expressions;
+    pub mod false_node;
+    pub mod host;
+    pub mod kv_host;
+    pub mod ports;
+    pub mod postgres;
+    pub mod reach;
+}
 
 mod c_modules;
 mod cli;

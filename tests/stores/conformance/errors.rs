@@ -10,7 +10,7 @@ use plimsoll::limits::{KEY_BYTES_MAX, SESSION_REPLIES_MAX, VALUE_BYTES_MAX, VALU
 use plimsoll::value::{Table, Value};
 
 use super::{Store, for_every_kind};
-use crate::support::kinds::Kind;
+use crate::helpers::kinds::Kind;
 
 /// Description of a call, its error, and text that the error message must contain.
 type Row = (&'static str, Error, &'static str);

@@ -7,7 +7,7 @@ use plimsoll::store::{Backend, Consistency, WatchQuery};
 use plimsoll::value::Value;
 
 use super::{Store, assert_refused, delete, for_every_kind, kinds, put};
-use crate::support::kinds::{ID, Kind};
+use crate::helpers::kinds::{ID, Kind};
 
 #[tokio::test]
 async fn info_reports_the_capabilities_of_each_kind_of_store() {

@@ -16,10 +16,10 @@ mod watching;
 
 use std::sync::Arc;
 
+use crate::helpers::kinds::{Fixture, ID, Kind};
 use crate::server::grpc_client::{GrpcStore, connect};
 use crate::server::http_client::{Http, HttpStore};
 use crate::server::on_free_port;
-use crate::support::kinds::{Fixture, ID, Kind};
 use plimsoll::clock::{Clock as _, UnixMillis};
 use plimsoll::entry::{Condition, Entry, Key, Operation, PutOptions, Ttl, Version};
 use plimsoll::error::{Error, ErrorKind, Outcome, Result};

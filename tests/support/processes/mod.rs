@@ -2,10 +2,7 @@
 //!
 //! A *place* is the index of a node. The node with index 0 has the name `n1`.
 
-pub mod book;
 pub mod links;
-pub mod load;
-pub mod residents;
 pub mod small_disk;
 
 use std::fs;

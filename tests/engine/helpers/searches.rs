@@ -4,10 +4,10 @@ use plimsoll::check::history::{CallResult, History};
 use plimsoll::check::search::{self, SearchResult};
 use plimsoll::error::ErrorKind;
 
-use crate::support::brute::{Rules, is_linearizable_under};
-use crate::support::damage::damage;
-use crate::support::histories::{Dice, Shape, generate};
-use crate::support::tiny::show;
+use crate::helpers::brute::{Rules, is_linearizable_under};
+use crate::helpers::damage::damage;
+use crate::helpers::histories::{Dice, Shape, generate};
+use crate::helpers::tiny::show;
 
 /// Generates the history of a seed. Three of four are damaged, which does not always make them wrong.
 pub fn history(seed: u64) -> History {

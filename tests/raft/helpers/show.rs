@@ -11,8 +11,8 @@ use plimsoll::raft::{
 };
 use raft::eraftpb::{Entry, EntryType};
 
-use crate::support::raft::Cluster;
-use crate::support::raft::script::{KEYSPACE, since};
+use crate::helpers::Cluster;
+use crate::helpers::script::{KEYSPACE, since};
 
 /// Finds the events since its last call.
 #[derive(Default)]

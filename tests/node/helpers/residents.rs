@@ -22,9 +22,9 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::Draw;
 use super::book::{Ask, Book, Item, Promise, Shown, Told};
-use super::links::Place;
+use crate::support::processes::Draw;
+use crate::support::processes::links::Place;
 
 pub const SPACES: [ReplicaKind; 2] = [ReplicaKind::Volatile, ReplicaKind::Durable];
 

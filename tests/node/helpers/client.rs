@@ -13,7 +13,7 @@ use plimsoll::raft::ClientSession;
 use plimsoll::storage_fs::FsDisk;
 use plimsoll::value::{Encoded, Value};
 
-use super::nodes::{Nodes, PATIENCE, eventually, free_address};
+use crate::support::nodes::{Nodes, PATIENCE, eventually, free_address};
 
 /// Three nodes and their addresses for clients.
 pub struct Cluster {

@@ -8,9 +8,9 @@ use plimsoll::check::history::History;
 use plimsoll::check::witness::{self, WitnessError};
 use plimsoll::check::zones;
 
-use crate::support::brute::is_linearizable;
-use crate::support::damage::{damage, mislabel};
-use crate::support::histories::{Dice, Shape, generate};
+use crate::helpers::brute::is_linearizable;
+use crate::helpers::damage::{damage, mislabel};
+use crate::helpers::histories::{Dice, Shape, generate};
 
 /// Properties of a history, and the results of the checkers.
 #[derive(Default)]

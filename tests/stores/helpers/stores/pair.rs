@@ -17,8 +17,8 @@ use plimsoll::store::{StoreHandle, Watch, WatchQuery};
 
 use super::stamps::Stamps;
 use super::steps::Step;
+use crate::helpers::kinds::{Fixture, Kind};
 use crate::support::explore::Recorder;
-use crate::support::kinds::{Fixture, Kind};
 use crate::support::writes::{KEYS, Versions, WriteStep, key};
 
 /// Result of a step, with a description of the first difference.

@@ -10,12 +10,12 @@ use plimsoll::policy::Rights;
 use plimsoll::store::{MemoryOptions, MemoryStore, Store, StoreHandle};
 
 #[cfg(feature = "node")]
-use super::crdt_kind;
-#[cfg(all(feature = "postgres", unix))]
-use super::postgres;
-#[cfg(feature = "node")]
 use super::raft_kind;
-use super::reach;
+#[cfg(feature = "node")]
+use crate::support::crdt_kind;
+#[cfg(all(feature = "postgres", unix))]
+use crate::support::postgres;
+use crate::support::reach;
 #[cfg(feature = "sql")]
 use plimsoll::sql::{
     Database, Identifier, SqlClock, SqliteDatabase, SqliteFile, SqliteOptions, Synchronous,

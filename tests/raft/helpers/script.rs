@@ -9,9 +9,9 @@ use std::error::Error;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use crate::support::raft::faults::{Pick, show_message};
-use crate::support::raft::show::{self, Watcher};
-use crate::support::raft::{Cluster, EPOCH, FOUNDED_MS, member};
+use crate::helpers::faults::{Pick, show_message};
+use crate::helpers::show::{self, Watcher};
+use crate::helpers::{Cluster, EPOCH, FOUNDED_MS, member};
 use plimsoll::clock::UnixMillis;
 use plimsoll::entry::{Condition, Key, Ttl};
 use plimsoll::keyspace::Keyspace;

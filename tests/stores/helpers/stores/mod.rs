@@ -5,8 +5,8 @@ pub mod pair;
 mod stamps;
 pub mod steps;
 
+use crate::helpers::kinds::Kind;
 use crate::support::explore::{Failure, Plan, Recorder, Report, explore};
-use crate::support::kinds::Kind;
 use pair::{Pair, Verdict};
 use steps::Step;
 

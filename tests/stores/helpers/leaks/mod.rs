@@ -18,8 +18,8 @@
 mod steps;
 mod worlds;
 
+use crate::helpers::kinds::Kind;
 use crate::support::explore::{Failure, Plan, Recorder, Report, explore};
-use crate::support::kinds::Kind;
 use steps::Step;
 use worlds::Worlds;
 

@@ -3,7 +3,7 @@
 
 use plimsoll::raft::{Body, Envelope, Node, RaftId, Role};
 
-use crate::support::raft::Cluster;
+use crate::helpers::Cluster;
 
 /// Filter for messages. A message must match all parts that are set.
 #[derive(Clone, Debug, Default)]

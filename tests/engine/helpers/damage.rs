@@ -7,7 +7,7 @@ use plimsoll::check::spec::Rejection;
 use plimsoll::entry::{Key, OperationResult};
 use plimsoll::error::ErrorKind;
 
-use crate::support::histories::{Dice, versions};
+use crate::helpers::histories::{Dice, versions};
 
 /// Makes one random change to the calls of a history. Returns its description, or None if nothing
 /// could be changed.

@@ -10,8 +10,8 @@ use plimsoll::value::Value;
 
 use super::Verdict;
 use super::steps::{After, Call, KEYS, Part, Pick, Step, VersionPick, WATCHES_MAX};
+use crate::helpers::kinds::{Fixture, ID, Kind};
 use crate::support::explore::Recorder;
-use crate::support::kinds::{Fixture, ID, Kind};
 use crate::support::policies::{Question, Setup};
 
 /// Both worlds, and what the actor has learned from responses, which is the same in both.

@@ -19,7 +19,7 @@ use plimsoll::storage_fs::FsDisk;
 use plimsoll::store::{Info, RaftStore, ResolvedWrite, Store, Watch, WatchQuery};
 use plimsoll::value::{Shape, Value};
 
-use super::reach::Reach;
+use crate::support::reach::Reach;
 
 /// Node with a Raft store.
 pub struct RaftKind {

@@ -20,7 +20,7 @@ use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::Stamp;
 use plimsoll::gossip::ReplicaKind;
 
-use super::links::Place;
+use crate::support::processes::links::Place;
 
 /// Invariant, with the same name as in the simulator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

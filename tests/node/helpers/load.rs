@@ -32,7 +32,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::Draw;
+use crate::support::processes::Draw;
 
 /// History that all clients record together.
 type Shared = Arc<Mutex<Recorder>>;
