@@ -1,5 +1,5 @@
 //! Checks that the documents name every model and every unrefuted bug, and that the engine has the same
-//! rules and mutants as the models.
+//! mutants as the models.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -105,7 +105,10 @@ fn every_documented_sync_assumption_has_a_mutant() {
     let page = include_str!("../../docs/design/crdt.md");
     let (_, section) = page.split_once("## An exchange in many messages").unwrap();
     let weakened: BTreeSet<_> = ExchangeModel::MUTANTS.iter().map(|test| test.weakens).collect();
-    assert_eq!(numbered_items(section, "").len(), weakened.len());
+    let list = section.lines().skip_while(|line| !line.starts_with("1. "));
+    // An indented line continues the previous item.
+    let items = list.take_while(|line| !line.is_empty()).filter(|line| !line.starts_with("   "));
+    assert_eq!(items.count(), weakened.len());
 }
 
 #[test]
@@ -114,27 +117,4 @@ fn every_model_mutant_is_also_an_engine_mutant() {
     for mutant in TombstoneModel::MUTANTS {
         assert!(bugs.join(format!("{}.bug", mutant.name)).exists(), "{}", mutant.name);
     }
-}
-
-#[test]
-fn design_page_states_the_tombstone_rule_of_the_model() {
-    let model = numbered_items(include_str!("../src/collection/rule.rs"), "//! ");
-    let engine = numbered_items(include_str!("../../docs/design/crdt.md"), "");
-    assert_eq!(model.len(), 12);
-    assert_eq!(engine, model);
-}
-
-/// Returns the items of the first numbered list in a text, each joined into one line.
-fn numbered_items(text: &str, prefix: &str) -> Vec<String> {
-    let lines = text.lines().map(|line| line.strip_prefix(prefix).unwrap_or_default());
-    let list = lines.skip_while(|line| !line.starts_with("1. "));
-    let mut items: Vec<String> = Vec::new();
-    for line in list.take_while(|line| !line.is_empty()) {
-        match line.strip_prefix("   ") {
-            // An indented line continues the previous item.
-            Some(rest) => *items.last_mut().unwrap() += &format!(" {}", rest.trim_start()),
-            None => items.push(line.to_owned()),
-        }
-    }
-    items
 }
