@@ -4,10 +4,8 @@ use std::error::Error;
 use std::io::{Write, stdout};
 use std::thread;
 
-use plimsoll::Config;
 use plimsoll::blocking::Plimsoll;
-use plimsoll::entry::ListQuery;
-use plimsoll::store::{MemoryOptions, WatchQuery};
+use plimsoll::{Config, ListQuery, MemoryOptions, WatchQuery};
 
 /// Runs the example and prints its results to `out`.
 pub fn run(out: &mut impl Write) -> Result<(), Box<dyn Error>> {

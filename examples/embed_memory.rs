@@ -3,9 +3,7 @@
 use std::error::Error;
 use std::io::{Write, stdout};
 
-use plimsoll::entry::{Key, ListQuery, Operation, PutOptions, Ttl};
-use plimsoll::store::MemoryOptions;
-use plimsoll::{Config, Plimsoll};
+use plimsoll::{Config, Key, ListQuery, MemoryOptions, Operation, Plimsoll, PutOptions, Ttl};
 
 /// Runs the example and prints its results to `out`.
 pub async fn run(out: &mut impl Write) -> Result<(), Box<dyn Error>> {
@@ -22,7 +20,7 @@ pub async fn run(out: &mut impl Write) -> Result<(), Box<dyn Error>> {
     writeln!(out, "user:2 is {:?}", cache.get("user:2").await?)?;
 
     // A transaction executes all operations or none.
-    let put = |key, value: i64| -> plimsoll::error::Result<_> {
+    let put = |key, value: i64| -> plimsoll::Result<_> {
         let (key, value) = (Key::new(key)?, value.into());
         Ok(Operation::Put { key, value, options: PutOptions::default() })
     };

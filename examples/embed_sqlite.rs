@@ -6,9 +6,7 @@ use std::io::{Write, stdout};
 use std::path::Path;
 
 use plimsoll::sql::{Identifier, SqliteFile, SqliteOptions};
-use plimsoll::store::SqlOptions;
-use plimsoll::value::Table;
-use plimsoll::{Config, Plimsoll};
+use plimsoll::{Config, Plimsoll, SqlOptions, Table};
 
 /// Opens the store, counts this start in it, and closes it. Returns the number of starts so far.
 async fn live(folder: &Path) -> Result<i64, Box<dyn Error>> {

@@ -4,8 +4,7 @@ use std::error::Error;
 use std::io::{Write, stdout};
 use std::time::Duration;
 
-use plimsoll::store::{LockOptions, MemoryOptions};
-use plimsoll::{Config, Plimsoll};
+use plimsoll::{Config, LockOptions, MemoryOptions, Plimsoll};
 
 /// Resource that the lock protects. It rejects a token that is older than the newest one it has seen.
 #[derive(Default)]

@@ -5,9 +5,8 @@ use std::error::Error;
 use std::io::{Write, stdout};
 
 use plimsoll::lua::mlua::{Function, Lua};
-use plimsoll::policy::{Actor, Effect, Field, Operand, Operator, Pattern, Policy, PolicyCondition};
-use plimsoll::store::MemoryOptions;
-use plimsoll::{Config, Plimsoll};
+use plimsoll::policy::{Effect, Field, Operand, Operator, Pattern, Policy, PolicyCondition};
+use plimsoll::{Actor, Config, MemoryOptions, Plimsoll};
 
 const SCRIPT: &str = r#"
 local store = require("store")
@@ -22,8 +21,8 @@ end
 "#;
 
 /// Returns two policies: everyone may open the store, and may read and write only keys under `visits:`.
-fn policies() -> plimsoll::error::Result<[Policy; 2]> {
-    let pattern = |text| Ok::<_, plimsoll::error::Error>(vec![Pattern::parse(text)?]);
+fn policies() -> plimsoll::Result<[Policy; 2]> {
+    let pattern = |text| Ok::<_, plimsoll::Error>(vec![Pattern::parse(text)?]);
     let own = Operand::One("^visits:[a-z]+$".into());
     let acquire = Policy::new(Effect::Allow, pattern("store.get")?, pattern("app:cache")?);
     let write = Policy::new(Effect::Allow, pattern("store.key.*")?, pattern("app:cache")?)

@@ -5,10 +5,9 @@
 use std::error::Error;
 use std::io::{Write, stdout};
 
-use plimsoll::entry::{Condition, PutOptions};
-use plimsoll::error::{ErrorKind, Result};
-use plimsoll::store::{MemoryOptions, StoreHandle};
-use plimsoll::{Config, Plimsoll};
+use plimsoll::{
+    Condition, Config, ErrorKind, MemoryOptions, Plimsoll, PutOptions, Result, StoreHandle,
+};
 
 /// Adds an amount to a counter. Returns the number of retries.
 async fn add(store: &StoreHandle, key: &str, amount: i64) -> Result<u32> {
@@ -41,7 +40,7 @@ pub async fn run(out: &mut impl Write) -> std::result::Result<(), Box<dyn Error>
             for _ in 0..100 {
                 retries += add(&store, "sum", amount).await?;
             }
-            Ok::<_, plimsoll::error::Error>(retries)
+            Ok::<_, plimsoll::Error>(retries)
         })
     });
     let mut retries = 0;

@@ -4,10 +4,8 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::{Write, stdout};
 
-use plimsoll::entry::{Condition, PutOptions};
-use plimsoll::store::MemoryOptions;
 use plimsoll::value::to_value;
-use plimsoll::{Config, Plimsoll};
+use plimsoll::{Condition, Config, MemoryOptions, Plimsoll, PutOptions};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -4,10 +4,7 @@ use std::error::Error;
 use std::io::{Write, stdout};
 use std::time::Duration;
 
-use plimsoll::entry::{Change, Ttl};
-use plimsoll::error::ErrorKind;
-use plimsoll::store::{MemoryOptions, WatchQuery};
-use plimsoll::{Config, Plimsoll};
+use plimsoll::{Change, Config, ErrorKind, MemoryOptions, Plimsoll, Ttl, WatchQuery};
 
 fn show(out: &mut impl Write, change: &Change) -> std::io::Result<()> {
     for event in &change.events {
