@@ -7,12 +7,12 @@
 //!
 //! 1. A process that starts without everything that it had sent or acknowledged begins a new
 //!    *incarnation*. A member that restarts with all of it keeps its incarnation, and loses only
-//!    the digests that it had received. A new incarnation may start from a snapshot of the one
+//!    the reports that it had received. A new incarnation may start from a snapshot of the one
 //!    directly before it, never from an older snapshot.
-//! 2. Each message names the incarnation of its sender. Syncs and digests also contain the newest
+//! 2. Each message names the incarnation of its sender. Syncs and reports also contain the newest
 //!    incarnation that the sender knows of each member. The receiver keeps the greater numbers.
 //! 3. Messages of an ended incarnation are discarded. A member that learns of a newer incarnation
-//!    also discards the digests of the older one. Writes of an ended incarnation still arrive
+//!    also discards the reports of the older one. Writes of an ended incarnation still arrive
 //!    through other members.
 //! 4. A new incarnation merges nothing, serves nothing and accepts no writes until it has *joined*.
 //!    It joins by one complete exchange with a joined member. If no member has joined, it exchanges
@@ -21,22 +21,22 @@
 //! 5. The server of an exchange records the incarnation of the joining member before it reads its
 //!    own state. Its answer names that incarnation, and only such an answer lets the member join.
 //! 6. A member is *whole* once its current incarnation has exchanged with every other listed
-//!    member. Only whole members drop tombstones, and only their digests count.
-//! 7. A digest contains the exact coverage of its sender, gaps included. Coverage grows only by
+//!    member. Only whole members drop tombstones, and only their reports count.
+//! 7. A report contains exactly the received writes of its sender, gaps included. They grow only by
 //!    what has arrived: by single writes, and at the end of an exchange by everything that the
-//!    server covered.
-//! 8. A member drops a tombstone when every other listed member has sent digests from its newest
-//!    known incarnation that cover the tombstone. The member must itself cover everything in these
-//!    digests.
-//! 9. A write that is covered but newer than the stored entry was replaced, and its replacement was
-//!    dropped. The member ignores such a write. In a sync, it also drops its own entry if the
-//!    sender covers that write and has no entry that is at least as new.
+//!    server had received.
+//! 8. A member drops a tombstone when every other listed member has sent reports from its newest
+//!    known incarnation that contain the tombstone. The member must itself have received everything
+//!    in these reports.
+//! 9. A write that was received but is newer than the stored entry was replaced, and its
+//!    replacement was dropped. The member ignores such a write. In a sync, it also drops its own
+//!    entry if the sender has received that write and has no entry that is at least as new.
 //! 10. The list of members is decided elsewhere. Each decision begins a new *epoch*, and members
 //!     move only to later epochs, also when they restart. A removed member never returns, and an
 //!     added member is new.
 //! 11. Each message names the epoch of its sender. The receiver discards it if its own epoch
 //!     differs, or if the sender or the receiver is not listed.
-//! 12. A member that moves to a later epoch forgets all digests, and which members it found not
+//! 12. A member that moves to a later epoch forgets all reports, and which members it found not
 //!     joined. It remembers the members with which it has exchanged. If it is now the only member,
 //!     it has joined. A member that is no longer listed sends nothing and serves nothing.
 //!
