@@ -14,7 +14,7 @@ fn new_clone(name: &str, build: &str, run: &str) -> PathBuf {
     for (file, text) in [
         ("bugs/apply.rs", ""),
         ("sim/Cargo.toml", ""),
-        ("src/limits.rs", "const LIMIT: u8 = 3;"),
+        ("src/core/types/limits.rs", "const LIMIT: u8 = 3;"),
         ("notes/my.bug", "file: src/limits.rs\n- 3\n+ 4\n"),
         ("notes/build", build),
         ("notes/run", run),

@@ -20,15 +20,23 @@ pub fn apply(package: &Path, changes: &[Change]) -> Result<BTreeMap<String, Stri
              after `+`, as in sim/example.bug",
         ));
     }
-    let files: BTreeSet<_> = changes.iter().map(|change| &change.file).collect();
+    let files: BTreeSet<_> = changes.iter().map(|change| in_wing(package, &change.file)).collect();
     let mut patched_texts = BTreeMap::new();
     for file in files {
-        let file_changes: Vec<_> = changes.iter().filter(|change| change.file == *file).collect();
+        let file_changes: Vec<_> =
+            changes.iter().filter(|change| in_wing(package, &change.file) == file).collect();
         let error_line = file_changes[0].file_line;
-        let source = read_source(package, file).map_err(|error| Mistake::at(error_line, error))?;
-        patched_texts.insert(file.clone(), apply_to_text(source, &file_changes)?);
+        let source = read_source(package, &file).map_err(|error| Mistake::at(error_line, error))?;
+        patched_texts.insert(file, apply_to_text(source, &file_changes)?);
     }
     Ok(patched_texts)
+}
+
+/// Completes a path that lacks its wing, such as `src/kv/machine.rs`.
+fn in_wing(package: &Path, file: &str) -> String {
+    let wings = ["", "core/", "core/types/", "adapters/", "network/", "stores/", "api/", "tools/"];
+    let mut paths = wings.iter().map(|wing| file.replacen("src/", &format!("src/{wing}"), 1));
+    paths.find(|path| package.join(path).is_file()).unwrap_or_else(|| file.to_owned())
 }
 
 /// Returns the byte range of each occurrence of `pattern` in `text`, ignoring all whitespace.
