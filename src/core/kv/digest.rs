@@ -8,10 +8,8 @@ use std::fmt;
 
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
-use super::key::QualifiedKey;
 use crate::clock::UnixMillis;
 use crate::entry::Version;
-use crate::value::Encoded;
 
 /// Digest of a set: the sum of the hashes of its elements.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -61,8 +59,8 @@ impl fmt::Debug for Digest {
 
 /// Returns the hash of an entry: its key, value, version and deadline.
 pub(super) fn entry_hash(
-    key: &QualifiedKey,
-    value: &Encoded,
+    key: &[u8],
+    value: &[u8],
     version: Version,
     deadline: Option<UnixMillis>,
 ) -> Digest {
@@ -77,6 +75,6 @@ pub(super) fn entry_hash(
 
     // Chain the hashes: each one is the seed of the next.
     let metadata_hash = xxh3_64_with_seed(metadata.as_flattened(), 0);
-    let key_hash = xxh3_64_with_seed(key.as_bytes(), metadata_hash);
-    Digest(xxh3_128_with_seed(value.as_bytes(), key_hash))
+    let key_hash = xxh3_64_with_seed(key, metadata_hash);
+    Digest(xxh3_128_with_seed(value, key_hash))
 }

@@ -8,18 +8,19 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use equivalent::Comparable;
-use imbl::{OrdMap, OrdSet};
+use imbl::OrdSet;
 
+use super::blocks::Blocks;
 use super::digest::Digest;
 use super::key::{KeyRef, QualifiedKey};
+use super::packed::Packed;
 use super::record::{Record, encoded_len};
 use crate::clock::UnixMillis;
 
 /// Entries of all keyspaces, including expired entries that have not been removed yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Entries {
-    map: OrdMap<QualifiedKey, Arc<Record>>,
+    map: Blocks,
     /// Index of the keys that expire, sorted by expiry time.
     by_deadline: OrdSet<(UnixMillis, QualifiedKey)>,
     /// Sum of the hashes of all entries.
@@ -29,54 +30,50 @@ pub(super) struct Entries {
 }
 
 impl Entries {
-    /// Stores a record (value, version and expiry time) under a key. Returns the replaced record,
-    /// if any.
-    pub fn insert(&mut self, key: &QualifiedKey, record: Arc<Record>) -> Option<Arc<Record>> {
-        // Store the new record, and count it in the running totals (digest and encoded size).
+    /// Stores a record under a key. Returns the replaced entry, if any.
+    pub fn insert(&mut self, key: &QualifiedKey, record: Arc<Record>) -> Option<Packed> {
         let new_deadline = record.deadline;
-        self.add_to_totals(key, &record);
-        let old_record = self.map.insert(key.clone(), record);
-
-        // If we replaced a record, it must no longer count in the totals or in the deadline index.
-        if let Some(old_record) = &old_record {
-            self.remove_from_totals(key, old_record);
-            self.remove_deadline(key, old_record);
+        self.digest.add_hash(record.hash());
+        self.encoded_len += encoded_len(key, &record);
+        let replaced = self.map.insert(Packed::new(key, record));
+        if let Some(replaced) = &replaced {
+            self.remove_from_totals(replaced);
+            self.remove_deadline(key, replaced);
         }
 
         // Index the new deadline last. Otherwise, removing an equal old deadline would erase it.
         if let Some(deadline) = new_deadline {
             self.by_deadline.insert((deadline, key.clone()));
         }
-        old_record
+        replaced
     }
 
-    /// Removes a key and returns its record.
-    pub fn remove(&mut self, key: &QualifiedKey) -> Option<Arc<Record>> {
-        let old = self.map.remove(key)?;
-        self.remove_from_totals(key, &old);
-        self.remove_deadline(key, &old);
-        Some(old)
+    pub fn remove(&mut self, key: &QualifiedKey) {
+        if let Some(removed) = self.map.remove(key.as_bytes()) {
+            self.remove_from_totals(&removed);
+            self.remove_deadline(key, &removed);
+        }
     }
 
-    fn add_to_totals(&mut self, key: &QualifiedKey, record: &Record) {
-        self.digest.add_hash(record.hash());
-        self.encoded_len += encoded_len(key, record);
+    fn remove_from_totals(&mut self, entry: &Packed) {
+        self.digest.remove_hash(entry.hash());
+        self.encoded_len -= entry.encoded_len();
     }
 
-    fn remove_from_totals(&mut self, key: &QualifiedKey, record: &Record) {
-        self.digest.remove_hash(record.hash());
-        self.encoded_len -= encoded_len(key, record);
-    }
-
-    fn remove_deadline(&mut self, key: &QualifiedKey, record: &Record) {
-        if let Some(deadline) = record.deadline {
+    fn remove_deadline(&mut self, key: &QualifiedKey, entry: &Packed) {
+        if let Some(deadline) = entry.deadline() {
             self.by_deadline.remove(&(deadline, key.clone()));
         }
     }
 
-    /// Returns the record of a key, even if it has expired.
-    pub fn get<K: Comparable<QualifiedKey>>(&self, key: &K) -> Option<&Arc<Record>> {
-        self.map.get(key)
+    /// Returns the entry of a key, even if it has expired.
+    pub fn get(&self, key: &QualifiedKey) -> Option<&Packed> {
+        self.map.get(key.as_bytes())
+    }
+
+    /// Returns the entry of an encoded key, unless it has expired at `now`.
+    pub fn get_live(&self, key: &[u8], now: UnixMillis) -> Option<&Packed> {
+        self.map.get(key).filter(|entry| entry.is_live(now))
     }
 
     /// Returns the encoded size of all entries, in bytes.
@@ -85,16 +82,13 @@ impl Entries {
     }
 
     /// Returns the entries from `start` on, in key order.
-    pub fn range<'a>(
-        &'a self,
-        start: Bound<KeyRef<'_>>,
-    ) -> impl Iterator<Item = (&'a QualifiedKey, &'a Arc<Record>)> {
-        self.map.range((start, Bound::Unbounded))
+    pub fn range<'a>(&'a self, start: Bound<KeyRef<'_>>) -> impl Iterator<Item = &'a Packed> {
+        self.map.range(start.map(KeyRef::to_bytes).as_ref().map(Vec::as_slice))
     }
 
     /// Returns all entries, in key order.
-    pub fn iter(&self) -> impl Iterator<Item = (&QualifiedKey, &Arc<Record>)> {
-        self.map.iter()
+    pub fn iter(&self) -> impl Iterator<Item = &Packed> {
+        self.map.range(Bound::Unbounded)
     }
 
     /// Returns the keys of expired entries, sorted by deadline, then by key.

@@ -80,8 +80,8 @@ mod for_older_clients {
         /// The copy lacks the sessions and the history, which a restore discards anyway.
         pub(crate) fn in_first_format(&self) -> Self {
             let mut entries = self.entries.clone();
-            for (key, record) in self.entries.iter().filter(|(_, it)| it.value.has_shape()) {
-                let mut record = Arc::clone(record);
+            for entry in self.entries.iter().filter(|it| it.record().value.has_shape()) {
+                let (key, mut record) = (&entry.key(), entry.record());
                 record.remove_shape(key);
                 entries.insert(key, record);
             }

@@ -160,7 +160,8 @@ impl History {
             return None;
         }
         let changes_to_skip = usize::try_from(revision - self.compacted_revision).ok()?;
-        Some(self.changes.iter().skip(changes_to_skip).map(|stored| &stored.change))
+        // `skip` would visit every change before the first one.
+        Some((changes_to_skip..self.changes.len()).map(|place| &self.changes[place].change))
     }
 
     /// Returns all changes in the history, in order.

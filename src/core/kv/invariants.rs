@@ -44,9 +44,9 @@ type LastEventByKey<'a> = BTreeMap<&'a QualifiedKey, &'a KeyEvent>;
 impl StateMachine {
     /// Checks that a state decoded from a snapshot is consistent. Takes O(n log n).
     pub(super) fn check_invariants(&self) -> Validation {
-        for (_, record) in self.entries.iter() {
-            self.check_version(record.version)?;
-            self.check_deadline(record.deadline)?;
+        for entry in self.entries.iter() {
+            self.check_version(entry.version())?;
+            self.check_deadline(entry.deadline())?;
         }
         for (id, session) in self.sessions.iter() {
             self.check_snapshot_session(*id, session)?;
@@ -200,20 +200,22 @@ impl StateMachine {
         // The last event decides a key's current state.
         for (key, last_event) in &last_events {
             let matches_event = match &last_event.record {
-                Some(put_record) => self.entries.get(*key) == Some(put_record),
+                Some(put_record) => {
+                    self.entries.get(key).is_some_and(|it| it.record() == *put_record)
+                }
                 // The event removed the key.
-                None => self.entries.get(*key).is_none(),
+                None => self.entries.get(key).is_none(),
             };
             require(matches_event, InvalidSnapshot::should_have("entries that match the history"))?;
         }
 
         // Conversely, each entry must have an event, unless it was written so long ago that its
         // event has been compacted out of the history.
-        for (key, record) in self.entries.iter() {
-            let is_compacted = record.revision() <= self.history.compacted_revision();
-            let has_event = last_events.contains_key(key);
+        for entry in self.entries.iter() {
+            let Version::Numbered { revision, .. } = entry.version() else { continue };
+            let is_compacted = revision <= self.history.compacted_revision();
             require(
-                is_compacted || has_event,
+                is_compacted || last_events.contains_key(&entry.key()),
                 InvalidSnapshot::should_have("an event for each recently written entry"),
             )?;
         }

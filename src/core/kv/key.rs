@@ -105,6 +105,11 @@ impl<'a> KeyRef<'a> {
     pub fn new(keyspace: &'a Keyspace, key: &'a Key) -> Self {
         Self { keyspace: keyspace.as_str(), key: key.as_str().as_bytes() }
     }
+
+    /// Returns the bytes that the [`QualifiedKey`] would have.
+    pub(super) fn to_bytes(self) -> Vec<u8> {
+        [self.keyspace.as_bytes(), b"\0", self.key].concat()
+    }
 }
 
 impl Equivalent<QualifiedKey> for KeyRef<'_> {

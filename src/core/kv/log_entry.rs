@@ -128,10 +128,19 @@ impl LogEntry {
 /// Encodes a command. The leader later adds a timestamp with [`LogEntry::prepend_stamp`].
 #[must_use]
 pub fn encode_command(command: &Command) -> Bytes {
-    let mut writer = Writer::with_capacity(64);
+    let mut writer = Writer::with_capacity(encoded_len_hint(command.action.writes()));
     writer.optional_with(command.session, encode_session_stamp);
     encode_action(&mut writer, &command.action);
     writer.finish()
+}
+
+/// Returns enough capacity for most commands with these writes, in bytes.
+pub(super) fn encoded_len_hint(writes: &[Write]) -> usize {
+    let value_len = |write: &Write| match write {
+        Write::Put { value, .. } => value.len(),
+        Write::Delete { .. } | Write::Check { .. } => 0,
+    };
+    32 + writes.iter().map(|it| 24 + it.key().as_bytes().len() + value_len(it)).sum::<usize>()
 }
 
 /// Decodes a command that [`encode_command`] has encoded.

@@ -10,8 +10,6 @@
 
 use std::sync::Arc;
 
-use equivalent::Comparable;
-
 use super::command::{
     Action, Command, CommandResult, Execution, Rejection, RejectionReason, SessionId, SessionStamp,
     Write, WriteResult,
@@ -20,6 +18,7 @@ use super::digest::{Digest, ElementKind};
 use super::entries::Entries;
 use super::history::{History, KeyEvent, RevisionChange};
 use super::key::QualifiedKey;
+use super::packed::Packed;
 use super::record::Record;
 use super::session::{Admission, CachedResult, Sessions};
 use super::writes_hash::WritesHash;
@@ -179,7 +178,7 @@ impl StateMachine {
     /// Returns an error if the condition of a write does not hold at `now`.
     fn check_condition(&self, write: &Write, now: UnixMillis) -> Result<(), RejectionReason> {
         // An expired entry counts as absent, even if it has not been removed yet.
-        let current_version = || self.live_record(write.key(), now).map(|record| record.version);
+        let current_version = || self.live_entry(write.key().as_bytes(), now).map(Packed::version);
         match write.condition() {
             Condition::None => Ok(()),
             Condition::Absent => match current_version() {
@@ -246,7 +245,7 @@ impl StateMachine {
 
     /// Deletes a key and adds an event for watchers. Returns false if the key is absent.
     fn delete(&mut self, key: &QualifiedKey, events: &mut Vec<KeyEvent>) -> bool {
-        if self.live_record(key, self.log_time).is_none() {
+        if self.live_entry(key.as_bytes(), self.log_time).is_none() {
             return false;
         }
         self.entries.remove(key);
@@ -254,14 +253,9 @@ impl StateMachine {
         true
     }
 
-    /// Returns the record of a key, or None if the key is absent or has expired at `now`.
-    pub(super) fn live_record<K: Comparable<QualifiedKey>>(
-        &self,
-        key: &K,
-        now: UnixMillis,
-    ) -> Option<&Arc<Record>> {
-        let now = now.max(self.log_time);
-        self.entries.get(key).filter(|record| record.is_live(now))
+    /// Returns the entry of a key, or None if the key is absent or has expired at `now`.
+    pub(super) fn live_entry(&self, key: &[u8], now: UnixMillis) -> Option<&Packed> {
+        self.entries.get_live(key, now.max(self.log_time))
     }
 
     /// Records the changes of a command as a new revision. Returns None if it changed no entry.
@@ -358,7 +352,8 @@ impl StateMachine {
     pub fn recomputed_digest(&self) -> Digest {
         // Rebuild the entries, sessions and history from scratch, so that no cached hash is reused.
         let mut entries = Entries::default();
-        for (key, record) in self.entries.iter() {
+        for entry in self.entries.iter() {
+            let (key, record) = (&entry.key(), entry.record());
             let record = Record::new(key, record.value.clone(), record.version, record.deadline);
             entries.insert(key, Arc::new(record));
         }

@@ -32,9 +32,11 @@
 //! | `entries.rs`, `session.rs`, `history.rs` | the three parts of the state |
 //! | `writes_hash.rs` | tells a retry from another write with its number |
 //! | `key.rs`, `record.rs` | the two halves of an entry |
+//! | `packed.rs`, `blocks.rs` | how the entries lie in memory |
 //! | `log_entry.rs`, `snapshot.rs`, `wire.rs`, `format.rs` | encodings and their versions |
 //! | `digest.rs`, `invariants.rs` | detection of diverged replicas and invalid snapshots |
 
+mod blocks;
 mod command;
 mod digest;
 mod entries;
@@ -44,6 +46,7 @@ mod invariants;
 mod key;
 mod log_entry;
 mod machine;
+mod packed;
 mod page;
 mod reads;
 mod record;

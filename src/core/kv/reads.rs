@@ -10,6 +10,7 @@ use super::command::Write;
 use super::history::RevisionChange;
 use super::key::{KeyRef, QualifiedKey};
 use super::machine::StateMachine;
+use super::packed::Packed;
 use super::page::{KeyPage, PageQuery};
 use super::record::Record;
 use crate::clock::UnixMillis;
@@ -36,8 +37,16 @@ pub enum FreeSpace {
 impl StateMachine {
     /// Returns the record of a key, or None if the key is absent or has expired at `now`.
     #[must_use]
+    pub fn record(&self, key: KeyRef<'_>, now: UnixMillis) -> Option<Arc<Record>> {
+        self.live_entry(&key.to_bytes(), now).map(Packed::record)
+    }
+
+    /// Borrows what [`StateMachine::record`] returns.
+    ///
+    /// The entry keeps that record until its key changes, which doubles the memory of a small entry.
+    #[must_use]
     pub fn get(&self, key: KeyRef<'_>, now: UnixMillis) -> Option<&Arc<Record>> {
-        self.live_record(&key, now)
+        self.live_entry(&key.to_bytes(), now).map(Packed::kept_record)
     }
 
     /// Returns one page of the unexpired entries of a keyspace, in key order.
@@ -62,13 +71,12 @@ impl StateMachine {
 
         // Scan in key order from the start of the page. `fill` skips the expired entries.
         let page_query = PageQuery { keyspace, query };
-        let candidates = self.entries.range(page_query.start()).map(|(key, record)| {
-            let entry_unless_expired = record.is_live(now).then_some((key, record));
-            (key.as_str(), entry_unless_expired)
-        });
-        page_query.fill(candidates, may_read_key, |(key, record)| {
+        let entries = self.entries.range(page_query.start());
+        let candidates = entries.map(|it| (it.key_text(), it.is_live(now).then_some(it)));
+        page_query.fill(candidates, may_read_key, |entry| {
+            let record = entry.record();
             let value_bytes = record.value.len();
-            (key.clone(), Arc::clone(record), value_bytes)
+            (entry.key(), record, value_bytes)
         })
     }
 

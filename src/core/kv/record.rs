@@ -17,7 +17,7 @@ pub struct Record {
     /// Time at which the entry expires, or None if it never does.
     pub deadline: Option<UnixMillis>,
     /// Cached hash of the whole entry: its key, value, version and deadline.
-    hash: Digest,
+    pub(super) hash: Digest,
 }
 
 impl Record {
@@ -27,7 +27,7 @@ impl Record {
         version: Version,
         deadline: Option<UnixMillis>,
     ) -> Self {
-        let hash = entry_hash(key, &value, version, deadline);
+        let hash = entry_hash(key.as_bytes(), value.as_bytes(), version, deadline);
         Self { value, version, deadline, hash }
     }
 

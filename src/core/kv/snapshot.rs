@@ -30,10 +30,11 @@ use super::history::{History, RevisionChange};
 use super::invariants::InvalidSnapshot;
 use super::key::{KeyRef, QualifiedKey};
 use super::machine::StateMachine;
+use super::packed::Packed;
 use super::session::{CachedResult, ClientSession, Sessions};
 use super::wire::{
     FIRST_FORMAT, NEWEST_FORMAT, decode_events_with, decode_key, decode_record, decode_session_id,
-    encode_events, encode_key, encode_record, encode_session_id,
+    encode_events, encode_session_id,
 };
 use crate::clock::UnixMillis;
 use crate::codec::{DecodeError, Reader, Writer};
@@ -69,10 +70,7 @@ impl StateMachine {
     /// Appends the bytes of [`StateMachine::snapshot`] to a writer.
     pub(crate) fn encode_snapshot(&self, writer: &mut Writer) {
         self.encode_header(writer);
-        for (key, record) in self.entries.iter() {
-            encode_key(writer, key);
-            encode_record(writer, record);
-        }
+        self.entries.iter().for_each(|entry| entry.encode(writer));
         self.encode_trailer(writer);
     }
 
@@ -181,8 +179,9 @@ impl StateMachine {
     pub(crate) fn set_time_back(&mut self, now: UnixMillis) {
         let step_ms = self.log_time.0.saturating_sub(now.0);
         self.log_time.0 -= step_ms;
-        for (key, record) in self.entries.clone().iter() {
-            let Some(deadline) = record.deadline else { continue };
+        for entry in self.entries.clone().iter() {
+            let Some(deadline) = entry.deadline() else { continue };
+            let (key, record) = (&entry.key(), entry.record());
             let deadline = Some(UnixMillis(deadline.0.saturating_sub(step_ms).max(1)));
             let moved = super::Record::new(key, record.value.clone(), record.version, deadline);
             self.entries.insert(key, Arc::new(moved));
@@ -247,12 +246,11 @@ fn encode_entries(
     entries: &Entries,
     start: Bound<KeyRef<'_>>,
 ) -> Option<QualifiedKey> {
-    for (key, record) in entries.range(start) {
-        encode_key(writer, key);
-        encode_record(writer, record);
+    for entry in entries.range(start) {
+        entry.encode(writer);
         if reaches!(writer.len(), SNAPSHOT_PART_BYTES) {
             // This chunk of the snapshot is full. The next chunk resumes after this key.
-            return Some(key.clone());
+            return Some(entry.key());
         }
     }
     None
@@ -376,11 +374,12 @@ fn decode_history(
 }
 
 fn decode_change(reader: &mut Reader, revision: u64, entries: &Entries) -> Decoded<RevisionChange> {
-    let events = decode_events_with(reader, |key, record| match entries.get(key) {
-        // The event and the entry share a record if the value has not changed since.
-        Some(current) if **current == record => Arc::clone(current),
-        // The decoded value is a slice of the snapshot, and would keep all of it in memory.
-        _ => Arc::new(record.with_copied_value()),
-    })?;
+    let events =
+        decode_events_with(reader, |key, record| match entries.get(key).map(Packed::record) {
+            // The event and the entry share a large value if it has not changed since.
+            Some(current) if *current == record => current,
+            // The decoded value is a slice of the snapshot, and would keep all of it in memory.
+            _ => Arc::new(record.with_copied_value()),
+        })?;
     Ok(RevisionChange { revision, events })
 }

@@ -6,7 +6,7 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::command::Write;
-use super::log_entry::encode_write;
+use super::log_entry::{encode_write, encoded_len_hint};
 use crate::codec::Writer;
 use crate::entry::{Condition, Version};
 
@@ -20,7 +20,7 @@ const VERSIONS_HALF: u64 = u32::MAX as u64;
 
 impl WritesHash {
     pub fn new(writes: &[Write], with_shapes: bool) -> Self {
-        let (mut rest, mut versions) = (Writer::with_capacity(256), 0_u64);
+        let (mut rest, mut versions) = (Writer::with_capacity(encoded_len_hint(writes)), 0_u64);
         for write in writes {
             let mut write = write.clone();
             if !with_shapes && let Write::Put { value, .. } = &mut write {

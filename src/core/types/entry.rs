@@ -54,7 +54,7 @@ impl Key {
             .with_detail("limit", KEY_BYTES_MAX)
             .with_detail("actual", key.len()));
         }
-        if let Some(position) = key.bytes().position(|byte| byte == 0) {
+        if let Some(position) = key.find('\0') {
             return Err(Error::invalid(format!("the key has a NUL byte at byte {position}")));
         }
         Ok(())

@@ -56,7 +56,7 @@ impl ClusterAccess {
                 let machine = node.read(timeout).await.map_err(|failure| failure.to_error())?;
                 let key = KeyRef { keyspace: key.keyspace(), key: key.key().as_bytes() };
                 // Expire entries by the log time, which all nodes share, not by this node's clock.
-                Ok((machine.get(key, machine.log_time()).cloned(), Some(machine.position())))
+                Ok((machine.record(key, machine.log_time()), Some(machine.position())))
             }
             Self::Client(client) => client.record_with_position(key, timeout).await,
         }

@@ -268,7 +268,7 @@ impl Store for MemoryStore {
         let record = {
             let machine = self.read_lock()?;
             let now = self.clock.now();
-            machine.get(KeyRef::new(&self.keyspace, key), now).cloned()
+            machine.record(KeyRef::new(&self.keyspace, key), now)
         };
         Ok(record.map(|record| record_to_entry(key.clone(), &record)))
     }
@@ -277,7 +277,7 @@ impl Store for MemoryStore {
         let (record, position) = {
             let machine = self.read_lock()?;
             let now = self.clock.now();
-            (machine.get(KeyRef::new(&self.keyspace, key), now).cloned(), machine.position())
+            (machine.record(KeyRef::new(&self.keyspace, key), now), machine.position())
         };
         Ok(to_read(key, record.as_deref(), Some(position)))
     }
@@ -285,7 +285,7 @@ impl Store for MemoryStore {
     async fn has(&self, key: &Key) -> Result<bool> {
         let machine = self.read_lock()?;
         let now = self.clock.now();
-        Ok(machine.get(KeyRef::new(&self.keyspace, key), now).is_some())
+        Ok(machine.record(KeyRef::new(&self.keyspace, key), now).is_some())
     }
 
     async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {

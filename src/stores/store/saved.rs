@@ -27,8 +27,8 @@ impl SavedStore {
     pub(crate) fn read(&self, key: &Key, now: UnixMillis) -> Result<Read<Option<Entry>>> {
         match self {
             Self::Raft(machine, keyspace) => {
-                let record = machine.get(KeyRef::new(keyspace, key), now);
-                Ok(to_read(key, record.map(AsRef::as_ref), Some(machine.position())))
+                let record = machine.record(KeyRef::new(keyspace, key), now);
+                Ok(to_read(key, record.as_deref(), Some(machine.position())))
             }
             Self::Crdt(replica, keyspace) => {
                 let qualified_key = QualifiedKey::new(keyspace, key);

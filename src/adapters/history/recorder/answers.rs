@@ -23,9 +23,9 @@ const AT_MACHINE_TIME: UnixMillis = UnixMillis(0);
 /// If the request is a write.
 #[must_use]
 pub fn read(machine: &StateMachine, keyspace: &Keyspace, request: &Request) -> CallResult {
-    let find = |key| machine.get(KeyRef::new(keyspace, key), AT_MACHINE_TIME);
+    let find = |key| machine.record(KeyRef::new(keyspace, key), AT_MACHINE_TIME);
     match request {
-        Request::Get(key) | Request::Entry(key) => from_record(find(key)),
+        Request::Get(key) | Request::Entry(key) => from_record(find(key).as_ref()),
         Request::Has(key) => CallResult::Ok(ReturnValue::Present(find(key).is_some())),
         Request::List(query) => from_page(&machine.list(keyspace.as_str(), query, AT_MACHINE_TIME)),
         Request::Put(_) | Request::Delete(_) | Request::Transact(_) => {

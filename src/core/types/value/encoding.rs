@@ -105,7 +105,6 @@ impl Encoded {
     }
 
     /// Wraps bytes that were already validated, because they come from another [`Encoded`].
-    #[cfg(feature = "crdt")]
     pub(crate) const fn from_checked(bytes: Bytes) -> Self {
         Self(bytes)
     }
