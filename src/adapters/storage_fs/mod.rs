@@ -10,11 +10,12 @@
 //! Invariant: file names contain no path, so all files are in the folder.
 
 mod copy;
+mod file;
 mod lock;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
-use std::io::{ErrorKind, Seek, SeekFrom, Write};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +27,7 @@ use crate::private_files::{copy_owner_and_mode, file_options, folder_builder};
 use crate::storage::{Disk, DiskError, DiskErrorKind, SharedDisk};
 
 pub use copy::{FolderCopy, LogEnd, read_folder};
+use file::DataFile;
 use lock::LOCK_FILE;
 pub use lock::{FolderLock, Patience, is_held_by_node, is_locked};
 #[cfg(all(feature = "node", feature = "store"))]
@@ -36,7 +38,9 @@ pub(crate) use lock::{is_file_locked, was_last_held_by_node};
 pub struct FsDisk {
     folder: PathBuf,
     /// Open files, by name.
-    files: BTreeMap<String, File>,
+    files: BTreeMap<String, DataFile>,
+    /// Scratch space for writes.
+    buffer: Vec<u8>,
     /// Lock file. The lock ends when all handles on the folder are closed.
     lock: Arc<Marked<File>>,
 }
@@ -74,7 +78,12 @@ impl FsDisk {
     ) -> Result<Self, DiskError> {
         create_folder(folder)?;
         let lock = lock::acquire(folder, patience, gives_up)?;
-        Ok(Self { folder: folder.to_owned(), files: BTreeMap::new(), lock: Arc::new(lock) })
+        Ok(Self {
+            folder: folder.to_owned(),
+            files: BTreeMap::new(),
+            buffer: Vec::new(),
+            lock: Arc::new(lock),
+        })
     }
 
     /// Returns the lock of the folder.
@@ -91,17 +100,17 @@ impl FsDisk {
     }
 
     /// Returns the cached handle of a file, and opens the file on first use.
-    fn open_file(&mut self, name: &str, if_missing: IfMissing) -> std::io::Result<&mut File> {
+    fn open_file(&mut self, name: &str, if_missing: IfMissing) -> std::io::Result<&mut DataFile> {
         if !self.files.contains_key(name) {
             let path = self.path(name);
             let may_create = if_missing == IfMissing::Create;
             let is_new = may_create && !path.exists();
-            let file = file_options().read(true).write(true).create(may_create).open(path)?;
+            let file = file_options().read(true).write(true).create(may_create).open(&path)?;
             // A new file gets the owner and permissions of the folder's lock file.
             if is_new {
                 copy_owner_and_mode(&self.lock, &file);
             }
-            self.files.insert(name.to_owned(), file);
+            self.files.insert(name.to_owned(), DataFile::new(file, &path));
         }
         Ok(self.files.get_mut(name).expect("the file is open"))
     }
@@ -124,15 +133,15 @@ impl Disk for FsDisk {
     }
 
     fn write(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        let written = self.open_file(name, IfMissing::Create).and_then(|file| {
-            file.seek(SeekFrom::Start(offset))?;
-            file.write_all(bytes)
-        });
+        let mut buffer = std::mem::take(&mut self.buffer);
+        let file = self.open_file(name, IfMissing::Create);
+        let written = file.and_then(|file| file.write(offset, bytes, &mut buffer));
+        self.buffer = buffer;
         written.map_err(|error| disk_error("writing", &self.path(name), &error))
     }
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
-        let synced = self.open_file(name, IfMissing::Fail).and_then(|file| file.sync_data());
+        let synced = self.open_file(name, IfMissing::Fail).and_then(DataFile::sync);
         synced.map_err(|error| disk_error("syncing", &self.path(name), &error))
     }
 
@@ -146,7 +155,15 @@ impl Disk for FsDisk {
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         let path = self.path(name);
         self.files.remove(name);
-        fs::remove_file(&path).map_err(|error| disk_error("removing", &path, &error))
+        // Freeing a large file takes long, and the log would wait. Unix frees it when its last
+        // handle is closed, which another thread can do.
+        let is_large = |file: &File| file.metadata().is_ok_and(|it| it.len() >= LARGE_FILE_BYTES);
+        let handle = File::open(&path).ok().filter(|file| cfg!(unix) && is_large(file));
+        fs::remove_file(&path).map_err(|error| disk_error("removing", &path, &error))?;
+        if let Some(handle) = handle {
+            _ = std::thread::Builder::new().spawn(move || drop(handle));
+        }
+        Ok(())
     }
 
     fn sync_names(&mut self) -> Result<(), DiskError> {
@@ -156,7 +173,12 @@ impl Disk for FsDisk {
 
 impl SharedDisk for FsDisk {
     fn beside(&self) -> Self {
-        Self { folder: self.folder.clone(), files: BTreeMap::new(), lock: Arc::clone(&self.lock) }
+        Self {
+            folder: self.folder.clone(),
+            files: BTreeMap::new(),
+            buffer: Vec::new(),
+            lock: Arc::clone(&self.lock),
+        }
     }
 }
 
@@ -245,6 +267,8 @@ fn disk_error(action: &str, path: &Path, error: &std::io::Error) -> DiskError {
     };
     DiskError::new(kind, format!("{action} {}: {error}", path.display()))
 }
+
+const LARGE_FILE_BYTES: u64 = 32 << 20;
 
 /// Time for which [`FsDisk::open`] waits for a lock. While a process starts another one, the new
 /// process briefly has the same files open.
