@@ -1,9 +1,51 @@
 //! The `plimsoll` binary; everything is in the library.
 
+use std::alloc::{GlobalAlloc, Layout, System};
 use std::process::ExitCode;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
+
+/// Takes small blocks from mimalloc, and large ones from the system.
+///
+/// mimalloc would keep the memory of a snapshot long after the node has loaded or sent it.
+struct Allocator;
+
+const LARGE_BYTES: usize = 8 << 20;
+
+fn allocator_for(bytes: usize) -> &'static dyn GlobalAlloc {
+    if bytes < LARGE_BYTES { &mimalloc::MiMalloc } else { &System }
+}
+
+// SAFETY: The size of a block decides its allocator, and callers pass the size of the allocation.
+#[allow(unsafe_code, reason = "the trait is unsafe")]
+unsafe impl GlobalAlloc for Allocator {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        unsafe { allocator_for(layout.size()).alloc(layout) }
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        unsafe { allocator_for(layout.size()).alloc_zeroed(layout) }
+    }
+
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        unsafe { allocator_for(layout.size()).dealloc(block, layout) }
+    }
+
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        unsafe {
+            if (layout.size() < LARGE_BYTES) == (bytes < LARGE_BYTES) {
+                return allocator_for(bytes).realloc(block, layout, bytes);
+            }
+            let moved = self.alloc(Layout::from_size_align_unchecked(bytes, layout.align()));
+            if !moved.is_null() {
+                moved.copy_from_nonoverlapping(block, layout.size().min(bytes));
+                self.dealloc(block, layout);
+            }
+            moved
+        }
+    }
+}
 
 /// The system calls the functions of this section before Rust's runtime starts.
 #[cfg(unix)]

@@ -19,10 +19,12 @@ pub(crate) type Limit = (&'static str, &'static [u64]);
 
 /// Limits of the state machine, of Raft and of the storage.
 pub(crate) const RAFT: &[Limit] = &[
+    ("BLOCK_KEYS_MAX", &[2, 4]),
     ("CAMPAIGN_PAUSE_TIMEOUTS", &[]),
     ("CLIENT_SESSIONS_MAX", &[4, 6, 12]),
     ("HISTORY_BYTES_MAX", &[4_000, 16_000]),
     ("HISTORY_REVISIONS_MAX", &[2, 30, 300]),
+    ("PACKED_VALUE_BYTES_MAX", &[0, 2]),
     ("RAFT_CHUNKS_MAX", &[1, 2]),
     ("RAFT_CHUNK_BYTES", &[]),
     // With less, repeated writes enter the log faster than the leader can replicate them.
@@ -74,6 +76,7 @@ pub(crate) const REPLICAS: &[Limit] = &[
 #[cfg(madsim)]
 pub(crate) const NODE: &[Limit] = &[
     ("ANNOUNCEMENTS_MAX", &[4]),
+    ("APPLIED_IN_PLACE_MAX", &[2]),
     ("BACKOFF_MAX", &[]),
     ("BACKUP_CHUNK_BYTES", &[50, 500]),
     ("BATCH_MAX", &[1, 4]),
@@ -101,6 +104,7 @@ pub(crate) const NODE: &[Limit] = &[
     ("JOIN_REQUESTS_MAX", &[1]),
     ("LINK_BYTES_MAX", &[40_000]),
     ("LINK_CONNECT_TIMEOUT", &[]),
+    ("LOG_TAIL_BYTES", &[200, 2_000]),
     ("MESSAGES_PER_BATCH_MAX", &[1, 4]),
     ("NODE_INBOX_MAX", &[8, 64]),
     ("NODE_STALL_MS_MAX", &[]),

@@ -37,6 +37,13 @@ impl Envelope {
         message.get_msg_type() == MessageType::MsgSnapshot
     }
 
+    /// Returns the number of entries in an append, or None for another message.
+    #[cfg(feature = "node")]
+    pub(crate) fn appended_entries(&self) -> Option<usize> {
+        let Body::Raft(message) = &self.body else { return None };
+        (message.get_msg_type() == MessageType::MsgAppend).then(|| message.entries.len())
+    }
+
     /// Returns true if the receiver normally responds to this message: a heartbeat or a vote
     /// request.
     #[cfg(feature = "node")]

@@ -21,9 +21,9 @@ pub struct Options {
     /// Minimum number of log entries that the node applies between two regular snapshots.
     ///
     /// Snapshots of a large state are expensive, so the node also waits until the log is about half
-    /// as large as the last snapshot.
+    /// as large as the last snapshot, or twice as large from 2 MiB on.
     pub snapshot_threshold: u64,
-    /// Size limit for the in-memory log, in bytes. Above this size, the node takes a snapshot even
+    /// Size limit for the log, in bytes. Above this size, the node takes a snapshot even
     /// if it has applied fewer than `snapshot_threshold` entries since the last one.
     pub log_bytes_max: usize,
     /// Maximum size of a snapshot that the node caches in memory for lagging followers, in bytes.

@@ -33,13 +33,25 @@ use crate::clock::UnixMillis;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::limits::RAFT_MEMBERS_MAX;
 
+/// Size up to which the decoded entries of a message share its memory, in bytes.
+const SHARED_MESSAGE_BYTES: usize = 128 << 10;
+
 type Decoded<T> = Result<T, DecodeError>;
 
 impl Envelope {
     /// Encodes the message.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut writer = Writer::with_capacity(64);
+        self.encode_after(&[])
+    }
+
+    /// Returns `prefix` followed by the encoded message.
+    pub(crate) fn encode_after(&self, prefix: &[u8]) -> Bytes {
+        let mut writer = Writer::with_capacity(match &self.body {
+            Body::Raft(message) => 64 + message.compute_size() as usize,
+            _ => 96 + self.weight(),
+        });
+        writer.raw(prefix);
         writer.byte(FORMAT_VERSION);
         writer.fixed(self.cluster.0);
         writer.fixed(self.from.0);
@@ -50,7 +62,9 @@ impl Envelope {
         match &self.body {
             Body::Raft(message) => {
                 writer.byte(BODY_RAFT);
-                writer.raw(&message.write_to_bytes().expect("a message has no required fields"));
+                message
+                    .write_to_vec(writer.as_mut_vec())
+                    .expect("a message has no required fields");
             }
             Body::Forward { origin, command } => {
                 writer.byte(BODY_FORWARD);
@@ -169,8 +183,13 @@ fn read_body(reader: &mut Reader) -> Decoded<Body> {
         // raft-rs encodes its own messages, which take up the rest of the input.
         BODY_RAFT => {
             let rest = reader.raw(reader.remaining(), "a message of Raft")?;
-            let message = Message::parse_from_bytes(&rest)
-                .map_err(|_| reader.expected("a message of Raft"))?;
+            // The state machine does not copy a large value, which would keep all of a long message.
+            let message = if rest.len() <= SHARED_MESSAGE_BYTES {
+                Message::parse_from_carllerche_bytes(&rest)
+            } else {
+                Message::parse_from_bytes(&rest)
+            };
+            let message = message.map_err(|_| reader.expected("a message of Raft"))?;
             Body::Raft(Box::new(message))
         }
         // A follower forwards a client's command or membership change to the leader.

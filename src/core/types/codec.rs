@@ -144,6 +144,11 @@ impl Writer {
         &self.0
     }
 
+    #[cfg(feature = "raft")]
+    pub(crate) const fn as_mut_vec(&mut self) -> &mut Vec<u8> {
+        &mut self.0
+    }
+
     /// Consumes the writer and returns its bytes.
     #[must_use]
     pub fn finish(self) -> Bytes {

@@ -6,11 +6,14 @@
 
 use std::collections::BTreeMap;
 
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 use super::membership::{JoinRejection, JoinRequest};
+use crate::error::Outcome;
 use crate::protocol::{NodeStatus, Phase};
-use crate::raft::{BootstrapStatus, Envelope, Failure, Hello, RaftId, Request, Success};
+use crate::raft::{
+    BootstrapStatus, Envelope, Failure, FailureReason, Hello, RaftId, Request, Success,
+};
 
 /// Message to the task that runs the Raft node.
 pub(super) enum Input {
@@ -51,7 +54,58 @@ pub(super) struct PendingRequest {
     pub response_sender: ResponseSender,
 }
 
-pub(super) type ResponseSender = oneshot::Sender<Result<Success, Failure>>;
+/// Way back for the result of a request. If it is dropped unused, the outcome is unknown.
+pub(super) struct ResponseSender(Option<Recipient>);
+
+enum Recipient {
+    Caller(oneshot::Sender<Result<Success, Failure>>),
+    Connection(Ticket, mpsc::UnboundedSender<TaggedResult>),
+}
+
+pub(super) type TaggedResult = (Ticket, Result<Success, Failure>);
+
+/// Identifies a request on its connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Ticket {
+    /// Id that the client has chosen. It may use the id of a canceled request again.
+    pub id: u64,
+    pub serial: u64,
+}
+
+impl ResponseSender {
+    pub const fn to_caller(sender: oneshot::Sender<Result<Success, Failure>>) -> Self {
+        Self(Some(Recipient::Caller(sender)))
+    }
+
+    pub const fn to_connection(
+        ticket: Ticket,
+        sender: mpsc::UnboundedSender<TaggedResult>,
+    ) -> Self {
+        Self(Some(Recipient::Connection(ticket, sender)))
+    }
+
+    /// Sends the result, unless one was sent before or the recipient has gone away.
+    pub fn send(&mut self, result: Result<Success, Failure>) {
+        match self.0.take() {
+            Some(Recipient::Caller(sender)) => _ = sender.send(result),
+            Some(Recipient::Connection(ticket, sender)) => _ = sender.send((ticket, result)),
+            None => {}
+        }
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.0.as_ref().is_none_or(|recipient| match recipient {
+            Recipient::Caller(sender) => sender.is_closed(),
+            Recipient::Connection(_, sender) => sender.is_closed(),
+        })
+    }
+}
+
+impl Drop for ResponseSender {
+    fn drop(&mut self) {
+        self.send(Err(Failure { reason: FailureReason::Stopped, outcome: Outcome::Unknown }));
+    }
+}
 
 /// Status of a node, with further details that are exported as metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -51,10 +51,7 @@ impl Frame {
         let mut writer = Writer::with_capacity(64);
         match self {
             Self::Keepalive => writer.byte(KEEPALIVE),
-            Self::Message(envelope) => {
-                writer.byte(MESSAGE);
-                writer.raw(&envelope.encode());
-            }
+            Self::Message(envelope) => return envelope.encode_after(&[MESSAGE]),
             Self::Hello(hello) => {
                 writer.byte(HELLO);
                 writer.raw(&hello.encode());

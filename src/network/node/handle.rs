@@ -9,18 +9,19 @@ use std::time::Duration;
 
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
-use crate::clock::{Clock, UnixMillis};
-use crate::error::Outcome;
+use crate::clock::Clock;
 use crate::kv::{Command, StateMachine};
 use crate::protocol::{AppliedWrite, NodeStatus};
 use crate::raft::{Failure, FailureReason, Request, Success};
 
-use super::driver_inbox::{DetailedStatus, Input, PendingRequest};
+use super::driver_inbox::{DetailedStatus, Input, PendingRequest, ResponseSender};
 use super::format::FormatPhase;
 use super::health::Health;
 use super::metrics::Metrics;
 use super::replica_driver::CrdtHandle;
 use crate::limits::{NODE_INBOX_MAX, crossed};
+
+const PANICKED: &str = "it has panicked";
 
 /// Handle of a running node. Clones refer to the same node.
 #[derive(Clone)]
@@ -63,6 +64,11 @@ impl PublishedState {
             stopped: None,
         }
     }
+
+    /// Returns the state that readers find if the node panics while it applies entries.
+    pub(super) fn after_panic() -> Self {
+        Self { stopped: Some(PANICKED.to_owned()), ..Self::empty() }
+    }
 }
 
 impl NodeHandle {
@@ -78,9 +84,9 @@ impl NodeHandle {
     }
 
     async fn send_request(&self, request: Request, timeout: Duration) -> Result<Success, Failure> {
-        let (response_sender, response) = oneshot::channel();
-        let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        let UnixMillis(deadline_ms) = self.monotonic.now().after(timeout_ms);
+        let (sender, response) = oneshot::channel();
+        let (response_sender, deadline_ms) =
+            (ResponseSender::to_caller(sender), self.deadline_ms(timeout));
 
         // Queue the request for the Raft task. If that fails, the request has had no effect.
         let input = Input::Request(PendingRequest { request, deadline_ms, response_sender });
@@ -91,9 +97,12 @@ impl NodeHandle {
             Ok(Ok(())) => {}
         }
 
-        // If the Raft task stops without responding, it may already have executed the request.
-        let stopped = Failure { reason: FailureReason::Stopped, outcome: Outcome::Unknown };
-        response.await.unwrap_or(Err(stopped))
+        response.await.expect("a dropped sender sends a failure")
+    }
+
+    /// Returns the end of a timeout on the node's monotonic clock.
+    pub(super) fn deadline_ms(&self, timeout: Duration) -> u64 {
+        self.monotonic.now().after(u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)).0
     }
 
     /// Executes a write through Raft. The flag is true if the write may be in the log repeatedly.
@@ -107,16 +116,11 @@ impl NodeHandle {
         let snapshots_before = self.installed_snapshots();
         let response = self.request(Request::Write(command), timeout).await;
         let may_have_been_repeated = self.installed_snapshots() != snapshots_before;
-
-        let result = response.map(|success| match success {
-            Success::Applied { index, log_time, reply } => AppliedWrite { index, log_time, reply },
-            other => unreachable!("unexpected answer to a write: {other:?}"),
-        });
-        (result, may_have_been_repeated)
+        (response.map(to_applied_write), may_have_been_repeated)
     }
 
     /// Returns the number of snapshots that the node has installed since it started.
-    fn installed_snapshots(&self) -> u64 {
+    pub(super) fn installed_snapshots(&self) -> u64 {
         self.published.borrow().installs
     }
 
@@ -136,7 +140,19 @@ impl NodeHandle {
         timeout: Duration,
     ) -> Result<PublishedState, Failure> {
         self.request(Request::Read, timeout).await?;
-        Ok(self.published.borrow().clone())
+        self.with_state(PublishedState::clone)
+    }
+
+    /// Reads the published state. The node cannot apply entries in the meantime.
+    pub(super) fn with_state<T>(
+        &self,
+        read: impl FnOnce(&PublishedState) -> T,
+    ) -> Result<T, Failure> {
+        let state = self.published.borrow();
+        if state.stopped.as_deref() == Some(PANICKED) {
+            return Err(Failure::without_effect(FailureReason::Stopped));
+        }
+        Ok(read(&state))
     }
 
     /// Returns a channel that always holds a copy of this node's latest state, such as its keys and
@@ -158,7 +174,7 @@ impl NodeHandle {
         let stopped = published.wait_for(|published| published.stopped.is_some()).await;
         let reason = stopped.ok().and_then(|published| published.stopped.clone());
         // The driver publishes a reason unless it panics.
-        reason.unwrap_or_else(|| "it has panicked".to_owned())
+        reason.unwrap_or_else(|| PANICKED.to_owned())
     }
 
     pub(super) async fn wait_until_raft_task_ends(&self) {
@@ -185,6 +201,13 @@ impl NodeHandle {
     #[must_use]
     pub fn metrics(&self) -> &Metrics {
         &self.metrics
+    }
+}
+
+pub(super) fn to_applied_write(success: Success) -> AppliedWrite {
+    match success {
+        Success::Applied { index, log_time, reply } => AppliedWrite { index, log_time, reply },
+        other => unreachable!("unexpected answer to a write: {other:?}"),
     }
 }
 

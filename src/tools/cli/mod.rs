@@ -77,7 +77,17 @@ pub fn main() -> ExitCode {
             return Exit::Done.report();
         }
     };
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+    // On two cores, a node loses more by moving requests between threads than a second thread
+    // gains. Its disks have threads of their own.
+    let is_small_node = matches!(command, Command::Node(_))
+        && std::thread::available_parallelism().is_ok_and(|cores| cores.get() <= 2)
+        && std::env::var_os("TOKIO_WORKER_THREADS").is_none();
+    let mut builder = if is_small_node {
+        tokio::runtime::Builder::new_current_thread()
+    } else {
+        tokio::runtime::Builder::new_multi_thread()
+    };
+    let runtime = match builder.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
             let error = Error::unavailable(format!("no runtime could be started: {error}"));

@@ -33,7 +33,7 @@ const WATCH_STAGGER_MS: u64 = 53;
 const IDLE_PERIOD: Duration = Duration::from_millis(300);
 /// Pause between the end of a watch and its restart.
 const RESTART_PAUSE: Duration = Duration::from_millis(300);
-/// Longest total time for which a watch is idle before the simulated client reopens it, as a
+/// Usual longest time for which a watch is idle before the simulated client reopens it, as a
 /// multiple of `IDLE_PERIOD`.
 const IDLE_PERIODS_MAX: u64 = 60;
 
@@ -102,6 +102,8 @@ impl Watcher {
     async fn receive_changes(&mut self, mut stream: ClientWatch) -> Result<(), Error> {
         // Stop after a random number of periods without a change. They need not be consecutive.
         let mut idle_periods_left = self.rng.between(1, IDLE_PERIODS_MAX);
+        // Some streams must outlast the longest outage.
+        idle_periods_left *= self.rng.pick(&[1, 1, 4]);
         while idle_periods_left > 0 {
             tokio::select! {
                 biased;

@@ -128,7 +128,7 @@ impl Run {
             // Faults of clients.
             FaultKind::LoseResponses => {
                 self.shared.lock().record_fault(kind, None, "");
-                let duration_ms = self.random_duration_ms((4_200, 6_000));
+                let duration_ms = self.rng.pick(&[4_500, 6_000, 16_000]);
                 self.lose_responses(duration_ms);
             }
             FaultKind::EndSessions => self.end_sessions(host_index),

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use madsim::time::{sleep, timeout};
 use plimsoll::client::Client;
 use plimsoll::cluster::{ClusterAccess, ClusterSession};
+use plimsoll::entry::ListQuery;
 use plimsoll::error::{Error, Result};
 use plimsoll::kv::{Action, Command};
 use plimsoll::limits::{self, CLIENT_BACKUPS_MAX, simulated};
@@ -107,8 +108,11 @@ impl Run {
             let (client, mut least) = (client_of(&[host]), isize::MAX);
             for _ in 0..3 {
                 let before = heap::bytes_in_use();
-                for _ in 0..READS_PER_ROUND {
-                    _ = client.has(key(), Duration::from_millis(200)).await;
+                // A node serves these two on different paths.
+                for _ in 0..READS_PER_ROUND / 2 {
+                    let time_limit = Duration::from_millis(200);
+                    _ = client.has(key(), time_limit).await;
+                    _ = client.page(&keyspace("operator"), &ListQuery::new(), time_limit).await;
                 }
                 // The runtime keeps even a canceled timer until it is due.
                 sleep(Duration::from_secs(21)).await;

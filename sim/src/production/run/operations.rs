@@ -1,11 +1,12 @@
-//! Ends a run with one event of an operator's day: a stop of the leader, a disk that hangs, or a restore.
+//! Ends a run with one event of an operator's day: a stop of the leader, a disk that hangs, a
+//! restore, or a measurement of the latency.
 //!
 //! The event has writes of its own, so it follows the check of the clients' history.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use madsim::time::{sleep, timeout};
+use madsim::time::{Instant, sleep, timeout};
 use plimsoll::client::{Client, ClientOptions};
 use plimsoll::cluster::{ClusterAccess, ClusterSession};
 use plimsoll::entry::{Condition, Key};
@@ -27,6 +28,7 @@ use crate::production::runtime::spawn_in;
 use crate::production::state::SharedState;
 use crate::promises::{
     LEADER_HANDS_OVER, TOKENS_OUTLIVE_A_RESTORE, Violation, WATCHES_LEAVE_A_STALLED_NODE,
+    WRITES_NEED_NO_TIMER,
 };
 
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -41,7 +43,7 @@ impl Run {
         let mut others = self.expected_member_hosts();
         others.retain(|host| *host != leader);
         // With fewer than three voters, the cluster needs each of them.
-        let event = if status.raft.voters.len() < 3 { 0 } else { self.rng.below(3) };
+        let event = if status.raft.voters.len() < 3 { 0 } else { self.rng.below(4) };
         let other = if others.is_empty() { leader } else { self.rng.pick(&others) };
         let [stalled, healthy] = self.rng.pick(&[[leader, other], [other, leader]]);
 
@@ -50,6 +52,7 @@ impl Run {
             _ = sender.send(match event {
                 0 => (TOKENS_OUTLIVE_A_RESTORE, restore_old_backup(leader).await),
                 1 => (LEADER_HANDS_OVER, stop_leader(&shared, leader, other).await),
+                2 => (WRITES_NEED_NO_TIMER, measure_latency(&shared, leader, other).await),
                 _ => (WATCHES_LEAVE_A_STALLED_NODE, stall_disk(&shared, stalled, healthy).await),
             });
         });
@@ -69,6 +72,30 @@ async fn stop_leader(shared: &SharedState, leader: u8, other: u8) -> Result<()> 
         sleep(WRITE_PAUSE).await;
     }
     Ok(())
+}
+
+/// Raft repairs a message that is never sent, so only the latency shows such a mistake.
+async fn measure_latency(shared: &SharedState, leader: u8, follower: u8) -> Result<()> {
+    let writer = ClusterSession::new(ClusterAccess::Client(client_of(&[leader])));
+    let watcher = client_of(&[follower]);
+    let mut watch = watcher.watch(&keyspace("operator"), Bytes::new(), None, PATIENCE).await?;
+    let mut latencies = Vec::new();
+    for _ in 0..9 {
+        let start = Instant::now();
+        put(&writer, PATIENCE).await?;
+        timeout(PATIENCE, watch.next())
+            .await
+            .map_err(|_| Error::timeout("the watch is silent"))??;
+        latencies.push(start.elapsed());
+    }
+    latencies.sort();
+    // Five messages of two hops each, syncs that may wait for others, and the runtime's coarse timers.
+    let plan = &shared.lock().plan;
+    let limit = Duration::from_micros(10 * plan.link_us_max + 4 * plan.disk_us_max + 50_000);
+    match latencies[latencies.len() / 2] {
+        median if median <= limit => Ok(()),
+        median => Err(Error::timeout(format!("a write takes {median:?}, not at most {limit:?}"))),
+    }
 }
 
 async fn stall_disk(shared: &SharedState, stalled: u8, healthy: u8) -> Result<()> {

@@ -10,7 +10,7 @@ pub(crate) use answered_in_time::{ANSWERED_IN_TIME, is_overdue};
 pub(crate) use applied_once::AppliedCommands;
 pub(crate) use operations::{
     DURABLE_BEFORE_VISIBLE, LEADER_HANDS_OVER, TOKENS_OUTLIVE_A_RESTORE,
-    WATCHES_LEAVE_A_STALLED_NODE,
+    WATCHES_LEAVE_A_STALLED_NODE, WRITES_NEED_NO_TIMER,
 };
 pub(crate) use waits_for_the_deadline::check_timeout_is_not_early;
 

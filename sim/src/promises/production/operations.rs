@@ -21,3 +21,8 @@ pub(crate) const DURABLE_BEFORE_VISIBLE: Promise = Promise {
     name: "durable before visible",
     sentence: "an applied entry and an acknowledged write would survive a power failure at that moment",
 };
+
+pub(crate) const WRITES_NEED_NO_TIMER: Promise = Promise {
+    name: "writes need no timer",
+    sentence: "in a healthy cluster, a write reaches a follower's watch without waiting for a heartbeat",
+};

@@ -13,6 +13,8 @@
 
 use std::collections::BTreeSet;
 
+use raft::eraftpb::Entry;
+
 use super::Node;
 use super::apply::encode_origin;
 use super::writes::ProposedEntry;
@@ -65,7 +67,7 @@ impl Leadership {
     /// Builds the data for a new log entry by putting the current timestamp before an encoded
     /// command.
     fn add_timestamp(self, command: &[u8], now: Now) -> Vec<u8> {
-        LogEntry::prepend_stamp(self.timestamp(now), command).to_vec()
+        LogEntry::prepend_stamp(self.timestamp(now), command).into()
     }
 
     /// Returns true if the leader has proposed no command for at least `RAFT_STAMP_PERIOD_MS`.
@@ -151,12 +153,16 @@ impl Node {
         let timestamped_command = leadership.add_timestamp(command, now);
         let encoded_origin = origin.map_or_else(Vec::new, encode_origin);
 
-        // raft-rs can refuse the entry for now, for example during a leadership transfer.
-        if self.raw_node.propose(encoded_origin, timestamped_command).is_err() {
+        // `RawNode::propose` has the same conditions, but sends one message for each entry.
+        let (data, context) = (timestamped_command.into(), encoded_origin.into());
+        let raft = &mut self.raw_node.raft;
+        let may_append = raft.prs().get(raft.id).is_some() && raft.lead_transferee.is_none();
+        if !may_append || !raft.append_entry(&mut [Entry { data, context, ..Entry::default() }]) {
             crossed!(RAFT_UNCOMMITTED_BYTES_MAX, self.raw_node.raft.lead_transferee.is_none());
             return Err(ForwardRejection::Busy);
         }
 
+        self.has_unsent_entries = true;
         self.leadership = Some(Leadership { last_proposal_ms: now.monotonic_ms, ..leadership });
         Ok(ProposedEntry { index: self.last_log_index(), term: leadership.term })
     }

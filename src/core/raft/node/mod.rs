@@ -83,6 +83,8 @@ pub struct Node {
     election_state: ElectionState,
     /// State of this node as leader, or None while it is not the leader.
     leadership: Option<Leadership>,
+    /// True if the leader has appended commands during the current input.
+    has_unsent_entries: bool,
     clocks: Clocks,
     /// Monotonic time in milliseconds at which this node last found that its wall clock is wrong.
     clock_found_wrong_ms: Option<u64>,
@@ -192,6 +194,7 @@ impl Node {
             raw_node,
             random_state: seed,
             leadership: None,
+            has_unsent_entries: false,
             clocks: Clocks::default(),
             clock_found_wrong_ms: None,
             machine: snapshot.machine,
@@ -242,6 +245,23 @@ impl Node {
 
     /// Processes a message. Messages of other clusters or for other nodes are dropped.
     pub fn handle_message(&mut self, envelope: Envelope, now: Now) {
+        self.step_message(envelope, now);
+        if !self.has_stopped() {
+            self.process_raft_output(now);
+        }
+    }
+
+    /// Processes a message, but lets a forwarded command share the append and the disk write of
+    /// the [`Node::handle_requests`] that must follow.
+    #[cfg(feature = "node")]
+    pub(crate) fn handle_message_before_requests(&mut self, envelope: Envelope, now: Now) {
+        match envelope.body {
+            Body::Forward { .. } => self.step_message(envelope, now),
+            _ => self.handle_message(envelope, now),
+        }
+    }
+
+    fn step_message(&mut self, envelope: Envelope, now: Now) {
         if self.has_stopped() || envelope.to != self.id || envelope.cluster != self.cluster {
             return;
         }
@@ -268,7 +288,6 @@ impl Node {
             // The sender reports that we are no longer a member, as of the given log index.
             Body::NotMember { index } => self.process_removal_notice(index),
         }
-        self.process_raft_output(now);
     }
 
     /// Starts to process a client request. The caller must not reuse `id` while the node runs.
@@ -409,6 +428,9 @@ impl Node {
         loop {
             self.react_to_term_role_or_leader_change(now);
             self.ask_leader_to_confirm_reads(now);
+            if std::mem::take(&mut self.has_unsent_entries) && self.is_leader() {
+                self.raw_node.raft.bcast_append();
+            }
             if !self.can_process_ready() {
                 break;
             }
@@ -417,6 +439,7 @@ impl Node {
 
         // The entries that we've applied may let us answer reads, or make a new snapshot due.
         self.respond_to_reads();
+        self.trim_log();
         self.start_snapshot_if_due();
     }
 

@@ -295,7 +295,7 @@ impl Node {
     }
 
     /// Returns true if a snapshot is being written to disk and will then replace the state machine.
-    pub(super) fn is_installing_snapshot(&self) -> bool {
+    pub(crate) fn is_installing_snapshot(&self) -> bool {
         self.deferred_work.iter().any(|work| work.snapshot.is_some())
     }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use raft::eraftpb::ConfState;
 
 use super::Node;
-use crate::limits::{RAFT_LOG_BYTES_MAX, crossed};
+use crate::limits::{RAFT_LOG_BYTES_MAX, crossed, exceeds};
 use crate::raft::Now;
 use crate::raft::state::SnapshotState;
 use crate::storage::SnapshotMeta;
@@ -16,6 +16,14 @@ use crate::storage::SnapshotMeta;
 /// Members are split into this many groups, so that they do not all take snapshots at the same
 /// time. Each group takes its snapshots at a slightly different log size.
 const STAGGER_GROUPS: u64 = 4;
+
+/// Size from which saving a snapshot costs a noticeable part of the time of the writes, in bytes.
+const LARGE_SNAPSHOT_BYTES: u64 = 2 << 20;
+
+/// Size of the newest log entries that stay in memory even if every member has them, in bytes.
+///
+/// If this node becomes the leader, a follower that lags further needs a snapshot.
+const LOG_TAIL_BYTES: usize = 8 << 20;
 
 /// Cheap copy of a node's state, which the caller must encode and save to disk as a snapshot.
 #[derive(Clone, Debug)]
@@ -82,6 +90,8 @@ pub(super) struct Snapshots {
     newest_index: u64,
     /// Size of the newest snapshot in bytes, or 0 without a snapshot.
     newest_size: u64,
+    /// Size of the entries that have left the memory since the last snapshot began, in bytes.
+    trimmed_bytes: usize,
     /// Job to encode and save a snapshot, until the caller fetches it with [`Node::poll_snapshot`].
     job_to_poll: Option<SnapshotJob>,
     /// Snapshot that is being saved to disk, or None.
@@ -96,7 +106,13 @@ struct SaveInProgress {
 
 impl Snapshots {
     pub fn new(newest_index: u64, newest_size: u64) -> Self {
-        Self { newest_index, newest_size, job_to_poll: None, save_in_progress: None }
+        Self {
+            newest_index,
+            newest_size,
+            trimmed_bytes: 0,
+            job_to_poll: None,
+            save_in_progress: None,
+        }
     }
 
     pub fn set_newest(&mut self, index: u64, size: u64) {
@@ -156,6 +172,19 @@ impl Node {
         log.compact_up_to(first_retained - 1);
     }
 
+    /// Frees old entries that neither this node nor a follower needs. They stay on disk.
+    pub(super) fn trim_log(&mut self) {
+        let raft = &self.raw_node.raft;
+        let followers = raft.prs().iter().filter(|_| self.is_leader());
+        let last_unneeded = followers.map(|(_, it)| it.matched).fold(self.applied_index, u64::min);
+        let log = self.raw_node.mut_store();
+        let bytes_before = log.bytes();
+        while exceeds!(log.bytes(), LOG_TAIL_BYTES) && log.first_index() <= last_unneeded {
+            log.compact_up_to(log.first_index());
+        }
+        self.snapshots.trimmed_bytes += bytes_before - log.bytes();
+    }
+
     /// Starts a snapshot if enough entries were applied since the last one, or if a follower needs
     /// one.
     pub(super) fn start_snapshot_if_due(&mut self) {
@@ -170,6 +199,7 @@ impl Node {
         let Some(state) = self.copy_applied_state() else { return };
 
         // The save counts as in progress from now until our caller reports that it is done.
+        self.snapshots.trimmed_bytes = 0;
         let configuration = state.configuration.clone();
         self.snapshots.save_in_progress = Some(SaveInProgress { configuration });
 
@@ -202,16 +232,18 @@ impl Node {
     /// Returns true if the log has grown enough since the last snapshot to justify a new one.
     fn is_snapshot_due(&self) -> bool {
         let new_entry_count = self.applied_index - self.snapshots.newest_index;
-        let log_bytes = self.log().bytes() as u64;
+        let log_bytes = (self.log().bytes() + self.snapshots.trimmed_bytes) as u64;
 
         // Normally, we take a snapshot after a certain number of entries. But a snapshot of a large
-        // state is expensive, so the log must also have reached half the size of the last snapshot.
+        // state is expensive, so the log must also have grown in proportion to the last snapshot.
         // The jitter differs from node to node, so that not all nodes take a snapshot at once.
-        let min_log_bytes = self.with_jitter(self.snapshots.newest_size / 2);
+        let size = self.snapshots.newest_size;
+        let min_log_bytes =
+            self.with_jitter(if size < LARGE_SNAPSHOT_BYTES { size / 2 } else { 2 * size });
         let is_worth_its_cost =
             new_entry_count >= self.options.snapshot_threshold && log_bytes >= min_log_bytes;
 
-        // If the log takes too much memory, a single new entry is enough.
+        // If the log is too large, a single new entry is enough.
         let max_log_bytes = self.with_jitter(self.options.log_bytes_max as u64);
         let is_log_too_large =
             crossed!(RAFT_LOG_BYTES_MAX, new_entry_count > 0 && log_bytes > max_log_bytes);

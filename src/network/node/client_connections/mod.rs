@@ -1,8 +1,9 @@
 //! Serves the requests of one client connection.
 //!
-//! A client may send many requests at once. One task reads the connection and starts a task for
-//! each request. `responses` queues and sends their responses; `watching` sends the changes of
-//! a watch, and `backups` the parts of a backup.
+//! A client may send many requests at once. One task reads the connection. It serves writes and
+//! reads of one key itself (`quick`), and starts a task for any other request. `responses` queues
+//! and sends the responses; `watching` sends the changes of a watch, and `backups` the parts of a
+//! backup.
 //!
 //! Invariants:
 //! 1. The connection is closed if the client sends an invalid frame, sends nothing for some time,
@@ -17,6 +18,7 @@
 //! The node never repeats a request. The client may do so, on any node.
 
 mod backups;
+mod quick;
 mod responses;
 mod watching;
 
@@ -29,6 +31,7 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::driver_inbox::Ticket;
 use super::handle::{NodeHandle, PublishedState};
 use super::metrics::ConnectionKind;
 use super::owned_task::OwnedTask;
@@ -45,6 +48,7 @@ use crate::protocol::{
 };
 use crate::raft::{Failure, FailureReason, Request, Success};
 use crate::transport::{FrameReceiver, FrameSender};
+use quick::{QuickRequests, is_quick};
 use responses::{CloseConnection, ResponseQueue, reserve_bytes, send_responses};
 use watching::watch;
 
@@ -64,13 +68,15 @@ pub(super) async fn serve(
 
     // We receive requests and send responses concurrently, with a queue of responses in between.
     let (response_queue, queued_responses) = ResponseQueue::new(receiver.format == FIRST_FORMAT);
-    let connection = ClientConnection::new(node, response_queue);
+    let (quick, results) = QuickRequests::new(&node);
+    let connection = ClientConnection::new(node.clone(), &quick, response_queue.clone());
 
     // As soon as either direction ends, we drop the other one. That closes the connection and
     // aborts all requests that are still running.
     tokio::select! {
         biased;
         () = connection.receive_requests(receiver, closing) => {}
+        () = quick.respond(results, response_queue) => {}
         () = send_responses(sender, queued_responses, &metrics) => {}
     }
 }
@@ -81,10 +87,11 @@ struct RequestPermits {
     _size: OwnedSemaphorePermit,
 }
 
-/// Receiving side of a client connection. It starts a task for each request, and limits the number
-/// and the total size of the running requests.
-struct ClientConnection {
-    node: NodeHandle,
+/// Receiving side of a client connection. It limits the number and size of the running requests.
+struct ClientConnection<'a, 'node> {
+    quick: &'a QuickRequests<'node>,
+    quick_count: u64,
+    node: Arc<NodeHandle>,
     responses: ResponseQueue,
     /// Limits the number of concurrent requests, not counting watches.
     request_permits: Arc<Semaphore>,
@@ -119,12 +126,13 @@ impl Drop for FinishGuard {
     }
 }
 
-impl ClientConnection {
-    fn new(node: NodeHandle, responses: ResponseQueue) -> Self {
-        // Each request runs in its own task, which reports on this channel when it has finished.
+impl<'a, 'node> ClientConnection<'a, 'node> {
+    fn new(node: NodeHandle, quick: &'a QuickRequests<'node>, responses: ResponseQueue) -> Self {
         let (finished_sender, finished_receiver) = mpsc::unbounded_channel();
         Self {
-            node,
+            quick,
+            quick_count: 0,
+            node: Arc::new(node),
             responses,
             request_permits: Arc::new(Semaphore::new(limit!(CLIENT_REQUESTS_MAX))),
             byte_permits: Arc::new(Semaphore::new(limit!(CLIENT_REQUEST_BYTES_MAX))),
@@ -142,8 +150,7 @@ impl ClientConnection {
         closing: impl Future<Output = ()>,
     ) {
         let mut closing = pin!(closing);
-        // Each request runs in its own task. We wait for one of three events: a task finishes, a
-        // frame arrives, or the client stays silent for too long. Returning closes the connection.
+        // Returning closes the connection.
         let mut last_received = Instant::now();
         loop {
             let received = tokio::select! {
@@ -195,6 +202,7 @@ impl ClientConnection {
         match ClientFrame::decode(bytes).map_err(|_| CloseConnection)? {
             ClientFrame::Alive => {}
             ClientFrame::Cancel(id) => {
+                self.quick.cancel(id);
                 if let Some(task) = self.tasks.get(&id) {
                     task.abort();
                 }
@@ -208,7 +216,7 @@ impl ClientConnection {
         Ok(())
     }
 
-    /// Starts a task for a request. Waits first if the running requests are too many or too large.
+    /// Starts a request. Waits first if the running requests are too many or too large.
     async fn start_request(
         &mut self,
         id: u64,
@@ -217,7 +225,7 @@ impl ClientConnection {
         size_bytes: usize,
     ) -> Result<(), CloseConnection> {
         // The client matches responses to requests by id, so it must not reuse a running one's id.
-        let is_id_in_use = self.tasks.contains_key(&id);
+        let is_id_in_use = self.tasks.contains_key(&id) || self.quick.contains(id);
         if is_id_in_use {
             return Err(CloseConnection);
         }
@@ -245,7 +253,17 @@ impl ClientConnection {
         let size_permit = reserve_bytes(&self.byte_permits, bytes_to_reserve).await?;
 
         let permits = RequestPermits { _count: count_permit, _size: size_permit };
-        self.spawn_request(id, request, deadline, permits);
+        // While the driver's inbox is full, a task waits for room until the deadline.
+        if is_quick(&request)
+            && let Ok(room) = self.node.inbox.try_reserve()
+        {
+            self.quick_count += 1;
+            let ticket = Ticket { id, serial: self.quick_count };
+            let deadline_ms = self.node.deadline_ms(time_left(deadline));
+            room.send(self.quick.start(ticket, request, deadline_ms, permits));
+        } else {
+            self.spawn_request(id, request, deadline, permits);
+        }
         Ok(())
     }
 
@@ -278,7 +296,7 @@ impl ClientConnection {
 
 /// Running request of a client.
 struct RunningRequest {
-    node: NodeHandle,
+    node: Arc<NodeHandle>,
     responses: ResponseQueue,
     id: u64,
     deadline: Instant,
@@ -370,7 +388,7 @@ fn execute_read(machine: &StateMachine, read: Read) -> ClientResponse {
             let Some(record) = unexpired_record(machine, &key) else {
                 return ClientResponse::Record(None);
             };
-            ClientResponse::Record(Some((key, Arc::clone(record))))
+            ClientResponse::Record(Some((key, record)))
         }
         Read::Has(key) => ClientResponse::Has(unexpired_record(machine, &key).is_some()),
         Read::Page(keyspace, query) => {
@@ -388,9 +406,9 @@ fn execute_read_with_log_position(published: &PublishedState, read: Read) -> Cli
     ClientResponse::ReadWithPosition { position, response: Box::new(execute_read(machine, read)) }
 }
 
-fn unexpired_record<'a>(machine: &'a StateMachine, key: &QualifiedKey) -> Option<&'a Arc<Record>> {
+fn unexpired_record(machine: &StateMachine, key: &QualifiedKey) -> Option<Arc<Record>> {
     let key = KeyRef { keyspace: key.keyspace(), key: key.key().as_bytes() };
-    machine.get(key, machine.log_time())
+    machine.record(key, machine.log_time())
 }
 
 fn rate_limited(message: String) -> ClientResponse {

@@ -132,5 +132,9 @@ pub(super) async fn reserve_bytes(
     free_bytes: &Arc<Semaphore>,
     size_bytes: usize,
 ) -> Result<OwnedSemaphorePermit, CloseConnection> {
+    // Each `acquire` uses up the task's turn a little, which would split a batch.
+    if let Ok(permit) = Arc::clone(free_bytes).try_acquire_many_owned(size_bytes as u32) {
+        return Ok(permit);
+    }
     Arc::clone(free_bytes).acquire_many_owned(size_bytes as u32).await.map_err(|_| CloseConnection)
 }

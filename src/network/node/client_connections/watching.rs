@@ -73,9 +73,10 @@ pub(super) async fn watch(
         Err(end) => return end.into_response(),
     };
 
+    let prefix = [keyspace.as_str().as_bytes(), b"\0", prefix].concat();
     // A watch has no natural end: we keep sending changes until something goes wrong.
     loop {
-        if let Err(end) = watch.send_changes_or_wait(keyspace, prefix).await {
+        if let Err(end) = watch.send_changes_or_wait(&prefix).await {
             return end.into_response();
         }
     }
@@ -124,16 +125,12 @@ impl<'a> Watch<'a> {
     }
 
     /// Sends the next changes of the watched keys. If there are no new changes, waits for some.
-    async fn send_changes_or_wait(
-        &mut self,
-        keyspace: &Keyspace,
-        prefix: &[u8],
-    ) -> Result<(), WatchEnd> {
+    async fn send_changes_or_wait(&mut self, prefix: &[u8]) -> Result<(), WatchEnd> {
         // Clone the latest state (which is cheap), because a long borrow would block the node.
         let state = self.state_updates.borrow_and_update().clone();
         let has_node_stopped = state.stopped.is_some();
         let changes = self
-            .unscanned_changes(&state.machine)
+            .unscanned_changes(&state.machine, prefix)
             .ok_or_else(|| WatchEnd::ChangesUnavailable(changes_unavailable_error()))?;
         drop(state);
 
@@ -150,26 +147,38 @@ impl<'a> Watch<'a> {
             };
         }
 
-        // The changes cover all keys, so reduce each one to the keys that the client watches.
         for change in changes {
             self.last_scanned_revision = change.revision;
-            let watched_change = filter_events(&change, keyspace, prefix);
-            self.send_if_relevant(watched_change).await?;
+            self.send_if_relevant(change).await?;
         }
         Ok(())
     }
 
-    /// Returns up to [`BATCH_MAX`] changes that follow the last scanned revision.
+    /// Scans up to [`BATCH_MAX`] further changes. Returns those of watched keys, and the last one.
     ///
     /// Returns None if the state machine has discarded these changes, or if a backup was restored.
-    fn unscanned_changes(&self, machine: &StateMachine) -> Option<Vec<RevisionChange>> {
+    fn unscanned_changes(
+        &self,
+        machine: &StateMachine,
+        prefix: &[u8],
+    ) -> Option<Vec<RevisionChange>> {
         if machine.epoch() != self.epoch {
             return None;
         }
         let changes = machine.changes_after(self.last_scanned_revision)?;
-        let batch: Vec<_> = changes.take(limit!(BATCH_MAX)).cloned().collect();
+        let batch = changes.take(limit!(BATCH_MAX));
         reaches!(batch.len(), BATCH_MAX);
-        Some(batch)
+        let last = self.last_scanned_revision + batch.len() as u64;
+        let is_watched = |event: &KeyEvent| event.key.as_bytes().starts_with(prefix);
+        let relevant = batch.filter(|it| it.revision == last || it.events.iter().any(is_watched));
+        let reduce = |change: &RevisionChange| {
+            if change.events.iter().all(is_watched) {
+                return change.clone();
+            }
+            let events = change.events.iter().filter(|it| is_watched(it)).cloned().collect();
+            RevisionChange { revision: change.revision, events }
+        };
+        Some(relevant.map(reduce).collect())
     }
 
     /// Sends a change to the watching client if the change affects a watched key.
@@ -241,15 +250,6 @@ fn start_revision(machine: &StateMachine, after: Option<Version>) -> Result<u64>
         return Err(changes_unavailable_error());
     }
     Ok(revision)
-}
-
-/// Returns a copy of `change` with only the events whose keys are in `keyspace` and start with `prefix`.
-fn filter_events(change: &RevisionChange, keyspace: &Keyspace, prefix: &[u8]) -> RevisionChange {
-    let is_watched = |event: &&KeyEvent| {
-        event.key.keyspace() == keyspace.as_str() && event.key.key().as_bytes().starts_with(prefix)
-    };
-    let events = change.events.iter().filter(is_watched).cloned().collect();
-    RevisionChange { revision: change.revision, events }
 }
 
 fn changes_unavailable_error() -> Error {

@@ -226,7 +226,7 @@ impl Driver {
 
 /// Fails each request with `reason`, and reports to its caller that the request had no effect.
 fn fail_requests(requests: impl IntoIterator<Item = PendingRequest>, reason: &FailureReason) {
-    for request in requests {
-        let _ = request.response_sender.send(Err(Failure::without_effect(reason.clone())));
+    for mut request in requests {
+        request.response_sender.send(Err(Failure::without_effect(reason.clone())));
     }
 }

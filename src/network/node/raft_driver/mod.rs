@@ -15,6 +15,7 @@
 //! 3. The loop never waits for a member, a client or the disk.
 
 mod bootstrap;
+mod commit_notices;
 mod disk;
 mod handover;
 mod membership;
@@ -26,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::{debug, error, info};
 
@@ -43,15 +45,13 @@ use super::metrics::Metrics;
 use super::options::NodeOptions;
 use super::replica_driver::ClusterMembers;
 use super::unanswered::DeadConnectionDetector;
-use crate::error::Outcome;
 use crate::kv::NEWEST_FORMAT;
-use crate::limits::{NODE_STALL_MS_MAX, limit, reaches};
+use crate::limits::{NODE_STALL_MS_MAX, exceeds, limit, reaches};
 use crate::raft::disk::DiskWork;
-use crate::raft::{
-    self, Envelope, Failure, FailureReason, Identity, Member, Now, RaftId, RequestId,
-};
+use crate::raft::{self, Body, Envelope, Identity, Member, Now, RaftId, RequestId};
 use crate::storage::{Recovered, SharedDisk, Storage};
 use bootstrap::MemberStart;
+use commit_notices::CommitNotices;
 use disk::{DiskEvent, DiskTask};
 use handover::Handover;
 
@@ -59,6 +59,9 @@ use handover::Handover;
 const STOPPED_ON_REQUEST: &str = "it was closed";
 /// Maximum number of inputs that the driver passes to the Raft node at once.
 const INPUTS_MAX: usize = 1_024;
+
+/// Most entries that the node applies while readers wait for it.
+const APPLIED_IN_PLACE_MAX: u64 = 2_048;
 
 /// Main task of a node. It creates or joins a cluster if necessary, and then runs Raft.
 pub(super) struct Driver {
@@ -94,6 +97,7 @@ struct RunningMember {
     /// Running read with which the node checks its own progress.
     probe: Option<RequestId>,
     handover: Option<Handover>,
+    commit_notices: CommitNotices,
     /// Number of snapshots from the leader that have replaced the state machine.
     installed_snapshots: u64,
 }
@@ -171,7 +175,7 @@ impl Driver {
         start: MemberStart<D>,
     ) -> Result<(), String> {
         let MemberStart { storage, recovered, join_address, pending_requests } = start;
-        let mut member = RunningMember::new(self, storage, recovered, join_address)?;
+        let mut member = RunningMember::new(self, storage, recovered, join_address).await?;
 
         // Make the recovered state visible to readers before the node applies anything new.
         member.publish_format();
@@ -190,18 +194,20 @@ impl Driver {
 
 impl RunningMember {
     /// Creates the Raft node from the recovered state, and starts the disk task.
-    fn new<D: SharedDisk + Send + 'static>(
+    async fn new<D: SharedDisk + Send + 'static>(
         driver: Driver,
         storage: Storage<D>,
         recovered: Recovered,
         join_address: Option<String>,
     ) -> Result<Self, String> {
-        // Create the Raft node from the state that was recovered from disk. `driver` provides the
-        // node's options, identity and clocks.
+        // A large snapshot takes seconds to decode, and other tasks may need this thread.
         let Driver { options, identity, random, metrics, .. } = &driver;
+        let (own, raft, seed, now) =
+            (identity.clone(), options.raft.clone(), random.seed, driver.now());
+        let created =
+            spawn_blocking(move || raft::Node::new(&own, raft, recovered, seed, now)).await;
         let mut node =
-            raft::Node::new(identity, options.raft.clone(), recovered, random.seed, driver.now())
-                .map_err(|error| error.to_string())?;
+            created.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         node.handle_known_format(identity.id, NEWEST_FORMAT);
         for (id, format) in &driver.known_formats {
             node.handle_known_format(*id, *format);
@@ -225,6 +231,7 @@ impl RunningMember {
             last_request_id: 0,
             probe: None,
             handover: None,
+            commit_notices: CommitNotices::default(),
             installed_snapshots: 0,
             node,
             driver,
@@ -247,6 +254,7 @@ impl RunningMember {
                 biased;
                 event = self.disk.events.recv() => self.step(Event::Disk(event)),
                 _ = ticks.tick() => self.step(Event::Tick),
+                Some(notice) = self.commit_notices.next_due() => self.send_raft_message(notice),
                 count = self.driver.inbox.recv_many(&mut inputs, limit!(INPUTS_MAX)) => {
                     reaches!(count, INPUTS_MAX);
                     // The inbox is closed when all handles of the node have been dropped.
@@ -269,11 +277,17 @@ impl RunningMember {
         let start = Instant::now();
         let applied_before = self.node.applied();
 
-        match event {
-            Event::Disk(Some(disk_event)) => self.handle_disk_event(disk_event),
-            Event::Disk(None) => self.node.handle_storage_error("the disk task has ended"),
-            Event::Tick => self.tick(),
-            Event::Inputs(inputs) => self.handle_inputs(inputs.drain(..)),
+        // Readers must not wait for long work: a snapshot to decode, or a backlog to apply.
+        let unapplied = self.node.log().last_index().saturating_sub(applied_before);
+        let is_chunk =
+            |it: &Input| matches!(it, Input::Message(Envelope { body: Body::Chunk { .. }, .. }));
+        let is_long = exceeds!(unapplied, APPLIED_IN_PLACE_MAX)
+            || self.node.is_installing_snapshot()
+            || matches!(&event, Event::Inputs(inputs) if inputs.iter().any(is_chunk));
+        if unapplied == 0 || is_long || matches!(event, Event::Tick) {
+            self.handle_event(event);
+        } else {
+            self.apply_in_place(|member| member.handle_event(event));
         }
         self.continue_handover();
         let has_applied_entries = self.node.applied() != applied_before;
@@ -288,9 +302,19 @@ impl RunningMember {
         self.reporter.report_elections_and_leader(&self.node, &self.driver.metrics);
     }
 
+    fn handle_event(&mut self, event: Event<'_>) {
+        match event {
+            Event::Disk(Some(disk_event)) => self.handle_disk_event(disk_event),
+            Event::Disk(None) => self.node.handle_storage_error("the disk task has ended"),
+            Event::Tick => self.tick(),
+            Event::Inputs(inputs) => self.handle_inputs(inputs.drain(..)),
+        }
+    }
+
     fn tick(&mut self) {
         let now = self.driver.now();
         self.node.handle_tick(now);
+        self.commit_notices.forwarders.clear();
         self.reconnect_to_silent_members(now);
         self.reporter.log_member_and_clock_changes(&self.node, now);
         self.reporter.check_log_time(&self.node, now, self.driver.options.raft.clock_bound_ms);
@@ -413,7 +437,8 @@ impl RunningMember {
             // The answer proves that messages to this member arrive.
             self.dead_connection_detector.record_answer(envelope.from);
         }
-        self.node.handle_message(envelope, now);
+        self.commit_notices.handle_received(&envelope);
+        self.node.handle_message_before_requests(envelope, now);
     }
 
     /// Handles an incoming connection from another node, which has announced its address.
@@ -452,10 +477,7 @@ impl RunningMember {
         self.publish_final_state(stop_reason);
 
         // Fail any request that the Raft node has left unanswered. It may have taken effect.
-        for response_sender in self.response_senders.into_values() {
-            let failure = Failure { reason: FailureReason::Stopped, outcome: Outcome::Unknown };
-            let _ = response_sender.send(Err(failure));
-        }
+        drop(self.response_senders);
 
         // Close the disk queue, and wait until the disk task has ended.
         drop(self.disk.work_sender);

@@ -18,13 +18,15 @@ use crate::raft::{Envelope, RaftId, StateChange, Success};
 impl RunningMember {
     /// Does the work that the Raft node has queued: disk writes, messages, snapshots and responses.
     pub(super) fn process_output(&mut self) {
-        // Queue the disk writes, and send the messages without waiting for the disk. This is safe:
+        // The messages go first, because they have the longer way to a disk. This is safe:
         // if a message depends on a write, the node hands it out only after that write is durable.
+        while let Some(envelope) = self.node.poll_transmit() {
+            for envelope in self.commit_notices.pass(envelope).into_iter().flatten() {
+                self.send_raft_message(envelope);
+            }
+        }
         while let Some(write) = self.node.poll_disk_write() {
             self.send_to_disk(DiskWork::Write(write));
-        }
-        while let Some(envelope) = self.node.poll_transmit() {
-            self.send_raft_message(envelope);
         }
         if let Some(job) = self.node.poll_snapshot() {
             self.send_to_disk(DiskWork::SaveSnapshot(Box::new(job)));
@@ -60,7 +62,7 @@ impl RunningMember {
         let _ = self.disk.work_sender.send(work);
     }
 
-    fn send_raft_message(&mut self, envelope: Envelope) {
+    pub(super) fn send_raft_message(&mut self, envelope: Envelope) {
         let receiver = envelope.to;
         if envelope.is_snapshot() {
             // This message only says "install it". The receiver already has the snapshot's data.
@@ -108,16 +110,30 @@ impl RunningMember {
     /// were applied.
     fn publish_changes(&self) {
         let published_index = self.driver.state_sender.borrow().applied;
-        if self.node.applied() == published_index {
-            return;
+        if self.node.applied() != published_index {
+            self.publish_state();
         }
-        self.publish_state();
 
         // The epoch is the version of the member list.
         let published_epoch = self.driver.members.borrow().list.epoch;
         if published_epoch != self.member_list_epoch() {
             self.publish_members();
         }
+    }
+
+    /// Withdraws the published state machine while `work` applies entries, and publishes the result.
+    ///
+    /// A write must first copy each part of the state that it shares with a published clone. Without
+    /// that clone it copies nothing. Readers wait in the meantime.
+    pub(super) fn apply_in_place(&mut self, work: impl FnOnce(&mut Self)) {
+        self.driver.state_sender.clone().send_if_modified(|published| {
+            let applied_before = published.applied;
+            *published = PublishedState::after_panic();
+            work(self);
+            self.publish_format();
+            *published = self.current_state();
+            published.applied != applied_before
+        });
     }
 
     /// Makes a copy of the current state machine available to readers.
@@ -183,9 +199,8 @@ impl RunningMember {
             if matches!(response.result, Ok(Success::Read { .. })) {
                 self.driver.monitor.record_progress(&self.driver.options);
             }
-            if let Some(response_sender) = self.response_senders.remove(&response.request) {
-                // The caller may have gone away.
-                let _ = response_sender.send(response.result);
+            if let Some(mut response_sender) = self.response_senders.remove(&response.request) {
+                response_sender.send(response.result);
             }
         }
     }
