@@ -50,8 +50,8 @@ async fn run(args: NodeArgs) -> Result<Exit, Error> {
         }
     };
     let escaped_line = visible(startup_line(options, server.as_ref()).as_bytes());
-    // The node runs even if standard output is closed or its disk is full.
-    let _ = stdout::try_write(escaped_line.as_bytes());
+    // The node runs even if standard output is closed, blocked or on a full disk.
+    tokio::task::spawn_blocking(move || _ = stdout::try_write(escaped_line.as_bytes()));
     let ended = tokio::select! {
         why = node.stopped() => Some(why),
         signal = StopSignal::received() => {

@@ -7,8 +7,8 @@ use super::*;
 use crate::entry::{EventKind, Key, Version};
 use crate::keyspace::Keyspace;
 use crate::kv::history::KeyEvent;
+use crate::kv::wire::encode_record;
 use crate::kv::wire::encode_result;
-use crate::kv::wire::{encode_key, encode_record};
 use crate::kv::{CommandResult, Execution, Record, Rejection, RejectionReason, WriteResult};
 use crate::limits::{
     HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX, REMOVALS_MAX, SESSION_REPLIES_MAX, TTL_MS_MAX,

@@ -29,7 +29,7 @@ impl Node {
             random_state: _,
             election_state: _,
             leadership,
-            has_unsent_entries: _,
+            unsent_bytes: _,
             clocks,
             clock_found_wrong_ms,
             machine,

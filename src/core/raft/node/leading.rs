@@ -21,7 +21,8 @@ use super::writes::ProposedEntry;
 use crate::clock::UnixMillis;
 use crate::kv::{Action, Command, LogEntry, encode_command};
 use crate::limits::{
-    RAFT_INFLIGHT_MESSAGES_MAX, RAFT_STAMP_PERIOD_MS, RAFT_UNCOMMITTED_BYTES_MAX, crossed, reaches,
+    RAFT_INFLIGHT_MESSAGES_MAX, RAFT_MESSAGE_BYTES_MAX, RAFT_STAMP_PERIOD_MS,
+    RAFT_UNCOMMITTED_BYTES_MAX, crossed, limit, reaches,
 };
 use crate::raft::message::ForwardRejection;
 use crate::raft::request::{Failure, FailureReason, RequestId, RequestOrigin, Success};
@@ -162,7 +163,12 @@ impl Node {
             return Err(ForwardRejection::Busy);
         }
 
-        self.has_unsent_entries = true;
+        // A batch that exceeds one message must not wait for the answer to its first part.
+        self.unsent_bytes += command.len() as u64;
+        if self.unsent_bytes >= limit!(RAFT_MESSAGE_BYTES_MAX) / 2 {
+            self.unsent_bytes = 0;
+            self.raw_node.raft.bcast_append();
+        }
         self.leadership = Some(Leadership { last_proposal_ms: now.monotonic_ms, ..leadership });
         Ok(ProposedEntry { index: self.last_log_index(), term: leadership.term })
     }

@@ -83,8 +83,8 @@ pub struct Node {
     election_state: ElectionState,
     /// State of this node as leader, or None while it is not the leader.
     leadership: Option<Leadership>,
-    /// True if the leader has appended commands during the current input.
-    has_unsent_entries: bool,
+    /// Size of the commands that the leader has appended during this input and not sent yet.
+    unsent_bytes: u64,
     clocks: Clocks,
     /// Monotonic time in milliseconds at which this node last found that its wall clock is wrong.
     clock_found_wrong_ms: Option<u64>,
@@ -194,7 +194,7 @@ impl Node {
             raw_node,
             random_state: seed,
             leadership: None,
-            has_unsent_entries: false,
+            unsent_bytes: 0,
             clocks: Clocks::default(),
             clock_found_wrong_ms: None,
             machine: snapshot.machine,
@@ -428,7 +428,7 @@ impl Node {
         loop {
             self.react_to_term_role_or_leader_change(now);
             self.ask_leader_to_confirm_reads(now);
-            if std::mem::take(&mut self.has_unsent_entries) && self.is_leader() {
+            if std::mem::take(&mut self.unsent_bytes) > 0 && self.is_leader() {
                 self.raw_node.raft.bcast_append();
             }
             if !self.can_process_ready() {

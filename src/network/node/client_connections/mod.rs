@@ -253,8 +253,10 @@ impl<'a, 'node> ClientConnection<'a, 'node> {
         let size_permit = reserve_bytes(&self.byte_permits, bytes_to_reserve).await?;
 
         let permits = RequestPermits { _count: count_permit, _size: size_permit };
-        // While the driver's inbox is full, a task waits for room until the deadline.
+        // While the driver's inbox is full, a task waits for room until the deadline. While the
+        // node has no cluster, the end of that task tells the driver to drop a canceled request.
         if is_quick(&request)
+            && self.node.published.borrow().applied > 0
             && let Ok(room) = self.node.inbox.try_reserve()
         {
             self.quick_count += 1;

@@ -127,7 +127,8 @@ impl<'a> Watch<'a> {
     /// Sends the next changes of the watched keys. If there are no new changes, waits for some.
     async fn send_changes_or_wait(&mut self, prefix: &[u8]) -> Result<(), WatchEnd> {
         // Clone the latest state (which is cheap), because a long borrow would block the node.
-        let state = self.state_updates.borrow_and_update().clone();
+        self.state_updates.mark_unchanged();
+        let state = self.request.node.with_state(Clone::clone).map_err(|_| WatchEnd::Stopped)?;
         let has_node_stopped = state.stopped.is_some();
         let changes = self
             .unscanned_changes(&state.machine, prefix)

@@ -44,6 +44,10 @@ impl CommitNotices {
         }
     }
 
+    pub fn pop(&mut self) -> Option<Envelope> {
+        self.held.pop_first().map(|(_, (_, envelope))| envelope)
+    }
+
     /// Waits until a notice is due, and returns it. Returns None at once if none is held.
     pub async fn next_due(&mut self) -> Option<Envelope> {
         let (due, to) = self.held.iter().map(|(to, (due, _))| (*due, *to)).min()?;

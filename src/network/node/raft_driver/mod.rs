@@ -186,9 +186,7 @@ impl Driver {
         let mut inputs: Vec<Input> = pending_requests.into_iter().map(Input::Request).collect();
         member.step(Event::Inputs(&mut inputs));
 
-        let result = member.run().await;
-        member.shut_down().await;
-        result
+        member.run().await
     }
 }
 
@@ -238,8 +236,8 @@ impl RunningMember {
         })
     }
 
-    /// Handles events until the node is stopped or fails.
-    async fn run(&mut self) -> Result<(), String> {
+    /// Handles events until the node is stopped or fails, and then shuts it down.
+    async fn run(mut self) -> Result<(), String> {
         let mut ticks = interval(Duration::from_millis(self.driver.options.raft.tick_ms));
 
         // Raft counts time in ticks. If our process is paused, tokio by default fires all missed
@@ -248,7 +246,7 @@ impl RunningMember {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
         let mut inputs = Vec::with_capacity(INPUTS_MAX);
-        loop {
+        let result = loop {
             // The disk comes first, because commits and responses wait for it.
             tokio::select! {
                 biased;
@@ -260,16 +258,27 @@ impl RunningMember {
                     // The inbox is closed when all handles of the node have been dropped.
                     let is_inbox_closed = count == 0;
                     let must_stop = inputs.iter().any(|input| matches!(input, Input::Stop));
-                    self.step(Event::Inputs(&mut inputs));
+                    if inputs.iter().any(is_chunk) {
+                        // Decoding a snapshot can take seconds, and other tasks may need this thread.
+                        let step = spawn_blocking(move || {
+                            self.step(Event::Inputs(&mut inputs));
+                            (self, inputs)
+                        });
+                        (self, inputs) = step.await.map_err(|error| error.to_string())?;
+                    } else {
+                        self.step(Event::Inputs(&mut inputs));
+                    }
                     if is_inbox_closed || must_stop {
-                        return Ok(());
+                        break Ok(());
                     }
                 }
             }
             if let Some(why) = self.node.stopped() {
-                return Err(why.to_owned());
+                break Err(why.to_owned());
             }
-        }
+        };
+        self.shut_down().await;
+        result
     }
 
     /// Passes an event to the Raft node, then starts the resulting disk writes and messages.
@@ -279,8 +288,6 @@ impl RunningMember {
 
         // Readers must not wait for long work: a snapshot to decode, or a backlog to apply.
         let unapplied = self.node.log().last_index().saturating_sub(applied_before);
-        let is_chunk =
-            |it: &Input| matches!(it, Input::Message(Envelope { body: Body::Chunk { .. }, .. }));
         let is_long = exceeds!(unapplied, APPLIED_IN_PLACE_MAX)
             || self.node.is_installing_snapshot()
             || matches!(&event, Event::Inputs(inputs) if inputs.iter().any(is_chunk));
@@ -483,4 +490,8 @@ impl RunningMember {
         drop(self.disk.work_sender);
         let _ = self.disk.task.await;
     }
+}
+
+const fn is_chunk(input: &Input) -> bool {
+    matches!(input, Input::Message(Envelope { body: Body::Chunk { .. }, .. }))
 }

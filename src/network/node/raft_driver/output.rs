@@ -25,6 +25,11 @@ impl RunningMember {
                 self.send_raft_message(envelope);
             }
         }
+        // A leader that has removed itself may stop right away, and the others must learn of it.
+        let is_leaving = self.node.is_removed() || self.node.stopped().is_some();
+        while is_leaving && let Some(notice) = self.commit_notices.pop() {
+            self.send_raft_message(notice);
+        }
         while let Some(write) = self.node.poll_disk_write() {
             self.send_to_disk(DiskWork::Write(write));
         }
