@@ -90,7 +90,7 @@ impl Bench {
         let machine = |n| {
             self.each(n, &mut c, |key| {
                 let machine = self.machine.read().expect("lock");
-                black_box(machine.get(KeyRef::new(&self.keyspace, key), NOW).cloned());
+                black_box(machine.record(KeyRef::new(&self.keyspace, key), NOW));
             });
         };
         contest(

@@ -208,7 +208,7 @@ impl TraceFormatter {
             Payload::Sync if message.answered_request.is_some() => "answer".to_owned(),
             Payload::Sync => "sync".to_owned(),
             // A list of the writes that the sender has received.
-            Payload::Digest => "digest".to_owned(),
+            Payload::Digest => "report".to_owned(),
         };
         format!("n{to} gets the late {message_kind} of {sender_name}")
     }
@@ -278,7 +278,7 @@ impl TraceFormatter {
 }
 
 fn describe_digest(state: &State, sender: usize, receiver: usize) -> String {
-    format!("n{receiver} gets a digest of {}", current_member_name(state, sender))
+    format!("n{receiver} gets a report of {}", current_member_name(state, sender))
 }
 
 fn describe_exchange(state: &State, from: usize, to: usize) -> String {

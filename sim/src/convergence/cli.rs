@@ -108,7 +108,7 @@ fn measure_and_print_repairs(key_count: usize) {
 
     // A replica that has missed writes requests them by id. Its "coverage" is the ids that it has.
     for missed_count in [10, 1_000, key_count / 10] {
-        print_repair("by coverage", pair.measure_repair_of_missed_writes(missed_count));
+        print_repair("by writes", pair.measure_repair_of_missed_writes(missed_count));
     }
 
     // A replica restored from an old snapshot finds deleted keys by comparing Merkle tries.
