@@ -21,7 +21,20 @@ fn allocator_for(bytes: usize) -> &'static dyn GlobalAlloc {
 #[allow(unsafe_code, reason = "the trait is unsafe")]
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        unsafe { allocator_for(layout.size()).alloc(layout) }
+        let block = unsafe { allocator_for(layout.size()).alloc(layout) };
+        // Huge pages save most page faults. The advice needs an aligned start, and changes no data.
+        #[cfg(target_os = "linux")]
+        if layout.size() >= LARGE_BYTES && !block.is_null() {
+            let skipped = block.align_offset(2 << 20);
+            unsafe {
+                libc::madvise(
+                    block.add(skipped).cast(),
+                    layout.size() - skipped,
+                    libc::MADV_HUGEPAGE,
+                )
+            };
+        }
+        block
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {

@@ -31,6 +31,20 @@ struct Block {
 }
 
 impl Blocks {
+    /// Builds the map from entries with ascending keys, without a search for each.
+    pub fn from_sorted<E>(entries: impl Iterator<Item = Result<Packed, E>>) -> Result<Self, E> {
+        let (mut blocks, mut entries) = (Self::default(), entries.peekable());
+        while entries.peek().is_some() {
+            let entries: Vec<_> =
+                entries.by_ref().take(limit!(BLOCK_KEYS_MAX) - 1).collect::<Result<_, _>>()?;
+            let tags = entries.iter().map(|entry| tag(entry.key_bytes())).collect();
+            let start = if blocks.len == 0 { &[] } else { entries[0].key_bytes() };
+            blocks.len += entries.len();
+            blocks.by_start.insert(start.into(), Arc::new(Block { tags, entries }));
+        }
+        Ok(blocks)
+    }
+
     pub const fn len(&self) -> usize {
         self.len
     }
@@ -201,6 +215,9 @@ mod tests {
             }
             for (blocks, map) in clones {
                 prop_assert!(blocks.range(Bound::Unbounded).eq(map.values()));
+                let loaded = Blocks::from_sorted(map.values().cloned().map(Ok::<_, ()>)).unwrap();
+                prop_assert!(map.iter().all(|(key, entry)| loaded.get(key) == Some(entry)));
+                prop_assert!(loaded == blocks && loaded.len() == map.len());
             }
         }
     }

@@ -30,6 +30,21 @@ pub(super) struct Entries {
 }
 
 impl Entries {
+    /// Collects the decoded entries of a snapshot. Their keys must ascend.
+    pub fn from_sorted<E>(
+        decoded: impl Iterator<Item = Result<(QualifiedKey, Record), E>>,
+    ) -> Result<Self, E> {
+        let mut entries = Self::default();
+        entries.map = Blocks::from_sorted(decoded.map(|entry| {
+            let (key, record) = entry?;
+            entries.digest.add_hash(record.hash());
+            entries.encoded_len += encoded_len(&key, &record);
+            entries.by_deadline.extend(record.deadline.map(|deadline| (deadline, key.clone())));
+            Ok(Packed::from_decoded(&key, &record))
+        }))?;
+        Ok(entries)
+    }
+
     /// Stores a record under a key. Returns the replaced entry, if any.
     pub fn insert(&mut self, key: &QualifiedKey, record: Arc<Record>) -> Option<Packed> {
         let new_deadline = record.deadline;

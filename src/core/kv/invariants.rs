@@ -20,7 +20,7 @@ use super::record::Record;
 use super::session::{CachedResult, ClientSession};
 use crate::clock::UnixMillis;
 use crate::entry::{EventKind, Version};
-use crate::limits::{REMOVALS_MAX, TTL_MS_MAX, limit};
+use crate::limits::{HISTORY_REVISIONS_MAX, REMOVALS_MAX, TTL_MS_MAX, limit};
 
 /// Result of checking an invariant of a decoded snapshot.
 pub(super) type Validation = Result<(), InvalidSnapshot>;
@@ -42,16 +42,25 @@ impl InvalidSnapshot {
 type LastEventByKey<'a> = BTreeMap<&'a QualifiedKey, &'a KeyEvent>;
 
 impl StateMachine {
-    /// Checks that a state decoded from a snapshot is consistent. Takes O(n log n).
-    pub(super) fn check_invariants(&self) -> Validation {
-        for entry in self.entries.iter() {
-            self.check_version(entry.version())?;
-            self.check_deadline(entry.deadline())?;
+    /// Returns true if an entry is valid, and too old for any history.
+    ///
+    /// The decoder asks while it has the entry at hand: a later pass would miss the cache each time.
+    pub(super) fn is_old_and_valid(&self, record: &Record) -> bool {
+        self.revision.saturating_sub(record.revision()) >= limit!(HISTORY_REVISIONS_MAX) as u64
+            && self.check_version(record.version).is_ok()
+            && self.check_deadline(record.deadline).is_ok()
+    }
+
+    /// Checks that a state decoded from a snapshot is consistent. `unchecked` are its other entries.
+    pub(super) fn check_invariants(&self, unchecked: &[(QualifiedKey, Record)]) -> Validation {
+        for (_, record) in unchecked {
+            self.check_version(record.version)?;
+            self.check_deadline(record.deadline)?;
         }
         for (id, session) in self.sessions.iter() {
             self.check_snapshot_session(*id, session)?;
         }
-        self.check_history()
+        self.check_history(unchecked)
     }
 
     /// Checks that a version in a snapshot is not from the future.
@@ -192,7 +201,7 @@ impl StateMachine {
     }
 
     /// Checks that the history of recent changes agrees with the current entries.
-    fn check_history(&self) -> Validation {
+    fn check_history(&self, unchecked: &[(QualifiedKey, Record)]) -> Validation {
         // The history lists the recent events (puts and removals) of all keys. Check the events
         // themselves first, and find the last event of each key.
         let last_events = self.check_events_and_collect_last()?;
@@ -211,11 +220,10 @@ impl StateMachine {
 
         // Conversely, each entry must have an event, unless it was written so long ago that its
         // event has been compacted out of the history.
-        for entry in self.entries.iter() {
-            let Version::Numbered { revision, .. } = entry.version() else { continue };
-            let is_compacted = revision <= self.history.compacted_revision();
+        for (key, record) in unchecked {
+            let is_compacted = record.revision() <= self.history.compacted_revision();
             require(
-                is_compacted || last_events.contains_key(&entry.key()),
+                is_compacted || last_events.contains_key(key),
                 InvalidSnapshot::should_have("an event for each recently written entry"),
             )?;
         }

@@ -34,6 +34,15 @@ struct Fields<'a> {
 
 impl Packed {
     pub fn new(key: &QualifiedKey, record: Arc<Record>) -> Self {
+        Self::pack(key, &record, || Arc::clone(&record))
+    }
+
+    /// Packs a record whose value is a slice of a snapshot, so that the snapshot can be freed.
+    pub fn from_decoded(key: &QualifiedKey, record: &Record) -> Self {
+        Self::pack(key, record, || Arc::new(record.clone().with_copied_value()))
+    }
+
+    fn pack(key: &QualifiedKey, record: &Record, share: impl FnOnce() -> Arc<Record>) -> Self {
         let is_large = exceeds!(record.value.len(), PACKED_VALUE_BYTES_MAX);
         let value: &[u8] = if is_large { &[] } else { record.value.as_bytes() };
         let mut writer = Writer::with_capacity(key.as_bytes().len() + value.len() + 32);
@@ -41,7 +50,7 @@ impl Packed {
         writer.bytes(value);
         encode_version(&mut writer, record.version);
         writer.optional(record.deadline.map(|deadline| deadline.0));
-        let header = if is_large { OnceLock::from(record) } else { OnceLock::new() };
+        let header = if is_large { OnceLock::from(share()) } else { OnceLock::new() };
         Self(ThinArc::from_header_and_slice(header, writer.as_slice()))
     }
 
@@ -122,7 +131,7 @@ impl Packed {
     }
 
     fn number_at(&self, offset: &mut usize) -> u64 {
-        varint_at(&self.0.slice, offset).expect("`new` has written a number here")
+        varint_at(&self.0.slice, offset).expect("`pack` has written a number here")
     }
 }
 

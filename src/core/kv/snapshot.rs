@@ -31,6 +31,7 @@ use super::invariants::InvalidSnapshot;
 use super::key::{KeyRef, QualifiedKey};
 use super::machine::StateMachine;
 use super::packed::Packed;
+use super::record::Record;
 use super::session::{CachedResult, ClientSession, Sessions};
 use super::wire::{
     FIRST_FORMAT, NEWEST_FORMAT, decode_events_with, decode_key, decode_record, decode_session_id,
@@ -132,17 +133,23 @@ impl StateMachine {
         let switched_at = (format > FIRST_FORMAT)
             .then(|| reader.unsigned("the index of the switch"))
             .transpose()?;
-        let entries = decode_entries(&mut reader)?;
+        let header = Self { revision, switched_at, ..Self::with_log_time(epoch, log_time) };
+        let mut unchecked = Vec::new();
+        let entries = decode_entries(&mut reader, |key, record| {
+            if !header.is_old_and_valid(record) {
+                unchecked.push((key.clone(), record.clone()));
+            }
+        })?;
         let sessions = decode_sessions(&mut reader)?;
         let history = decode_history(&mut reader, revision, &entries)?;
-        let machine = Self { epoch, revision, log_time, switched_at, entries, sessions, history };
+        let machine = Self { entries, sessions, history, ..header };
 
         // The digest detects damaged bytes, and the invariants detect impossible states.
         if reader.raw(DIGEST_BYTES, "the digest")? != machine.digest().0.to_be_bytes()[..] {
             return Err(reader.expected("a snapshot that matches its digest"));
         }
         machine
-            .check_invariants()
+            .check_invariants(&unchecked)
             .map_err(|InvalidSnapshot { expected }| reader.expected(expected))?;
         reader.finish("the end of the snapshot")?;
         Ok(machine)
@@ -183,7 +190,7 @@ impl StateMachine {
             let Some(deadline) = entry.deadline() else { continue };
             let (key, record) = (&entry.key(), entry.record());
             let deadline = Some(UnixMillis(deadline.0.saturating_sub(step_ms).max(1)));
-            let moved = super::Record::new(key, record.value.clone(), record.version, deadline);
+            let moved = Record::new(key, record.value.clone(), record.version, deadline);
             self.entries.insert(key, Arc::new(moved));
         }
     }
@@ -256,25 +263,24 @@ fn encode_entries(
     None
 }
 
-fn decode_entries(reader: &mut Reader) -> Decoded<Entries> {
+fn decode_entries(
+    reader: &mut Reader,
+    mut visit: impl FnMut(&QualifiedKey, &Record),
+) -> Decoded<Entries> {
     // Reject a count of entries that could not fit into the remaining bytes.
     let count = reader.count(MIN_BYTES_PER_ENTRY, "the number of entries")?;
 
-    let mut entries = Entries::default();
     let mut previous_key: Option<QualifiedKey> = None;
-    for _ in 0..count {
+    Entries::from_sorted((0..count).map(|_| {
         // The encoder writes each key once, in ascending order, so any other order is invalid.
         let key = decode_key(reader)?;
-        if previous_key.is_some_and(|previous| previous >= key) {
+        if previous_key.replace(key.clone()).is_some_and(|previous| previous >= key) {
             return Err(reader.expected("keys in order"));
         }
-
-        // The decoded value is a slice of the input. Copy it, so that the input can be freed.
-        let record = decode_record(reader, &key)?.with_copied_value();
-        entries.insert(&key, Arc::new(record));
-        previous_key = Some(key);
-    }
-    Ok(entries)
+        let record = decode_record(reader, &key)?;
+        visit(&key, &record);
+        Ok((key, record))
+    }))
 }
 
 fn encode_sessions(writer: &mut Writer, sessions: &Sessions) {

@@ -4,6 +4,8 @@
 
 use std::path::PathBuf;
 
+use tokio::sync::watch;
+
 use super::args::NodeArgs;
 use super::log::Log;
 use super::output::error_text;
@@ -12,6 +14,7 @@ use super::{Exit, stdout};
 use crate::config::{ClusterOptions, Config, LoadOptions};
 use crate::engine::{Plimsoll, Purpose};
 use crate::error::Error;
+use crate::node::PublishedState;
 use crate::quote::visible;
 use crate::server::Server;
 
@@ -52,6 +55,7 @@ async fn run(args: NodeArgs) -> Result<Exit, Error> {
     let escaped_line = visible(startup_line(options, server.as_ref()).as_bytes());
     // The node runs even if standard output is closed, blocked or on a full disk.
     tokio::task::spawn_blocking(move || _ = stdout::try_write(escaped_line.as_bytes()));
+    tokio::spawn(return_memory_when_idle(node.published()));
     let ended = tokio::select! {
         why = node.stopped() => Some(why),
         signal = StopSignal::received() => {
@@ -68,6 +72,25 @@ async fn run(args: NodeArgs) -> Result<Exit, Error> {
     match ended {
         None => Ok(Exit::Done),
         Some(why) => Err(Error::unavailable(format!("the node has stopped: {why}"))),
+    }
+}
+
+/// Gives free memory back to the system when the writes pause. mimalloc does so only while it works.
+#[allow(unsafe_code, reason = "the function has no preconditions")]
+async fn return_memory_when_idle(state: watch::Receiver<PublishedState>) {
+    use mimalloc as _;
+    unsafe extern "C" {
+        safe fn mi_collect(force: bool);
+    }
+    let (mut previous, mut collected) = (0, 0);
+    loop {
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        let applied = state.borrow().applied;
+        if applied == previous && applied != collected {
+            mi_collect(true);
+            collected = applied;
+        }
+        previous = applied;
     }
 }
 

@@ -65,7 +65,10 @@ impl Node {
         let origin = decode_origin(encoded_origin);
         let applied = AppliedCommand { index, term, log_time, origin, command, outcome };
         self.respond_if_own_request(&applied);
-        self.state_changes.push_back(StateChange::Applied(Box::new(applied)));
+        match &mut self.unreported_commands {
+            Some(count) => *count += 1,
+            None => self.state_changes.push_back(StateChange::Applied(Box::new(applied))),
+        }
     }
 
     fn respond_if_own_request(&mut self, applied: &AppliedCommand) {

@@ -49,6 +49,7 @@ impl Node {
             disk_writes: _,
             responses: _,
             state_changes: _,
+            unreported_commands: _,
         } = self;
         (id, incarnation, cluster, stop_reason, clock_found_wrong_ms).hash(hasher);
         (machine.digest(), applied_index, members_changed_at, is_removed).hash(hasher);

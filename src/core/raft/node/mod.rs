@@ -118,6 +118,8 @@ pub struct Node {
     disk_writes: VecDeque<DiskWrite>,
     responses: VecDeque<Response>,
     state_changes: VecDeque<StateChange>,
+    /// Number of applied commands that the driver has not counted yet, or None if each is reported.
+    pub(crate) unreported_commands: Option<u64>,
 }
 
 /// Change of a node's state machine, as [`Node::poll_state_change`] returns it.
@@ -165,6 +167,20 @@ impl Node {
         recovered: Recovered,
         seed: u64,
         now: Now,
+    ) -> Result<Self, StartError> {
+        Self::start(identity, options, recovered, seed, now, true)
+    }
+
+    /// Creates a node that reports each applied command as a [`StateChange`], or only counts them.
+    ///
+    /// The reports of a replayed log take more memory than the log.
+    pub(crate) fn start(
+        identity: &Identity,
+        options: Options,
+        recovered: Recovered,
+        seed: u64,
+        now: Now,
+        reports_commands: bool,
     ) -> Result<Self, StartError> {
         let Some(cluster) = identity.cluster else {
             return Err(StartError::new("the data directory belongs to no cluster"));
@@ -214,6 +230,7 @@ impl Node {
             disk_writes: VecDeque::new(),
             responses: VecDeque::new(),
             state_changes: VecDeque::new(),
+            unreported_commands: (!reports_commands).then_some(0),
         };
 
         // Apply the committed entries first, because the election timeout depends on the voters.

@@ -202,8 +202,11 @@ impl RunningMember {
         let Driver { options, identity, random, metrics, .. } = &driver;
         let (own, raft, seed, now) =
             (identity.clone(), options.raft.clone(), random.seed, driver.now());
-        let created =
-            spawn_blocking(move || raft::Node::new(&own, raft, recovered, seed, now)).await;
+        let is_observed = options.observer().is_some();
+        let created = spawn_blocking(move || {
+            raft::Node::start(&own, raft, recovered, seed, now, is_observed)
+        })
+        .await;
         let mut node =
             created.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         node.handle_known_format(identity.id, NEWEST_FORMAT);

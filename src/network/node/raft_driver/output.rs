@@ -37,6 +37,10 @@ impl RunningMember {
             self.send_to_disk(DiskWork::SaveSnapshot(Box::new(job)));
         }
 
+        if let Some(count) = &mut self.node.unreported_commands {
+            self.driver.metrics.applied.add(std::mem::take(count));
+        }
+
         // Publish the new state before responding, so that a client can read its own write.
         while let Some(change) = self.node.poll_state_change() {
             self.report_state_change(&change);
