@@ -107,8 +107,6 @@ if [ ${#loads[@]} -gt 0 ]; then
 fi
 
 if [ -n "$wants_million" ]; then
-    for size in ${sizes//,/ }; do
-        for system in "${systems[@]}"; do measure_size "$system" "$size"; done
-    done
+    for size in ${sizes//,/ }; do measure_size "$size"; done
 fi
 "$peers" report <"$folder/measurements"

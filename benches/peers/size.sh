@@ -1,8 +1,30 @@
 # The row `million` of benches/cluster.sh. It is sourced after servers.sh.
 
-# Fills a new cluster of system $1 with $2 keys, and records its memory, a backup and its restarts.
+# Fills a cluster of each system with $1 keys, and then restarts them in turn.
 measure_size() {
-    local system=$1 keys=$2 round=1 began
+    local keys=$1 round=1 system
+    local -A bases
+    for system in "${systems[@]}"; do
+        fill_cluster
+        bases[$system]=$plimsoll_base
+        kill_nodes 1 2 3
+    done
+    for round in 1 2 3; do
+        for system in "${systems[@]}"; do
+            plimsoll_base=${bases[$system]}
+            restart restart_ms 1 2 3
+            sleep 3
+            memory restarted_mb VmRSS
+            kill_nodes 2
+            restart restart_one_ms 2
+            kill_nodes 1 2 3
+        done
+    done
+}
+
+# Records the writes, the memory and a backup of a new cluster.
+fill_cluster() {
+    local began
     start_plimsoll "$system"
     generate fill "--$system" "$plimsoll_servers" --keys "$keys" | record
     sleep 5
@@ -15,12 +37,6 @@ measure_size() {
     figure backup_mb $(($(stat -c %s "$folder/backup") / 1000000))
     rm "$folder/backup"
     memory peak_mb VmHWM
-
-    for round in 1 2 3; do restart restart_ms 1 2 3; done
-    restart restart_one_ms 2
-    sleep 3
-    memory restarted_mb VmRSS
-    stop_all
 }
 
 figure() { record <<<"{\"round\":$round,\"system\":\"$system\",\"work\":\"$keys keys\",\"$1\":$2}"; }
@@ -35,15 +51,19 @@ memory() {
     figure "$1" $((most * 1024 / 1000000))
 }
 
-# Kills the nodes $2... with `kill -9` and starts them. Records as figure $1 the milliseconds from
-# their start to the first linearizable read through any of them.
-restart() {
-    local number began read_at servers=""
-    for number in "${@:2}"; do
+kill_nodes() {
+    local number
+    for number; do
         kill -KILL "${plimsoll_pids[number]}"
         wait "${plimsoll_pids[number]}" 2>/dev/null || true
         forget "${plimsoll_pids[number]}"
     done
+}
+
+# Starts the nodes $2... Records as figure $1 the milliseconds until the first linearizable read
+# through any of them.
+restart() {
+    local number began read_at servers=""
     began=$(date +%s%N)
     for number in "${@:2}"; do
         start_plimsoll_node "$system" "$number"
