@@ -30,7 +30,7 @@
 //! # The core
 //!
 //! The core decides everything and does no IO, so another runtime can drive it: the state machine
-//! [`kv`], the log [`storage`], the protocols [`raft`](crate::raft), [`crdt`] and [`gossip`], and the
+//! [`kv`], the log [`storage`], the protocols [`raft`], [`crdt`] and [`gossip`], and the
 //! checkers [`check`].
 //!
 //! `docs/embedding.md` explains how to embed the engine, `docs/guarantees.md` lists its guarantees,
