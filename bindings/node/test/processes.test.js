@@ -169,6 +169,8 @@ test("resolve returns what each kind of write would have returned", async (t) =>
   await store.set("connected", true);
 
   child.kill("SIGSTOP");
+  // The other threads run on until one of them has handled the signal.
+  while (!execFileSync("ps", ["-o", "state=", "-p", `${child.pid}`]).includes("T")) await setTimeout(10);
   const value = { rows: [], owner: null };
   const writes = [
     store.put("put", value, { ifAbsent: true }),
