@@ -2,14 +2,14 @@
 //! files.
 
 use crate::support::nodes;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use crate::support::nodes::{Nodes, PATIENCE, STALL, Wall, eventually, open, value_of, write};
 use plimsoll::clock::UnixMillis;
 use plimsoll::error::Outcome;
-use plimsoll::node::{ClusterNode, NodeObserver, NodeOptions, RandomNumbers};
+use plimsoll::node::{ClusterNode, NodeHandle, NodeObserver, NodeOptions, RandomNumbers};
 use plimsoll::raft::{
     ClusterId, FailureReason, Identity, Member, MemberChange, Options, RaftId, Request, Role,
     StateChange, first_snapshot,
@@ -60,6 +60,43 @@ impl NodeObserver for SlowDisk {
     fn disk_wait(&self) -> Duration {
         Duration::from_millis(self.0.load(Ordering::SeqCst))
     }
+}
+
+/// Records the index of each applied command, and the index that readers see at that moment.
+#[derive(Default)]
+struct ReadingObserver {
+    node: OnceLock<NodeHandle>,
+    seen: Mutex<Vec<(u64, u64)>>,
+}
+
+impl NodeObserver for ReadingObserver {
+    fn progress(&self, change: &StateChange) {
+        if let (StateChange::Applied(applied), Some(node)) = (change, self.node.get()) {
+            self.seen.lock().unwrap().push((applied.index, node.published().borrow().applied));
+        }
+    }
+
+    fn disk_wait(&self) -> Duration {
+        Duration::ZERO
+    }
+}
+
+#[tokio::test]
+async fn observer_learns_of_a_write_before_readers_see_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let observer = Arc::new(ReadingObserver::default());
+    let options = NodeOptions {
+        probe: Some(Arc::clone(&observer) as _),
+        ..NodeOptions::alone("solo", Arc::new(Wall(0)))
+    };
+    let node = open(folder.path(), options).await;
+    observer.node.get_or_init(|| node.handle().clone());
+    for _ in 0..5 {
+        write(node.handle(), "k", "v").await.unwrap();
+    }
+    node.close().await;
+    let seen = observer.seen.lock().unwrap();
+    assert!(seen.len() >= 5 && seen.iter().all(|(index, visible)| visible < index), "{seen:?}");
 }
 
 /// The runtime has one thread, so each spawned task starts before the next pause ends.

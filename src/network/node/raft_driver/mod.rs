@@ -294,7 +294,10 @@ impl RunningMember {
         let is_long = exceeds!(unapplied, APPLIED_IN_PLACE_MAX)
             || self.node.is_installing_snapshot()
             || matches!(&event, Event::Inputs(inputs) if inputs.iter().any(is_chunk));
-        if unapplied == 0 || is_long || matches!(event, Event::Tick) {
+        // An observer learns of a change before it is published, and may read the published state.
+        // The simulator has one thread, on which no reader runs in between.
+        let is_observed = self.driver.options.observer().is_some() && !cfg!(madsim);
+        if unapplied == 0 || is_long || is_observed || matches!(event, Event::Tick) {
             self.handle_event(event);
         } else {
             self.apply_in_place(|member| member.handle_event(event));
