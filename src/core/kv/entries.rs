@@ -32,15 +32,15 @@ pub(super) struct Entries {
 impl Entries {
     /// Collects the decoded entries of a snapshot. Their keys must ascend.
     pub fn from_sorted<E>(
-        decoded: impl Iterator<Item = Result<(QualifiedKey, Record), E>>,
+        decoded: impl Iterator<Item = Result<(QualifiedKey, Record, Packed), E>>,
     ) -> Result<Self, E> {
         let mut entries = Self::default();
         entries.map = Blocks::from_sorted(decoded.map(|entry| {
-            let (key, record) = entry?;
+            let (key, record, packed) = entry?;
             entries.digest.add_hash(record.hash());
             entries.encoded_len += encoded_len(&key, &record);
             entries.by_deadline.extend(record.deadline.map(|deadline| (deadline, key.clone())));
-            Ok(Packed::from_decoded(&key, &record))
+            Ok(packed)
         }))?;
         Ok(entries)
     }

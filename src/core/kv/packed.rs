@@ -32,17 +32,15 @@ struct Fields<'a> {
     deadline: Option<UnixMillis>,
 }
 
+/// What a store reads from an entry. Unlike a [`Record`], it costs no hash and no `Arc`.
+pub(crate) struct Unpacked {
+    pub value: Encoded,
+    pub version: Version,
+    pub deadline: Option<UnixMillis>,
+}
+
 impl Packed {
     pub fn new(key: &QualifiedKey, record: Arc<Record>) -> Self {
-        Self::pack(key, &record, || Arc::clone(&record))
-    }
-
-    /// Packs a record whose value is a slice of a snapshot, so that the snapshot can be freed.
-    pub fn from_decoded(key: &QualifiedKey, record: &Record) -> Self {
-        Self::pack(key, record, || Arc::new(record.clone().with_copied_value()))
-    }
-
-    fn pack(key: &QualifiedKey, record: &Record, share: impl FnOnce() -> Arc<Record>) -> Self {
         let is_large = exceeds!(record.value.len(), PACKED_VALUE_BYTES_MAX);
         let value: &[u8] = if is_large { &[] } else { record.value.as_bytes() };
         let mut writer = Writer::with_capacity(key.as_bytes().len() + value.len() + 32);
@@ -50,8 +48,16 @@ impl Packed {
         writer.bytes(value);
         encode_version(&mut writer, record.version);
         writer.optional(record.deadline.map(|deadline| deadline.0));
-        let header = if is_large { OnceLock::from(share()) } else { OnceLock::new() };
+        let header = if is_large { OnceLock::from(record) } else { OnceLock::new() };
         Self(ThinArc::from_header_and_slice(header, writer.as_slice()))
+    }
+
+    /// Copies an entry out of a snapshot, so that the snapshot can be freed.
+    pub fn from_snapshot(key: &QualifiedKey, record: &Record, encoded: &[u8]) -> Self {
+        if exceeds!(record.value.len(), PACKED_VALUE_BYTES_MAX) {
+            return Self::new(key, Arc::new(record.clone().with_copied_value()));
+        }
+        Self(ThinArc::from_header_and_slice(OnceLock::new(), encoded))
     }
 
     pub fn key_bytes(&self) -> &[u8] {
@@ -78,10 +84,18 @@ impl Packed {
         self.deadline().is_none_or(|deadline| now < deadline)
     }
 
+    pub fn unpack(&self) -> Unpacked {
+        let Fields { value, version, deadline } = self.fields();
+        let value = match self.0.header.header.get() {
+            Some(record) => record.value.clone(),
+            None => Encoded::from_checked(Bytes::copy_from_slice(value)),
+        };
+        Unpacked { value, version, deadline }
+    }
+
     pub fn record(&self) -> Arc<Record> {
         self.0.header.header.get().cloned().unwrap_or_else(|| {
-            let Fields { value, version, deadline } = self.fields();
-            let value = Encoded::from_checked(Bytes::copy_from_slice(value));
+            let Unpacked { value, version, deadline } = self.unpack();
             Arc::new(Record { value, version, deadline, hash: self.hash() })
         })
     }

@@ -19,6 +19,12 @@ pub struct KeyPage<T> {
     pub has_more: bool,
 }
 
+/// Items of a page, and whether more entries follow them.
+pub(crate) struct Selection<Item> {
+    pub items: Vec<Item>,
+    pub has_more: bool,
+}
+
 /// Request for one page of the keys in a keyspace.
 #[derive(Clone, Copy, Debug)]
 pub struct PageQuery<'a> {
@@ -57,10 +63,24 @@ impl<'a> PageQuery<'a> {
         is_visible: impl Fn(&str) -> bool,
         to_item: impl Fn(Entry) -> (QualifiedKey, Item, usize),
     ) -> KeyPage<Item> {
+        let Selection { items, has_more } = self.select(candidates, is_visible, |_, entry| {
+            let (key, item, value_bytes) = to_item(entry);
+            ((key, item), value_bytes)
+        });
+        KeyPage { items, has_more }
+    }
+
+    /// Works like [`PageQuery::fill`] for any items. `to_item` also gets the key without its keyspace.
+    pub(super) fn select<'key, Entry: Copy, Item>(
+        self,
+        candidates: impl Iterator<Item = (&'key str, Option<Entry>)>,
+        is_visible: impl Fn(&str) -> bool,
+        to_item: impl Fn(&str, Entry) -> (Item, usize),
+    ) -> Selection<Item> {
         // Stored keys have the form "keyspace\0key", so the requested prefix needs that form too.
         let PageQuery { keyspace, query } = self;
         let qualified_prefix = [keyspace.as_bytes(), b"\0", &query.prefix].concat();
-        let mut page = KeyPage::default();
+        let mut page = Selection { items: Vec::new(), has_more: false };
         let mut page_bytes = 0;
 
         for (qualified_key, entry_unless_expired) in candidates {
@@ -82,9 +102,9 @@ impl<'a> PageQuery<'a> {
                 break;
             }
 
-            let (owned_key, item, value_bytes) = to_item(entry);
+            let (item, value_bytes) = to_item(key, entry);
             page_bytes += key.len() + value_bytes;
-            page.items.push((owned_key, item));
+            page.items.push(item);
         }
         page
     }

@@ -16,6 +16,8 @@ use super::record::Record;
 use crate::clock::UnixMillis;
 use crate::entry::ListQuery;
 use crate::limits::{REMOVALS_MAX, limit};
+#[cfg(feature = "store")]
+use crate::{entry::Key, kv::Unpacked, kv::page::Selection};
 
 /// Page of the keys and records that [`StateMachine::list`] returns.
 pub type MachinePage = KeyPage<Arc<Record>>;
@@ -66,18 +68,45 @@ impl StateMachine {
         now: UnixMillis,
         may_read_key: impl Fn(&str) -> bool,
     ) -> MachinePage {
-        // If the reader's clock is behind ours, use ours, so that expired entries don't reappear.
-        let now = now.max(self.log_time);
-
-        // Scan in key order from the start of the page. `fill` skips the expired entries.
         let page_query = PageQuery { keyspace, query };
-        let entries = self.entries.range(page_query.start());
-        let candidates = entries.map(|it| (it.key_text(), it.is_live(now).then_some(it)));
-        page_query.fill(candidates, may_read_key, |entry| {
+        page_query.fill(self.candidates(page_query, now), may_read_key, |entry| {
             let record = entry.record();
             let value_bytes = record.value.len();
             (entry.key(), record, value_bytes)
         })
+    }
+
+    /// Works like [`StateMachine::record`], for a store.
+    #[cfg(feature = "store")]
+    pub(crate) fn unpack(&self, key: KeyRef<'_>, now: UnixMillis) -> Option<Unpacked> {
+        self.live_entry(&key.to_bytes(), now).map(Packed::unpack)
+    }
+
+    /// Works like [`StateMachine::list_where`], for a store.
+    #[cfg(feature = "store")]
+    pub(crate) fn unpack_page(
+        &self,
+        page_query: PageQuery<'_>,
+        now: UnixMillis,
+        may_read_key: impl Fn(&str) -> bool,
+    ) -> Selection<(Key, Unpacked)> {
+        page_query.select(self.candidates(page_query, now), may_read_key, |key, entry| {
+            let unpacked = entry.unpack();
+            let value_bytes = unpacked.value.len();
+            ((Key::new(key).expect("a stored key is valid"), unpacked), value_bytes)
+        })
+    }
+
+    /// Returns the keys from the start of a page on, each with its entry unless that has expired.
+    fn candidates<'a>(
+        &'a self,
+        page_query: PageQuery<'a>,
+        now: UnixMillis,
+    ) -> impl Iterator<Item = (&'a str, Option<&'a Packed>)> {
+        // If the reader's clock is behind ours, use ours, so that expired entries don't reappear.
+        let now = now.max(self.log_time);
+        let entries = self.entries.range(page_query.start());
+        entries.map(move |it| (it.key_text(), it.is_live(now).then_some(it)))
     }
 
     /// Returns the changes after a revision, oldest first.

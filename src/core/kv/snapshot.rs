@@ -272,6 +272,7 @@ fn decode_entries(
 
     let mut previous_key: Option<QualifiedKey> = None;
     Entries::from_sorted((0..count).map(|_| {
+        let remaining = reader.remaining();
         // The encoder writes each key once, in ascending order, so any other order is invalid.
         let key = decode_key(reader)?;
         if previous_key.replace(key.clone()).is_some_and(|previous| previous >= key) {
@@ -279,7 +280,8 @@ fn decode_entries(
         }
         let record = decode_record(reader, &key)?;
         visit(&key, &record);
-        Ok((key, record))
+        let packed = Packed::from_snapshot(&key, &record, reader.read_since(remaining));
+        Ok((key, record, packed))
     }))
 }
 

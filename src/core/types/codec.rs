@@ -184,6 +184,11 @@ impl Reader {
         self.input.len() - self.offset
     }
 
+    /// Returns the bytes that were read since [`Reader::remaining`] returned `remaining`.
+    pub(crate) fn read_since(&self, remaining: usize) -> &[u8] {
+        &self.input[self.input.len() - remaining..self.offset]
+    }
+
     /// Reads one byte. `what` names the byte in the error message.
     pub fn byte(&mut self, what: &'static str) -> Result<u8, DecodeError> {
         let byte = *self.input.get(self.offset).ok_or(self.expected(what))?;

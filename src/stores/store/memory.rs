@@ -15,8 +15,8 @@ use async_trait::async_trait;
 use tokio::sync::watch;
 
 use super::state_machine::{
-    entry_from_put_reply, list_readable, opened_session, record_to_entry, rejection_error,
-    repeatable_transaction_results, to_put_write, to_read, to_transaction, unexpected_reply,
+    entry_from_put_reply, list_readable, opened_session, rejection_error,
+    repeatable_transaction_results, to_entry, to_put_write, to_transaction, unexpected_reply,
     was_deleted,
 };
 use super::watch::{ChangeSource, NextChange};
@@ -265,27 +265,27 @@ impl Store for MemoryStore {
     }
 
     async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
-        let record = {
+        let unpacked = {
             let machine = self.read_lock()?;
             let now = self.clock.now();
-            machine.record(KeyRef::new(&self.keyspace, key), now)
+            machine.unpack(KeyRef::new(&self.keyspace, key), now)
         };
-        Ok(record.map(|record| record_to_entry(key.clone(), &record)))
+        Ok(unpacked.map(|it| to_entry(key.clone(), it).0))
     }
 
     async fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
-        let (record, position) = {
+        let (unpacked, position) = {
             let machine = self.read_lock()?;
             let now = self.clock.now();
-            (machine.record(KeyRef::new(&self.keyspace, key), now), machine.position())
+            (machine.unpack(KeyRef::new(&self.keyspace, key), now), machine.position())
         };
-        Ok(to_read(key, record.as_deref(), Some(position)))
+        Ok(Read::of_entry(unpacked.map(|it| to_entry(key.clone(), it)), Some(position)))
     }
 
     async fn has(&self, key: &Key) -> Result<bool> {
         let machine = self.read_lock()?;
         let now = self.clock.now();
-        Ok(machine.record(KeyRef::new(&self.keyspace, key), now).is_some())
+        Ok(machine.unpack(KeyRef::new(&self.keyspace, key), now).is_some())
     }
 
     async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {

@@ -13,11 +13,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::watch;
 
-use super::paging::list_remotely;
+use super::paging::{list_remotely, page_from};
 use super::state_machine::{
     entry_from_put_reply, list_readable, opened_session, rejection_error,
-    repeatable_transaction_results, to_operation_result, to_page, to_put_write, to_read,
-    to_transaction, transaction_results, unexpected_reply, was_deleted,
+    repeatable_transaction_results, to_operation_result, to_put_write, to_transaction,
+    transaction_results, unexpected_reply, was_deleted,
 };
 use super::watch::{ChangeSource, NextChange};
 use super::watch_cursor::{WatchCursor, WatchFilter, closed_error};
@@ -31,8 +31,8 @@ use crate::entry::{
 use crate::error::{Error, Outcome, Result};
 use crate::keyspace::Keyspace;
 use crate::kv::{
-    Action, Command, CommandResult, QualifiedKey, SessionId, SessionStamp, StateMachine, Write,
-    WriteResult,
+    Action, Command, CommandResult, MachinePage, QualifiedKey, Record, SessionId, SessionStamp,
+    StateMachine, Write, WriteResult,
 };
 use crate::node::{GaugeGuard, Health, NodeHandle, PublishedState};
 use crate::policy::{Permission, Rights, Subject};
@@ -417,4 +417,19 @@ impl ChangeSource for RemoteChangeSource {
     fn shapes(&self) -> Shapes {
         self.filter.shapes()
     }
+}
+
+fn record_to_entry(key: Key, record: &Record) -> (Entry, Shape) {
+    let (value, version) = (record.value.decode(), record.version);
+    (Entry { key, value, version, expires_at: record.deadline }, record.value.shape())
+}
+
+fn to_read(key: &Key, record: Option<&Record>, position: Option<Version>) -> Read<Option<Entry>> {
+    let entry = record.map(|record| record_to_entry(key.clone(), record));
+    Read::of_entry(entry, position)
+}
+
+fn to_page(page: &MachinePage, position: Option<Version>) -> Read<Page> {
+    let entries = page.items.iter().map(|(key, it)| record_to_entry(key.to_key(), it));
+    page_from(entries, page.has_more, position)
 }

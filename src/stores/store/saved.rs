@@ -4,7 +4,7 @@
 //! expire by the clock of the reader.
 
 use super::crdt::{self, replica_value_to_entry};
-use super::state_machine::{list_on_blocking_thread, list_readable, to_read};
+use super::state_machine::{list_on_blocking_thread, list_readable, to_entry};
 use crate::clock::UnixMillis;
 use crate::crdt::Replica;
 use crate::entry::{Entry, Key, ListQuery, Page, Read};
@@ -27,8 +27,9 @@ impl SavedStore {
     pub(crate) fn read(&self, key: &Key, now: UnixMillis) -> Result<Read<Option<Entry>>> {
         match self {
             Self::Raft(machine, keyspace) => {
-                let record = machine.record(KeyRef::new(keyspace, key), now);
-                Ok(to_read(key, record.as_deref(), Some(machine.position())))
+                let unpacked = machine.unpack(KeyRef::new(keyspace, key), now);
+                let entry = unpacked.map(|it| to_entry(key.clone(), it));
+                Ok(Read::of_entry(entry, Some(machine.position())))
             }
             Self::Crdt(replica, keyspace) => {
                 let qualified_key = QualifiedKey::new(keyspace, key);

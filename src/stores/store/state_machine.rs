@@ -5,12 +5,12 @@
 use super::paging::page_from;
 use crate::clock::UnixMillis;
 use crate::entry::{
-    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes, Version,
+    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes,
 };
 use crate::error::{Error, Outcome, Result};
 use crate::keyspace::Keyspace;
 use crate::kv::{
-    Action, CommandResult, MachinePage, QualifiedKey, Record, Rejection, SessionId, StateMachine,
+    Action, CommandResult, PageQuery, QualifiedKey, Rejection, SessionId, StateMachine, Unpacked,
     Write, WriteResult,
 };
 use crate::policy::Rights;
@@ -151,28 +151,11 @@ pub(super) fn to_operation_result(write: &Write, result: WriteResult) -> Operati
     }
 }
 
-pub(super) fn record_to_entry(key: Key, record: &Record) -> Entry {
-    Entry {
-        key,
-        value: record.value.decode(),
-        version: record.version,
-        expires_at: record.deadline,
-    }
-}
-
-pub(super) fn to_read(
-    key: &Key,
-    record: Option<&Record>,
-    position: Option<Version>,
-) -> Read<Option<Entry>> {
-    let entry = record.map(|record| (record_to_entry(key.clone(), record), record.value.shape()));
-    Read::of_entry(entry, position)
-}
-
-pub(super) fn to_page(page: &MachinePage, position: Option<Version>) -> Read<Page> {
-    let entries =
-        page.items.iter().map(|(key, it)| (record_to_entry(key.to_key(), it), it.value.shape()));
-    page_from(entries, page.has_more, position)
+pub(super) fn to_entry(
+    key: Key,
+    Unpacked { value, version, deadline }: Unpacked,
+) -> (Entry, Shape) {
+    (Entry { key, value: value.decode(), version, expires_at: deadline }, value.shape())
 }
 
 /// Returns one page of the entries that the caller may read.
@@ -190,10 +173,13 @@ pub(super) async fn list_readable(
 
     // The scan may run on another thread, so it needs its own copies.
     let (keyspace, query, rights) = (keyspace.clone(), query.clone(), rights.clone());
-    let scan =
-        move || machine.list_where(keyspace.as_str(), &query, now, |key| rights.may_read(key));
-    let records = if may_be_slow { list_on_blocking_thread(scan).await? } else { scan() };
-    Ok(to_page(&records, position))
+    let scan = move || {
+        let page_query = PageQuery { keyspace: keyspace.as_str(), query: &query };
+        machine.unpack_page(page_query, now, |key| rights.may_read(key))
+    };
+    let page = if may_be_slow { list_on_blocking_thread(scan).await? } else { scan() };
+    let entries = page.items.into_iter().map(|(key, unpacked)| to_entry(key, unpacked));
+    Ok(page_from(entries, page.has_more, position))
 }
 
 /// Runs a slow listing on a thread for blocking work, or directly if there is no tokio runtime.
