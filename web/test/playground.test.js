@@ -111,7 +111,7 @@ test("address of the playground replays a cut link, in a new tab and natively", 
     await page.fill("[name=at]", "1.6");
     assert.match(await verdictAfter(page, () => page.getByRole("button", { name: "Add" }).click()), /^All invariants hold/);
     const view = page.frameLocator("#view");
-    assert.match(await view.locator(".took").innerText(), /1\.600000 s: partition for 3s: no messages between n0, n2 and n1/);
+    assert.match(await view.locator(".took").innerText(), /1\.600000 s: partition for 3s: no messages between n0\+n2 and n1/);
     await view.getByRole("listbox").press("ArrowDown");
     assert.match(await view.locator("output").innerText(), /^Event 2 of/);
 

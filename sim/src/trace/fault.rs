@@ -146,12 +146,12 @@ impl Links {
     }
 }
 
-/// Displays a set of network links, preferably as two groups of nodes, such as `from n0, n1 to n2`.
+/// Displays a set of network links, preferably as two groups of nodes, such as `from n0+n1 to n2`.
 ///
 /// If the links do not form two groups, each link is listed.
 impl fmt::Display for Links {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Most faults cut all links between two groups of nodes, as in "between n0 and n1, n2".
+        // Most faults cut all links between two groups of nodes, as in "between n0 and n1+n2".
         // Guess the two groups, and check whether the links between them are exactly this set.
         let Some((group_a, group_b)) = self.guess_two_groups() else {
             return f.write_str("on no link");
@@ -176,10 +176,10 @@ fn node_set(is_member: impl Fn(u8) -> bool) -> u64 {
     (0..NODES_MAX).filter(|node| is_member(*node)).fold(0, |bits, node| bits | 1 << node)
 }
 
-/// Converts a bitmask of nodes to a list of their names. For example, `0b101` becomes `n0, n2`.
+/// Converts a bitmask of nodes to a list of their names. For example, `0b101` becomes `n0+n2`.
 fn node_names(nodes: u64) -> String {
     let nodes = (0..NODES_MAX).filter(|node| nodes >> node & 1 == 1);
-    nodes.map(|node| NodeName(node).to_string()).collect::<Vec<_>>().join(", ")
+    nodes.map(|node| NodeName(node).to_string()).collect::<Vec<_>>().join("+")
 }
 
 #[cfg(test)]
@@ -193,12 +193,12 @@ mod tests {
         let to_n0 = link(1, 0) | link(2, 0);
 
         // Links between two groups of nodes are shown as these groups.
-        assert_eq!(Links(from_n0 | to_n0).to_string(), "between n0 and n1, n2");
-        assert_eq!(Links(to_n0).to_string(), "from n1, n2 to n0");
+        assert_eq!(Links(from_n0 | to_n0).to_string(), "between n0 and n1+n2");
+        assert_eq!(Links(to_n0).to_string(), "from n1+n2 to n0");
 
         // A link from a node to itself doesn't count.
         let loopback = link(1, 1);
-        assert_eq!(Links(from_n0 | to_n0 | loopback).to_string(), "between n0 and n1, n2");
+        assert_eq!(Links(from_n0 | to_n0 | loopback).to_string(), "between n0 and n1+n2");
         assert_eq!(Links(loopback).to_string(), "on no link");
         assert!(Links(loopback).is_empty());
         assert!(!Links(link(1, 2)).is_empty());
