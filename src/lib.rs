@@ -123,3 +123,8 @@ struct EmbeddingPage;
 #[cfg(all(doctest, feature = "store"))]
 #[doc = include_str!("../docs/documents.md")]
 struct DocumentsPage;
+
+/// The Rust example of the page runs as a documentation test.
+#[cfg(all(doctest, feature = "cli"))]
+#[doc = include_str!("../README.md")]
+struct Readme;
