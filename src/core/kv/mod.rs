@@ -64,13 +64,13 @@ pub use history::{KeyEvent, RevisionChange};
 pub use key::{KeyRef, QualifiedKey};
 pub use log_entry::{LogEntry, decode_command, encode_command};
 pub use machine::{ApplyResult, StateMachine};
-#[cfg(feature = "raft")]
 #[cfg(feature = "store")]
 pub(crate) use packed::Unpacked;
 pub use page::{KeyPage, PageQuery};
 pub use reads::{FreeSpace, MachinePage};
 pub use record::Record;
 pub use snapshot::SnapshotParts;
+#[cfg(feature = "raft")]
 pub(crate) use wire::FIRST_FORMAT;
 pub use wire::NEWEST_FORMAT;
 
