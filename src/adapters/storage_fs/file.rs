@@ -86,6 +86,17 @@ fn open_direct(_: &Path) -> Option<File> {
 mod tests {
     use super::*;
 
+    /// A seek past the largest offset fails with the error of a rejected direct write.
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn file_uses_the_page_cache_after_a_rejected_direct_write() {
+        let path = tempfile::NamedTempFile::new().unwrap();
+        let mut file = DataFile::new(path.reopen().unwrap(), path.path());
+        file.write(1 << 63, &[1; 512], &mut Vec::new()).unwrap_err();
+        file.write(0, &[2; 512], &mut Vec::new()).unwrap();
+        assert_eq!((file.cached_bytes, std::fs::read(path.path()).unwrap()), (512, vec![2; 512]));
+    }
+
     #[test]
     fn direct_and_cached_writes_see_each_other() {
         let path = tempfile::NamedTempFile::new().unwrap();

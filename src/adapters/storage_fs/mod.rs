@@ -156,9 +156,11 @@ impl Disk for FsDisk {
         let path = self.path(name);
         self.files.remove(name);
         // Freeing a large file takes long, and the log would wait. Unix frees it when its last
-        // handle is closed, which another thread can do.
+        // handle is closed, which another thread can do. A temporary file may have filled the disk,
+        // so the next write needs its space.
+        let may_wait = cfg!(unix) && path.extension().is_none_or(|it| it != "new");
         let is_large = |file: &File| file.metadata().is_ok_and(|it| it.len() >= LARGE_FILE_BYTES);
-        let handle = File::open(&path).ok().filter(|file| cfg!(unix) && is_large(file));
+        let handle = File::open(&path).ok().filter(|file| may_wait && is_large(file));
         fs::remove_file(&path).map_err(|error| disk_error("removing", &path, &error))?;
         if let Some(handle) = handle {
             _ = std::thread::Builder::new().spawn(move || drop(handle));

@@ -341,11 +341,13 @@ pub(super) fn write_zeros<D: Disk>(
     file_name: &str,
     sectors: Range<u32>,
 ) -> Result<(), StorageError> {
-    // Several small writes need less memory than a single large one.
+    // Several small writes need less memory than a single large one. Each ends at a multiple of
+    // the full length, because a direct write that splits a block of the file system is slow.
+    let full_length = ZEROS.len() as u64;
     let end = sector_offset(sectors.end);
     let mut offset = sector_offset(sectors.start);
     while offset < end {
-        let length = (end - offset).min(ZEROS.len() as u64);
+        let length = (end - offset).min(full_length - offset % full_length);
         disk.write(file_name, offset, &ZEROS[..length as usize])?;
         offset += length;
     }
