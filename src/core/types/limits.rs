@@ -248,7 +248,7 @@ pub const RAFT_INFLIGHT_MESSAGES_MAX: usize = 64;
 /// Maximum size of a leader's uncommitted log entries, in bytes. Further commands wait.
 pub const RAFT_UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
 
-/// Size of the log entries in memory at which a node takes a snapshot, in bytes.
+/// Size of the log, in memory or only on disk, at which a node takes a snapshot, in bytes.
 pub const RAFT_LOG_BYTES_MAX: usize = 64 << 20;
 
 /// Maximum size of a snapshot that a node caches in memory for lagging members, in bytes.

@@ -38,7 +38,7 @@ pub struct NodeHandle {
     pub(super) backup_permits: Arc<Semaphore>,
 }
 
-/// Copy of a node's state that readers can use without waiting for the node.
+/// Copy of a node's state for readers. They wait only while the node applies a small batch.
 ///
 /// The node publishes a new copy whenever it has applied log entries.
 #[derive(Clone, Debug)]
@@ -68,6 +68,11 @@ impl PublishedState {
     /// Returns the state that readers find if the node panics while it applies entries.
     pub(super) fn after_panic() -> Self {
         Self { stopped: Some(PANICKED.to_owned()), ..Self::empty() }
+    }
+
+    /// Returns true if this is the empty state of [`PublishedState::after_panic`].
+    pub(crate) fn is_lost(&self) -> bool {
+        self.stopped.as_deref() == Some(PANICKED)
     }
 }
 
@@ -149,7 +154,7 @@ impl NodeHandle {
         read: impl FnOnce(&PublishedState) -> T,
     ) -> Result<T, Failure> {
         let state = self.published.borrow();
-        if state.stopped.as_deref() == Some(PANICKED) {
+        if state.is_lost() {
             return Err(Failure::without_effect(FailureReason::Stopped));
         }
         Ok(read(&state))

@@ -345,6 +345,9 @@ impl LocalChangeSource {
         // Copy the node's latest state machine. A long borrow would block the node's updates.
         let (machine, is_stopped) = {
             let published = self.state_updates.borrow_and_update();
+            if published.is_lost() {
+                return Err(closed_error());
+            }
             (published.machine.clone(), published.stopped.is_some())
         };
         let next_change = self.cursor.next(&machine)?;

@@ -4,7 +4,8 @@
 //! carries the commit index too, so a notice waits a moment for it, and is then dropped. To Raft,
 //! that is a network which delays or loses a message.
 //!
-//! A follower that forwards writes cannot answer its clients without the notice, and gets it at once.
+//! A follower that forwards writes cannot answer its clients without the notice. Until the next
+//! tick, it gets each notice at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

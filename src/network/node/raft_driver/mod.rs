@@ -60,7 +60,7 @@ const STOPPED_ON_REQUEST: &str = "it was closed";
 /// Maximum number of inputs that the driver passes to the Raft node at once.
 const INPUTS_MAX: usize = 1_024;
 
-/// Most entries that the node applies while readers wait for it.
+/// Most entries that the node applies while readers wait for it. Each KiB counts as one more.
 const APPLIED_IN_PLACE_MAX: u64 = 2_048;
 
 /// Main task of a node. It creates or joins a cluster if necessary, and then runs Raft.
@@ -290,7 +290,9 @@ impl RunningMember {
         let applied_before = self.node.applied();
 
         // Readers must not wait for long work: a snapshot to decode, or a backlog to apply.
-        let unapplied = self.node.log().last_index().saturating_sub(applied_before);
+        let entries = (applied_before + 1..).map_while(|index| self.node.log().entry(index));
+        let weights = entries.map(|entry| 1 + entry.data.len() as u64 / 1_024);
+        let unapplied: u64 = weights.take(APPLIED_IN_PLACE_MAX as usize + 1).sum();
         let is_long = exceeds!(unapplied, APPLIED_IN_PLACE_MAX)
             || self.node.is_installing_snapshot()
             || matches!(&event, Event::Inputs(inputs) if inputs.iter().any(is_chunk));
