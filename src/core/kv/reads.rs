@@ -13,11 +13,13 @@ use super::machine::StateMachine;
 use super::packed::Packed;
 use super::page::{KeyPage, PageQuery};
 use super::record::Record;
+#[cfg(feature = "store")]
+use super::{packed::Unpacked, page::Selection};
 use crate::clock::UnixMillis;
+#[cfg(feature = "store")]
+use crate::entry::Key;
 use crate::entry::ListQuery;
 use crate::limits::{REMOVALS_MAX, limit};
-#[cfg(feature = "store")]
-use crate::{entry::Key, kv::Unpacked, kv::page::Selection};
 
 /// Page of the keys and records that [`StateMachine::list`] returns.
 pub type MachinePage = KeyPage<Arc<Record>>;
