@@ -52,10 +52,10 @@ const MODELS: &[NamedModel<Bounds>] = &[
     NamedModel {
         name: "read_index",
         about: "a client reads at any node, while a new leader replaces a paused one",
-        standard: SearchScope { bounds: PAUSED_LEADER, unique_states: 1_020_203 },
+        standard: SearchScope { bounds: PAUSED_LEADER, unique_states: 1_022_959 },
         deep: SearchScope {
             bounds: Bounds { timeouts: 1, crashes: 1, ..ONE_READ },
-            unique_states: 1_145_357,
+            unique_states: 1_147_179,
         },
     },
     NamedModel {
@@ -73,10 +73,10 @@ const MODELS: &[NamedModel<Bounds>] = &[
     NamedModel {
         name: "read_index-restart",
         about: "two reads follow each other; with --deep, a node also crashes",
-        standard: SearchScope { bounds: Bounds { reads: 2, ..ONE_READ }, unique_states: 57_285 },
+        standard: SearchScope { bounds: Bounds { reads: 2, ..ONE_READ }, unique_states: 58_197 },
         deep: SearchScope {
             bounds: Bounds { reads: 2, crashes: 1, ..ONE_READ },
-            unique_states: 519_724,
+            unique_states: 528_496,
         },
     },
 ];

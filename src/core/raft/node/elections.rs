@@ -58,7 +58,7 @@ impl Node {
         &mut self,
         from: RaftId,
         sender_clock: UnixMillis,
-        message: Message,
+        mut message: Message,
         now: Now,
     ) {
         // Drop messages that name another sender. Only a leadership transfer may do so: its `from`
@@ -98,6 +98,9 @@ impl Node {
                 self.expire_keys_before_first_read(now);
                 if self.must_delay_reads() {
                     return;
+                }
+                if self.is_leader() {
+                    self.add_read_tag(&mut message);
                 }
             }
             _ => {}

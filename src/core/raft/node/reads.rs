@@ -11,6 +11,9 @@
 
 use std::collections::BTreeMap;
 
+use raft::eraftpb::Message;
+use xxhash_rust::xxh3::xxh3_128;
+
 use super::Node;
 use crate::codec::Writer;
 use crate::limits::crossed;
@@ -19,6 +22,8 @@ use crate::raft::request::{Failure, FailureReason, RequestId, Success};
 
 /// If the leader does not confirm a read within this many heartbeat intervals, the node asks again.
 const READ_INDEX_TIMEOUT_HEARTBEATS: u64 = 2;
+
+const BATCH_ID_BYTES: usize = 3 * size_of::<u64>();
 
 /// Linearizable reads that wait for a response.
 ///
@@ -183,11 +188,37 @@ impl Node {
         self.reads.batch_count += 1;
 
         // The id is unique across nodes and restarts, so an old response never confirms a new read.
-        let mut writer = Writer::with_capacity(3 * size_of::<u64>());
+        let mut writer = Writer::with_capacity(BATCH_ID_BYTES);
         writer.fixed(self.id.0);
         writer.fixed(self.incarnation);
         writer.fixed(self.reads.batch_count);
         writer.finish().to_vec()
+    }
+
+    /// Extends the id in a follower's request by a *tag*: a hash of the requests that wait before it.
+    ///
+    /// raft-rs takes a heartbeat response with an id as the confirmation of that request and of all
+    /// before it. If the network repeats a finished request, a late response would thus confirm newer
+    /// reads. A response with the same tag was sent after all of these reads had begun.
+    pub(super) fn add_read_tag(&self, request: &mut Message) {
+        let Some(entry) = request.entries.first_mut() else { return };
+        let mut earlier_ids = Vec::new();
+        for waiting in &self.raw_node.raft.read_only.read_index_queue {
+            // A copy of a request that still waits shares its response.
+            if waiting.starts_with(&entry.data) {
+                entry.data = waiting.clone().into();
+                return;
+            }
+            earlier_ids.extend(waiting.iter().take(BATCH_ID_BYTES));
+        }
+        entry.data = [&entry.data[..], &xxh3_128(&earlier_ids).to_be_bytes()].concat().into();
+    }
+
+    /// Restores the follower's id in the response to its request.
+    pub(super) fn remove_read_tag(response: &mut Message) {
+        if let Some(entry) = response.entries.first_mut() {
+            entry.data.truncate(BATCH_ID_BYTES);
+        }
     }
 
     /// Responds to the waiting reads for which the state machine is now sufficiently up to date.

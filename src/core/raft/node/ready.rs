@@ -322,12 +322,15 @@ impl Node {
         }
     }
 
-    fn send_raft_message(&mut self, message: Message, now: Now) {
+    fn send_raft_message(&mut self, mut message: Message, now: Now) {
         let to = RaftId(message.to);
         let kind = message.get_msg_type();
         if kind == MessageType::MsgSnapshot {
             // The snapshot's data travels in chunks first, and the message follows at the end.
             return self.start_snapshot_transfer(to, message, now);
+        }
+        if kind == MessageType::MsgReadIndexResp {
+            Self::remove_read_tag(&mut message);
         }
         if kind == MessageType::MsgAppend
             && let Some(first_entry) = message.entries.first()
