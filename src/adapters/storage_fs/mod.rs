@@ -12,6 +12,7 @@
 mod copy;
 mod file;
 mod lock;
+mod removal;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -155,17 +156,8 @@ impl Disk for FsDisk {
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         let path = self.path(name);
         self.files.remove(name);
-        // Freeing a large file takes long, and the log would wait. Unix frees it when its last
-        // handle is closed, which another thread can do. A temporary file may have filled the disk,
-        // so the next write needs its space.
-        let may_wait = cfg!(unix) && path.extension().is_none_or(|it| it != "new");
-        let is_large = |file: &File| file.metadata().is_ok_and(|it| it.len() >= LARGE_FILE_BYTES);
-        let handle = File::open(&path).ok().filter(|file| may_wait && is_large(file));
-        fs::remove_file(&path).map_err(|error| disk_error("removing", &path, &error))?;
-        if let Some(handle) = handle {
-            _ = std::thread::Builder::new().spawn(move || drop(handle));
-        }
-        Ok(())
+        let removed = removal::remove(&self.folder, &path);
+        removed.map(drop).map_err(|error| disk_error("removing", &path, &error))
     }
 
     fn sync_names(&mut self) -> Result<(), DiskError> {
@@ -269,8 +261,6 @@ fn disk_error(action: &str, path: &Path, error: &std::io::Error) -> DiskError {
     };
     DiskError::new(kind, format!("{action} {}: {error}", path.display()))
 }
-
-const LARGE_FILE_BYTES: u64 = 32 << 20;
 
 /// Time for which [`FsDisk::open`] waits for a lock. While a process starts another one, the new
 /// process briefly has the same files open.
