@@ -1,6 +1,7 @@
 //! Tests how nodes bootstrap a cluster, join, stop and restart, with loopback connections and real
 //! files.
 
+use crate::support::lent::Lent;
 use crate::support::nodes;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -476,4 +477,20 @@ async fn cluster_reconnects_after_all_nodes_restart_on_other_ports() {
     let machine = nodes.handle(1).read(PATIENCE).await.unwrap();
     assert_eq!(value_of(&machine, "k"), Some(Value::from("v")));
     all_are_known(&nodes).await;
+}
+
+/// After a failure, `close` has no other task to wait for, so nothing else lets the listeners end.
+#[tokio::test]
+async fn address_is_free_as_soon_as_a_failed_node_is_closed() {
+    let (nodes, disk) = (Nodes::places(1, 1), Lent::default());
+    let opening = ClusterNode::open(disk.clone(), nodes.options(0), RandomNumbers::from_system());
+    let mut node = opening.await.unwrap();
+    write(node.handle(), "k", "v").await.unwrap();
+    disk.0.lock().unwrap().fail_next_sync();
+    write(node.handle(), "k", "w").await.unwrap_err();
+    node.ended().await.unwrap_err();
+    tokio::time::sleep(Duration::from_millis(100)).await;
+
+    node.close().await;
+    std::net::TcpListener::bind(&nodes.addresses[0]).unwrap();
 }

@@ -66,7 +66,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Mutex, Semaphore, mpsc, oneshot, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tracing::info;
 
@@ -123,7 +123,7 @@ pub struct ClusterNode {
     /// Task that runs the Raft node. It returns the reason if it ends because of a failure.
     driver: JoinHandle<Result<(), String>>,
     /// Tasks that accept connections, one for each address.
-    listeners: Vec<JoinHandle<()>>,
+    listeners: Mutex<Vec<JoinHandle<()>>>,
     /// Background task that runs this node's CRDT replicas and syncs them with other nodes.
     replicas: JoinHandle<()>,
 }
@@ -265,7 +265,7 @@ impl ClusterNode {
         };
         let replicas = replica_driver::start(context, channels, replica_disk);
         let driver = tokio::spawn(driver.run(storage, recovered));
-        Ok(Self { handle, driver, listeners, replicas })
+        Ok(Self { handle, driver, listeners: Mutex::new(listeners), replicas })
     }
 
     /// Returns the handle that sends requests to this node.
@@ -275,6 +275,7 @@ impl ClusterNode {
     }
 
     /// Stops the node after all queued writes are durable. A leader first hands over its role.
+    /// The addresses are free afterwards.
     pub async fn close(&self) {
         // The driver drops the sender when another member leads, or when none can.
         let (done, handed_over) = oneshot::channel();
@@ -284,13 +285,16 @@ impl ClusterNode {
         // Close the CRDT replicas before the listeners, so that other nodes can still fetch the
         // latest writes while the replicas close.
         self.handle.crdt.close().await;
-        for listener in &self.listeners {
-            listener.abort();
-        }
+        let mut listeners = self.listeners.lock().await;
+        listeners.iter().for_each(JoinHandle::abort);
 
         // Sending fails only if the Raft task is already stopping.
         let _ = self.handle.inbox.send(Input::Stop).await;
         self.handle.wait_until_raft_task_ends().await;
+        // An aborted task keeps its socket until the runtime drops the task.
+        while let Some(listener) = listeners.pop() {
+            _ = listener.await;
+        }
     }
 
     /// Waits until the node has stopped.
@@ -314,7 +318,7 @@ impl std::fmt::Debug for ClusterNode {
 
 impl Drop for ClusterNode {
     fn drop(&mut self) {
-        for listener in &self.listeners {
+        for listener in self.listeners.get_mut() {
             listener.abort();
         }
         // The tasks that write to the disks still finish their queues.
