@@ -2,24 +2,32 @@
 
 # Fills a cluster of each system with $1 keys, and then restarts them in turn.
 measure_size() {
-    local keys=$1 round=1 system
-    local -A bases
+    local keys=$1 round=1 system follower
+    local -A bases addresses
     for system in "${systems[@]}"; do
         fill_cluster
         bases[$system]=$plimsoll_base
+        addresses[$system]=$plimsoll_addresses
         kill_nodes 1 2 3
     done
-    for round in 1 2 3; do
+    for round in 1 2 3 4 5; do
         for system in "${systems[@]}"; do
             plimsoll_base=${bases[$system]}
             restart restart_ms 1 2 3
             sleep 3
             memory restarted_mb VmRSS
-            kill_nodes 2
-            restart restart_one_ms 2
+            follower=$(first_follower)
+            kill_nodes "$follower"
+            restart restart_one_ms "$follower"
             kill_nodes 1 2 3
         done
     done
+}
+
+# Prints the number of a follower. The restart of a leader would measure the random time of an election.
+first_follower() {
+    "${binaries[$system]}" status --cluster "${addresses[$system]}" --secret-file "$folder/secret" |
+        awk '$3 == "follower" && !found++ { print substr($2, 2) }'
 }
 
 # Records the writes, the memory and a backup of a new cluster.

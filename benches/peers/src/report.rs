@@ -21,7 +21,7 @@ const FIGURES: [(&str, &str); 16] = [
     ("restarted_mb", "memory after a restart, MB"),
     ("peak_mb", "peak memory in fill and backup, MB"),
     ("restart_ms", "restart of all nodes until a read, ms"),
-    ("restart_one_ms", "restart of one node until a read, ms"),
+    ("restart_one_ms", "restart of a follower until a read, ms"),
     ("files_mb", "files of a node, MB"),
     ("backup_mb", "backup, MB"),
     ("backup_ms", "backup, ms"),
