@@ -8,7 +8,10 @@
 //! | `json`, `history` | values as JSON; the recording of histories, and their files |
 //! | `explain` | the page of a failure |
 //! | `private_files`, `fork` | modes of new files; files that a forked child closes |
+//! | `boot_clock` | a monotonic clock that counts sleep |
 
+#[cfg(any(feature = "node", feature = "store"))]
+pub(crate) mod boot_clock;
 #[cfg(feature = "explain")]
 #[doc(hidden)]
 pub mod explain;

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
+use crate::boot_clock::Stopwatch;
 use crate::clock::{Clock, UnixMillis};
 use crate::crdt::{self, MemberId, MemberList, Replica, WriteResult};
 use crate::gossip::ReplicaKind;
@@ -25,7 +24,7 @@ pub struct NodeOptions {
     pub name: String,
     /// Wall clock. It may go back when the system time is corrected.
     pub clock: Arc<dyn Clock>,
-    /// Monotonic clock, used for timeouts. Tests can substitute a clock that they control.
+    /// Monotonic clock for timeouts and log time. Tests can substitute a clock that they control.
     pub monotonic: Arc<dyn Clock>,
     /// Addresses and secret for connections. None if the node is the only member of its cluster.
     pub network: Option<NetworkOptions>,
@@ -148,7 +147,7 @@ impl NodeOptions {
         Self {
             name: name.into(),
             clock,
-            monotonic: Arc::new(RuntimeClock { started: Instant::now() }),
+            monotonic: Arc::new(RuntimeClock { started: Stopwatch::start() }),
             network: None,
             bootstrap_expect: 1, // Number of nodes needed to create the cluster.
             may_found: true,     // May create a cluster.
@@ -198,9 +197,9 @@ impl std::fmt::Debug for NodeOptions {
     }
 }
 
-/// Monotonic clock that reads the time from the async runtime.
+/// Monotonic clock that reads the time from the async runtime, and counts sleep.
 struct RuntimeClock {
-    started: Instant,
+    started: Stopwatch,
 }
 
 impl Clock for RuntimeClock {

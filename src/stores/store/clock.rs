@@ -1,16 +1,17 @@
 //! Clocks for stores and nodes. They differ in how they react when the system time is changed.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::boot_clock;
 use crate::clock::{Clock, UnixMillis};
 
 /// Monotonic clock that starts at the system time and ignores later adjustments of the system time.
 ///
-/// Memory stores use it by default.
+/// It counts the time for which the computer sleeps. Memory stores use it by default.
 #[derive(Clone, Copy, Debug)]
 pub struct SystemClock {
-    start: Instant,
+    start: Duration,
     /// System time at the moment when this clock was created.
     system_time_at_start: UnixMillis,
 }
@@ -19,7 +20,7 @@ impl SystemClock {
     /// Creates a clock that starts at the current system time.
     #[must_use]
     pub fn new() -> Self {
-        Self { start: Instant::now(), system_time_at_start: system_time() }
+        Self { start: boot_clock::now(), system_time_at_start: system_time() }
     }
 }
 
@@ -31,7 +32,8 @@ impl Default for SystemClock {
 
 impl Clock for SystemClock {
     fn now(&self) -> UnixMillis {
-        let elapsed_ms = u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let elapsed = boot_clock::now().saturating_sub(self.start);
+        let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
         self.system_time_at_start.after(elapsed_ms)
     }
 }

@@ -11,13 +11,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::{Backend, StoreHandle};
+use crate::boot_clock::Stopwatch;
 use crate::entry::{Key, Ttl};
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::limits::{LOCK_RELEASE_MS_MAX, LOCK_TTL_MS_DEFAULT, LOCK_TTL_MS_MIN};
 use crate::lock::{End, Holder, Obstacle, Phase, entry_ttl_ms};
+
+/// Longest time after a sleep of the computer until a lock notices it. Timers don't count sleep.
+const CLOCK_POLL_MS: u64 = 500;
 
 /// Options of [`StoreHandle::lock`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,7 +124,7 @@ impl StoreHandle {
             }
             let holder = Holder::new(ttl_ms, entry_ttl.as_ms(), milliseconds(options.wait));
             let state = watch::Sender::new(State { holder, error: None, is_closed: false });
-            let shared = Arc::new(Shared { key, start: Instant::now(), state });
+            let shared = Arc::new(Shared { key, start: Stopwatch::start(), state });
             task::spawn(Arc::clone(&shared), store, entry_ttl, context.is_closing.subscribe())?;
             Ok(Attempt(shared))
         };
@@ -188,10 +192,14 @@ impl Lock {
     }
 
     /// Returns the time at which the lock ends or has ended for lack of a renewal.
+    ///
+    /// The result is valid until the computer sleeps.
     #[cfg(feature = "cli")]
-    pub(crate) fn held_until(&self) -> Instant {
+    pub(crate) fn held_until(&self) -> tokio::time::Instant {
         let shared = &self.attempt.0;
-        shared.start + Duration::from_millis(shared.state.borrow().holder.held_until_ms())
+        let held_for = Duration::from_millis(shared.state.borrow().holder.held_until_ms());
+        let now = tokio::time::Instant::now();
+        (now + held_for).checked_sub(shared.start.elapsed()).unwrap_or(now)
     }
 }
 
@@ -254,7 +262,7 @@ impl Drop for Attempt {
 struct Shared {
     key: Key,
     /// Time 0 of the holder's clock.
-    start: Instant,
+    start: Stopwatch,
     state: watch::Sender<State>,
 }
 
@@ -290,7 +298,8 @@ impl Shared {
         loop {
             let (result, delay_ms) = self.update(|state, now_ms| {
                 let result = check(state, now_ms);
-                (result, state.holder.wake_at(now_ms).unwrap_or(u64::MAX) - now_ms)
+                let wake_at_ms = state.holder.wake_at(now_ms);
+                (result, wake_at_ms.map_or(u64::MAX, |at_ms| CLOCK_POLL_MS.min(at_ms - now_ms)))
             });
             if let Some(result) = result {
                 return result;
