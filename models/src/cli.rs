@@ -20,6 +20,7 @@ use crate::exchange::ExchangeModel;
 use crate::group::{ModelGroup, MutantTest, NamedModel};
 use crate::jobs::{Job, run_in_parallel};
 use crate::lock::LockModel;
+use crate::log_time::LogTimeModel;
 use crate::lww_map::LwwMapModel;
 use crate::membership::MembershipModel;
 use crate::raft::RaftModel;
@@ -42,6 +43,7 @@ const GROUPS: &[Group] = &[
     Group::of::<MembershipModel>(),
     Group::of::<RecoveryModel>(),
     Group::of::<LockModel>(),
+    Group::of::<LogTimeModel>(),
     Group::of::<TombstoneModel>(),
     Group::of::<ExchangeModel>(),
     Group::of::<LwwMapModel>(),

@@ -30,6 +30,8 @@ cfg_if::cfg_if! {
         pub mod integer_store;
         mod jobs;
         pub mod lock;
+        #[doc(hidden)]
+        pub mod log_time;
         pub mod lww_map;
         pub mod membership;
         mod mutant;

@@ -10,6 +10,7 @@ use plimsoll_models::conditional_write::ConditionalWriteModel;
 use plimsoll_models::exchange::ExchangeModel;
 use plimsoll_models::group::ModelGroup;
 use plimsoll_models::lock::LockModel;
+use plimsoll_models::log_time::LogTimeModel;
 use plimsoll_models::lww_map::LwwMapModel;
 use plimsoll_models::membership::MembershipModel;
 use plimsoll_models::raft::RaftModel;
@@ -27,7 +28,7 @@ struct EngineModel {
     mutants: Vec<(&'static str, &'static str, usize)>,
 }
 
-fn engine_models() -> [EngineModel; 6] {
+fn engine_models() -> [EngineModel; 7] {
     fn describe<G: ModelGroup>() -> EngineModel {
         EngineModel {
             invariants: G::INVARIANTS.iter().map(|invariant| invariant.name).collect(),
@@ -42,6 +43,7 @@ fn engine_models() -> [EngineModel; 6] {
         describe::<MembershipModel>(),
         describe::<RecoveryModel>(),
         describe::<LockModel>(),
+        describe::<LogTimeModel>(),
     ]
 }
 

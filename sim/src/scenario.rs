@@ -20,9 +20,9 @@ use crate::rng::Rng;
 pub(crate) use plan::Parts;
 pub use plan::{HOSTS_MAX, Plan};
 use rates::{
-    CALM, CLOCKS, CRASHES, CRDT, DISKS, ELECTIONS, FOUNDING, LAGGARDS, LOCKS, LOST_MAJORITY,
-    MEMBERSHIP, NETWORK, NON_NETWORK, OUTAGES, POWER_FAILURES, RACES, REPLICAS_ONLY, RESTARTS, TTL,
-    UPGRADE,
+    BARE_MAJORITY, CALM, CLOCKS, CRASHES, CRDT, DISKS, ELECTIONS, FOUNDING, LAGGARDS, LOCKS,
+    LOST_MAJORITY, MEMBERSHIP, NETWORK, NON_NETWORK, OUTAGES, POWER_FAILURES, RACES, REPLICAS_ONLY,
+    RESTARTS, SLEEP, TTL, UPGRADE,
 };
 
 /// Constant mixed into a simulation's seed to derive a separate seed for its settings.
@@ -61,9 +61,21 @@ impl Scenario {
             build("disks", "disks fail, fill up or corrupt data", DISKS, overrides::small_segments),
             build("membership", "nodes join and leave", MEMBERSHIP, overrides::membership_changes),
             build("laggards", "followers need snapshots", LAGGARDS, overrides::frequent_snapshots),
-            build("ttl", "entries expire while leaders change", TTL, overrides::frequent_ttls),
+            build(
+                "sleep",
+                "computers sleep, and clocks are set right",
+                SLEEP,
+                overrides::long_ttls,
+            )
+            .aimed_at(Aim::Sleeps),
             build("restarts", "nodes crash in quick succession", RESTARTS, overrides::none),
-            build("calm", "faults are rare", CALM, overrides::none),
+            build(
+                "bare-majority",
+                "only a bare majority is repaired",
+                BARE_MAJORITY,
+                overrides::raft_options,
+            )
+            .aimed_at(Aim::BareMajorities),
             build("races", "conditional writes race", RACES, overrides::contended_keys),
             build("lost-majority", "one node survives", LOST_MAJORITY, overrides::add_spare_nodes),
             build("founding", "nodes bootstrap a cluster", FOUNDING, overrides::bootstrap),
@@ -99,6 +111,8 @@ impl Scenario {
                 overrides::switch_to_crdt,
             )
             .aimed_at(Aim::LongOutages),
+            build("ttl", "entries expire while leaders change", TTL, overrides::frequent_ttls),
+            build("calm", "faults are rare", CALM, overrides::none),
         ]
     }
 

@@ -37,6 +37,7 @@ fn every_check_exists() {
     let bugs: Vec<_> =
         fs::read_dir(root.join("bugs")).unwrap().map(|it| it.unwrap().path()).collect();
     let scenarios = fs::read_to_string(root.join("sim/src/scenario.rs")).unwrap();
+    let scenarios: String = scenarios.split_whitespace().collect();
     let processes = fs::read_to_string(root.join("sim/src/production/faults.rs")).unwrap();
     let mut missing = Vec::new();
     for (claim, checks) in claims() {

@@ -118,6 +118,7 @@ fn constants_of_members_and_tools() -> BTreeMap<&'static str, u128> {
         RAFT_CHUNK_BYTES,
         RAFT_CHUNKS_MAX,
         RAFT_STAMP_PERIOD_MS,
+        RAFT_LAG_TOLERANCE_MS,
         RAFT_FOUNDERS_MAX,
         RAFT_MEMBERS_MAX,
         RAFT_PROMOTION_LAG_MAX,

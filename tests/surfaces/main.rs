@@ -33,6 +33,7 @@ mod cli_permissions;
 mod cli_repl;
 mod cli_repl_terminal;
 mod cli_sandbox;
+mod clocks;
 mod executables;
 mod kv_application;
 mod kv_bytes;

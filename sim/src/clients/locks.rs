@@ -11,11 +11,11 @@ use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{
     Action, Command, CommandResult, KeyRef, QualifiedKey, Record, Write, WriteResult,
 };
+use plimsoll::limits::RAFT_LAG_TOLERANCE_MS;
 use plimsoll::lock::{self, Answer, Hint, Holder, Phase};
 use plimsoll::raft::{ClientSession, Request, RequestId, Response, StateChange, Success};
 use plimsoll::value::Encoded;
 
-use crate::coverage::Situation;
 use crate::promises::{HolderId, LockChecker, Violation};
 use crate::rng::Rng;
 use crate::scenario::Plan;
@@ -105,7 +105,9 @@ impl LockClients {
             clients: (0..plan.clients).map(new_client).collect(),
             keyspace: Keyspace::new("locks").expect("the name is valid"),
             key: Key::new("job").expect("the key is valid"),
-            early_ms: plan.clock_bound_ms + plan.election_ticks * plan.tick_ms,
+            early_ms: plan.clock_bound_ms
+                + plan.election_ticks * plan.tick_ms
+                + RAFT_LAG_TOLERANCE_MS,
             deadline_and_log_time: (None, UnixMillis(0)),
             last_id: 0,
             rng,
@@ -281,8 +283,7 @@ impl LockClients {
             })
         };
         let holders: Vec<_> = self.clients.iter().filter_map(belief).collect();
-        let is_log_time_right = context.coverage.situation_count(Situation::ClockUnresolved) == 0;
-        let result = self.checker.check_holders(&holders, is_log_time_right, context.now_us);
+        let result = self.checker.check_holders(&holders, context.now_us);
         self.violation = self.violation.take().or(result.err());
     }
 }
@@ -397,6 +398,9 @@ impl Workload for LockClients {
             self.deadline_and_log_time.1 = applied.log_time;
         }
         for event in applied.outcome.change.iter().flat_map(|change| change.events.iter()) {
+            if event.key.keyspace() != self.keyspace.as_str() {
+                continue;
+            }
             let writer = event.record.as_deref().map(holder_of);
             if is_new {
                 self.deadline_and_log_time.0 = event.record.as_ref().and_then(|it| it.deadline);

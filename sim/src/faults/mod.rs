@@ -8,12 +8,14 @@
 pub(crate) mod links;
 mod parameters;
 pub(crate) mod random;
+mod special;
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::names::{NodeName, parse_node};
 use crate::rng::Rng;
+pub(crate) use special::Special;
 
 /// Probability that a simulation enables a given kind of fault, in parts per million.
 const KIND_ENABLED_PER_MILLION: u32 = 650_000;
@@ -190,14 +192,15 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Write the kind of fault and its nonzero parameters, as in `pause node=n2 for_ms=900`.
         let Self { kind, node, set, for_ms, amount } = *self;
-        write!(f, "{}", kind.as_str())?;
+        let special = Special::of(*self);
+        f.write_str(special.map_or(kind.as_str(), Special::as_str))?;
 
         // Node 0 is a real node, so write even a 0 if this kind of fault targets a node.
-        if node != 0 || kind.has_node_parameter() {
+        if node != 0 || (kind.has_node_parameter() && special != Some(Special::Sleep)) {
             write!(f, " node={}", NodeName(node))?;
         }
         // Hex suits a bitmask, such as the set of links that a partition cuts.
-        if set != 0 {
+        if set != 0 && special.is_none() {
             write!(f, " set={set:x}")?;
         }
         if for_ms != 0 {
@@ -217,7 +220,10 @@ impl FromStr for Fault {
     fn from_str(text: &str) -> Result<Self, String> {
         let mut words = text.split_whitespace();
         let kind = words.next().ok_or("the kind of fault is missing")?;
-        let mut fault = Self::new(kind.parse()?);
+        let mut fault = match Special::ALL.into_iter().find(|it| it.as_str() == kind) {
+            Some(special) => special.fault(),
+            None => Self::new(kind.parse()?),
+        };
 
         // The remaining words are parameters, such as `node=n2` or `for_ms=900`.
         for parameter in words {
@@ -257,6 +263,10 @@ pub(crate) enum Aim {
     LongOutages,
     /// Disks fail while the log changes its segment, and again soon after the recovery.
     SegmentChanges,
+    /// Computers sleep, and wrong clocks are set right one by one.
+    Sleeps,
+    /// Again and again, only a bare majority is repaired.
+    BareMajorities,
 }
 
 impl Rates {
@@ -339,6 +349,11 @@ mod tests {
             assert_eq!(with_parameters.to_string().parse(), Ok(with_parameters));
             let without_parameters = Fault::new(*kind);
             assert_eq!(without_parameters.to_string().parse(), Ok(without_parameters));
+        }
+        for text in
+            ["sleep for_ms=9000 amount=2", "set-clock-right node=n0", "bare-majority node=n1"]
+        {
+            assert_eq!(text.parse::<Fault>().unwrap().to_string(), text);
         }
     }
 

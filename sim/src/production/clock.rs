@@ -1,5 +1,6 @@
 //! Wall clock of a simulated host. It can be wrong, and faults can make it jump.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
@@ -12,6 +13,17 @@ pub(super) struct HostClock {
     pub offset_ms: AtomicI64,
     /// Highest time that this clock has ever shown, in milliseconds since the Unix epoch.
     pub highest_reading_unix_ms: AtomicU64,
+    /// Time for which the machine has slept, in milliseconds. Timers don't count it.
+    pub slept_ms: AtomicU64,
+}
+
+/// Monotonic clock of a node: the time of its runtime, plus the sleeps of its machine.
+pub(super) struct BootClock(pub Arc<dyn Clock>, pub Arc<HostClock>);
+
+impl Clock for BootClock {
+    fn now(&self) -> UnixMillis {
+        self.0.now().after(self.1.slept_ms.load(Ordering::Relaxed))
+    }
 }
 
 impl Clock for HostClock {

@@ -138,6 +138,7 @@ impl Host {
             role,
             clock: Arc::new(HostClock {
                 offset_ms: AtomicI64::new(clock_offset_ms),
+                slept_ms: AtomicU64::new(0),
                 highest_reading_unix_ms: AtomicU64::new(0),
             }),
             disk_delay_us: Arc::default(),

@@ -13,6 +13,7 @@ use plimsoll::node::{ClusterNode, Disks, NetworkOptions, NodeOptions, RandomNumb
 use plimsoll::raft::{ClusterId, RaftId};
 use tokio::sync::oneshot;
 
+use super::clock::BootClock;
 use super::disk::HostDisk;
 use super::event_log::EventKind;
 use super::hosts::{CLUSTER_EPOCH, Host, HostRole, ProcessState, secret};
@@ -134,6 +135,7 @@ impl RunState {
         let size = |value: u64| usize::try_from(value).expect("the number is small");
         let expected_members = self.hosts.iter().filter(|host| host.role.should_be_member());
         let mut options = NodeOptions::alone(host.name(), host.clock.clone());
+        options.monotonic = Arc::new(BootClock(options.monotonic, host.clock.clone()));
         options.network = Some(NetworkOptions {
             secret: secret(),
             listen: member_listen_address(host.index).to_string(),
@@ -146,7 +148,7 @@ impl RunState {
         options.bootstrap_expect = size(plan.nodes);
         options.may_found = host.role == HostRole::Bootstrapper;
 
-        options.raft = plan.options();
+        options.raft = plan.options_of(host.index);
         options.storage = plan.storage_options();
         options.crdt = crdt::Options {
             tombstones_max: size(plan.tombstones_max),

@@ -12,8 +12,8 @@
 //!
 //! `setup` derives the settings from the seed. `inject`, `network_faults` and `membership_faults`
 //! begin the faults, and `membership_rules` checks the leader's own membership changes. `recovery`,
-//! `convergence`, `small_faults`, `load` and `operations` contain the final checks, and `report` reports the
-//! result.
+//! `convergence`, `small_faults`, `load`, `operations` and `clock_faults` contain the final checks, and
+//! `report` reports the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -44,6 +44,7 @@ use crate::scenario::Plan;
 use crate::trace::Filter;
 use crate::world::{Summary, Workload};
 
+mod clock_faults;
 mod convergence;
 mod inject;
 mod load;
@@ -250,7 +251,11 @@ impl Run {
         let summary = self.check_history()?;
         self.expect_full_capacity().await?;
         self.expect_constant_memory().await?;
-        self.expect_tolerance_of_operations().await?;
+        if self.shared.lock().plan.natural.is_multiple_of(3) {
+            self.expect_log_time_to_survive_clock_faults().await?;
+        } else {
+            self.expect_tolerance_of_operations().await?;
+        }
         Ok(summary)
     }
 

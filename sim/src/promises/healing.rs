@@ -21,6 +21,13 @@ pub(crate) const LEADER_AFTER_HEALING: Promise = Promise {
     sentence: "the cluster elects a leader within ten election timeouts after all faults are repaired",
 };
 
+/// Without it, the loss of one node could stop a cluster of three. Checked in
+/// `sim/src/world/bare_majority.rs`.
+pub(crate) const MAJORITY_SERVES: Promise = Promise {
+    name: "majority serves",
+    sentence: "any healthy majority elects a leader and commits within ten election timeouts",
+};
+
 /// Without it, a client could never learn whether its write took effect. Checked once the clients
 /// have had time for their retries.
 pub(crate) const RESOLVED_AFTER_HEALING: Promise = Promise {

@@ -8,10 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Promise, Violation};
 use crate::trace::Seconds;
 
-pub(crate) const ONE_LOCK_HOLDER: Promise = Promise {
-    name: "one lock holder",
-    sentence: "a lock never counts as held for two, unless an election ends with clock unresolved",
-};
+pub(crate) const ONE_LOCK_HOLDER: Promise =
+    Promise { name: "one lock holder", sentence: "a lock never counts as held for two" };
 
 pub(crate) const TOKENS_GROW: Promise = Promise {
     name: "tokens grow",
@@ -38,21 +36,15 @@ pub(crate) struct LockChecker {
 
 impl LockChecker {
     /// Checks the holders at one moment. Each has a token if its lock counts as held.
-    ///
-    /// A leader whose election ended with `clock unresolved` has timestamps that lag without limit,
-    /// so the next leader may expire any entry at once.
     pub fn check_holders(
         &mut self,
         holders: &[(HolderId, Option<u64>)],
-        is_log_time_right: bool,
         now_us: u64,
     ) -> Result<(), Violation> {
         let now = Seconds(now_us);
         let held: Vec<_> =
             holders.iter().filter_map(|(id, token)| Some((*id, (*token)?))).collect();
-        if let [(one, _), (other, _), ..] = held[..]
-            && is_log_time_right
-        {
+        if let [(one, _), (other, _), ..] = held[..] {
             let details = format!("holders {one} and {other} both have the lock at {now}");
             return Err(ONE_LOCK_HOLDER.broken(details));
         }
@@ -60,7 +52,7 @@ impl LockChecker {
             let problem = match self.tokens.get(&id) {
                 _ if self.ended.contains(&id) => "after its lock has ended",
                 Some(first) if *first != token => "after another one",
-                None if is_log_time_right && self.tokens.values().any(|old| *old >= token) => {
+                None if self.tokens.values().any(|old| *old >= token) => {
                     "which is not greater than all earlier ones"
                 }
                 _ => {

@@ -55,9 +55,12 @@ pub(crate) use durability::storage_opens::{disk_does_not_open, start_violation};
 pub(crate) use expiry::ExpiryConditions;
 pub(crate) use expiry::correct_timestamps::check_newest_timestamp;
 pub(crate) use expiry::exact_deadline::check_deadline;
+#[cfg(madsim)]
+pub(crate) use expiry::{not_early::NOT_EARLY, not_late::NOT_LATE};
 pub(crate) use healing::{
-    CONVERGED_AFTER_HEALING, FOUNDED_AFTER_HEALING, LEADER_AFTER_HEALING, REMOVED_NODE_IS_NO_VOTER,
-    RESOLVED_AFTER_HEALING, check_matches_leader, check_operations_resolved, check_removed_node,
+    CONVERGED_AFTER_HEALING, FOUNDED_AFTER_HEALING, LEADER_AFTER_HEALING, MAJORITY_SERVES,
+    REMOVED_NODE_IS_NO_VOTER, RESOLVED_AFTER_HEALING, check_matches_leader,
+    check_operations_resolved, check_removed_node,
 };
 pub(crate) use locks::{HolderId, LockChecker};
 pub(crate) use machine::equal_digests::SAME_STATE_ON_ALL_NODES;
@@ -191,6 +194,7 @@ pub const PROMISES: &[Promise] = &[
     OPERATION_ENDS,
     NO_UNEXPECTED_STOP,
     LEADER_AFTER_HEALING,
+    MAJORITY_SERVES,
     RESOLVED_AFTER_HEALING,
     CONVERGED_AFTER_HEALING,
     TEMPORARY_ERRORS_END,

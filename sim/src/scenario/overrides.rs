@@ -30,6 +30,22 @@ pub(super) fn frequent_ttls(plan: &mut Plan, rng: &mut Rng) {
     plan.nodes = plan.nodes.max(3);
 }
 
+/// Lets entries live through elections: their TTLs are long, and few are overwritten soon.
+pub(super) fn long_ttls(plan: &mut Plan, _: &mut Rng) {
+    plan.ttl_percent = 60;
+    plan.ttl_ms_max = 20_000;
+    plan.keys = 30;
+}
+
+/// Draws the timing of Raft. [`Plan::options_of`] draws the priorities.
+pub(super) fn raft_options(plan: &mut Plan, rng: &mut Rng) {
+    plan.nodes = rng.pick(&[3, 3, 3, 4, 5]);
+    plan.tick_ms = rng.pick(&[50, 100]);
+    plan.heartbeat_ticks = rng.between(2, 3);
+    plan.election_ticks = plan.heartbeat_ticks * rng.between(3, 6);
+    plan.snapshot_threshold = rng.pick(&[16, 256, 8_192]);
+}
+
 /// Rules out a single node, which has to trust its own clock.
 pub(super) fn several_nodes(plan: &mut Plan, _: &mut Rng) {
     plan.nodes = plan.nodes.max(3);

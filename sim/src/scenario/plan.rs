@@ -8,6 +8,8 @@ use plimsoll::limits::{RAFT_LOG_BYTES_MAX, simulated};
 use plimsoll::raft::Options;
 use plimsoll::storage::StorageOptions;
 
+use crate::rng::Rng;
+
 /// Maximum number of nodes in a simulated cluster, including nodes that join later.
 ///
 /// With this limit, a set of directed links between the nodes fits into 64 bits.
@@ -198,6 +200,11 @@ impl Plan {
         self.scenario == "upgrade"
     }
 
+    /// Returns true if any number of wall clocks may be wrong, also from the start.
+    pub(crate) fn has_unreliable_clocks(&self) -> bool {
+        self.scenario == "sleep"
+    }
+
     pub(crate) const fn set_parts(&mut self, parts: Parts) {
         self.crdt = parts as u64;
     }
@@ -225,6 +232,15 @@ impl Plan {
             snapshot_kept_bytes: self.snapshot_kept_bytes,
             ..Options::default()
         }
+    }
+
+    /// Returns the Raft options of one node.
+    ///
+    /// The priorities differ only in some scenarios, so that the schedules of others keep replaying.
+    pub(crate) fn options_of(&self, host: u8) -> Options {
+        let has_priorities = matches!(&*self.scenario, "bare-majority" | "sleep" | "production");
+        let drawn = Rng::for_purpose(self.natural, host.into()).pick(&[0, 1, 50, 100, 200]);
+        Options { priority: if has_priorities { drawn } else { 0 }, ..self.options() }
     }
 
     /// Returns the storage options of every node.

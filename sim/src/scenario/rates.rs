@@ -48,6 +48,25 @@ pub(super) const CLOCKS: &[(FaultKind, RatePerMillion)] = &[
     (F::Drop, 10_000),
 ];
 
+/// Faults of the scenario `sleep`, beside its own: leaders change, and any clock may jump.
+pub(super) const SLEEP: &[(FaultKind, RatePerMillion)] = &[
+    (F::Transfer, 15_000),
+    (F::Crash, 10_000),
+    (F::CrashAll, 4_000),
+    (F::ClockStep, 4_000),
+    (F::Drop, 10_000),
+];
+
+/// Faults of the scenario `bare-majority`, beside its own. They leave the nodes with different logs.
+pub(super) const BARE_MAJORITY: &[(FaultKind, RatePerMillion)] = &[
+    (F::Partition, 25_000),
+    (F::OneWay, 15_000),
+    (F::Crash, 20_000),
+    (F::Pause, 8_000),
+    (F::Transfer, 8_000),
+    (F::ClockStep, 4_000),
+];
+
 /// Faults of the scenario `disks`: disks fail, fill up, and damage their data.
 pub(super) const DISKS: &[(FaultKind, RatePerMillion)] = &[
     (F::SyncError, 800),
@@ -131,8 +150,7 @@ pub(super) const LOCKS: &[(FaultKind, RatePerMillion)] = &[
     (F::Reorder, 20_000),
     (F::Crash, 8_000),
     (F::Transfer, 15_000),
-    // These are rare, because holders are not compared after an election with `clock unresolved`.
-    (F::ClockStep, 1_500),
+    (F::ClockStep, 10_000),
     (F::ClockDrift, 1_000),
 ];
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::faults::links::{link, links_between};
-use crate::faults::{Fault, FaultKind};
+use crate::faults::{Fault, FaultKind, Special};
 use crate::names::{NODES_MAX, NodeName};
 
 /// Displays a fault in plain words, such as `n1 pauses for 4s`.
@@ -12,6 +12,9 @@ pub(super) struct FaultText(pub Fault);
 
 impl fmt::Display for FaultText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(special) = Special::of(self.0) {
+            return describe_special(special, self.0, f);
+        }
         let Fault { kind, node, set: link_bits, for_ms, amount } = self.0;
         let node = NodeName(node);
         let duration = Duration::from_millis(for_ms);
@@ -70,6 +73,23 @@ impl fmt::Display for FaultText {
             FaultKind::LostMajority => {
                 f.write_str("all nodes but one lose their disks, and the survivor is recovered")
             }
+        }
+    }
+}
+
+fn describe_special(special: Special, fault: Fault, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    let (node, duration) = (NodeName(fault.node), Duration::from_millis(fault.for_ms));
+    match (special, fault.amount) {
+        (Special::Sleep, 0) => write!(f, "all nodes sleep for {duration:?}"),
+        (Special::Sleep, 1) => {
+            write!(f, "all nodes and their monotonic clocks stop for {duration:?}")
+        }
+        (Special::Sleep, _) => write!(f, "all nodes and all their clocks stop for {duration:?}"),
+        (Special::SetClockRight, _) => {
+            write!(f, "the next wrong clock from {node} on is set right")
+        }
+        (Special::BareMajority, _) => {
+            write!(f, "only a bare majority, without {node}, is repaired")
         }
     }
 }

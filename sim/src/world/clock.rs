@@ -24,6 +24,8 @@ pub struct HostClock {
     offset_ms: i64,
     /// Highest value that `offset_ms` has had.
     highest_offset_ms: i64,
+    /// Time for which the monotonic clock has stood still in sleeps, in milliseconds.
+    missed_ms: u64,
 }
 
 impl HostClock {
@@ -36,6 +38,7 @@ impl HostClock {
             drift_ppm: 0,
             offset_ms: 0,
             highest_offset_ms: 0,
+            missed_ms: 0,
         }
     }
 
@@ -46,7 +49,15 @@ impl HostClock {
     pub fn now(&self, true_us: u64) -> Now {
         let monotonic_ms = self.monotonic_us(true_us) / 1_000;
         let wall = UnixMillis((WALL_START_MS + monotonic_ms).saturating_add_signed(self.offset_ms));
-        Now { monotonic_ms, wall }
+        Now { monotonic_ms: monotonic_ms - self.missed_ms, wall }
+    }
+
+    /// Takes a sleep that has just ended off the monotonic clock. Returns its milliseconds.
+    pub(crate) fn miss(&mut self, from_us: u64, until_us: u64) -> u64 {
+        let from_us = from_us.max(self.rate_changed_us);
+        let slept_ms = self.now(until_us).monotonic_ms - self.now(from_us).monotonic_ms;
+        self.missed_ms += slept_ms;
+        slept_ms
     }
 
     /// Returns the simulated time at which a timer fires, in microseconds.

@@ -16,7 +16,7 @@ use super::disk_faults::cancel_power_failure;
 use super::events::{Event, HostIndex, Packet, ProcessEvent};
 use super::run::{HashedEvent, Injection, SHORTEST_DELAY_US, SLOT_US, WHOLE_CLUSTER};
 use crate::choices::Subject;
-use crate::faults::{Fault, FaultKind};
+use crate::faults::{Fault, FaultKind, Special};
 use crate::promises::Violation;
 use crate::rng::Rng;
 
@@ -32,6 +32,9 @@ impl World {
 
         self.run.schedule_after(SLOT_US, Event::MaybeInjectFault);
         self.run.slots += 1;
+        if self.waits_for_bare_majority()? {
+            return Ok(());
+        }
         let slot_id = Subject::Slot { n: self.run.slots };
         // Without Raft, no majority has to survive, so the faults are more severe.
         let fault = if self.run.plan.has_raft() {
@@ -61,6 +64,14 @@ impl World {
             return Ok(Injection::Skipped);
         }
 
+        match Special::of(fault) {
+            Some(_) if self.run.plan.has_replicas() => return Ok(Injection::Skipped),
+            Some(Special::Sleep) => return Ok(self.sleep(fault)),
+            Some(Special::SetClockRight) => return Ok(self.raft_part().set_clock_right(index)),
+            Some(Special::BareMajority) => return Ok(self.leave_bare_majority(index)),
+            None => {}
+        }
+
         // After a clock fault, our checks allow the CRDT replicas to report clock errors.
         if matches!(fault.kind, FaultKind::ClockStep | FaultKind::ClockDrift) {
             self.replicas.has_changed_clocks = true;
@@ -73,7 +84,7 @@ impl World {
                 self.schedule_end_of(fault);
             }
             FaultKind::Pause if host.is_running() && !host.is_paused() => {
-                self.pause(index, fault.duration_us());
+                self.pause(index, fault.duration_us(), 0);
             }
             FaultKind::Crash if host.is_running() => self.crash_once_or_twice(fault)?,
             FaultKind::CrashAll => self.crash_all(fault)?,
@@ -97,6 +108,16 @@ impl World {
             _ => return self.with_replicas(|part| Ok(part.inject_replica_fault(fault))),
         }
         Ok(Injection::Done)
+    }
+
+    fn sleep(&mut self, fault: Fault) -> Injection {
+        if self.hosts.iter().any(|host| !host.is_running() || host.is_paused()) {
+            return Injection::Skipped;
+        }
+        for index in self.hosts.indexes() {
+            self.pause(index, fault.duration_us(), fault.amount);
+        }
+        Injection::Done
     }
 
     fn schedule_end_of(&mut self, fault: Fault) {

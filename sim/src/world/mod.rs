@@ -20,8 +20,10 @@
 //!   has its own state, and borrows the run, the hosts and the network for one call. As in
 //!   production, the Raft part starts the replicas; the replica part never calls the Raft part.
 //! - `process` passes each event to its part. `inject` injects the faults, and repairs them.
+//!   `bare_majority` repairs only some nodes.
 //! - [`script`] runs a given list of events instead of the queue. `recorder` draws a run.
 
+mod bare_majority;
 mod clock;
 mod disk_faults;
 mod events;
@@ -78,6 +80,7 @@ pub struct World {
     network: Network<Packet>,
     raft: RaftCluster,
     replicas: ReplicaCluster,
+    bare_majority: Option<bare_majority::BareMajority>,
     /// Invariants that the user has added with [`World::add_invariant`].
     custom_invariants: Vec<Box<dyn Invariant>>,
     recorder: Recorder,
@@ -107,6 +110,7 @@ impl World {
             network: Network::new(),
             raft: RaftCluster::new(&plan, workload),
             replicas: ReplicaCluster::new(&plan, host_count),
+            bare_majority: None,
             custom_invariants: Vec::new(),
             recorder: Recorder::default(),
             after_event: |_| {},

@@ -55,12 +55,13 @@ impl World {
     }
 
     /// Pauses a node, as if the operating system had suspended its process.
-    pub(super) fn pause(&mut self, index: HostIndex, duration_us: u64) {
+    pub(super) fn pause(&mut self, index: HostIndex, duration_us: u64, stopped_clocks: i64) {
         let host = &mut self.hosts[index];
         host.pause = Some(Pause {
             postponed_events: VecDeque::new(),
             was_leader: host.is_leader(),
             has_missed_raft_tick: false,
+            stopped_clocks,
         });
         host.last_crash_or_pause_us = self.run.now_us;
         self.run.schedule_for_process(index, duration_us, ProcessEvent::Resume);
@@ -70,7 +71,13 @@ impl World {
     pub(super) fn resume(&mut self, index: HostIndex) -> Result<(), Violation> {
         let host = &mut self.hosts[index];
         let Some(pause) = host.pause.take() else { return Ok(()) };
-        host.last_crash_or_pause_us = self.run.now_us;
+        let paused_us = std::mem::replace(&mut host.last_crash_or_pause_us, self.run.now_us);
+        if pause.stopped_clocks > 0 {
+            let slept_ms = host.clock.miss(paused_us, self.run.now_us).cast_signed();
+            if pause.stopped_clocks > 1 {
+                self.raft_part().jump_clock_without_limit(index, -slept_ms);
+            }
+        }
         let resumed_process = self.run.current_process(index);
         self.run.record_text(Some(index), "continues after a pause", HashedEvent::Resume as u64);
         (self.after_event)(self);

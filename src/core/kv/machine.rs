@@ -306,7 +306,7 @@ impl StateMachine {
     /// Returns the number of entries, including expired entries that have not been removed.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.entries.len()
+        self.entries.len() - usize::from(self.recorded_lag_ms().is_some())
     }
 
     /// Returns whether there are no entries.

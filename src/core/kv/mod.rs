@@ -31,6 +31,7 @@
 //! | `reads.rs`, `page.rs` | reads and listings |
 //! | `entries.rs`, `session.rs`, `history.rs` | the three parts of the state |
 //! | `writes_hash.rs` | tells a retry from another write with its number |
+//! | `lag.rs` | the difference between log time and the wall clock |
 //! | `key.rs`, `record.rs` | the two halves of an entry |
 //! | `packed.rs`, `blocks.rs` | how the entries lie in memory |
 //! | `log_entry.rs`, `snapshot.rs`, `wire.rs`, `format.rs` | encodings and their versions |
@@ -44,6 +45,7 @@ mod format;
 mod history;
 mod invariants;
 mod key;
+mod lag;
 mod log_entry;
 mod machine;
 mod packed;

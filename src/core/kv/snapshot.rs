@@ -186,6 +186,7 @@ impl StateMachine {
     pub(crate) fn set_time_back(&mut self, now: UnixMillis) {
         let step_ms = self.log_time.0.saturating_sub(now.0);
         self.log_time.0 -= step_ms;
+        self.remove_lag();
         for entry in self.entries.clone().iter() {
             let Some(deadline) = entry.deadline() else { continue };
             let (key, record) = (&entry.key(), entry.record());

@@ -1,10 +1,8 @@
-//! Estimates the clocks of the other members, and chooses the time at which a leader starts its
-//! stamps.
+//! Estimates the clocks of the other members, and finds the time on which they agree.
 //!
 //! A node estimates another member's clock from its last *reading*: the wall clock in a message,
 //! plus the monotonic time since the message arrived. The error is at most the round-trip time of
-//! that message. A new leader starts its stamps at the agreed time and then adds its own monotonic
-//! time. Steps of a wall clock during a term therefore have no effect.
+//! that message.
 //!
 //! Clocks agree if they differ by at most a configured bound. If the clocks of a majority of all
 //! voters agree, the agreed time is the median of the largest agreeing set. In a joint
@@ -45,6 +43,36 @@ pub(super) struct ClockLimits {
 struct VoterClock {
     time: UnixMillis,
     voter: RaftId,
+}
+
+/// What a node knows of the voters' wall clocks at one moment.
+#[derive(Clone, Copy, Debug)]
+pub struct WallClocks {
+    /// Earliest, median and latest clock of the largest majority that agrees.
+    pub(super) majority: Option<[UnixMillis; 3]>,
+    /// Latest of all known clocks.
+    pub(super) latest: UnixMillis,
+    /// Milliseconds by which a right clock could be later than the known ones. 0 if all are known.
+    pub(super) unknown_ms: u64,
+}
+
+impl WallClocks {
+    /// Compares the clock of a voter with those of all others. None is a clock that it does not know.
+    #[must_use]
+    pub fn of(own: UnixMillis, others: &[Option<UnixMillis>], max_difference_ms: u64) -> Self {
+        let now = Now { monotonic_ms: 0, wall: own };
+        let (mut clocks, mut voters) = (Clocks::default(), Voters::default());
+        for (id, wall) in (1..).map(RaftId).zip([Some(own)].iter().chain(others)) {
+            voters.current.insert(id);
+            wall.iter().for_each(|wall| clocks.record(id, *wall, now));
+        }
+        let limits = ClockLimits { max_difference_ms, max_reading_age_ms: 0 };
+        clocks.compare(&voters, RaftId(1), limits, now)
+    }
+
+    pub(super) fn agreed_time(&self) -> Option<UnixMillis> {
+        self.majority.map(|[_, median, _]| median)
+    }
 }
 
 /// Members that vote in Raft elections and commits.
@@ -95,17 +123,14 @@ impl Clocks {
         Some(reading.wall.after(age_ms))
     }
 
-    /// Returns the current time according to a majority of the voters.
-    ///
-    /// Looks for a majority whose wall clocks are close to each other, and returns the median of
-    /// these clocks. Returns None if no such majority is known.
-    pub fn agreed_time(
+    /// Compares the known clocks of the voters.
+    pub fn compare(
         &self,
         voters: &Voters,
         own_id: RaftId,
         limits: ClockLimits,
         now: Now,
-    ) -> Option<UnixMillis> {
+    ) -> WallClocks {
         // Estimate each other voter's clock: its last reading, plus the time that has passed since.
         let mut clocks = Vec::new();
         for (&member, reading) in &self.readings {
@@ -119,19 +144,31 @@ impl Clocks {
         }
         clocks.sort_unstable();
 
-        median_of_agreeing_majority(&clocks, voters, limits.max_difference_ms)
+        let unknown_ms = if clocks.len() == voters.current.union(&voters.outgoing).count() {
+            0
+        } else if voters.has_quorum(&clocks.iter().map(|clock| clock.voter).collect()) {
+            limits.max_difference_ms
+        } else {
+            // All known clocks may be wrong.
+            u64::MAX
+        };
+        WallClocks {
+            majority: agreeing_majority(&clocks, voters, limits.max_difference_ms),
+            latest: clocks.last().map_or(now.wall, |clock| clock.time.max(now.wall)),
+            unknown_ms,
+        }
     }
 }
 
-/// Finds a majority of the voters whose clocks agree, and returns the median of these clocks.
+/// Finds a majority of the voters whose clocks agree, and returns their earliest, median and latest.
 ///
 /// Clocks agree if they differ by at most `max_difference_ms`. If several majorities agree, the
 /// largest wins, and a tie goes to the earliest time. Returns None if no majority agrees.
-fn median_of_agreeing_majority(
+fn agreeing_majority(
     sorted_clocks: &[VoterClock],
     voters: &Voters,
     max_difference_ms: u64,
-) -> Option<UnixMillis> {
+) -> Option<[UnixMillis; 3]> {
     // Group each clock with the later clocks that are at most `max_difference_ms` ahead of it.
     let mut largest_majority: &[VoterClock] = &[];
     for (start, earliest) in sorted_clocks.iter().enumerate() {
@@ -149,8 +186,8 @@ fn median_of_agreeing_majority(
     }
 
     // With an even number of clocks, take the lower of the two middle ones.
-    let middle = (largest_majority.len() - 1) / 2;
-    Some(largest_majority[middle].time)
+    let last = largest_majority.len() - 1;
+    Some([0, last / 2, last].map(|position| largest_majority[position].time))
 }
 
 #[cfg(test)]
@@ -177,9 +214,8 @@ mod tests {
     fn agreed_ms(times_ms: &[u64]) -> Option<u64> {
         let ids = [1, 2, 3];
         let clocks: Vec<_> = ids.iter().zip(times_ms).map(|(id, ms)| clock_of(*id, *ms)).collect();
-        let agreed =
-            median_of_agreeing_majority(&clocks, &voters_with_ids(&ids), MAX_DIFFERENCE_MS);
-        agreed.map(|UnixMillis(ms)| ms)
+        let agreed = agreeing_majority(&clocks, &voters_with_ids(&ids), MAX_DIFFERENCE_MS);
+        agreed.map(|[_, UnixMillis(ms), _]| ms)
     }
 
     #[test]
@@ -204,7 +240,7 @@ mod tests {
         let voter_id = 1;
         let non_voter_id = 9;
         let clocks = [clock_of(voter_id, 1_000), clock_of(non_voter_id, 1_000)];
-        assert_eq!(median_of_agreeing_majority(&clocks, &voters, MAX_DIFFERENCE_MS), None);
+        assert_eq!(agreeing_majority(&clocks, &voters, MAX_DIFFERENCE_MS), None);
     }
 
     #[test]
@@ -214,7 +250,7 @@ mod tests {
         let same_time_ms = 7;
         let is_majority = |agreeing_nodes: [u64; 3]| {
             let clocks = agreeing_nodes.map(|id| clock_of(id, same_time_ms));
-            median_of_agreeing_majority(&clocks, &voters, MAX_DIFFERENCE_MS).is_some()
+            agreeing_majority(&clocks, &voters, MAX_DIFFERENCE_MS).is_some()
         };
         assert!(is_majority([1, 3, 4]));
         assert!(!is_majority([1, 2, 3]), "only one old voter");
@@ -234,7 +270,7 @@ mod tests {
         clocks.record(PEER, UnixMillis(500), Now { monotonic_ms: 0, wall: UnixMillis(400) });
         let agreed_time_after = |elapsed_ms, own_clock| {
             let now = Now { monotonic_ms: elapsed_ms, wall: own_clock };
-            clocks.agreed_time(&voters, OWN, limits, now)
+            clocks.compare(&voters, OWN, limits, now).agreed_time()
         };
 
         // After 30 ms, the peer's clock should show 530.

@@ -55,6 +55,8 @@ mod clock;
 pub mod disk;
 mod identity;
 mod log;
+#[doc(hidden)]
+pub mod log_time;
 mod message;
 mod node;
 mod options;

@@ -33,6 +33,8 @@ pub struct Options {
     /// Number of snapshot bytes in one message.
     pub chunk_bytes: usize,
     /// Election priority: among candidates with equal logs, the highest priority wins.
+    ///
+    /// It is a preference, which ends after a few election timeouts without a leader.
     pub priority: i64,
 }
 

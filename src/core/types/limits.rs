@@ -267,6 +267,11 @@ pub const RAFT_CHUNKS_MAX: u64 = 4;
 /// Keys expire by the time in the log, so the leader does this only while some key can expire.
 pub const RAFT_STAMP_PERIOD_MS: u64 = 10_000;
 
+/// Largest step of the wall clocks that a leader does not record, in milliseconds.
+///
+/// An election can make entries expire that much earlier, so a lock adds it to its margin.
+pub const RAFT_LAG_TOLERANCE_MS: u64 = 1_000;
+
 /// Maximum number of nodes that create a cluster together.
 pub const RAFT_FOUNDERS_MAX: usize = 16;
 

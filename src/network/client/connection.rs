@@ -16,7 +16,8 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::pin::pin;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,7 +31,7 @@ use crate::error::Outcome;
 use crate::kv::FIRST_FORMAT;
 use crate::limits::{CLIENT_WATCH_BYTES_MAX, crossed, exceeds, reaches};
 use crate::protocol::{
-    ClientFrame, ClientRequest, ClientResponse, GOODBYE_ID, NodeFrame, time_left,
+    ClientFrame, ClientRequest, ClientResponse, GOODBYE_ID, LAG_ID, NodeFrame, time_left,
 };
 use crate::raft::{Failure, FailureReason};
 use crate::transport::{Connection, FrameSender, TransportError};
@@ -74,6 +75,10 @@ pub struct ConnectionTask {
     is_connected: bool,
     /// True if the connected node knows only format version 1.
     is_node_older: bool,
+    /// Lag of log time that the connected node has announced, in milliseconds.
+    announced_lag_ms: i64,
+    /// Lag that belongs to the last response. Unlike the one above, it outlasts the connection.
+    lag_ms: Arc<AtomicI64>,
 }
 
 /// Decision whether the client stays connected to its current node or switches to another one.
@@ -95,9 +100,9 @@ struct ClientDropped;
 impl ConnectionTask {
     /// Starts the task of a client's connection, and returns the sender for messages to it. The
     /// task ends when all clones of the sender are dropped.
-    pub fn spawn(options: ClientOptions) -> mpsc::UnboundedSender<Message> {
+    pub fn spawn(options: ClientOptions, lag_ms: Arc<AtomicI64>) -> mpsc::UnboundedSender<Message> {
         let (sender, messages) = mpsc::unbounded_channel();
-        let task = Self::new(options, messages);
+        let task = Self { lag_ms, ..Self::new(options, messages) };
         tokio::spawn(async move {
             let Err(ClientDropped) = task.run().await;
         });
@@ -115,6 +120,8 @@ impl ConnectionTask {
             connect_errors: String::new(),
             is_connected: false,
             is_node_older: false,
+            announced_lag_ms: 0,
+            lag_ms: Arc::default(),
         }
     }
 
@@ -222,6 +229,7 @@ impl ConnectionTask {
         // Resend the requests that the previous connection left unanswered.
         self.unsent_requests = self.pending.ids().into();
         self.cancellations_to_send.clear();
+        self.announced_lag_ms = 0;
         let mut is_draining = false;
         loop {
             if is_draining {
@@ -352,12 +360,18 @@ impl ConnectionTask {
                 self.pending.mark_unrepeatable_as_unsent();
                 ConnectionVerdict::SwitchNodeNow
             }
+            Ok(NodeFrame::Response { id: LAG_ID, response: ClientResponse::Changed(lag_ms) }) => {
+                self.announced_lag_ms = lag_ms.cast_signed();
+                ConnectionVerdict::Keep
+            }
             Ok(NodeFrame::Response { id, response }) => self.handle_response(id, response),
             Err(_invalid_frame) => ConnectionVerdict::SwitchNodeNow,
         }
     }
 
     fn handle_response(&mut self, id: u64, response: ClientResponse) -> ConnectionVerdict {
+        self.lag_ms.store(self.announced_lag_ms, Ordering::Relaxed);
+
         // Ignore the response if its request was canceled or has timed out.
         let Some(pending) = self.pending.get(id) else { return ConnectionVerdict::Keep };
 

@@ -22,7 +22,7 @@ mod position_recorder;
 mod replicas;
 mod watch;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -108,6 +108,8 @@ struct SharedState {
     /// Limits the number of requests that wait for a response at the same time.
     request_permits: Semaphore,
     next_request_id: AtomicU64,
+    /// Lag of log time at the last response to the main task, in milliseconds.
+    lag_ms: Arc<AtomicI64>,
 }
 
 /// Response to [`Client::write`]: the result of the command, and whether the command was retried.
@@ -167,6 +169,7 @@ impl Client {
             replica_task: OnceLock::new(),
             request_permits: Semaphore::new(limit!(CLIENT_REQUESTS_MAX)),
             next_request_id: AtomicU64::new(1),
+            lag_ms: Arc::default(),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -217,6 +220,14 @@ impl Client {
             (ClientResponse::Record(entry), position) => Ok((entry.map(|(_, it)| it), position)),
             (response, _) => Err(response_to_error(response)),
         }
+    }
+
+    /// Returns by how many milliseconds log time was behind the wall clock at the last response.
+    ///
+    /// The deadlines that a client returns are in log time. Add the lag to get the time of day.
+    #[must_use]
+    pub fn lag_ms(&self) -> i64 {
+        self.shared.lag_ms.load(Ordering::Relaxed)
     }
 
     /// Returns true if a key is present.
@@ -430,11 +441,13 @@ impl Client {
         // Each node has its own replica of the eventually consistent (CRDT) data, and a client only
         // reads its own writes while it stays with one node. Replica requests therefore get their
         // own task and connection, which need not switch nodes when a Raft request fails.
-        let task_channel = match request {
-            ClientRequest::Replica(..) => &self.shared.replica_task,
-            _ => &self.shared.main_task,
-        };
-        task_channel.get_or_init(|| ConnectionTask::spawn(self.shared.options.clone()))
+        let spawn = |lag_ms| ConnectionTask::spawn(self.shared.options.clone(), lag_ms);
+        match request {
+            ClientRequest::Replica(..) => {
+                self.shared.replica_task.get_or_init(|| spawn(Arc::default()))
+            }
+            _ => self.shared.main_task.get_or_init(|| spawn(Arc::clone(&self.shared.lag_ms))),
+        }
     }
 }
 

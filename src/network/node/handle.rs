@@ -124,6 +124,11 @@ impl NodeHandle {
         (response.map(to_applied_write), may_have_been_repeated)
     }
 
+    /// Returns by how many milliseconds log time is behind the wall clock, as far as the node knows.
+    pub(crate) fn lag_ms(&self) -> i64 {
+        self.published.borrow().machine.lag_ms()
+    }
+
     /// Returns the number of snapshots that the node has installed since it started.
     pub(super) fn installed_snapshots(&self) -> u64 {
         self.published.borrow().installs

@@ -45,6 +45,12 @@ const OVERHEAD_BYTES: usize = 48;
 ///
 /// The node has answered each write that it has read. No request has this id.
 pub(crate) const GOODBYE_ID: u64 = 0;
+/// Request id of the response with which a node announces a new lag of log time. A connection starts
+/// with the lag 0.
+///
+/// The response is `Changed`, with the bits of the signed milliseconds. Older clients ignore it,
+/// because no request has this id.
+pub(crate) const LAG_ID: u64 = u64::MAX;
 /// Frame type of a keepalive, in both directions.
 const KEEPALIVE: u8 = 0;
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::client::ClientOptions;
-use crate::clock::Clock;
 use crate::config::{ClusterOptions, CrdtOptions, EntryKind, RaftOptions, RegistryEntry};
 use crate::crdt;
 use crate::error::{Error, Result};
@@ -13,7 +12,7 @@ use crate::gossip::ReplicaKind;
 use crate::keyspace::Keyspace;
 use crate::node::{NetworkOptions, NodeOptions};
 use crate::raft;
-use crate::store::{RawWallClock, WallClock};
+use crate::store::RawWallClock;
 use crate::transport::Secret;
 
 /// Longest Raft tick in milliseconds. A node checks the deadlines of requests once per tick.
@@ -38,7 +37,7 @@ pub(super) fn node_options(
         raft: raft_options(raft),
         crdt: replica_options(&options.crdt),
         namespaces: replica_kinds_by_keyspace(entries),
-        ..NodeOptions::alone(&options.name, node_clock(options))
+        ..NodeOptions::alone(&options.name, Arc::new(RawWallClock))
     })
 }
 
@@ -50,17 +49,6 @@ fn may_bootstrap_cluster(options: &ClusterOptions) -> bool {
         // A single node creates its own cluster only if it has no cluster to join.
         1 => options.membership.join_addrs.is_empty(),
         _ => true,
-    }
-}
-
-fn node_clock(options: &ClusterOptions) -> Arc<dyn Clock> {
-    let accepts_peers = options.membership.socket_addr().is_some();
-    if accepts_peers {
-        // Peers detect each other's wrong clocks, so they need the unadjusted system time.
-        Arc::new(RawWallClock)
-    } else {
-        // A standalone node needs a clock that never goes back.
-        Arc::new(WallClock::new())
     }
 }
 

@@ -20,8 +20,9 @@ use crate::keyspace::Keyspace;
 use crate::kv::StateMachine;
 use crate::node::SavedMachine;
 use crate::policy::Rights;
+use crate::raft::log_time::LeaderClock;
 use crate::store::{
-    ChangeSource, NextChange, RaftStore, Store as _, WallClock, Watch, WatchCursor, WatchQuery,
+    ChangeSource, NextChange, RaftStore, RawWallClock, Store as _, Watch, WatchCursor, WatchQuery,
 };
 
 /// Minimum pause between two polls of the node's files.
@@ -136,7 +137,8 @@ impl PollingWatch {
     /// Starts a temporary node to remove an expired entry, unless another process runs the node and removes it.
     async fn remove_expired_entry(&mut self, node: Arc<LazyNode>, machine: &StateMachine) {
         let Some(entry_deadline) = machine.next_deadline() else { return };
-        if entry_deadline > WallClock::new().now() {
+        let (log_time, _) = LeaderClock::resume(machine, RawWallClock.now());
+        if entry_deadline > log_time {
             return;
         }
         let was_just_tried = self.last_removal.is_some_and(|attempt| {

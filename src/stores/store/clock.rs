@@ -66,7 +66,7 @@ impl Clock for WallClock {
 
 /// Clock that shows the system time, even if the system time goes back.
 ///
-/// Nodes that have peers use this clock, because they detect wrong clocks themselves. They must
+/// Nodes use this clock, because they detect wrong clocks themselves. They must
 /// notice when a wrong system time is corrected, and [`WallClock`] would hide a correction
 /// backwards.
 #[derive(Clone, Copy, Debug, Default)]

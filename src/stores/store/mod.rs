@@ -43,6 +43,7 @@ mod sql;
 mod state_machine;
 #[cfg(feature = "serde")]
 mod typed;
+mod wall_time;
 mod watch;
 mod watch_cursor;
 

@@ -19,6 +19,7 @@ use super::state_machine::{
     repeatable_transaction_results, to_operation_result, to_put_write, to_transaction,
     transaction_results, unexpected_reply, was_deleted,
 };
+use super::wall_time::WithDeadlines;
 use super::watch::{ChangeSource, NextChange};
 use super::watch_cursor::{WatchCursor, WatchFilter, closed_error};
 use super::{Backend, Consistency, Info, ResolvedWrite, Store, Watch, WatchQuery};
@@ -77,11 +78,18 @@ impl RaftStore {
         QualifiedKey::new(&self.keyspace, key)
     }
 
+    fn in_wall_time<T: WithDeadlines>(&self, result: T) -> T {
+        result.in_wall_time(|| match self.session.access() {
+            ClusterAccess::Node(node) => node.lag_ms(),
+            ClusterAccess::Client(client) => client.lag_ms(),
+        })
+    }
+
     /// Executes an action on the cluster, and returns the reply of the state machine.
     async fn execute(&self, action: &Action) -> Result<CommandResult> {
         match self.session.write(action.clone(), TIMEOUT).await? {
             CommandResult::Refused(rejection) => Err(rejection_error(&rejection, action)),
-            reply => Ok(reply),
+            reply => Ok(self.in_wall_time(reply)),
         }
     }
 
@@ -144,7 +152,7 @@ impl RaftStore {
         let prefix = query.prefix.clone();
         let watch = client.watch(&self.keyspace, prefix, query.after, TIMEOUT).await?;
         let filter = WatchFilter::new(&self.keyspace, query, rights);
-        Ok(Watch::new(RemoteChangeSource { watch, filter }))
+        Ok(Watch::new(RemoteChangeSource { client: client.clone(), watch, filter }))
     }
 }
 
@@ -162,7 +170,7 @@ impl Store for RaftStore {
         let access = self.session.access();
         let (record, position) =
             access.record_with_position(self.qualified_key(key), TIMEOUT).await?;
-        Ok(to_read(key, record.as_deref(), position))
+        Ok(self.in_wall_time(to_read(key, record.as_deref(), position)))
     }
 
     async fn has(&self, key: &Key) -> Result<bool> {
@@ -195,7 +203,7 @@ impl Store for RaftStore {
     }
 
     async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
-        match self.session.access() {
+        let page = match self.session.access() {
             // This process runs a node, so we can list the entries of its state machine. They
             // expire by the time in the Raft log, which all nodes share, not by the local clock.
             ClusterAccess::Node(node) => {
@@ -208,7 +216,8 @@ impl Store for RaftStore {
                 let fetch_page = |page_query| self.fetch_remote_page(client, page_query);
                 list_remotely(query, rights, fetch_page).await
             }
-        }
+        };
+        Ok(self.in_wall_time(page?))
     }
 
     async fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
@@ -231,7 +240,7 @@ impl Store for RaftStore {
 
         // This fails if `write_id` is unknown. The cluster executes the write at most once.
         let (action, reply) = self.session.resolve(write_id, TIMEOUT).await?;
-        to_resolved_write(&action, reply)
+        to_resolved_write(&action, self.in_wall_time(reply))
     }
 
     async fn open_session(&self) -> Result<SessionId> {
@@ -261,7 +270,9 @@ impl Store for RaftStore {
         }
         let command = Command { session: stamp, action: action.clone() };
         match self.session.access().write(command, TIMEOUT).await.answer {
-            Ok(applied) => repeatable_transaction_results(&action, applied.reply),
+            Ok(applied) => {
+                repeatable_transaction_results(&action, self.in_wall_time(applied.reply))
+            }
             // Even if this copy was not sent, another node may have executed an earlier one.
             Err(failure) => Err(Failure { outcome: Outcome::Unknown, ..failure }.to_error()),
         }
@@ -396,6 +407,7 @@ impl ChangeSource for LocalChangeSource {
 /// The node does not check the watcher's permissions, so this type drops the changes to keys that
 /// the watcher may not read.
 struct RemoteChangeSource {
+    client: Client,
     watch: ClientWatch,
     filter: WatchFilter,
 }
@@ -407,7 +419,7 @@ impl ChangeSource for RemoteChangeSource {
                 let (epoch, change) = self.watch.next().await?;
                 // Skip changes that affect only keys that the caller may not read.
                 if let Some(visible_change) = self.filter.apply(&change, epoch) {
-                    return Ok(visible_change);
+                    return Ok(visible_change.in_wall_time(|| self.client.lag_ms()));
                 }
             }
         })

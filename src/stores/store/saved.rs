@@ -1,11 +1,13 @@
 //! Reads the data that a node has saved on disk, without the node itself.
 //!
 //! The data is a copy from one moment, so another process can run the node meanwhile. Entries
-//! expire by the clock of the reader.
+//! expire as they would if the reader started the node now.
 
+use super::RawWallClock;
 use super::crdt::{self, replica_value_to_entry};
 use super::state_machine::{list_on_blocking_thread, list_readable, to_entry};
-use crate::clock::UnixMillis;
+use super::wall_time::WithDeadlines as _;
+use crate::clock::{Clock as _, UnixMillis};
 use crate::crdt::Replica;
 use crate::entry::{Entry, Key, ListQuery, Page, Read};
 use crate::error::Result;
@@ -13,6 +15,7 @@ use crate::keyspace::Keyspace;
 use crate::kv::{KeyRef, PageQuery, QualifiedKey, StateMachine};
 use crate::node::rejection_error;
 use crate::policy::Rights;
+use crate::raft::log_time::LeaderClock;
 
 /// Read-only copy of a store, loaded from the files of a node.
 pub(crate) enum SavedStore {
@@ -23,13 +26,16 @@ pub(crate) enum SavedStore {
 }
 
 impl SavedStore {
-    /// Returns the entry of a key, or None if the key is absent or has expired at `now`.
+    /// Returns the entry of a key, or None if the key is absent or has expired.
+    ///
+    /// `now` is the time for a replica, whose clock must not go back.
     pub(crate) fn read(&self, key: &Key, now: UnixMillis) -> Result<Read<Option<Entry>>> {
         match self {
             Self::Raft(machine, keyspace) => {
-                let unpacked = machine.unpack(KeyRef::new(keyspace, key), now);
+                let (log_time, lag_ms) = LeaderClock::resume(machine, RawWallClock.now());
+                let unpacked = machine.unpack(KeyRef::new(keyspace, key), log_time);
                 let entry = unpacked.map(|it| to_entry(key.clone(), it));
-                Ok(Read::of_entry(entry, Some(machine.position())))
+                Ok(Read::of_entry(entry, Some(machine.position())).in_wall_time(|| lag_ms))
             }
             Self::Crdt(replica, keyspace) => {
                 let qualified_key = QualifiedKey::new(keyspace, key);
@@ -53,7 +59,10 @@ impl SavedStore {
         // data is either a Raft state machine or a CRDT replica.
         match self {
             Self::Raft(state_machine, keyspace) => {
-                list_readable(*state_machine, &keyspace, query, now, rights).await
+                let (log_time, lag_ms) = LeaderClock::resume(&state_machine, RawWallClock.now());
+                let page =
+                    list_readable(*state_machine, &keyspace, query, log_time, rights).await?;
+                Ok(page.in_wall_time(|| lag_ms))
             }
             Self::Crdt(replica, keyspace) => {
                 list_readable_in_replica(replica, keyspace, query, now, rights).await

@@ -7,6 +7,7 @@
 //! the state machine has *compacted* (dropped) a revision that the cursor needs, the watch fails.
 
 use super::WatchQuery;
+use super::wall_time::WithDeadlines as _;
 use crate::entry::{Change, Key, Shapes, Version};
 use crate::error::{Error, ErrorKind, Result};
 use crate::keyspace::Keyspace;
@@ -91,7 +92,7 @@ impl WatchCursor {
             self.last_scanned_revision = change.revision;
             if let Some(visible_change) = self.filter.apply(change, self.epoch) {
                 self.last_delivered_version = Some(self.last_scanned_version());
-                return Ok(Some(visible_change));
+                return Ok(Some(visible_change.in_wall_time(|| machine.lag_ms())));
             }
         }
         Ok(None)

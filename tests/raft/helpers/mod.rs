@@ -46,6 +46,7 @@ pub struct Host {
     /// Snapshot that is not saved yet.
     unsaved: Option<SnapshotJob>,
     pub wall_offset_ms: i64,
+    pub priority: i64,
     pub responses: Vec<Response>,
     pub progress: Vec<StateChange>,
 }
@@ -123,6 +124,7 @@ impl Cluster {
             saves_at_once: true,
             unsaved: None,
             wall_offset_ms: 0,
+            priority: 0,
             responses: Vec::new(),
             progress: Vec::new(),
         };
@@ -137,7 +139,7 @@ impl Cluster {
     /// Starts a node from its durable state.
     pub fn start(&mut self, id: RaftId) {
         let now = self.now(id);
-        let options = self.options.clone();
+        let options = Options { priority: self.hosts[&id].priority, ..self.options.clone() };
         let host = self.hosts.get_mut(&id).unwrap();
         host.identity.start += 1;
         let seed = id.0 * 1_000 + host.identity.start;

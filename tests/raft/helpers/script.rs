@@ -126,6 +126,10 @@ pub enum Line {
     Unreachable { node: String, other: String },
     /// Sets the offset of a node's wall clock, in milliseconds.
     Clock { node: String, offset_ms: i64 },
+    /// Lets milliseconds pass on all clocks, without ticks.
+    Sleep(u64),
+    /// Restarts a node with another priority.
+    Priority { node: String, priority: i64 },
     /// Puts a key: `put NODE KEY VALUE [times=N] [ttl=MS] [as=SESSION/SEQ/LOW] [within=MS]`.
     /// `times` repeats the value, to make it long.
     Put {
@@ -261,6 +265,12 @@ impl Script {
             Line::Clock { node, offset_ms } => {
                 cluster.hosts.get_mut(&id(node)?).ok_or("no such node")?.wall_offset_ms =
                     *offset_ms;
+            }
+            Line::Sleep(ms) => cluster.now_ms += ms,
+            Line::Priority { node, priority } => {
+                cluster.hosts.get_mut(&id(node)?).ok_or("no such node")?.priority = *priority;
+                cluster.crash(id(node)?);
+                cluster.start(id(node)?);
             }
             Line::Put { .. }
             | Line::Open { .. }

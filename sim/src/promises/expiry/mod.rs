@@ -8,7 +8,8 @@
 //! The limits for early and late expiry are in simulator time, which is exact. They apply while
 //! fewer than half of the voters have wrong clocks. An anchor is then wrong by at most the clock
 //! bound, the normal error of a right clock and a round trip. Two anchors affect an entry: that of
-//! the leader that wrote it, and that of the leader that expires it.
+//! the leader that wrote it, and that of the leader that expires it. An entry that has lived only
+//! under right clocks has a tighter limit for early expiry, which applies in every run.
 
 pub(super) mod correct_timestamps;
 pub(super) mod exact_deadline;
@@ -67,6 +68,10 @@ pub(crate) struct ExpiryConditions {
     pub proposed_us: u64,
     /// Term in which the command was proposed.
     pub term: u64,
+    /// Simulator time since which all clocks have been right, in microseconds.
+    pub clocks_right_since_us: u64,
+    /// Largest difference between two right clocks, in microseconds.
+    pub right_clocks_skew_us: u64,
     /// Maximum error of a newly elected leader's clock, in microseconds.
     ///
     /// None if the error is unbounded, because too many voters have had wrong clocks.
@@ -126,7 +131,14 @@ impl ExpiryChecker {
         index: u64,
         conditions: ExpiryConditions,
     ) -> Result<(), Violation> {
-        // If too many clocks are wrong, the error is unbounded and nothing can be checked.
+        // While all clocks are right, it does not matter what they did before the write.
+        if conditions.clocks_right_since_us < entry.proposed_us {
+            let entry = &ExpiringEntry { timestamp_lag_us: 0, ..*entry };
+            let clock_errors_us = conditions.right_clocks_skew_us;
+            not_early::check(&Lifetime { key, entry, index, conditions, clock_errors_us })?;
+        }
+
+        // If too many clocks are wrong, the error is unbounded and nothing else can be checked.
         let Some(leader_clock_error_us) = conditions.leader_clock_error_max_us else {
             return Ok(());
         };

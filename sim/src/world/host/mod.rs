@@ -56,6 +56,8 @@ pub(super) struct Pause {
     pub was_leader: bool,
     /// True if a Raft timer tick was due during the pause. The node then ticks when it resumes.
     pub has_missed_raft_tick: bool,
+    /// Number of clocks that stand still: none, the monotonic one, or also the wall clock.
+    pub stopped_clocks: i64,
 }
 
 /// Injected faults that currently affect a whole disk.

@@ -14,6 +14,7 @@ use crate::coverage::Situation;
 use crate::promises::{ExpiryConditions, Violation, check_newest_timestamp};
 use crate::world::events::HostIndex;
 use crate::world::host::Host;
+use crate::world::run::Injection;
 
 /// Upper limit for a round trip, including delayed messages, in milliseconds.
 const ROUND_TRIP_MAX_MS: u64 = 1_000;
@@ -24,7 +25,9 @@ const UNLIMITED_LAG_US: u64 = u64::MAX / 4;
 #[derive(Debug, Default)]
 pub(super) struct ClockErrors {
     /// True if half or more of the voters have ever had wrong clocks at the same time.
-    had_too_many_wrong_clocks: bool,
+    pub had_too_many_wrong_clocks: bool,
+    /// Last time at which a clock was wrong or has jumped, in microseconds.
+    last_wrong_us: u64,
     /// True if the cluster has ever had a single voter, which must trust its own clock.
     had_single_voter: bool,
     /// Number of elections in which no majority of the voters' clocks agreed on the time.
@@ -51,6 +54,10 @@ impl RaftPart<'_> {
     ///
     /// The jump is shortened if it would leave the cluster without a majority of correct clocks.
     pub(super) fn jump_clock(&mut self, index: HostIndex, jump_ms: i64) {
+        if self.run.plan.has_unreliable_clocks() {
+            return self.jump_clock_without_limit(index, jump_ms);
+        }
+        self.raft.clock_errors.last_wrong_us = self.run.now_us;
         if self.tolerates_wrong_clock_on(index) {
             self.hosts[index].clock.step(jump_ms);
             return;
@@ -68,7 +75,18 @@ impl RaftPart<'_> {
     /// Makes a wall clock jump, even if no majority of correct clocks remains.
     pub(crate) fn jump_clock_without_limit(&mut self, index: HostIndex, jump_ms: i64) {
         self.hosts[index].clock.step(jump_ms);
+        self.raft.clock_errors.last_wrong_us = self.run.now_us;
         self.raft.clock_errors.had_too_many_wrong_clocks |= !self.has_majority_of_correct_clocks();
+    }
+
+    /// Sets the first wrong wall clock right, counted from the host `first`.
+    pub(crate) fn set_clock_right(&mut self, first: HostIndex) -> Injection {
+        let mut hosts = self.hosts.iter().cycle().skip(first.into()).take(self.hosts.len());
+        let Some(host) = hosts.find(|it| self.has_wrong_clock(it)) else {
+            return Injection::Skipped;
+        };
+        self.jump_clock_without_limit(host.index, -host.clock.error_ms(self.run.now_us));
+        Injection::Done
     }
 
     /// Returns true if the cluster can tolerate a wrong clock on this node.
@@ -138,6 +156,10 @@ impl RaftPart<'_> {
             self.raft.clock_errors.had_too_many_wrong_clocks = true;
         }
 
+        if self.hosts.iter().any(|host| self.has_wrong_clock(host)) {
+            self.raft.clock_errors.last_wrong_us = self.run.now_us;
+        }
+
         // A key's time to live starts when its command is proposed, which is now at the latest.
         let now_us = self.run.now_us;
         let proposed_us = self.raft.checker.raft.proposed_us(applied.index, applied.term);
@@ -146,6 +168,8 @@ impl RaftPart<'_> {
             proposed_us: proposed_us.unwrap_or(now_us),
             term: applied.term,
 
+            clocks_right_since_us: self.raft.clock_errors.last_wrong_us,
+            right_clocks_skew_us: 2 * self.clock_tolerance_ms() * 1_000,
             leader_clock_error_max_us: self.leader_clock_error_max_us(),
             elections_without_agreed_time: self.raft.clock_errors.elections_without_agreed_time,
             timestamp_lag_us: self.raft.clock_errors.timestamp_lag_us(applied.term),

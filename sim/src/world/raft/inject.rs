@@ -8,11 +8,11 @@ use plimsoll::storage::{SECTOR_BYTES, Storage};
 use super::RaftPart;
 use crate::choices::Subject;
 use crate::faults::random::draw_slot_fault;
-use crate::faults::{Fault, FaultKind};
+use crate::faults::{Fault, FaultKind, Special};
 use crate::promises::{Violation, undetected_damage};
 use crate::world::disk_faults::{corrupt_log_sector, written_log_sectors};
 use crate::world::events::{HostIndex, ProcessEvent};
-use crate::world::run::Injection;
+use crate::world::run::{Injection, SLOT_US};
 
 /// Factor that makes faults more likely while nodes start a new cluster.
 ///
@@ -27,8 +27,11 @@ impl RaftPart<'_> {
         let rate_factor = if self.is_bootstrapping() { BOOTSTRAP_FAULT_FACTOR } else { 1 };
         let node_count = self.hosts.len() as u64;
         let leader = self.hosts.leader();
+        let is_new = |host: &u8| self.run.now_us < self.hosts[*host].raft.leader_since_us + SLOT_US;
+        let new_leader = leader.filter(is_new);
         self.run.draw_fault(slot, |rates, rng| {
-            draw_slot_fault(rates, rate_factor, node_count, leader, rng)
+            Special::draw(rates.aim, node_count, new_leader, rng)
+                .or_else(|| draw_slot_fault(rates, rate_factor, node_count, leader, rng))
         })
     }
 

@@ -29,7 +29,6 @@ mod upgrade;
 
 pub(super) use scripted_storage::{CallFault, ScriptedStorage, StorageCall, StorageEvent};
 
-use plimsoll::clock::UnixMillis;
 use plimsoll::raft::{ClusterId, Identity, RequestId, first_snapshot};
 
 use super::events::{HostIndex, Packet, RaftEvent, RaftProcessEvent, SentRequest};
@@ -41,9 +40,9 @@ use super::workload::{ClientAction, Context, Workload};
 use crate::faults::Fault;
 use crate::promises::{Checker, Violation};
 use crate::report::command::command_at;
-use crate::rng::mix;
+use crate::rng::{Rng, mix};
 use crate::scenario::Plan;
-use crate::trace::{EventKind, Payload, WALL_START_MS};
+use crate::trace::{EventKind, Payload};
 use expiry::ClockErrors;
 use operator::{OPERATOR_INTERVAL_US, Operator};
 use stability::Stability;
@@ -181,7 +180,12 @@ impl RaftPart<'_> {
         let members: Vec<_> = self.hosts.iter().take(member_count).map(Host::member).collect();
         // The epoch is a random number in every key's version. We simply hash the cluster id.
         let epoch = mix(self.raft.id.0);
-        let snapshot = first_snapshot(self.raft.id, epoch, UnixMillis(WALL_START_MS), &members);
+        if self.run.plan.has_unreliable_clocks() {
+            let error_ms = Rng::new(epoch).pick(&[0, -120_000, -86_400_000, 120_000]);
+            self.hosts.indexes().for_each(|index| self.hosts[index].clock.step(error_ms));
+            self.raft.clock_errors.had_too_many_wrong_clocks = error_ms != 0;
+        }
+        let snapshot = first_snapshot(self.raft.id, epoch, self.hosts[0].now(0).wall, &members);
 
         for index in self.hosts.indexes().take(member_count) {
             let host = &mut self.hosts[index];

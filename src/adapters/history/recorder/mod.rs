@@ -139,6 +139,9 @@ impl Recorder {
             let removes_expired_entries = applied.command.action == Action::Advance;
             if removes_expired_entries {
                 self.record_maintenance(MaintenanceKind::Advance, log_position);
+            } else if applied.command.action.recorded_lag_ms().is_some() {
+                // The leader's own write takes a revision, which the history must explain.
+                self.record_unreported_write(&applied.command.action, None, log_position);
             }
             return Execution::Other;
         };
@@ -159,7 +162,7 @@ impl Recorder {
             // Keep the execution until the client reports the id of its write.
             self.unclaimed_executions.entry(id).or_default().push(executed);
         } else if has_changed {
-            self.record_unreported_write(&applied.command.action, id, log_position);
+            self.record_unreported_write(&applied.command.action, Some(id), log_position);
         }
         Execution::Other
     }
@@ -187,13 +190,13 @@ impl Recorder {
     fn record_unreported_write(
         &mut self,
         action: &Action,
-        id: CommandId,
+        id: Option<CommandId>,
         log_position: LogPosition,
     ) {
         let Some((keyspace, request)) = reconstruct_request(action) else { return };
         let call = self.call(UNKNOWN_CLIENT, UNKNOWN_NODE, &keyspace, request);
         let call = &mut self.history.calls[call as usize];
-        call.command = Some(Box::new(id));
+        call.command = id.map(Box::new);
         call.label = Some(log_position);
     }
 

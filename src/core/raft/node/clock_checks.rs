@@ -6,7 +6,7 @@
 use super::Node;
 use crate::clock::UnixMillis;
 use crate::limits::crossed;
-use crate::raft::clock::ClockLimits;
+use crate::raft::clock::{ClockLimits, WallClocks};
 use crate::raft::{Now, RaftId};
 
 /// The time that another member has reported stays usable for this many election timeouts.
@@ -56,11 +56,15 @@ impl Node {
     /// Looks for a majority whose wall clocks are close to each other, and returns the median of
     /// these clocks. Returns None if no such majority is known.
     pub(super) fn agreed_time(&self, now: Now) -> Option<UnixMillis> {
+        self.wall_clocks(now).agreed_time()
+    }
+
+    pub(super) fn wall_clocks(&self, now: Now) -> WallClocks {
         let limits = ClockLimits {
             max_difference_ms: self.options.clock_bound_ms,
             max_reading_age_ms: CLOCK_READING_MAX_AGE_TIMEOUTS * self.options.election_ms(),
         };
-        self.clocks.agreed_time(&self.voters(), self.id, limits, now)
+        self.clocks.compare(&self.voters(), self.id, limits, now)
     }
 
     const fn are_clocks_close(&self, one: UnixMillis, other: UnixMillis) -> bool {

@@ -17,6 +17,11 @@ use crate::raft::log::Log;
 use crate::raft::message::Body;
 use crate::raft::{Now, RaftId};
 
+/// Election timeouts without a leader after which a node no longer insists on its priority.
+///
+/// That is enough time for two campaigns of its own.
+const PRIORITY_TIMEOUTS: usize = 4;
+
 /// Term, role and leader of a node at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ElectionState {
@@ -42,6 +47,7 @@ impl Node {
     ///
     /// The timers pause while the node must finish a disk write before it can run for election.
     pub(super) fn tick_raft_timers(&mut self, now: Now) {
+        self.leaderless_ticks = if self.is_leader() { 0 } else { self.leaderless_ticks + 1 };
         if self.is_leader() || self.may_campaign(now) {
             self.raw_node.tick();
         } else if self.is_removed || self.was_clock_recently_wrong(now) {
@@ -72,7 +78,15 @@ impl Node {
             self.clocks.record(from, sender_clock, now);
         }
 
+        // raft-rs rejects a candidate of lower priority unless its log is longer.
+        let is_candidacy =
+            matches!(kind, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
+        if is_candidacy && !self.may_insist_on_priority(&message) {
+            message.priority = i64::MAX;
+        }
+
         match kind {
+            MessageType::MsgHeartbeat if message.term >= self.term() => self.leaderless_ticks = 0,
             // Followers forward proposals in `Body::Forward`, never through raft-rs.
             MessageType::MsgPropose => return,
             // Notify a removed member of its removal, so that it stops campaigning.
@@ -91,6 +105,7 @@ impl Node {
                     return;
                 }
             }
+            MessageType::MsgTransferLeader => _ = self.record_lag(now),
             // Drop requests that this node cannot serve at the moment.
             MessageType::MsgTimeoutNow if !self.may_campaign(now) => return,
             MessageType::MsgSnapshot if !self.can_accept_snapshot_message(&message) => return,
@@ -108,6 +123,18 @@ impl Node {
 
         // If raft-rs rejects the message, treat the message as lost.
         let _ = self.raw_node.step(message);
+    }
+
+    /// Returns true if this node may reject a candidate because its own priority is higher.
+    ///
+    /// If it did so without being able to win, a healthy majority could stay without a leader.
+    fn may_insist_on_priority(&self, request: &Message) -> bool {
+        // A real vote follows a granted pre-vote, or a transfer that someone has asked for.
+        request.get_msg_type() == MessageType::MsgRequestPreVote
+            // A candidate with a newer last entry never votes for this node, even with a shorter log.
+            && request.log_term <= self.raw_node.raft.raft_log.last_term()
+            // This node may also lack a link, or not know yet that it is a voter.
+            && self.leaderless_ticks < PRIORITY_TIMEOUTS * self.options.election_ticks
     }
 
     /// Returns true if a message is recent enough to estimate the sender's wall clock from it.

@@ -28,6 +28,7 @@ impl Node {
             raw_node,
             random_state: _,
             election_state: _,
+            leaderless_ticks: _,
             leadership,
             unsent_bytes: _,
             clocks,

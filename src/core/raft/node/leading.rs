@@ -1,10 +1,9 @@
 //! Duties of the leader: it adds timestamps to commands, advances log time and transfers
 //! leadership.
 //!
-//! A timestamp is the *start time* of the leader plus the monotonic time since its election. The
-//! start time is the time on which the clocks of a majority agreed during the election. If they did
-//! not agree, or if the agreed time is earlier than the last log time, the leader starts from the
-//! last log time.
+//! [`LeaderClock`] has the rule for timestamps and for their lag behind the wall clocks. The leader
+//! checks the lag at each tick, and before each command and each transfer. A log that contains a
+//! write thus also contains the lag under which it was written.
 //!
 //! A key expires when a command is applied whose timestamp has reached the key's deadline. Without
 //! other commands, the leader therefore proposes a *time update*: a command that writes nothing.
@@ -13,7 +12,7 @@
 
 use std::collections::BTreeSet;
 
-use raft::eraftpb::Entry;
+use raft::eraftpb::{Entry, EntryType};
 
 use super::Node;
 use super::apply::encode_origin;
@@ -24,6 +23,7 @@ use crate::limits::{
     RAFT_INFLIGHT_MESSAGES_MAX, RAFT_MESSAGE_BYTES_MAX, RAFT_STAMP_PERIOD_MS,
     RAFT_UNCOMMITTED_BYTES_MAX, crossed, limit, reaches,
 };
+use crate::raft::log_time::LeaderClock;
 use crate::raft::message::ForwardRejection;
 use crate::raft::request::{Failure, FailureReason, RequestId, RequestOrigin, Success};
 use crate::raft::{Now, RaftId};
@@ -35,11 +35,11 @@ pub(super) struct Leadership {
     /// Index of the first log entry of this leader's term. Each leader starts its term with an
     /// empty entry.
     first_index_of_term: u64,
-    /// Unix time at which this leader was elected. The leader adds the elapsed time to it to
-    /// compute the timestamp of a command.
-    start_time: UnixMillis,
-    /// Monotonic time of the election in milliseconds.
-    elected_ms: u64,
+    clock: LeaderClock,
+    /// Timestamp of the election, or of the end of the last sleep or pause of this leader.
+    resumed_at: UnixMillis,
+    /// Timestamp of the last tick or read.
+    awake_at: UnixMillis,
     /// True if a majority of the voters had closely matching wall clocks when they elected this
     /// leader.
     had_agreed_time: bool,
@@ -60,9 +60,7 @@ pub(super) struct Leadership {
 impl Leadership {
     /// Returns the timestamp for a command that is proposed now.
     pub fn timestamp(self, now: Now) -> UnixMillis {
-        // Use the monotonic clock, because the wall clock can jump.
-        let elapsed_ms = now.monotonic_ms - self.elected_ms;
-        self.start_time.after(elapsed_ms)
+        self.clock.timestamp(now)
     }
 
     /// Builds the data for a new log entry by putting the current timestamp before an encoded
@@ -81,26 +79,19 @@ impl Leadership {
 impl Node {
     /// Initializes the state of a newly elected leader.
     pub(super) fn start_leading(&mut self, now: Now) {
-        // As leader, we give each command a timestamp, counting up from a start time. Our own clock
-        // may be wrong, so we prefer the time on which a majority of the voters' clocks agree.
-        let agreed_time = self.agreed_time(now);
-
-        // Timestamps must never decrease, so we start no earlier than the last command's timestamp.
-        // We also fall back to that timestamp if the clocks don't agree.
-        let last_timestamp = self.last_command_timestamp();
-        let start_time = match agreed_time {
-            Some(agreed_time) => agreed_time.max(last_timestamp),
-            None => last_timestamp,
-        };
+        let clocks = self.wall_clocks(now);
+        let clock =
+            LeaderClock::start(self.last_command_timestamp(), self.last_lag_ms(), &clocks, now);
 
         // raft-rs has just appended the empty entry with which every leader starts its term.
         let first_index_of_term = self.last_log_index();
         self.leadership = Some(Leadership {
             term: self.term(),
             first_index_of_term,
-            start_time,
-            elected_ms: now.monotonic_ms,
-            had_agreed_time: agreed_time.is_some(),
+            clock,
+            resumed_at: clock.timestamp(now),
+            awake_at: clock.timestamp(now),
+            had_agreed_time: clocks.agreed_time().is_some(),
             last_proposal_ms: now.monotonic_ms,
             is_time_update_pending: false,
             last_transfer_ms: None,
@@ -113,6 +104,42 @@ impl Node {
         let last_logged = self.log().newest_stamp();
         let last_applied = self.machine.log_time();
         last_logged.max(last_applied)
+    }
+
+    /// Returns the newest lag in the log. A leader's unapplied entries are about to commit.
+    fn last_lag_ms(&self) -> i64 {
+        let unapplied = (self.applied_index + 1..=self.last_log_index()).rev();
+        let unstable = self.raw_node.raft.raft_log.unstable();
+        let entry_at = |index: u64| match index.checked_sub(unstable.offset) {
+            Some(position) => unstable.entries.get(position as usize),
+            None => self.log().entry(index),
+        };
+        unapplied
+            .filter_map(entry_at)
+            .filter(|entry| entry.entry_type == EntryType::EntryNormal)
+            .find_map(|entry| {
+                LogEntry::decode(entry.data.clone()).ok()?.command.action.recorded_lag_ms()
+            })
+            .unwrap_or_else(|| self.machine.lag_ms())
+    }
+
+    /// On the leader, appends the lag if it has changed. Fails if the log accepts no entry now.
+    pub(super) fn record_lag(&mut self, now: Now) -> Result<(), ForwardRejection> {
+        let changed = |it: Leadership| it.clock.changed_lag_ms(&self.wall_clocks(now), now);
+        let Some(lag_ms) = self.leadership.and_then(changed) else { return Ok(()) };
+        self.append(None, &encode_command(&Command::new(Action::record_lag(lag_ms))), now)?;
+        self.leadership.as_mut().expect("only a leader appends").clock.lag_ms = lag_ms;
+        Ok(())
+    }
+
+    /// Notes that the leader runs, and whether it has slept or was paused since the last call.
+    fn notice_sleep(&mut self, now: Now) {
+        let Some(leadership) = &mut self.leadership else { return };
+        let timestamp = leadership.timestamp(now);
+        if leadership.awake_at.after(self.options.election_ms()) < timestamp {
+            leadership.resumed_at = timestamp;
+        }
+        leadership.awake_at = timestamp;
     }
 
     pub(super) fn stop_leading(&mut self) {
@@ -128,6 +155,8 @@ impl Node {
 
     /// Performs the leader's periodic work. Does nothing on other nodes.
     pub(super) fn tick_leader(&mut self, now: Now) {
+        self.notice_sleep(now);
+        _ = self.record_lag(now);
         self.propose_switch_if_due(now);
         self.propose_time_update_if_due(now);
         self.transfer_leadership_if_clock_is_wrong(now);
@@ -136,8 +165,21 @@ impl Node {
         crossed!(RAFT_INFLIGHT_MESSAGES_MAX, members.any(|(_, progress)| progress.ins.full()));
     }
 
-    /// Adds a timestamp to an encoded command, and appends the command to the leader's log.
+    /// Appends an encoded command to the leader's log, after the lag if that has changed.
     pub(super) fn propose(
+        &mut self,
+        origin: Option<RequestOrigin>,
+        command: &[u8],
+        now: Now,
+    ) -> Result<ProposedEntry, ForwardRejection> {
+        if self.leadership.is_some_and(|leadership| !leadership.clock.fits_own_clock(now)) {
+            self.record_lag(now)?;
+        }
+        self.append(origin, command, now)
+    }
+
+    /// Adds a timestamp to an encoded command, and appends the command to the leader's log.
+    fn append(
         &mut self,
         origin: Option<RequestOrigin>,
         command: &[u8],
@@ -178,29 +220,29 @@ impl Node {
     pub(super) fn must_delay_reads(&self) -> bool {
         let Some(leadership) = self.leadership else { return false };
         let has_applied_earlier_terms = self.applied_index >= leadership.first_index_of_term;
-        !has_applied_earlier_terms || self.has_keys_expired_before_election(leadership)
+        !has_applied_earlier_terms || self.has_overdue_keys(leadership)
     }
 
-    /// On a new leader, starts to remove the keys that expired before its election.
+    /// On the leader, starts to remove the keys that expired before its election or during its sleep.
     ///
     /// The leader serves no reads until these keys are gone, so that no read returns them.
     pub(super) fn expire_keys_before_first_read(&mut self, now: Now) {
+        self.notice_sleep(now);
         let Some(leadership) = self.leadership else { return };
         let has_applied_earlier_terms = self.applied_index >= leadership.first_index_of_term;
-        if has_applied_earlier_terms && self.has_keys_expired_before_election(leadership) {
+        if has_applied_earlier_terms && self.has_overdue_keys(leadership) {
             self.propose_time_update_if_due(now);
         }
     }
 
     /// Returns true if the state machine still contains keys that expired before this leader's
-    /// election.
+    /// election, or while it slept.
     ///
-    /// A new leader delays reads until these keys are removed. It does not wait for keys that
-    /// expire after the election, because such keys may keep coming forever.
-    fn has_keys_expired_before_election(&self, leadership: Leadership) -> bool {
+    /// The leader delays reads until these keys are removed. It does not wait for keys that
+    /// expire later, because such keys may keep coming forever.
+    fn has_overdue_keys(&self, leadership: Leadership) -> bool {
         let Some(next_expiry) = self.machine.next_deadline() else { return false };
-        let election_time = leadership.start_time;
-        next_expiry <= election_time && self.machine.log_time() < election_time
+        next_expiry <= leadership.resumed_at && self.machine.log_time() < leadership.resumed_at
     }
 
     /// Proposes a command that only advances the state machine's clock, if a key has expired or the
@@ -245,7 +287,12 @@ impl Node {
     }
 
     /// Starts to transfer leadership to the given voter, and responds to the request immediately.
-    pub(super) fn start_leadership_transfer(&mut self, id: RequestId, new_leader: RaftId) {
+    pub(super) fn start_leadership_transfer(
+        &mut self,
+        id: RequestId,
+        new_leader: RaftId,
+        now: Now,
+    ) {
         if !self.current_voters().contains(&new_leader) {
             let reason = FailureReason::Refused("only a voter can lead".to_owned());
             return self.respond(id, Err(Failure::without_effect(reason)));
@@ -253,6 +300,8 @@ impl Node {
         if self.leader_id().is_none() {
             return self.respond(id, Err(Failure::without_effect(FailureReason::NoLeader)));
         }
+
+        _ = self.record_lag(now);
 
         // On a follower, raft-rs forwards the transfer to the leader.
         self.raw_node.transfer_leader(new_leader.0);
@@ -274,6 +323,7 @@ impl Node {
             .into_iter()
             .filter(|id| *id != self.id && !self.has_wrong_clock(*id, now))
             .max_by_key(rank)?;
+        _ = self.record_lag(now);
         self.raw_node.transfer_leader(successor.0);
         self.process_raft_output(now);
         Some(successor)

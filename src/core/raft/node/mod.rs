@@ -81,6 +81,8 @@ pub struct Node {
     random_state: u64,
     /// Last observed term, role and leader, used to detect when one of them changes.
     election_state: ElectionState,
+    /// Ticks since this node has last led, or received a heartbeat.
+    leaderless_ticks: usize,
     /// State of this node as leader, or None while it is not the leader.
     leadership: Option<Leadership>,
     /// Size of the commands that the leader has appended during this input and not sent yet.
@@ -209,6 +211,7 @@ impl Node {
             election_state: ElectionState::new(&raw_node),
             raw_node,
             random_state: seed,
+            leaderless_ticks: 0,
             leadership: None,
             unsent_bytes: 0,
             clocks: Clocks::default(),
@@ -339,7 +342,9 @@ impl Node {
                     let proposal = Proposal::MembershipChange(member_changes);
                     self.start_write(id, proposal, deadline_ms, now);
                 }
-                Request::Transfer(new_leader) => self.start_leadership_transfer(id, new_leader),
+                Request::Transfer(new_leader) => {
+                    self.start_leadership_transfer(id, new_leader, now)
+                }
             }
         }
 

@@ -77,7 +77,7 @@ pub(super) async fn serve(
         biased;
         () = connection.receive_requests(receiver, closing) => {}
         () = quick.respond(results, response_queue) => {}
-        () = send_responses(sender, queued_responses, &metrics) => {}
+        () = send_responses(sender, queued_responses, &node) => {}
     }
 }
 

@@ -11,8 +11,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::timeout;
 
 use crate::limits::{CLIENT_ANSWER_BYTES_MAX, crossed, limit, reaches};
+use crate::node::handle::NodeHandle;
 use crate::node::metrics::{ConnectionKind, Metrics};
-use crate::protocol::{ClientResponse, NodeFrame};
+use crate::protocol::{ClientResponse, LAG_ID, NodeFrame};
 use crate::transport::FrameSender;
 
 /// Maximum number of responses that the node sends to a client in one batch.
@@ -37,6 +38,7 @@ pub(super) struct ResponseQueue {
 /// Encoded response that waits in a size-limited queue until it is sent to the client.
 pub(super) struct QueuedResponse {
     bytes: Bytes,
+    may_have_deadlines: bool,
     /// Room that the response takes up in the queue. Dropping the permit frees that room.
     permit: OwnedSemaphorePermit,
 }
@@ -56,9 +58,15 @@ impl ResponseQueue {
         crossed!(CLIENT_ANSWER_BYTES_MAX, size_bytes > self.free_bytes.available_permits());
         let permit = reserve_bytes(&self.free_bytes, size_bytes).await?;
 
+        use ClientResponse::{Applied, ReadAtVersion, Revision};
+        let may_have_deadlines =
+            matches!(response, Applied { .. } | ReadAtVersion { .. } | Revision { .. });
+
         // Encode only once the queue has room, because encoding copies the values.
         let bytes = NodeFrame::Response { id, response }.encode();
-        self.sender.send(QueuedResponse { bytes, permit }).map_err(|_| CloseConnection)
+        self.sender
+            .send(QueuedResponse { bytes, may_have_deadlines, permit })
+            .map_err(|_| CloseConnection)
     }
 }
 
@@ -66,8 +74,9 @@ impl ResponseQueue {
 pub(super) async fn send_responses(
     mut sender: FrameSender,
     mut queue: mpsc::UnboundedReceiver<QueuedResponse>,
-    metrics: &Metrics,
+    node: &NodeHandle,
 ) {
+    let mut announced_lag_ms = 0;
     let mut batch = Vec::with_capacity(RESPONSES_PER_BATCH_MAX);
     loop {
         // Wait for a batch of responses. If none arrives in time, we send a keepalive instead, so
@@ -78,7 +87,18 @@ pub(super) async fn send_responses(
             Err(_timed_out) => send_keepalive(&mut sender).await,
             // We receive zero responses only once the queue is closed.
             Ok(0) => return,
-            Ok(_) => send_batch(&mut sender, &mut batch, metrics).await,
+            Ok(_) => {
+                // Deadlines are in log time, so the client needs the lag before it reads them. The
+                // connection of a backup tolerates no such extra response.
+                let needs_lag = batch.iter().any(|response| response.may_have_deadlines);
+                let lag_ms = if needs_lag { node.lag_ms() } else { announced_lag_ms };
+                if std::mem::replace(&mut announced_lag_ms, lag_ms) != lag_ms {
+                    let response = ClientResponse::Changed(lag_ms.cast_unsigned());
+                    let frame = NodeFrame::Response { id: LAG_ID, response };
+                    let Ok(()) = sender.push(&frame.encode()) else { return };
+                }
+                send_batch(&mut sender, &mut batch, &node.metrics).await
+            }
         };
         if let Err(CloseConnection) = sent {
             return;
@@ -101,7 +121,7 @@ async fn send_batch(
     // buffered response still takes up memory, so we release the permits only after the flush.
     reaches!(batch.len(), RESPONSES_PER_BATCH_MAX);
     let mut permits = Vec::with_capacity(batch.len());
-    for QueuedResponse { bytes, permit } in batch.drain(..) {
+    for QueuedResponse { bytes, permit, .. } in batch.drain(..) {
         sender.push(&bytes).map_err(|_| CloseConnection)?;
         metrics.sent(ConnectionKind::FromClient).add(bytes.len() as u64);
         permits.push(permit);

@@ -17,7 +17,9 @@ use super::{Backend, StoreHandle};
 use crate::boot_clock::Stopwatch;
 use crate::entry::{Key, Ttl};
 use crate::error::{Error, ErrorKind, Outcome, Result};
-use crate::limits::{LOCK_RELEASE_MS_MAX, LOCK_TTL_MS_DEFAULT, LOCK_TTL_MS_MIN};
+use crate::limits::{
+    LOCK_RELEASE_MS_MAX, LOCK_TTL_MS_DEFAULT, LOCK_TTL_MS_MIN, RAFT_LAG_TOLERANCE_MS,
+};
 use crate::lock::{End, Holder, Obstacle, Phase, entry_ttl_ms};
 
 /// Longest time after a sleep of the computer until a lock notices it. Timers don't count sleep.
@@ -105,6 +107,7 @@ impl StoreHandle {
             if self.backend() != Backend::Memory {
                 let clock_bound = options.clock_bound.unwrap_or(context.clock_bound);
                 early = early.saturating_add(clock_bound).saturating_add(context.election_timeout);
+                early = early.saturating_add(Duration::from_millis(RAFT_LAG_TOLERANCE_MS));
             }
             let ttl_ms = milliseconds(options.ttl);
             if ttl_ms < LOCK_TTL_MS_MIN {

@@ -1,0 +1,59 @@
+//! The *lag*: by how much log time is behind the wall clock.
+//!
+//! Log time measures elapsed time, so a step of the wall clocks leaves it behind or ahead. The leader
+//! records the difference (`src/core/raft/log_time.rs`) as an ordinary entry under a reserved key.
+//! Every release therefore replicates it, and keeps it in snapshots and backups.
+
+use super::machine::StateMachine;
+use crate::value::{Encoded, Value};
+
+/// Keyspace and key of the entry. Its value is the lag in milliseconds, as an integer.
+const LAG_KEY: &str = "plimsoll.internal\0log-time-lag-ms";
+
+impl StateMachine {
+    /// Returns by how many milliseconds log time is behind the wall clock.
+    ///
+    /// Add the lag to a deadline to get the time of day at which the entry expires.
+    #[must_use]
+    pub fn lag_ms(&self) -> i64 {
+        self.recorded_lag_ms().unwrap_or(0)
+    }
+
+    pub(super) fn recorded_lag_ms(&self) -> Option<i64> {
+        decode_lag(&self.live_entry(LAG_KEY.as_bytes(), self.log_time)?.record().value)
+    }
+
+    #[cfg(feature = "cli")]
+    pub(super) fn remove_lag(&mut self) {
+        self.entries.remove(&super::QualifiedKey::from_checked(LAG_KEY));
+    }
+}
+
+#[cfg(feature = "raft")]
+impl super::Action {
+    /// Returns the action with which a leader records the lag.
+    pub(crate) fn record_lag(lag_ms: i64) -> Self {
+        let write = super::Write::Put {
+            key: super::QualifiedKey::from_checked(LAG_KEY),
+            value: Encoded::new(&lag_ms.into()).expect("an integer is a valid value"),
+            ttl: None,
+            condition: crate::entry::Condition::None,
+        };
+        Self::Write { write, make_room: false }
+    }
+
+    /// Returns the lag that this action records, if any.
+    pub(crate) fn recorded_lag_ms(&self) -> Option<i64> {
+        match self.writes() {
+            [super::Write::Put { key, value, .. }] if key.as_str() == LAG_KEY => decode_lag(value),
+            _ => None,
+        }
+    }
+}
+
+fn decode_lag(value: &Encoded) -> Option<i64> {
+    match value.decode() {
+        Value::Integer(lag_ms) => Some(lag_ms),
+        _ => None,
+    }
+}

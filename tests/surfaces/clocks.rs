@@ -1,0 +1,103 @@
+//! Real processes on a computer that sleeps, or whose clock is set.
+#![cfg(all(target_os = "linux", target_env = "gnu"))]
+
+use std::process::Command;
+
+use tempfile::TempDir;
+
+const PRELUDE: &str = r#"
+    local store, time = require("store"), require("time")
+    local raft = assert(store.get("app:deployments"))
+    local function move(clock, seconds)
+        io.open("new", "w"):write(seconds):close()
+        assert(os.rename("new", clock))
+    end
+    local function lasts_an_hour(entry)
+        local left = entry.expires_at - time.now()
+        assert(3500 < left and left < 3602, left)
+    end
+"#;
+
+/// A folder in which processes see the clocks of `clocks.c`.
+struct Computer(TempDir);
+
+impl Computer {
+    fn new() -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/surfaces/clocks.c");
+        let mut compiler = Command::new("cc");
+        compiler.args(["-shared", "-fPIC", "-o", "clocks.so", source]).current_dir(&folder);
+        assert!(compiler.status().unwrap().success());
+        Self(folder)
+    }
+
+    fn save(&self, name: &str, script: &str) {
+        std::fs::write(self.0.path().join(name), format!("{PRELUDE}{script}")).unwrap();
+    }
+
+    fn run(&self, script: &str) {
+        self.save("main.lua", script);
+        let program = env!("CARGO_BIN_EXE_plimsoll");
+        let mut command = Command::new(program);
+        command.args(["run", "main.lua"]).current_dir(&self.0).env_clear().env("PROGRAM", program);
+        let output = command.env("LD_PRELOAD", self.0.path().join("clocks.so")).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    }
+}
+
+#[test]
+fn sleep_counts_in_every_store_and_for_locks() {
+    Computer::new().run(
+        r#"local stores = {}
+        for _, name in ipairs({ "cache", "records", "deployments", "sessions" }) do
+            stores[name] = assert(store.get("app:" .. name))
+            assert(stores[name]:set("hour", 1, 3600))
+            assert(stores[name]:set("day", 1, 86400))
+        end
+        local locks = { assert(raft:lock("job")), (assert(stores.cache:lock("job"))) }
+        move("slept", 8 * 3600)
+        for _, lock in ipairs(locks) do assert(not lock:is_held()) end
+        for name, it in pairs(stores) do
+            assert(it:has("hour") == false and it:has("day"), name)
+            lasts_an_hour(assert(it:put("new", 1, { ttl = 3600 })))
+        end"#,
+    );
+}
+
+#[test]
+fn entries_last_their_ttl_after_the_clock_was_set() {
+    let reads = r#"
+        lasts_an_hour(assert(raft:entry("before")))
+        lasts_an_hour(assert(raft:list({ prefix = "after" })).items[1])
+    "#;
+    let writes = r#"
+        local watch = assert(raft:watch({ prefix = "after" }))
+        lasts_an_hour(assert(raft:put("after", 1, { ttl = 3600 })))
+        lasts_an_hour(assert(watch:next(30)).events[1].entry)
+    "#;
+    for seconds in [86_400, -86_400] {
+        let computer = Computer::new();
+        computer.save("client.lua", &[reads, writes].concat());
+        computer.run(&format!(
+            r#"assert(raft:set("before", 1, 3600))
+            move("stepped", {seconds})
+            {writes} {reads}
+            assert(os.execute('"$PROGRAM" run client.lua'))"#
+        ));
+        // The first reads come from the files, and the last ones from a restarted node.
+        computer.run(&[reads, writes, reads].concat());
+    }
+}
+
+#[test]
+fn downtime_counts_after_the_clock_was_set() {
+    let computer = Computer::new();
+    computer
+        .run(r#"assert(raft:set("k", 1)) move("stepped", 86400) assert(raft:set("k", 1, 3600))"#);
+    computer.run(
+        r#"assert(raft:has("k"))
+        move("slept", 3602)
+        assert(raft:has("k") == false)
+        assert(raft:put("k", 2, { only_if_absent = true }))"#,
+    );
+}
