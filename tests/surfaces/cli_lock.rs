@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::io::{Read as _, Write as _};
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -26,6 +27,7 @@ impl Folder {
     fn spawn(&self, arguments: &[&str]) -> Child {
         let mut command = Command::new(PLIMSOLL);
         command.args(arguments).current_dir(&self.0).env("PLIMSOLL", PLIMSOLL);
+        command.process_group(0);
         command.env_remove("PLIMSOLL_CONFIG").env_remove("PLIMSOLL_CLUSTER");
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
     }
@@ -129,7 +131,8 @@ fn commands_in_one_folder_exclude_each_other_only_on_the_same_key() {
     let (waiter, interrupted) = (folder.lock(&[], "test -e done"), folder.lock(&[], "echo ran"));
     sleep(Duration::from_secs(2));
     signal("-INT", interrupted.id());
-    assert_eq!(finish(interrupted), (130, String::new()));
+    let output = interrupted.wait_with_output().unwrap();
+    assert_eq!((output.status.signal(), output.stdout), (Some(libc::SIGINT), Vec::new()));
     assert_eq!((finish(holder).0, finish(waiter).0), (0, 0));
 }
 
@@ -181,6 +184,104 @@ fn command_does_not_outlive_a_killed_or_paused_holder() {
         signal("-CONT", child.id());
         assert_eq!(finish(child).0, expected_code);
     }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn program_in_another_group_does_not_outlive_a_killed_or_paused_job() {
+    for (name, expected_code) in [("-KILL", -1), ("-TSTP", 75), ("-STOP", 75)] {
+        let folder = Folder::new();
+        fs::write(folder.0.path().join("stubborn"), STUBBORN).unwrap();
+        let child = folder.lock(&["--ttl", "5"], "setsid sh stubborn; true");
+        let group = format!("-{}", child.id());
+        folder.wait_for("ids");
+        assert!(signal(name, &group));
+        folder.wait_for_stubborn_processes();
+        assert!(!folder.is_free(), "the processes end before the entry");
+        signal("-CONT", &group);
+        assert_eq!(finish(child).0, expected_code);
+    }
+}
+
+#[test]
+fn each_signal_arrives_once_from_the_group_or_from_the_holder() {
+    let folder = Folder::new();
+    let script = "trap 'echo >> count' TERM; trap 'exit 0' USR1; : > count
+        while test -e count; do sleep 0.1 & wait; done";
+    let child = folder.lock(&[], script);
+    let (holder, group) = (child.id().to_string(), format!("-{}", child.id()));
+    for (sent, target) in [&group, &holder, &group, &group, &holder].into_iter().enumerate() {
+        assert_eq!(folder.wait_for("count").len(), sent);
+        // A paused holder passes its copy on late, so that the system can't merge the two.
+        signal("-STOP", &holder);
+        signal("-TERM", target);
+        sleep(Duration::from_millis(200));
+        signal("-CONT", &holder);
+        eventually("the signal arrives", || folder.wait_for("count").len() > sent);
+        sleep(Duration::from_secs(1));
+    }
+    signal("-USR1", holder);
+    assert_eq!((finish(child).0, folder.wait_for("count").len()), (0, 5));
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn program_of_a_shell_gets_the_sigterm_of_its_group_once() {
+    let folder = Folder::new();
+    let script = "trap 'sleep 0.5; exit 3' TERM
+        (trap 'echo >> count' TERM; : > count; while test -e count; do sleep 0.1 & wait; done) & wait";
+    let child = folder.lock(&[], script);
+    folder.wait_for("count");
+    signal("-TERM", format!("-{}", child.id()));
+    assert_eq!((finish(child).0, folder.wait_for("count").len()), (3, 1));
+}
+
+#[test]
+fn ctrl_c_stops_the_surrounding_script_after_the_release() {
+    let folder = Folder::new();
+    let script = "$0 lock app:deployments k -- sh -c ': > up; exec sleep 60'; touch next";
+    let (mut pty, pts) = pty_process::blocking::open().unwrap();
+    let command = pty_process::blocking::Command::new("bash").current_dir(&folder.0);
+    let mut child = command.args(["-c", script, PLIMSOLL]).spawn(pts).unwrap();
+    folder.wait_for("up");
+    pty.write_all(b"\x03").unwrap();
+    child.wait().unwrap();
+    assert!(folder.is_free() && !folder.0.path().join("next").exists());
+}
+
+/// The holder is paused, so only the supervisor can notice that the boot clock has jumped.
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+#[test]
+fn sleep_of_the_computer_counts_for_the_supervisor() {
+    let folder = Folder::new();
+    let clock = r#"#include <sys/syscall.h>
+        #include <time.h>
+        #include <unistd.h>
+        int clock_gettime(clockid_t clock, struct timespec *time) {
+            int result = syscall(SYS_clock_gettime, clock, time);
+            if (clock == CLOCK_BOOTTIME && !access("slept", F_OK)) time->tv_sec += 3600;
+            return result;
+        }"#;
+    fs::write(folder.0.path().join("clock.c"), clock).unwrap();
+    let script = r#"cc -shared -fPIC -o clock.so clock.c && export LD_PRELOAD=$PWD/clock.so &&
+        exec "$0" lock app:deployments k --ttl 600 -- sh -c "$1""#;
+    let mut shell = Command::new("sh");
+    let child =
+        shell.args(["-c", script, PLIMSOLL, STUBBORN]).current_dir(&folder.0).spawn().unwrap();
+    folder.wait_for("ids");
+    signal("-STOP", child.id());
+    fs::write(folder.0.path().join("slept"), "").unwrap();
+    folder.wait_for_stubborn_processes();
+    signal("-CONT", child.id());
+    assert_eq!(finish(child).0, 75);
+}
+
+#[test]
+fn command_stops_when_the_data_folder_is_moved_away() {
+    let folder = Folder::new();
+    let (code, text) =
+        finish(folder.lock(&["--ttl", "600"], "sleep 2; mv .plimsoll away; sleep 40"));
+    assert!(code == 75 && text.contains("is lost"), "{text}");
 }
 
 #[test]

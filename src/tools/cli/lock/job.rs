@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 pub use super::signals::Signals;
 use super::supervisor::{self, Order};
 use super::{TIME_TO_STOP, TOKEN_VARIABLE};
+use crate::boot_clock;
 use crate::store::Lock;
 
 /// Time between two orders to the supervisor. It is well below [`TIME_TO_STOP`].
@@ -50,21 +51,22 @@ pub async fn run(
 
     loop {
         let is_held = lock.is_held();
-        let kill_at = lock.held_until() + TIME_TO_STOP;
-        let order = Order { is_held, kill_in: kill_at.saturating_duration_since(Instant::now()) };
+        // The clocks are read in the order in which a pause between them makes the result earlier.
+        let now = boot_clock::now();
+        let kill_in = (lock.held_until() + TIME_TO_STOP).saturating_duration_since(Instant::now());
+        let order = Order { is_held, kill_at: now + kill_in };
         // If this fails, the supervisor has ended, or kills the command for lack of orders.
         _ = orders.write_all(&order.to_bytes());
         tokio::select! {
             status = supervisor.wait() => {
                 let status = status?;
                 let was_killed = status.signal() == Some(Signal::KILL.as_raw());
-                return Ok((!was_killed).then(|| supervisor::exit_code(status)));
+                let code = supervisor::exit_code(status);
+                signals.handle_end_of_command(code);
+                return Ok((!was_killed).then_some(code));
             }
-            caught = signals.next() => {
-                // The terminal signals the supervisor too.
-                if !caught.is_from_terminal {
-                    _ = kill_process(id, caught.signal);
-                }
+            signal = signals.next() => {
+                _ = kill_process(id, signal);
             }
             _ = lock.lost(), if is_held => {}
             () = sleep(ORDER_PERIOD) => {}

@@ -6,6 +6,8 @@
 
 #[cfg_attr(not(unix), path = "plain_job.rs")]
 mod job;
+#[cfg(unix)]
+mod relay;
 mod shared_folder;
 #[cfg(unix)]
 mod signals;
@@ -44,15 +46,23 @@ pub async fn lock(args: LockArgs) -> Result<Exit, Error> {
     let mut signals = Signals::catch()
         .map_err(|error| Error::unavailable(format!("signals can't be caught: {error}")))?;
     let opened = tokio::select! {
-        opened = OpenStore::open(&args.location, id) => opened?,
-        code = signals.exit_code() => return Ok(Exit::Code(code)),
+        opened = OpenStore::open(&args.location, id) => Ok(opened?),
+        code = signals.exit_code() => Err(code),
     };
-    let (exit, lock) = match acquire(&args, &opened, &mut signals).await {
-        Ok(lock) => (run_and_release(&args, &lock, &mut signals).await, Some(lock)),
-        Err(exit) => (exit, None),
+    let exit = match opened {
+        Ok(opened) => {
+            let (exit, lock) = match acquire(&args, &opened, &mut signals).await {
+                Ok(lock) => (run_and_release(&args, &lock, &mut signals).await, Some(lock)),
+                Err(exit) => (exit, None),
+            };
+            _ = timeout(TIME_TO_CLEAN_UP, opened.close()).await;
+            drop(lock);
+            exit
+        }
+        Err(code) => Exit::Code(code),
     };
-    _ = timeout(TIME_TO_CLEAN_UP, opened.close()).await;
-    drop(lock);
+    #[cfg(unix)]
+    signals.end_if_interrupted();
     Ok(exit)
 }
 

@@ -5,15 +5,18 @@
 //! job control works. The supervisor therefore finds the processes by their parents. On Linux it
 //! adopts those whose parent has ended; elsewhere they escape.
 //!
+//! The supervisor itself leaves the group, so that Ctrl-Z and `kill -9 %1` do not reach it. It also
+//! leaves the session. Otherwise the system would take it for a shell that resumes a paused group.
+//!
 //! `plimsoll lock` regularly sends an [`Order`] through a socket. The supervisor kills the command
 //! when the socket closes, or when the time in the last order is over.
 
 use std::collections::BTreeSet;
 use std::env::ArgsOs;
 use std::ffi::OsString;
-use std::io;
-use std::os::fd::{FromRawFd as _, RawFd};
-use std::os::unix::process::ExitStatusExt as _;
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::{AsRawFd as _, FromRawFd as _, RawFd};
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
@@ -23,15 +26,19 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::sleep;
 
+use super::relay::Relay;
 use super::signals::Signals;
 use super::{EXIT_LOST, TIME_TO_STOP, report_failed_start};
+use crate::boot_clock::now;
 use crate::cli::{Exit, output};
 use crate::error::Error;
 
 /// First argument of the supervisor. The number of its socket and the command follow.
 pub(super) const COMMAND: &str = "lock-supervisor";
+/// Longest time between two looks at the clock. Timers stand still while the computer sleeps.
+const CLOCK_PERIOD: Duration = Duration::from_millis(100);
 /// Time between two searches for the processes that have to stop.
 const SEARCH_PERIOD: Duration = Duration::from_millis(20);
 
@@ -39,17 +46,17 @@ const SEARCH_PERIOD: Duration = Duration::from_millis(20);
 pub(super) struct Order {
     /// False if the command has to stop.
     pub is_held: bool,
-    /// Time after which the command must no longer run.
-    pub kill_in: Duration,
+    /// Time on the boot clock from which the command must no longer run.
+    pub kill_at: Duration,
 }
 
 impl Order {
     pub(super) fn to_bytes(&self) -> [u8; 8] {
-        ((self.kill_in.as_millis() as u64) << 1 | u64::from(self.is_held)).to_be_bytes()
+        ((self.kill_at.as_millis() as u64) << 1 | u64::from(self.is_held)).to_be_bytes()
     }
 
     const fn from_number(number: u64) -> Self {
-        Self { is_held: number & 1 == 1, kill_in: Duration::from_millis(number >> 1) }
+        Self { is_held: number & 1 == 1, kill_at: Duration::from_millis(number >> 1) }
     }
 }
 
@@ -73,49 +80,95 @@ pub(super) fn exit_code(status: ExitStatus) -> u8 {
 
 /// Runs the command, and returns its exit code.
 async fn supervise(socket: RawFd, program: OsString, arguments: ArgsOs) -> io::Result<u8> {
-    let mut signals = Signals::catch()?;
     let mut child_ends = signal(SignalKind::child())?;
     let mut orders = receive_orders(socket)?;
-    let Some(Order { is_held: true, kill_in }) = orders.recv().await else { return Ok(EXIT_LOST) };
-    let mut kill_at = Instant::now() + kill_in;
+    let Some(Order { is_held: true, mut kill_at }) = orders.recv().await else {
+        return Ok(EXIT_LOST);
+    };
+    let mut relay = Relay::start().await;
 
     let mut command = Command::new(&program);
     #[cfg(target_os = "linux")]
     tie_to_this_process(&mut command)?;
-    let child = match command.args(arguments).spawn() {
-        Ok(child) => Pid::from_child(&child),
-        Err(error) => return Ok(report_failed_start(&program, &error)),
-    };
-
-    let mut was_asked_to_stop = false;
-    let kill_at = loop {
-        tokio::select! {
-            biased;
-            caught = signals.next() => {
-                was_asked_to_stop |= ![Signal::USR1, Signal::USR2].contains(&caught.signal);
-                let is_in_own_group = process::getpgid(Some(child)) == Ok(process::getpgrp());
-                if !(caught.is_from_terminal && is_in_own_group) {
-                    _ = kill_process(child, caught.signal);
-                }
-            }
-            _ = child_ends.recv() => {
-                let Some(status) = reap_children(child) else { continue };
-                // A shell that a signal ends leaves its running program behind.
-                if was_asked_to_stop || status.signal().is_some() {
-                    stop_descendants(child, kill_at).await;
-                }
-                return Ok(exit_code(status));
-            }
-            () = sleep_until(kill_at) => break kill_at,
-            order = orders.recv() => match order {
-                Some(Order { is_held: true, kill_in }) => kill_at = Instant::now() + kill_in,
-                Some(Order { is_held: false, kill_in }) => break Instant::now() + kill_in,
-                None => break Instant::now(),
-            },
+    let (child, signals) = match start_and_leave_group(command.args(arguments), kill_at) {
+        Ok(started) => started,
+        Err(error) => {
+            relay.finish().await;
+            return Ok(if now() < kill_at {
+                report_failed_start(&program, &error)
+            } else {
+                EXIT_LOST
+            });
         }
     };
-    stop_descendants(child, kill_at).await;
-    Ok(EXIT_LOST)
+
+    let until_end_or_loss = async {
+        let mut is_held = true;
+        while is_held && now() < kill_at {
+            tokio::select! {
+                biased;
+                order = orders.recv() => {
+                    Order { is_held, kill_at } = order.unwrap_or(Order { is_held: false, kill_at: now() });
+                }
+                _ = child_ends.recv() => if let Some(status) = reap_children(child) {
+                    return Some(status);
+                },
+                () = sleep(kill_at.saturating_sub(now()).min(CLOCK_PERIOD)) => {}
+            }
+        }
+        None
+    };
+    let status = tokio::select! {
+        status = until_end_or_loss => status,
+        never = relay.run(signals, child) => never,
+    };
+    let Some(status) = status else {
+        drop(relay);
+        stop_descendants(child, kill_at, |_| false).await;
+        return Ok(EXIT_LOST);
+    };
+    // A shell that a signal ends leaves its running program behind.
+    if relay.finish().await || status.signal().is_some() {
+        stop_descendants(child, kill_at, |id| relay.has_terminated(id)).await;
+    }
+    Ok(exit_code(status))
+}
+
+/// Starts the command in the group of this process, which leaves the group and catches signals.
+///
+/// Only a fork can leave a process behind in the group. That process waits before it runs the
+/// program, so that no signal finds a running command with an unprotected supervisor.
+#[allow(unsafe_code, reason = "the new process waits between fork and exec")]
+fn start_and_leave_group(command: &mut Command, kill_at: Duration) -> io::Result<(Pid, Signals)> {
+    let (socket, mut far_end) = std::os::unix::net::UnixStream::pair()?;
+    let near_end = socket.as_raw_fd();
+    // SAFETY: the closure only makes system calls, and nothing in the new process uses `near_end`.
+    unsafe {
+        command.pre_exec(move || {
+            libc::close(near_end);
+            far_end.write_all(&[0])?;
+            far_end.read_exact(&mut [0])?;
+            if now() < kill_at { Ok(()) } else { Err(Errno::TIMEDOUT.into()) }
+        })
+    };
+    let runtime = tokio::runtime::Handle::current();
+    let hang_up = || _ = socket.shutdown(std::net::Shutdown::Both);
+    let leave = || {
+        let _runtime = runtime.enter();
+        (&socket).read_exact(&mut [0])?;
+        process::setsid()?;
+        let signals = Signals::catch()?;
+        // If a signal has ended the new process, its status says so.
+        _ = (&socket).write_all(&[0]);
+        io::Result::Ok(signals)
+    };
+    // `spawn` returns only when the program runs.
+    std::thread::scope(|scope| {
+        let leaving = scope.spawn(|| leave().inspect_err(|_| hang_up()));
+        let child = command.spawn();
+        hang_up();
+        Ok((Pid::from_child(&child?), leaving.join().expect("the thread does not panic")?))
+    })
 }
 
 /// Returns the orders that arrive on the inherited socket. The channel closes with the socket.
@@ -143,7 +196,6 @@ fn receive_orders(socket: RawFd) -> io::Result<mpsc::Receiver<Order>> {
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code, reason = "only the new process can ask for the signal")]
 fn tie_to_this_process(command: &mut Command) -> io::Result<()> {
-    use std::os::unix::process::CommandExt as _;
     process::set_child_subreaper(Some(process::getpid()))?;
     let end_with_parent = || Ok(process::set_parent_process_death_signal(Some(Signal::KILL))?);
     // SAFETY: the closure makes one system call, and allocates nothing.
@@ -162,20 +214,22 @@ fn reap_children(child: Pid) -> Option<ExitStatus> {
     found
 }
 
-/// Sends SIGTERM to all descendants, and waits until they have ended. Sends SIGKILL after
-/// [`TIME_TO_STOP`], or at `kill_at` if that is earlier.
-async fn stop_descendants(child: Pid, kill_at: Instant) {
-    let kill_at = kill_at.min(Instant::now() + TIME_TO_STOP);
+/// Sends SIGTERM to the descendants that lack it, and waits until all have ended. Sends SIGKILL
+/// after [`TIME_TO_STOP`], or at `kill_at` if that is earlier.
+async fn stop_descendants(child: Pid, kill_at: Duration, has_sigterm: impl Fn(Pid) -> bool) {
+    let kill_at = kill_at.min(now() + TIME_TO_STOP);
     let mut running = descendants(&BTreeSet::new());
-    if Instant::now() < kill_at {
+    if now() < kill_at {
         for id in running.iter().copied().filter_map(Pid::from_raw) {
-            _ = kill_process(id, Signal::TERM);
+            if !has_sigterm(id) {
+                _ = kill_process(id, Signal::TERM);
+            }
             // A paused process handles no signal.
             _ = kill_process(id, Signal::CONT);
         }
     }
     while !running.is_empty() {
-        if Instant::now() >= kill_at {
+        if now() >= kill_at {
             let ids = running.iter().copied().filter_map(Pid::from_raw);
             let denials = ids.filter(|id| kill_process(*id, Signal::KILL) == Err(Errno::PERM));
             if denials.count() == running.len() {
