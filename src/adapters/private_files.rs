@@ -6,6 +6,7 @@ use std::fs::File;
 use std::fs::{DirBuilder, OpenOptions};
 
 /// Returns open options with which a new file is accessible only to its owner.
+#[allow(dead_code, reason = "not every feature creates files by their paths")]
 pub(crate) fn file_options() -> OpenOptions {
     let mut options = OpenOptions::new();
     #[cfg(unix)]

@@ -268,3 +268,61 @@ fn member_of_a_cluster_lives_on_in_another_engine() {
     wait_until("a majority", || stores[1].get("n").is_ok());
     assert_eq!(count(&stores[1]), 1);
 }
+
+#[test]
+fn engines_without_their_folder_answer_nothing_and_leave_the_next_node_alone() {
+    let site = Site::new();
+    let engines = [site.open(), site.open()];
+    let stores = engines.each_ref().map(|engine| engine.store("app:jobs").unwrap());
+    stores.iter().for_each(|store| store.set("n", 1, None).unwrap());
+    let mut watch = stores[1].watch(&WatchQuery { prefix: "n".into(), after: None }).unwrap();
+    fs::rename(site.folder.join("data"), site.folder.join("away")).unwrap();
+    // This is how a copy begins.
+    fs::create_dir_all(site.raft_folder()).unwrap();
+    for store in &stores {
+        wait_until("reads fail", || store.get("n").is_err_and(|it| it.message().contains("moved")));
+        assert_eq!(store.set("n", 2, None).unwrap_err().outcome(), Some(Outcome::None));
+    }
+    assert!(Iterator::next(&mut watch).unwrap().unwrap_err().message().contains("moved"));
+    wait_until("the node stops", || !is_locked(&site.folder.join("away/_sys/raft")));
+    assert_eq!(fs::read_dir(site.raft_folder()).unwrap().count(), 0);
+
+    let _worker = site.worker();
+    engines[0].close();
+    wait_until("the client finds the new node", || stores[1].has("worker") == Ok(true));
+}
+
+#[test]
+fn idle_node_exits_when_its_folder_is_moved_away() {
+    let site = Site::new();
+    let node = std::cell::RefCell::new(site.start(&["node", "--config", "c.yaml"]));
+    site.open().store("app:sessions").unwrap().set("n", 1, None).unwrap();
+    fs::rename(site.folder.join("data"), site.folder.join("away")).unwrap();
+    wait_until("the node exits", || node.borrow_mut().0.try_wait().unwrap().is_some());
+    assert!(fs::read_to_string(site.folder.join("log")).unwrap().contains("moved or replaced"));
+}
+
+#[test]
+fn node_restores_its_lock_file_for_older_releases() {
+    let site = Site::new();
+    let worker = site.worker();
+    let file = site.raft_folder().join("lock");
+    fs::remove_file(&file).unwrap();
+    wait_until("the file is back", || file.exists() && site.is_held_by(worker.0.id()));
+    assert!(fs::File::open(&file).unwrap().try_lock().is_err());
+    site.open().store("app:jobs").unwrap().set("n", 1, None).unwrap();
+    assert!(site.is_held_by(worker.0.id()));
+}
+
+#[test]
+fn reader_notices_a_new_folder_whose_log_ends_alike() {
+    let site = Site::new();
+    let reader = site.open();
+    for round in 0..3 {
+        _ = fs::remove_dir_all(site.folder.join("data"));
+        let writer = site.open();
+        writer.store("app:jobs").unwrap().set("n", round, None).unwrap();
+        writer.close();
+        assert_eq!(count(&reader.store("app:jobs").unwrap()), round);
+    }
+}

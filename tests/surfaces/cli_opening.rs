@@ -222,6 +222,76 @@ fn reading_needs_no_room_on_the_disk() {
 }
 
 #[test]
+fn each_missing_file_is_damage_until_it_is_back() {
+    let folder = TempDir::new().unwrap();
+    let here = |arguments: &[&str]| plimsoll(folder.path(), arguments);
+    let (system, aside) = (folder.path().join(".plimsoll/_sys"), folder.path().join("aside"));
+    for (store, part) in [("app:sessions", "kvcrdt"), ("app:deployments", "raft")] {
+        succeed(here(&["set", store, "k", "v"]));
+        let names = FolderCopy::new(&system.join(part)).unwrap().names().unwrap();
+        assert_eq!(names.len(), 3, "{names:?}");
+        let files = names.iter().map(|name| system.join(part).join(name));
+        for file in files.chain([system.join("raft")]) {
+            fs::rename(&file, &aside).unwrap();
+            for arguments in
+                [&["get", store, "k"][..], &["set", store, "k", "w"], &["repair-clock"]]
+            {
+                let (code, _, error) = run(here(arguments));
+                assert!(code > 1, "{file:?} {arguments:?}: {code} {error}");
+            }
+            assert!(!file.exists(), "{file:?}");
+            fs::rename(&aside, &file).unwrap();
+            assert_eq!(succeed(here(&["get", store, "k"])), "v\n");
+        }
+    }
+}
+
+#[test]
+fn empty_log_of_an_interrupted_first_start_is_no_damage() {
+    let folder = TempDir::new().unwrap();
+    for part in ["raft", "kvcrdt"] {
+        let mut disk = FsDisk::open(&folder.path().join(".plimsoll/_sys").join(part)).unwrap();
+        plimsoll::storage::Storage::open(&mut disk, Default::default()).unwrap();
+        disk.write("identity.new", 0, b"PLIM").unwrap();
+    }
+    for store in STORES {
+        assert_eq!(run(plimsoll(folder.path(), &["get", store, "k"])).0, 1, "{store}");
+        succeed(plimsoll(folder.path(), &["set", store, "k", "v"]));
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn writer_without_its_folder_syncs_nothing_and_leaves_the_next_one_alone() {
+    let losses: [fn(&Path) -> std::io::Result<()>; 4] = [
+        |path| fs::remove_dir_all(path),
+        |path| fs::rename(path, path.with_extension("away")),
+        |path| fs::remove_file(path.join("log")),
+        // An older release creates a lock file if it finds none.
+        |path| fs::remove_file(path.join("lock")).and_then(|()| fs::write(path.join("lock"), "")),
+    ];
+    for lose in losses {
+        let root = TempDir::new().unwrap();
+        let path = root.path().join("data");
+        let mut disk = FsDisk::open(&path).unwrap();
+        disk.write("log", 0, b"old").unwrap();
+        lose(&path).unwrap();
+        fs::create_dir_all(&path).unwrap();
+        fs::write(path.join("log"), "new").unwrap();
+        for result in [
+            disk.sync("log"),
+            disk.write("log", 0, b"old"),
+            disk.rename("log", "x"),
+            disk.remove("log"),
+            disk.sync_names(),
+        ] {
+            assert!(result.unwrap_err().what.contains("removed, moved or replaced"));
+        }
+        assert_eq!(fs::read(path.join("log")).unwrap(), b"new");
+    }
+}
+
+#[test]
 fn folder_has_one_writer_and_any_number_of_readers() {
     let folder = TempDir::new().unwrap();
     let mut writer = FsDisk::open(folder.path()).unwrap();
@@ -232,6 +302,8 @@ fn folder_has_one_writer_and_any_number_of_readers() {
     assert_eq!(readers[1].read("identity").unwrap().to_vec(), b"kept");
     let error = FsDisk::open(folder.path()).unwrap_err();
     assert!(error.what.contains(&format!("process {}", std::process::id())), "{error}");
+    _ = fs::remove_file(folder.path().join("lock"));
+    FsDisk::open(folder.path()).unwrap_err();
     assert_eq!(writer.read("identity").unwrap().to_vec(), b"kept");
 }
 

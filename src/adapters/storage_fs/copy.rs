@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use super::lock::LOCK_FILE;
 use super::{disk_error, is_unused, sorted_names, sync_folder};
-use crate::storage::{Disk, DiskError, DiskErrorKind, FileRole, SECTOR_BYTES};
+use crate::storage::{Disk, DiskError, DiskErrorKind, FileRole, IDENTITY, SECTOR_BYTES};
 
 /// Files of a folder, copied into memory. Changes affect only the copy.
 #[derive(Debug)]
@@ -30,6 +30,8 @@ pub struct FolderCopy {
 #[derive(Clone, Debug)]
 pub struct LogEnd {
     folder: PathBuf,
+    /// Content of the identity file. The log of another node may end with the same bytes.
+    identity: Option<Bytes>,
     /// None if the folder has no log.
     tail: Option<LogTail>,
 }
@@ -120,7 +122,7 @@ impl LogEnd {
     fn from_files(folder: &Path, files: &BTreeMap<String, Bytes>) -> Self {
         let newest_segment = files.iter().rfind(|(name, _)| is_segment(name));
         let tail = newest_segment.map(|(name, bytes)| LogTail::new(folder.join(name), bytes));
-        Self { folder: folder.to_owned(), tail }
+        Self { folder: folder.to_owned(), identity: files.get(IDENTITY).cloned(), tail }
     }
 
     /// Returns true if nothing was written to the log since the copy.
@@ -130,7 +132,10 @@ impl LogEnd {
     #[must_use]
     pub fn is_current(&self) -> bool {
         match &self.tail {
-            Some(tail) => tail.read_from_disk().is_ok_and(|on_disk| on_disk == tail.bytes[..]),
+            Some(tail) => {
+                tail.read_from_disk().is_ok_and(|on_disk| on_disk == tail.bytes[..])
+                    && read_file(&self.folder.join(IDENTITY)).ok() == self.identity
+            }
             None => is_unused(&self.folder),
         }
     }

@@ -7,7 +7,6 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
-use std::path::Path;
 
 use crate::storage::SECTOR_BYTES;
 
@@ -20,7 +19,7 @@ const CACHED_BYTES: usize = 4 << 20;
 
 #[derive(Debug)]
 pub(super) struct DataFile {
-    file: File,
+    pub file: File,
     /// The same file without the page cache, or None if the system does not offer that.
     direct: Option<File>,
     /// Bytes that were written through the page cache since the last sync.
@@ -28,8 +27,8 @@ pub(super) struct DataFile {
 }
 
 impl DataFile {
-    pub fn new(file: File, path: &Path) -> Self {
-        Self { file, direct: open_direct(path), cached_bytes: 0 }
+    pub fn new(file: File, direct: Option<File>) -> Self {
+        Self { file, direct, cached_bytes: 0 }
     }
 
     /// Writes bytes at an offset. `buffer` is scratch space.
@@ -71,27 +70,23 @@ fn write_aligned(
     })
 }
 
-#[cfg(target_os = "linux")]
-fn open_direct(path: &Path) -> Option<File> {
-    use std::os::unix::fs::OpenOptionsExt as _;
-    File::options().write(true).custom_flags(libc::O_DIRECT).open(path).ok()
-}
-
-#[cfg(not(target_os = "linux"))]
-fn open_direct(_: &Path) -> Option<File> {
-    None
-}
-
 #[cfg(test)]
 mod tests {
+    use super::super::folder::{Folder, Opening};
     use super::*;
+
+    fn open(path: &std::path::Path) -> DataFile {
+        let folder = Folder::open(path.parent().unwrap()).unwrap();
+        let open = |opening| folder.file(path.file_name().unwrap().to_str().unwrap(), opening);
+        DataFile::new(open(Opening::Existing).unwrap(), open(Opening::Direct).ok())
+    }
 
     /// A seek past the largest offset fails with the error of a rejected direct write.
     #[test]
     #[cfg(target_os = "linux")]
     fn file_uses_the_page_cache_after_a_rejected_direct_write() {
         let path = tempfile::NamedTempFile::new().unwrap();
-        let mut file = DataFile::new(path.reopen().unwrap(), path.path());
+        let mut file = open(path.path());
         file.write(1 << 63, &[1; 512], &mut Vec::new()).unwrap_err();
         file.write(0, &[2; 512], &mut Vec::new()).unwrap();
         assert_eq!((file.cached_bytes, std::fs::read(path.path()).unwrap()), (512, vec![2; 512]));
@@ -100,7 +95,7 @@ mod tests {
     #[test]
     fn direct_and_cached_writes_see_each_other() {
         let path = tempfile::NamedTempFile::new().unwrap();
-        let mut file = DataFile::new(path.reopen().unwrap(), path.path());
+        let mut file = open(path.path());
         let (mut expected, mut buffer) = (Vec::new(), Vec::new());
         let long = 2 * DIRECT_BYTES + 512;
         let writes = [(0, 700), (512, 512), (600, 9), (8_192, long), (7, CACHED_BYTES), (0, 512)];

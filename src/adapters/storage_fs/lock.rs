@@ -3,16 +3,22 @@
 //! The lock ends with the process, even after a crash. The lock file names the process that holds
 //! the lock. It also states whether that process runs a node: a node keeps the folder open, so
 //! waiting for it is pointless. Readers need no lock ([`FolderCopy`](super::FolderCopy)).
+//!
+//! A writer takes two locks. That of the folder itself holds even if someone removes the lock file.
+//! That of the file excludes older releases, and other computers on a network file system.
+//!
+//! A writer has *lost* its folder once the path leads to another folder, to another lock file, or
+//! to no folder. It never gets the folder back, because another writer may have used the path.
 
 use std::fs::{File, TryLockError};
 use std::io::{Read, Seek, Write};
 use std::path::Path;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use super::disk_error;
+use super::folder::{Folder, Found, Opening, look_up};
 use crate::fork::{self, Marked};
-use crate::private_files::file_options;
 use crate::storage::{DiskError, DiskErrorKind};
 
 /// Time to wait for a folder that other processes have open.
@@ -25,13 +31,86 @@ pub struct Patience {
     pub waits_for_nodes: bool,
 }
 
+/// Folder that this process has locked.
+#[derive(Debug)]
+pub(super) struct LockedFolder {
+    lock_file: Mutex<Marked<File>>,
+    pub folder: Folder,
+    /// Error of each operation, once the folder is lost.
+    loss: Arc<OnceLock<DiskError>>,
+}
+
+impl LockedFolder {
+    pub fn lock_file(&self) -> MutexGuard<'_, Marked<File>> {
+        self.lock_file.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Fails if the folder is lost. Returns false if only its lock file is missing.
+    pub fn check(&self) -> Result<bool, DiskError> {
+        if let Some(loss) = self.loss.get() {
+            return Err(loss.clone());
+        }
+        let path = self.folder.path.join(LOCK_FILE);
+        match look_up(&path, &self.lock_file()) {
+            Found::Same => Ok(true),
+            _ if !self.folder.is_in_place() => Err(self.lose(&self.folder.path)),
+            Found::Nothing => Ok(false),
+            Found::Other => Err(self.lose(&path)),
+        }
+    }
+
+    /// Gives up the folder, because a path no longer leads to what this process has open.
+    pub fn lose(&self, path: &Path) -> DiskError {
+        self.loss.get_or_init(|| loss_error(path)).clone()
+    }
+}
+
+pub(crate) fn loss_error(path: &Path) -> DiskError {
+    let what = format!("{} was removed, moved or replaced while in use", path.display());
+    DiskError::new(DiskErrorKind::Failed, what)
+}
+
 /// Reference to the lock of an open folder. It does not keep the folder locked.
 #[derive(Clone, Debug)]
-pub struct FolderLock(Weak<Marked<File>>);
+pub struct FolderLock {
+    locked: Weak<LockedFolder>,
+    #[cfg_attr(not(all(feature = "node", feature = "store")), allow(dead_code))]
+    loss: Arc<OnceLock<DiskError>>,
+}
+
+#[cfg(all(feature = "node", feature = "store"))]
+impl FolderLock {
+    /// Returns how the folder was lost, if a check has noticed that.
+    pub(crate) fn loss(&self) -> Option<&DiskError> {
+        self.loss.get()
+    }
+
+    /// Fails if the folder is lost. Returns false if only its lock file is missing.
+    pub(crate) fn check(&self) -> Result<bool, DiskError> {
+        self.locked.upgrade().map_or(Ok(true), |locked| locked.check())
+    }
+
+    /// Creates the lock file again if it is missing. If all files are missing, the folder is lost.
+    pub(crate) fn restore_file(&self) -> std::io::Result<()> {
+        let Some(locked) = self.locked.upgrade().filter(|it| it.check() == Ok(false)) else {
+            return Ok(());
+        };
+        if super::is_unused(&locked.folder.path) {
+            return Err(std::io::Error::other(locked.lose(&locked.folder.path)));
+        }
+        let mut file = locked.lock_file();
+        let new = Marked::open(|| locked.folder.file(LOCK_FILE, Opening::New))?;
+        // If an older release is faster, the next check finds that the folder is lost.
+        new.try_lock()?;
+        crate::private_files::copy_owner_and_mode(&file, &new);
+        let old = std::mem::replace(&mut *file, new);
+        writeln!(&**file, "{}", read_holder(&old))
+    }
+}
 
 impl FolderLock {
-    pub(super) fn new(file: &Arc<Marked<File>>) -> Self {
-        Self(Arc::downgrade(file))
+    pub(super) fn new(locked: &Arc<LockedFolder>) -> Self {
+        Self { locked: Arc::downgrade(locked), loss: Arc::clone(&locked.loss) }
     }
 
     /// Records in the lock file that this process runs a node and will keep the folder open.
@@ -39,8 +118,8 @@ impl FolderLock {
     /// # Errors
     /// If the lock file cannot be written.
     pub fn announce_node(&self) -> std::io::Result<()> {
-        match self.0.upgrade() {
-            Some(file) => write_holder(&file, RUNS_A_NODE),
+        match self.locked.upgrade() {
+            Some(locked) => write_holder(&locked.lock_file(), RUNS_A_NODE),
             None => Ok(()),
         }
     }
@@ -58,26 +137,26 @@ pub(crate) fn was_last_held_by_node(folder: &Path) -> bool {
     File::open(folder.join(LOCK_FILE)).is_ok_and(|file| read_holder(&file).ends_with(RUNS_A_NODE))
 }
 
-/// Locks a folder and records this process in the lock file. Waits no longer once `gives_up` is true.
-pub(super) fn acquire(
-    folder: &Path,
-    patience: &Patience,
-    gives_up: &dyn Fn() -> bool,
-) -> Result<Marked<File>, DiskError> {
-    let path = folder.join(LOCK_FILE);
-    let failed = |error| disk_error("locking", &path, &error);
-    let mut options = file_options();
-    options.read(true).write(true).create(true).truncate(false);
-    let file = Marked::open(|| options.open(&path)).map_err(failed)?;
-    wait_for_lock(&path, &file, patience, gives_up)?;
-    write_holder(&file, "").map_err(failed)?;
-    Ok(file)
+/// Locks a folder and records this process in the lock file. Returns None if the folder is in use.
+fn try_acquire(path: &Path) -> std::io::Result<Option<LockedFolder>> {
+    // The folder comes first, so that a waiting process does not replace a removed lock file.
+    let folder = Folder::open(path)?;
+    if !folder.try_lock() {
+        return Ok(None);
+    }
+    let file = Marked::open(|| folder.file(LOCK_FILE, Opening::ExistingOrNew))?;
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => return Ok(None),
+        result => result?,
+    }
+    write_holder(&file, "")?;
+    Ok(Some(LockedFolder { lock_file: Mutex::new(file), folder, loss: Arc::default() }))
 }
 
 /// Returns true if a process has the folder open for writing.
 #[must_use]
 pub fn is_locked(folder: &Path) -> bool {
-    is_file_locked(&folder.join(LOCK_FILE))
+    is_file_locked(folder) || is_file_locked(&folder.join(LOCK_FILE))
 }
 
 /// Returns true if a process has an exclusive lock on a file.
@@ -88,25 +167,23 @@ pub(crate) fn is_file_locked(path: &Path) -> bool {
     file.is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
-/// Locks `file`. Waits for other processes to release it, as long as `patience` allows.
-fn wait_for_lock(
-    path: &Path,
-    file: &File,
+/// Locks a folder. Waits for other processes as long as `patience` allows, or until `gives_up`.
+pub(super) fn acquire(
+    folder: &Path,
     patience: &Patience,
     gives_up: &dyn Fn() -> bool,
-) -> Result<(), DiskError> {
+) -> Result<LockedFolder, DiskError> {
+    let path = folder.join(LOCK_FILE);
     let started = Instant::now();
     let mut holder = String::new();
     let mut holder_since = started;
     loop {
-        match file.try_lock() {
-            Ok(()) => return Ok(()),
-            Err(TryLockError::Error(error)) => return Err(disk_error("locking", path, &error)),
-            Err(TryLockError::WouldBlock) => {}
+        if let Some(locked) = try_acquire(folder).map_err(|it| disk_error("locking", &path, &it))? {
+            return Ok(locked);
         }
 
         // Each new lock holder gets the full waiting time.
-        let current_holder = read_holder(file);
+        let current_holder = File::open(&path).map_or(UNKNOWN_HOLDER.into(), |it| read_holder(&it));
         if current_holder != holder {
             holder = current_holder;
             holder_since = Instant::now();
@@ -140,7 +217,7 @@ fn read_holder(mut file: &File) -> String {
     let read = file.rewind().and_then(|()| file.take(HOLDER_BYTES_MAX).read_to_string(&mut text));
     match (read, text.lines().next()) {
         (Ok(_), Some(line)) => line.to_owned(),
-        _ => "another process".to_owned(),
+        _ => UNKNOWN_HOLDER.to_owned(),
     }
 }
 
@@ -148,6 +225,7 @@ fn read_holder(mut file: &File) -> String {
 pub(super) const LOCK_FILE: &str = "lock";
 /// Addition to the lock file's line if the process runs a node.
 const RUNS_A_NODE: &str = ", which runs a node";
+const UNKNOWN_HOLDER: &str = "another process";
 /// Number of successive holders for which a process waits at most.
 const HOLDERS_MAX: u32 = 12;
 /// Time between two attempts to take the lock.

@@ -7,10 +7,13 @@
 //! A writer locks the folder while it is open ([`FolderLock`]). Readers copy the files into memory
 //! ([`FolderCopy`]).
 //!
-//! Invariant: file names contain no path, so all files are in the folder.
+//! Invariants:
+//! 1. File names contain no path, and each change goes to the folder that the writer has locked.
+//! 2. A sync succeeds only if the folder's path still leads to the synced data afterwards.
 
 mod copy;
 mod file;
+mod folder;
 mod lock;
 mod removal;
 
@@ -23,34 +26,28 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::fork::Marked;
-use crate::private_files::{copy_owner_and_mode, file_options, folder_builder};
+use crate::private_files::{copy_owner_and_mode, folder_builder};
 use crate::storage::{Disk, DiskError, DiskErrorKind, SharedDisk};
 
 pub use copy::{FolderCopy, LogEnd, read_folder};
 use file::DataFile;
-use lock::LOCK_FILE;
-pub use lock::{FolderLock, Patience, is_held_by_node, is_locked};
 #[cfg(all(feature = "node", feature = "store"))]
-pub(crate) use lock::{is_file_locked, was_last_held_by_node};
+pub(crate) use folder::Folder;
+use folder::{Found, Opening, look_up};
+pub use lock::{FolderLock, Patience, is_held_by_node, is_locked};
+use lock::{LOCK_FILE, LockedFolder};
+#[cfg(all(feature = "node", feature = "store"))]
+pub(crate) use lock::{is_file_locked, loss_error, was_last_held_by_node};
 
 /// Folder of real files, open for writing.
 #[derive(Debug)]
 pub struct FsDisk {
-    folder: PathBuf,
     /// Open files, by name.
     files: BTreeMap<String, DataFile>,
     /// Scratch space for writes.
     buffer: Vec<u8>,
-    /// Lock file. The lock ends when all handles on the folder are closed.
-    lock: Arc<Marked<File>>,
-}
-
-/// Behavior when a file to open does not exist.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum IfMissing {
-    Create,
-    Fail,
+    /// The lock ends when all handles on the folder are closed.
+    locked: Arc<LockedFolder>,
 }
 
 impl FsDisk {
@@ -78,40 +75,38 @@ impl FsDisk {
         gives_up: &dyn Fn() -> bool,
     ) -> Result<Self, DiskError> {
         create_folder(folder)?;
-        let lock = lock::acquire(folder, patience, gives_up)?;
-        Ok(Self {
-            folder: folder.to_owned(),
-            files: BTreeMap::new(),
-            buffer: Vec::new(),
-            lock: Arc::new(lock),
-        })
+        let locked = lock::acquire(folder, patience, gives_up)?;
+        Ok(Self { files: BTreeMap::new(), buffer: Vec::new(), locked: Arc::new(locked) })
     }
 
     /// Returns the lock of the folder.
     #[must_use]
     pub fn lock(&self) -> FolderLock {
-        FolderLock::new(&self.lock)
+        FolderLock::new(&self.locked)
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    /// Returns the path of a file, unless the folder is lost.
+    fn path(&self, name: &str) -> Result<PathBuf, DiskError> {
         let is_plain_name =
             !name.is_empty() && !name.contains(['/', '\\', ':']) && !name.starts_with('.');
         assert!(is_plain_name && name != LOCK_FILE, "invalid name for a data file: {name:?}");
-        self.folder.join(name)
+        self.locked.check().map(|_| self.locked.folder.path.join(name))
     }
 
     /// Returns the cached handle of a file, and opens the file on first use.
-    fn open_file(&mut self, name: &str, if_missing: IfMissing) -> std::io::Result<&mut DataFile> {
+    fn open_file(&mut self, name: &str, may_create: bool) -> std::io::Result<&mut DataFile> {
         if !self.files.contains_key(name) {
-            let path = self.path(name);
-            let may_create = if_missing == IfMissing::Create;
-            let is_new = may_create && !path.exists();
-            let file = file_options().read(true).write(true).create(may_create).open(&path)?;
-            // A new file gets the owner and permissions of the folder's lock file.
-            if is_new {
-                copy_owner_and_mode(&self.lock, &file);
-            }
-            self.files.insert(name.to_owned(), DataFile::new(file, &path));
+            let folder = &self.locked.folder;
+            let file = match folder.file(name, Opening::Existing) {
+                Err(error) if may_create && error.kind() == ErrorKind::NotFound => {
+                    let file = folder.file(name, Opening::New)?;
+                    copy_owner_and_mode(&self.locked.lock_file(), &file);
+                    file
+                }
+                file => file?,
+            };
+            let direct = folder.file(name, Opening::Direct).ok();
+            self.files.insert(name.to_owned(), DataFile::new(file, direct));
         }
         Ok(self.files.get_mut(name).expect("the file is open"))
     }
@@ -119,60 +114,64 @@ impl FsDisk {
 
 impl Disk for FsDisk {
     fn location(&self) -> Option<String> {
-        Some(self.folder.display().to_string())
+        Some(self.locked.folder.path.display().to_string())
     }
 
     fn names(&self) -> Result<Vec<String>, DiskError> {
-        let mut names = sorted_names(&self.folder)?;
+        self.locked.check()?;
+        let mut names = sorted_names(&self.locked.folder.path)?;
         names.retain(|name| name != LOCK_FILE);
         Ok(names)
     }
 
     fn read(&self, name: &str) -> Result<Bytes, DiskError> {
-        let path = self.path(name);
+        let path = self.path(name)?;
         fs::read(&path).map(Bytes::from).map_err(|error| disk_error("reading", &path, &error))
     }
 
     fn write(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        let path = self.path(name)?;
         let mut buffer = std::mem::take(&mut self.buffer);
-        let file = self.open_file(name, IfMissing::Create);
+        let file = self.open_file(name, true);
         let written = file.and_then(|file| file.write(offset, bytes, &mut buffer));
         self.buffer = buffer;
-        written.map_err(|error| disk_error("writing", &self.path(name), &error))
+        written.map_err(|error| disk_error("writing", &path, &error))
     }
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
-        let synced = self.open_file(name, IfMissing::Fail).and_then(DataFile::sync);
-        synced.map_err(|error| disk_error("syncing", &self.path(name), &error))
+        let synced = self.open_file(name, false).and_then(DataFile::sync);
+        let path = self.path(name)?;
+        synced.map_err(|error| disk_error("syncing", &path, &error))?;
+        match look_up(&path, &self.files[name].file) {
+            Found::Same => Ok(()),
+            Found::Other | Found::Nothing => Err(self.locked.lose(&path)),
+        }
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
-        let path = self.path(from);
+        let (path, _) = (self.path(from)?, self.path(to)?);
         self.files.remove(from);
         self.files.remove(to);
-        fs::rename(&path, self.path(to)).map_err(|error| disk_error("renaming", &path, &error))
+        self.locked.folder.rename(from, to).map_err(|error| disk_error("renaming", &path, &error))
     }
 
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
-        let path = self.path(name);
+        let path = self.path(name)?;
         self.files.remove(name);
-        let removed = removal::remove(&self.folder, &path);
+        let removed = removal::remove(&self.locked.folder, name);
         removed.map(drop).map_err(|error| disk_error("removing", &path, &error))
     }
 
     fn sync_names(&mut self) -> Result<(), DiskError> {
-        sync_folder(&self.folder)
+        let synced = self.locked.folder.sync();
+        self.locked.check()?;
+        synced.map_err(|error| disk_error("syncing the names of", &self.locked.folder.path, &error))
     }
 }
 
 impl SharedDisk for FsDisk {
     fn beside(&self) -> Self {
-        Self {
-            folder: self.folder.clone(),
-            files: BTreeMap::new(),
-            buffer: Vec::new(),
-            lock: Arc::clone(&self.lock),
-        }
+        Self { files: BTreeMap::new(), buffer: Vec::new(), locked: Arc::clone(&self.locked) }
     }
 }
 
@@ -196,6 +195,14 @@ pub fn is_unused(folder: &Path) -> bool {
         }
         Err(error) => error.kind() == ErrorKind::NotFound,
     }
+}
+
+/// Returns true if a folder has a snapshot, as it does from the end of its node's first start.
+#[cfg(all(feature = "node", feature = "store"))]
+pub(crate) fn has_snapshot(folder: &Path) -> bool {
+    use crate::storage::FileRole;
+    let names = sorted_names(folder).unwrap_or_default();
+    names.iter().any(|name| matches!(FileRole::from_name(name), FileRole::Snapshot(_)))
 }
 
 /// Returns the error that prevents this process from writing to a folder, or None if it may write

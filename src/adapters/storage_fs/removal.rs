@@ -7,22 +7,27 @@
 
 use std::fs::{self, File, Metadata};
 use std::io;
-use std::path::Path;
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
+
+use super::folder::{Folder, Opening};
 
 const LARGE_FILE_BYTES: u64 = 32 << 20;
 /// Bytes that are freed in one step.
 const STEP_BYTES: u64 = 4 << 20;
 
 /// Removes a file of a folder. Returns the thread that frees its space, if that is not yet free.
-pub(super) fn remove(folder: &Path, path: &Path) -> io::Result<Option<JoinHandle<io::Result<()>>>> {
+pub(super) fn remove(
+    folder: &Folder,
+    name: &str,
+) -> io::Result<Option<JoinHandle<io::Result<()>>>> {
     // A temporary file may have filled the disk, so the next write needs its space.
-    let may_wait = cfg!(unix) && path.extension().is_none_or(|it| it != "new");
-    let is_large = fs::metadata(path).is_ok_and(|it| it.len() >= LARGE_FILE_BYTES);
-    let open = || Some((File::open(folder).ok()?, File::options().write(true).open(path).ok()?));
+    let may_wait = cfg!(unix) && !name.ends_with(".new");
+    let is_large =
+        fs::metadata(folder.path.join(name)).is_ok_and(|it| it.len() >= LARGE_FILE_BYTES);
+    let open = || Some((folder.reopen().ok()?, folder.file(name, Opening::Existing).ok()?));
     let handles = if may_wait && is_large { open() } else { None };
-    fs::remove_file(path)?;
+    folder.remove(name)?;
     // After any failure the file is closed, which frees it at once.
     Ok(handles.and_then(|(folder, file)| {
         thread::Builder::new().spawn(move || free_in_steps(&folder, &file)).ok()
@@ -59,6 +64,8 @@ fn has_name(metadata: &Metadata) -> bool {
 #[cfg(test)]
 #[cfg(unix)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
 
     const LENGTH: u64 = LARGE_FILE_BYTES + 1;
@@ -70,7 +77,7 @@ mod tests {
         let file = File::create(&path).unwrap();
         file.set_len(LENGTH).unwrap();
         prepare(&path);
-        let thread = remove(folder.path(), &path).unwrap();
+        let thread = remove(&Folder::open(folder.path()).unwrap(), name).unwrap();
         assert!(!path.exists());
         thread?.join().unwrap().unwrap();
         Some(file.metadata().unwrap().len())

@@ -22,7 +22,7 @@ use super::{Damage, SnapshotMeta, StorageError};
 use crate::codec::{DecodeError, Reader, Writer};
 
 /// Name of the identity file, which holds the Raft member's id and cluster.
-pub(super) const IDENTITY: &str = "identity";
+pub(crate) const IDENTITY: &str = "identity";
 
 /// Temporary name of the identity file while it is being written.
 pub(super) const IDENTITY_TEMP: &str = "identity.new";

@@ -46,6 +46,8 @@ mod wal;
 use bytes::Bytes;
 
 pub use batch::{Batch, HardState, StoredEntry};
+#[cfg(feature = "fs")]
+pub(crate) use blob::IDENTITY;
 pub use blob::SnapshotSink;
 pub use disk::{Disk, DiskError, DiskErrorKind, SECTOR_BYTES, SharedDisk};
 pub use error::{Damage, StorageError};
@@ -95,6 +97,19 @@ pub struct Recovered {
     pub snapshot: Option<(SnapshotMeta, Bytes)>,
     /// Log entries after the snapshot, without gaps. Without a snapshot, they start at index 1.
     pub entries: Vec<StoredEntry>,
+}
+
+impl Recovered {
+    /// Fails if the folder has data, but no identity.
+    ///
+    /// A node saves its identity before any data, so a crash of the node can't cause that.
+    #[cfg(feature = "gossip")]
+    pub(crate) fn check_identity(&self) -> Result<(), StorageError> {
+        if self.identity.is_none() && *self != Self::default() {
+            return Err(StorageError::Missing { file: blob::IDENTITY.to_owned() });
+        }
+        Ok(())
+    }
 }
 
 /// Durable storage of one Raft member: its identity, its snapshots and its log.

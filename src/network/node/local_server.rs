@@ -10,6 +10,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
 use super::client_connections::serve;
+use super::driver_inbox::Input;
 use super::handle::NodeHandle;
 use super::listen::{ACCEPT_PAUSE, HANDSHAKE_TIMEOUT};
 use super::owned_task::OwnedTask;
@@ -40,6 +41,8 @@ impl LocalServer {
                 biased;
                 () = accept(&listener, &node, &greeting, receiver.clone(), &mut connections) => {}
                 _ = receiver.wait_for(|is_closing| *is_closing) => {}
+                // The socket of a failed node would keep other processes from starting a new one.
+                () = node.closed() => {}
             }
             drop((listener, receiver));
             // The connections end with this task.
@@ -53,6 +56,18 @@ impl LocalServer {
         self.is_closing.send_replace(true);
         _ = timeout(GOODBYE_TIMEOUT, self.is_closing.closed()).await;
         self.task.abort();
+    }
+}
+
+impl NodeHandle {
+    /// Waits until the node takes no more requests. Unlike `stopped`, it does not wake at each write.
+    pub(crate) async fn closed(&self) {
+        self.inbox.closed().await;
+    }
+
+    /// Stops the node as after a failure of its disks.
+    pub(crate) async fn fail(&self, why: String) {
+        _ = self.inbox.send(Input::ReplicasFailed(why)).await;
     }
 }
 

@@ -203,6 +203,14 @@ impl WeakNode {
         Self(Arc::downgrade(node))
     }
 
+    /// Fails if the node is open, and has lost its folders.
+    pub(super) fn check_folders(&self) -> Result<()> {
+        self.0
+            .upgrade()
+            .and_then(|lazy| lazy.node.get().map(OpenNode::check_folders))
+            .unwrap_or(Ok(()))
+    }
+
     /// Returns the node, or `CANCELED` if the engine was dropped.
     pub(super) fn upgrade(&self) -> Result<Arc<LazyNode>> {
         self.0.upgrade().ok_or_else(store_closed)

@@ -19,7 +19,7 @@ use crate::config::{CrdtStoreOptions, RaftStoreOptions};
 use crate::entry::{
     Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes, Version,
 };
-use crate::error::Result;
+use crate::error::{Outcome, Result};
 use crate::keyspace::Keyspace;
 use crate::kv::{SessionId, SessionStamp};
 use crate::node::SavedMachine;
@@ -70,6 +70,7 @@ impl LazyStore {
     pub(super) async fn check_saved_data_is_readable(&self) -> Result<()> {
         let lazy_node = self.node.upgrade()?;
         lazy_node.folders().check_no_data_is_left_behind()?;
+        lazy_node.folders().check_identity()?;
 
         // A running node has already loaded its data.
         let is_running = lazy_node.get_if_running().await?.is_some();
@@ -90,6 +91,7 @@ impl LazyStore {
 
     /// Chooses where to read from. Starts the node only if the files on disk may lack entries.
     async fn read_source(&self) -> Result<ReadSource<'_>> {
+        self.node.check_folders()?;
         match self.live_store.get() {
             Some(store) => Ok(ReadSource::Live(store)),
             // The future of this rare case is large. Without the box, every read would copy it.
@@ -105,6 +107,7 @@ impl LazyStore {
         }
 
         if !lazy_node.has_data() {
+            lazy_node.folders().check_identity()?;
             return Ok(ReadSource::Empty);
         }
         match &self.kind {
@@ -161,6 +164,7 @@ impl LazyStore {
 
     /// Starts the node if necessary, and returns the store that sends requests to it.
     async fn open_live_store(&self) -> Result<&Arc<dyn Store>> {
+        self.node.check_folders()?;
         if let Some(store) = self.live_store.get() {
             return Ok(store);
         }
@@ -239,7 +243,10 @@ impl Store for LazyStore {
             return self.open_live_store().await?.watch(query, rights).await;
         };
         let cursor = match self.read_source().await? {
-            ReadSource::Live(store) => return store.watch(query, rights).await,
+            ReadSource::Live(store) => {
+                let watch = PollingWatch::new(&self.node, keyspace, query, rights, None);
+                return Ok(Watch::new(watch.on_node(store.watch(query, rights).await?)));
+            }
             ReadSource::Disk(SavedStore::Raft(machine, _)) => {
                 Some(WatchCursor::new(&machine, keyspace, query, rights)?)
             }
@@ -251,6 +258,8 @@ impl Store for LazyStore {
     }
 
     async fn resolve(&self, operation: &str, rights: &Rights) -> Result<ResolvedWrite> {
+        // The outcome of this error is that of the write in question.
+        self.node.check_folders().map_err(|error| error.with_outcome(Outcome::Unknown))?;
         self.open_live_store().await?.resolve(operation, rights).await
     }
 

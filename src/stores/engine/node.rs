@@ -15,7 +15,7 @@ use super::standby::Standby;
 use crate::client::{Client, ClientOptions};
 use crate::cluster::{ClusterAccess, ClusterSession};
 use crate::config::{ClusterOptions, RaftRole, RegistryEntry};
-use crate::error::{ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::node::ClusterNode;
 use crate::transport::local;
 
@@ -100,6 +100,17 @@ impl OpenNode {
     /// Takes the node from a client that has taken over. The client goes on using it through the socket.
     pub(super) async fn keep_node(&self) -> Option<Self> {
         self.standby.as_ref()?.keep_node().await.map(Self::direct)
+    }
+
+    /// Fails if the node's folders are known to be removed or replaced.
+    pub(super) fn check_folders(&self) -> Result<()> {
+        let loss = self.running.as_ref().and_then(RunningNode::loss);
+        let Some(loss) = loss.or_else(|| self.standby.as_ref()?.loss()) else { return Ok(()) };
+        Err(Error::unavailable(format!("the node has stopped: {}; restart the program", loss.what))
+            .with_detail("reason", "folder_lost")
+            .with_outcome(Outcome::None)
+            // A client goes on when another process starts a node.
+            .with_retryable(self.standby.is_some()))
     }
 
     /// Records in the lock files that a server holds them, so that other processes do not wait for their release.

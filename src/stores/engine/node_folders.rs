@@ -11,7 +11,7 @@ use crate::error::{Error, Result};
 use crate::fork::Marked;
 use crate::node::{Disks, storage_error};
 use crate::private_files::{file_options, folder_builder};
-use crate::storage::{DiskError, DiskErrorKind, StorageError};
+use crate::storage::{DiskError, DiskErrorKind, IDENTITY, StorageError};
 use crate::storage_fs::{self, FsDisk, Patience};
 use crate::transport::local;
 
@@ -84,6 +84,25 @@ impl<'a> NodeFolders<'a> {
         default_folder::check_no_data_is_left_behind(self.data_dir())
     }
 
+    /// Checks that the folders are new or have the node's identity. Without it, the node would start empty.
+    ///
+    /// # Errors
+    /// `INVALID` if the whole Raft folder is missing, and else `INTERNAL`.
+    pub(super) fn check_identity(&self) -> Result<()> {
+        // A node that starts meanwhile saves its identity first, so look at that last.
+        let has_data =
+            storage_fs::has_snapshot(&self.raft_dir) || storage_fs::has_snapshot(&self.crdt_dir);
+        let identity = self.raft_dir.join(IDENTITY);
+        if !has_data || identity.try_exists().unwrap_or(true) {
+            return Ok(());
+        }
+        let message = format!(
+            "the data folder is damaged: {} is missing; move the data folder away, and restore a backup or let the node join its cluster again",
+            identity.display()
+        );
+        Err(if self.have_data() { Error::internal(message) } else { Error::invalid(message) })
+    }
+
     /// Checks that this process may write to the folders, if they exist.
     ///
     /// # Errors
@@ -116,8 +135,7 @@ impl<'a> NodeFolders<'a> {
     pub(super) fn are_abandoned(&self) -> bool {
         let may_be_restarting =
             || self.belong_to_a_server() && storage_fs::was_last_held_by_node(&self.raft_dir);
-        // Removed folders stay removed.
-        !self.are_locked() && self.raft_dir.is_dir() && !self.are_claimed() && !may_be_restarting()
+        !self.are_locked() && !self.are_claimed() && !may_be_restarting()
     }
 
     /// Creates and locks the data folders. Waits a few seconds if another process holds the locks.

@@ -15,16 +15,19 @@ use super::lazy_node::{LazyNode, WeakNode, store_closed};
 use super::node::OpenNode;
 use crate::clock::{Clock as _, UnixMillis};
 use crate::entry::{Change, Shapes, Version};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::kv::StateMachine;
 use crate::node::SavedMachine;
 use crate::policy::Rights;
 use crate::raft::log_time::LeaderClock;
+use crate::storage_fs::loss_error;
 use crate::store::{
     ChangeSource, NextChange, RaftStore, RawWallClock, Store as _, Watch, WatchCursor, WatchQuery,
 };
 
+/// Time between two checks that a running node has not lost its folders.
+const FOLDER_CHECK_PERIOD: Duration = Duration::from_millis(500);
 /// Minimum pause between two polls of the node's files.
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(100);
 /// Length of the pause after a poll, as a multiple of the time that the poll took.
@@ -72,11 +75,20 @@ impl PollingWatch {
         }
     }
 
+    /// Makes the watch begin on a node that already runs.
+    pub(super) fn on_node(self, live_watch: Watch) -> Self {
+        Self { live_watch: Some(live_watch), ..self }
+    }
+
     async fn next_change(&mut self) -> Result<Change> {
         loop {
             if let Some(live_watch) = &mut self.live_watch {
-                let no_timeout = None;
-                return live_watch.next(no_timeout).await?.ok_or_else(store_closed);
+                // A client would wait forever for a node whose folders are gone.
+                self.node.check_folders()?;
+                match timeout(FOLDER_CHECK_PERIOD, live_watch.next(None)).await {
+                    Ok(change) => return change?.ok_or_else(store_closed),
+                    Err(_no_change) => continue,
+                }
             }
 
             let poll_start = Instant::now();
@@ -109,6 +121,9 @@ impl PollingWatch {
     async fn poll_disk(&mut self, node: Arc<LazyNode>) -> Result<Option<Change>> {
         let machine = match node.read_saved_machine().await? {
             SavedMachine::Whole(machine) => machine,
+            SavedMachine::Unfounded if self.cursor.is_some() => {
+                return Err(Error::unavailable(loss_error(&node.folders().raft_dir).what));
+            }
             // The node has not bootstrapped or joined a cluster yet, so there are no changes.
             SavedMachine::Unfounded => return Ok(None),
             // Other members have joined, so the files don't show what is committed. Start the node instead.

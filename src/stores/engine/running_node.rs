@@ -1,7 +1,11 @@
 //! A node that runs in this process, with its folders, its HTTP server and its socket.
 
+use std::time::Duration;
 #[cfg(feature = "http")]
-use std::time::{Duration, Instant};
+use std::time::Instant;
+
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
 use super::Purpose;
 use super::node_folders::{NodeFolders, ServerClaim};
@@ -10,10 +14,13 @@ use crate::config::{ClusterOptions, RegistryEntry};
 use crate::error::{Error, Result};
 #[cfg(feature = "http")]
 use crate::http::{HttpListener, HttpServer};
-use crate::node::{ClusterNode, LocalServer, RandomNumbers};
+use crate::node::{ClusterNode, LocalServer, NodeHandle, RandomNumbers};
+use crate::storage::DiskError;
 use crate::storage_fs::{FolderLock, FsDisk};
 use crate::transport::local;
 
+/// Time between two checks that the node still has its folders.
+const FOLDER_CHECK_PERIOD: Duration = Duration::from_millis(100);
 /// Maximum time to wait for the HTTP address to become free.
 #[cfg(feature = "http")]
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
@@ -50,6 +57,7 @@ impl RunningNode {
         let folders = NodeFolders::new(options);
         folders.check_no_data_is_left_behind()?;
         folders.check_writable()?;
+        folders.check_identity()?;
         #[cfg(feature = "http")]
         check_http_address_is_free(options, &folders).await?;
         #[cfg(not(feature = "http"))]
@@ -65,12 +73,14 @@ impl RunningNode {
         // Listen before the data is loaded, so that other processes stop waiting for the folders.
         // Not every file system has sockets. Without one, these processes go on waiting.
         let serves = purpose.serves(options) && local::address_of(&folders.socket).is_some();
-        let socket = serves.then(|| local::Listener::bind(&folders.socket));
+        let has_folders = locks.iter().all(|lock| lock.check().is_ok());
+        let socket = (serves && has_folders).then(|| local::Listener::bind(&folders.socket));
         // Bind only now: the process that held the folder locks may also have held the address.
         #[cfg(feature = "http")]
         let listener = bind_http(options).await?;
         let node = ClusterNode::open_on(disks, node_options, RandomNumbers::from_system()).await?;
         let handle = node.handle();
+        tokio::spawn(watch_folders(handle.clone(), locks.clone()));
         let serve = |socket| LocalServer::start(socket, handle.clone(), options.name.clone());
         Ok(Some(Self {
             local_server: socket.and_then(Result::ok).map(serve),
@@ -87,6 +97,11 @@ impl RunningNode {
         self.local_server.is_some()
     }
 
+    /// Returns how the node has lost a folder, if it has.
+    pub(super) fn loss(&self) -> Option<DiskError> {
+        self.locks.iter().find_map(FolderLock::loss).cloned()
+    }
+
     pub(super) fn mark_locks_as_long_lived(&self) {
         announce(&self.locks);
     }
@@ -101,6 +116,28 @@ impl RunningNode {
             http.close().await;
         }
         self.node.close().await;
+    }
+}
+
+/// Stops a node that has lost a folder, and restores its lock files. Ends with the node.
+///
+/// Each durable write makes the same check, but reads and volatile writes do not use the disk.
+async fn watch_folders(node: NodeHandle, locks: Vec<FolderLock>) {
+    let mut had_lock_files = true;
+    while timeout(FOLDER_CHECK_PERIOD, node.closed()).await.is_err() {
+        let locks = locks.clone();
+        let check = spawn_blocking(move || {
+            // A new file would make a running `rm -r` fail, so this waits for one period.
+            if !had_lock_files {
+                locks.iter().for_each(|lock| _ = lock.restore_file());
+            }
+            locks.iter().try_fold(true, |all, lock| lock.check().map(|has_file| all && has_file))
+        });
+        match check.await {
+            Ok(Ok(has_lock_files)) => had_lock_files = has_lock_files,
+            Ok(Err(loss)) => return node.fail(loss.what).await,
+            Err(_runtime_has_ended) => return,
+        }
     }
 }
 

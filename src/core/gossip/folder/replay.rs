@@ -53,7 +53,7 @@ impl FolderContents {
         Ok(Self { metadata, log })
     }
 
-    /// Reads the folder of whichever member owns it. Returns None if it has no metadata yet.
+    /// Reads the folder of whichever member owns it. Returns None if it is empty.
     ///
     /// # Errors
     /// See [`FolderContents::read`].
@@ -64,6 +64,9 @@ impl FolderContents {
 }
 
 fn decode_metadata(recovered: &Recovered) -> Result<Option<ReplicaMetadata>> {
+    recovered.check_identity().map_err(|error| {
+        Error::internal(format!("the directory of the replicas is damaged: {error}"))
+    })?;
     recovered.identity.clone().map(ReplicaMetadata::decode).transpose().map_err(|_| {
         Error::invalid(
             "cannot read the metadata of the replicas: it was written by another version",
