@@ -7,14 +7,16 @@
 use std::time::{Duration, Instant};
 
 cfg_if::cfg_if! {
-    if #[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))] {
-        /// Returns the time since the computer has started.
+    if #[cfg(unix)] {
+        /// Returns the time since the computer has started. All processes read the same clock.
         #[expect(unsafe_code, reason = "the standard library has no clock that counts sleep")]
         pub(crate) fn now() -> Duration {
             #[cfg(target_vendor = "apple")]
             let clock = libc::CLOCK_MONOTONIC_RAW;
-            #[cfg(not(target_vendor = "apple"))]
+            #[cfg(any(target_os = "linux", target_os = "android"))]
             let clock = libc::CLOCK_BOOTTIME;
+            #[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple")))]
+            let clock = libc::CLOCK_MONOTONIC;
 
             let mut time = std::mem::MaybeUninit::<libc::timespec>::uninit();
             // SAFETY: the pointer is valid, and a call that succeeds has filled in the time.

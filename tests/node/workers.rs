@@ -205,6 +205,19 @@ fn crdt_writes_do_not_fail_while_engines_close_in_turn() {
 }
 
 #[test]
+fn locks_end_with_their_folder() {
+    let site = Site::new();
+    let engines = [site.open(), site.open()];
+    let options = || LockOptions::default().ttl(Duration::from_secs(600));
+    let lock = |engine: &Plimsoll, key| engine.store("app:jobs").unwrap().lock(key, options());
+    let locks = [lock(&engines[0], "a").unwrap(), lock(&engines[1], "b").unwrap()];
+    // The watches of the locks start in the background.
+    thread::sleep(Duration::from_secs(1));
+    fs::rename(site.folder.join("data"), site.folder.join("away")).unwrap();
+    wait_until("the locks end", || locks.iter().all(|lock| !lock.is_held()));
+}
+
+#[test]
 fn engine_leaves_the_folder_to_a_node_that_restarts() {
     let site = Site::new();
     let node = site.start(&["node", "--config", "c.yaml"]);

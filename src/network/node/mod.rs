@@ -379,6 +379,7 @@ async fn open_storage<D: SharedDisk + Send + 'static>(
 
 /// Decodes the node's identity from its storage. Returns None if the node has never started.
 fn saved_identity(recovered: &Recovered) -> Result<Option<Identity>> {
+    recovered.check_identity().map_err(|error| storage_error(&error))?;
     let Some(bytes) = &recovered.identity else { return Ok(None) };
     let identity = Identity::decode(bytes.clone()).map_err(|_| {
         Error::invalid("the directory's identity can't be read: it is of another version")

@@ -74,7 +74,7 @@ impl<D: Disk> NewCluster<D> {
         epoch: u64,
     ) -> Result<Self> {
         let (storage, old_data) = open(disk)?;
-        if old_data.identity.is_some() || old_data.snapshot.is_some() {
+        if old_data != Recovered::default() {
             return Err(Error::invalid("the data directory is not empty; restore into a new one"));
         }
         let recovery =
@@ -85,6 +85,7 @@ impl<D: Disk> NewCluster<D> {
 
     pub fn from_member(disk: D, cluster: ClusterId, epoch: u64) -> Result<Self> {
         let (storage, old_data) = open(disk)?;
+        old_data.check_identity().map_err(|error| storage_error(&error))?;
         let Some(Ok(identity)) = old_data.identity.clone().map(Identity::decode) else {
             return Err(Error::invalid("the data directory does not belong to a cluster"));
         };

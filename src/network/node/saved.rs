@@ -32,7 +32,6 @@ pub enum SavedMachine {
 pub fn read_machine(disk: impl Disk) -> Result<SavedMachine> {
     let opened = Storage::open(disk, StorageOptions::default());
     let (_storage, recovered) = opened.map_err(|error| storage_error(&error))?;
-    recovered.check_identity().map_err(|error| storage_error(&error))?;
 
     // A node has no state machine until it has founded or joined a cluster.
     let identity = saved_identity(&recovered)?;

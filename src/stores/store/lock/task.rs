@@ -146,7 +146,11 @@ impl Task {
         let query = WatchQuery { prefix: key.as_str().into(), after: None };
         let hint = |hint| self.shared.update(|state, _| state.holder.hint(hint));
         loop {
-            if let Ok(mut watch) = self.store.watch(&query).await {
+            let watch = self.store.watch(&query).await;
+            if watch.as_ref().is_err_and(has_lost_folder) {
+                hint(Hint::MayBeGone);
+            }
+            if let Ok(mut watch) = watch {
                 // The read after this hint covers the time before the watch.
                 hint(Hint::MayBeGone);
                 while let Ok(Some(change)) = watch.next(None).await {
@@ -166,11 +170,17 @@ impl Task {
     }
 }
 
+/// Returns true if the entry has gone with the data folder. Another process can start a new one.
+fn has_lost_folder(error: &Error) -> bool {
+    error.detail("reason").and_then(Value::as_str) == Some("folder_lost")
+}
+
 fn answer_for_error(request: Request, error: &Error) -> Answer {
     use ErrorKind::{AlreadyExists, Conflict, NotFound};
     let reason = error.detail("reason").and_then(Value::as_str);
     let is_unknown = error.outcome() == Some(Outcome::Unknown);
     match request {
+        Request::Read if has_lost_folder(error) => Answer::Absent,
         Request::Read if error.retryable() => Answer::Failed,
         Request::Read => Answer::Refused,
         _ if matches!(error.kind(), AlreadyExists | Conflict | NotFound) => Answer::Rejected,
