@@ -42,7 +42,21 @@ fi
 # `install` replaces a file, so a program that has the old library open keeps running.
 install -m 755 "$built/libplimsoll_c.$suffix" "$lib/$shared"
 ln -sf "$shared" "$lib/libplimsoll.$suffix"
-install -m 644 "$built/libplimsoll_c.a" "$lib/libplimsoll.a"
+archive=$built/libplimsoll_c.a
+# The engine changes how its SQLite locks files (core/src/sqlite_locks.c), so that copy gets names of its own.
+# An unchanged copy stays in the archive, for programs that take their SQLite from there.
+if [ "$(uname)" = Linux ] && member=$("${AR:-ar}" t "$archive" | grep 'sqlite3\.o$'); then
+    work=$(mktemp -d)
+    trap 'rm -rf "$work"' EXIT
+    "${AR:-ar}" p "$archive" "$member" >"$work/sqlite3.o"
+    "${NM:-nm}" -gP --defined-only "$work/sqlite3.o" >"$work/symbols"
+    awk '/^sqlite3/ { print $1, "plimsoll_" $1 }' "$work/symbols" >"$work/names"
+    # Binutils can't index an object with the bitcode of a newer LLVM, which only rustc would use.
+    "${OBJCOPY:-objcopy}" --redefine-syms "$work/names" -R .llvmbc -R .llvmcmd "$archive" "$work/libplimsoll.a"
+    archive=$work/libplimsoll.a
+    "${AR:-ar}" qs "$archive" "$work/sqlite3.o"
+fi
+install -m 644 "$archive" "$lib/libplimsoll.a"
 install -m 644 "$here/include/plimsoll.h" "$include/plimsoll.h"
 
 describe() {

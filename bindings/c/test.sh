@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests the C library as it is installed. Needs `cargo build` in bindings/, cc, c++, pkg-config, valgrind and Python.
+# Tests the C library as it is installed. Needs `cargo build` in bindings/, cc, c++, pkg-config, valgrind, SQLite and Python.
 set -euo pipefail
 target=$(realpath "${CARGO_TARGET_DIR:-$(dirname "$0")/../target}")
 here=$(realpath "$(dirname "$0")")
@@ -32,10 +32,23 @@ c++ -std=c++11 "${strict[@]}" "$here/tests/header.cpp" "${shared[@]}" -o header
 cc -std=c99 "${strict[@]}" "$here/example.c" "${shared[@]}" -o example
 cc -std=c99 "${strict[@]}" -pthread "$here/tests/api.c" "${shared[@]}" -o api
 cc -std=c99 "${strict[@]}" "$here/tests/driver.c" "${shared[@]}" -o driver
+cc -std=c99 "${strict[@]}" "$here/tests/sqlite.c" -lsqlite3 "${shared[@]}" -o sqlite-shared
+cc -std=c99 "${strict[@]}" "$here/tests/sqlite.c" -lsqlite3 "${static[@]}" -o sqlite-static
+cc -std=c99 "${strict[@]}" "$here/tests/sqlite.c" "${static[@]}" -o sqlite-of-archive
+# With Cargo's archive, the host and the engine have one SQLite.
+cc -std=c99 "${strict[@]}" "$here/tests/sqlite.c" -Iprefix/include "$target/debug/libplimsoll_c.a" -pthread -ldl -lm -o sqlite-one
 
 run() { (cd "$(mktemp -d -p "$work")" && "$@"); }
-run "$work/first" | diff <(block text) -
-run "$work/first-static" | diff <(block text) -
+# The second run finds the data of the first.
+./first | diff <(block text) -
+./first-static | diff <(block text) -
+for program in "$work"/sqlite-*; do
+    for mode in wal delete; do
+        for start in early late; do
+            run "$program" $mode $start || { echo "failed: $program $mode $start" >&2 && exit 1; }
+        done
+    done
+done
 run "$work/header"
 run "$work/api"
 run "${memcheck[@]}" "$work/example"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests the Go package. Needs `cargo build` in bindings/, Go, cc, pkg-config and Python.
+# Tests the Go package. Needs `cargo build` in bindings/, Go, cc, pkg-config, SQLite and Python.
 #
 # It leaves the conformance driver in the target folder as go/driver, for clusters of several languages.
 set -euo pipefail
@@ -27,6 +27,10 @@ grep -q '^--- PASS: Test' "$work/log"
 grep -q '^--- PASS: Example' "$work/log"
 go build -o "$target/go/driver" ./internal/driver
 python3 -B ../conformance/run.py "$target/go/driver"
+for tags in "" plimsoll_static; do
+    go build -tags "$tags" -o "$work/sqlite" ./internal/sqlite
+    (cd "$(mktemp -d -p "$work")" && ../sqlite)
+done
 
 cd "$work"
 block sh 2 | clone=$here/../.. bash -e | diff <(block text 1) -

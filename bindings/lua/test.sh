@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the module for Lua 5.4 and LuaJIT, and tests it in both. Needs both interpreters, LuaRocks with the headers of
-# Lua 5.1 and 5.4, luacheck, and Python. The builds share most dependencies with `cargo build` in bindings/.
+# Lua 5.1 and 5.4, luacheck, SQLite and Python. The builds share most dependencies with `cargo build` in bindings/.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
@@ -18,7 +18,7 @@ install() {
     RUSTC_WORKSPACE_WRAPPER=clippy-driver luarocks --lua-version "$1" --tree "$work/$1" make 2>&1 | tee "$work/log"
     if grep -q '^warning' "$work/log"; then return 1; fi
     cc -shared -fPIC -Wall -Werror -I"$(luarocks --lua-version "$1" config variables.LUA_INCDIR)" tests/system.c \
-        -o "$work/$1/lib/lua/$1/system.so"
+        -lsqlite3 -o "$work/$1/lib/lua/$1/system.so"
 }
 
 check() (

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks the source, packs the debug build, installs it in an empty folder, and tests it there.
 #
-# It needs `cargo build` in `bindings/`, and the command line in the variable PLIMSOLL.
+# It needs `cargo build` in `bindings/`, make, c++, Node's headers, and the command line in the variable PLIMSOLL.
 set -euo pipefail
 source=$(cd "$(dirname "$0")" && pwd)
 target=$(cd "${CARGO_TARGET_DIR:-$source/../target}" && pwd)
@@ -13,7 +13,11 @@ tools=$target/node
 if ! cmp -s "$source/package-lock.json" "$tools/installed.json"; then
     mkdir -p "$tools"
     cp "$source"/package{,-lock}.json "$tools"
-    (cd "$tools" && npm ci --ignore-scripts && cp package-lock.json installed.json)
+    (cd "$tools" && npm ci --ignore-scripts)
+    # Its binaries and Node's headers are in no registry, so this compiles it with the installed headers, without optimization.
+    (cd "$tools" && CFLAGS=-O0 CXXFLAGS=-O0 JOBS=2 npm_config_build_from_source=true \
+        npm_config_nodedir=$(node -p 'path.join(process.execPath, "../..")') npm rebuild better-sqlite3)
+    cp "$tools/package-lock.json" "$tools/installed.json"
 fi
 
 work=$(mktemp -d)
@@ -34,6 +38,7 @@ npm pack --ignore-scripts --pack-destination "$work" >/dev/null
 cd "$work/project"
 echo '{}' >package.json
 npm install --offline "$work"/plimsoll-kv-*.tgz
+ln -s "$tools/node_modules/better-sqlite3" node_modules
 cp -r "$source/test" .
 "$tools/node_modules/.bin/tsc" --strict --target es2022 --module node16 test/types.mts
 

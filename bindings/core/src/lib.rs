@@ -17,6 +17,13 @@ use tokio::runtime::Handle;
 pub use signals::block_signals;
 pub use watch::SharedWatch;
 
+// SAFETY: `sqlite_locks.c` defines this function, which any thread may call at any time.
+#[cfg(sqlite_locks)]
+#[expect(unsafe_code)]
+unsafe extern "C" {
+    safe fn plimsoll_separate_sqlite_locks();
+}
+
 /// Engine that runs on its own thread. Clones share it, and the thread ends with the last clone.
 pub type Engine = Owned<Plimsoll>;
 
@@ -40,6 +47,8 @@ pub fn load_config(path: Option<&Path>) -> Result<Config> {
 /// # Errors
 /// As [`blocking::Plimsoll::open`].
 pub fn open(config: Config) -> Result<Engine> {
+    #[cfg(sqlite_locks)]
+    plimsoll_separate_sqlite_locks();
     let engine = blocking::Plimsoll::open(config)?;
     let runtime = engine.wait(async { Handle::current() });
     let object = engine.engine().clone();

@@ -1,8 +1,9 @@
-/* What the tests need and Lua lacks: processes, signals, a second state, and a clock that stands still. */
+/* What the tests need and Lua lacks: processes, signals, a second state, SQLite, and a clock that stands still. */
 #define _GNU_SOURCE
 #include <lauxlib.h>
 #include <lualib.h>
 #include <signal.h>
+#include <sqlite3.h>
 #include <stdatomic.h>
 #include <stdio.h>
 #include <sys/syscall.h>
@@ -61,10 +62,21 @@ static int run_and_close(lua_State *lua) {
     return 0;
 }
 
+/* Runs a statement on a file with the system's SQLite, and returns the number of changed rows. */
+static int sql(lua_State *lua) {
+    sqlite3 *database;
+    if (sqlite3_open(luaL_checkstring(lua, 1), &database) || sqlite3_exec(database, luaL_checkstring(lua, 2), NULL, NULL, NULL)) {
+        return luaL_error(lua, "%s", sqlite3_errmsg(database));
+    }
+    lua_pushinteger(lua, sqlite3_changes(database));
+    sqlite3_close(database);
+    return 1;
+}
+
 int luaopen_system(lua_State *lua) {
     const luaL_Reg functions[] = {
         {"set_clock", set_clock},           {"fork", fork_process}, {"wait_for", wait_for}, {"interrupt_after", interrupt_after},
-        {"run_and_close", run_and_close},
+        {"run_and_close", run_and_close},   {"sql", sql},
     };
     lua_newtable(lua);
     for (size_t i = 0; i < sizeof functions / sizeof *functions; i++) {

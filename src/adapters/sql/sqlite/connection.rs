@@ -10,6 +10,7 @@
 //! can't create them without write permission or on a full disk. While no other process writes, such a
 //! process reads the database without locks, as a file that does not change ([`FileFingerprint`]).
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -277,7 +278,11 @@ fn path_error(mistake: String) -> Error {
 ///
 /// SQLite gives the journal and the write-ahead log the same permissions.
 fn create_file(path: &Path) {
+    if path.exists() {
+        return;
+    }
     let mut options = file_options();
+    options.write(true).create_new(true);
     #[cfg(unix)]
     {
         use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
@@ -288,8 +293,14 @@ fn create_file(path: &Path) {
             options.mode(0o660);
         }
     }
-    // If this fails, SQLite reports the reason when it opens the file.
-    drop(options.write(true).create_new(true).open(path));
+    // Closing a file drops the POSIX locks that other threads have on it, so it gets its name afterwards.
+    let draft = path.with_file_name(format!(".plimsoll-{:x}", RandomState::new().hash_one(path)));
+    if cfg!(unix) && options.open(&draft).is_ok() {
+        _ = std::fs::hard_link(&draft, path);
+        _ = std::fs::remove_file(&draft);
+    }
+    // Some file systems have no links. If this fails too, SQLite reports the reason when it opens the file.
+    drop(options.open(path));
 }
 
 /// Returns true if nothing has ever been written to the file.
