@@ -88,7 +88,11 @@ export interface SetOptions {
 }
 
 export interface DeleteOptions {
-  /** Fails with `Conflict` if the key has another version, and with `NotFound` if it is absent. */
+  /**
+   * Fails with `Conflict` if the key has another version, and with `NotFound` if it is absent.
+   *
+   * `undefined` is no condition, so `entry?.version` needs `ifAbsent: !entry` beside it.
+   */
   ifVersion?: string | undefined;
 }
 
@@ -146,7 +150,7 @@ export interface LockOptions {
   signal?: AbortSignal | undefined;
 }
 
-/** Lock that renews itself, also while the event loop is busy. `await using` calls `release`. */
+/** Lock that renews itself, also while the event loop is busy. `await using` calls `release`, and works once. */
 export interface Lock extends AsyncDisposable {
   /** The fencing token. Each later holder of the key has a greater one. */
   readonly token: number;

@@ -190,7 +190,7 @@ fn block_of_the_readme_runs_when_it_is_piped() {
     let readme = include_str!("../../README.md");
     let (_, block) = readme.split_once("```lua\n").unwrap();
     let (block, _) = block.split_once("```").unwrap();
-    let ran = run(&format!("{block}\ncache:get('user:123').visits, err"));
+    let ran = run(&format!("{block}\nentry.expires_at and cache:get('user:123').visits, err"));
     assert_eq!((ran.code, &*ran.stderr), (0, ""), "{ran:?}");
     assert!(ran.stdout.contains("\n2\nnil\n"), "{ran:?}");
 }

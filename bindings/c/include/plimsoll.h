@@ -209,7 +209,7 @@ typedef struct plimsoll_options_t {
     double ttl;
     // Whether the key must be absent.
     bool if_absent;
-    // Version that the key must have.
+    // Version that the key must have. NULL is no condition.
     const char *if_version;
     // Start of the keys to list or watch.
     const char *prefix;

@@ -91,7 +91,7 @@ pub struct plimsoll_options_t {
     pub ttl: f64,
     /// Whether the key must be absent.
     pub if_absent: bool,
-    /// Version that the key must have.
+    /// Version that the key must have. NULL is no condition.
     pub if_version: Text,
     /// Start of the keys to list or watch.
     pub prefix: Text,

@@ -182,7 +182,34 @@ function cases.ctrl_c_ends_a_wait_and_its_attempt_to_lock()
   equal(cache:has("job"), false)
 end
 
--- Each example of the README prints the text of its `-->` comments.
+function cases.host_may_use_its_own_sqlite_on_the_same_files()
+  local records, engine = open("app:records")
+  local kv = engine.KV.namespace("n")
+  for count = 1, 20 do
+    local key = "k" .. count
+    assert(records:set(key, 1))
+    kv:put(key, "1")
+    equal(system.sql(".plimsoll/records.db", "UPDATE records SET value = CAST('2' AS BLOB)"), count)
+    equal(system.sql(".luat/data/kv.db", "UPDATE kv SET value = CAST('2' AS BLOB)"), count)
+    equal(records:get(key), 2)
+    equal(kv:get(key), "2")
+  end
+end
+
+function cases.work_without_its_lock_gets_a_warning()
+  local function warnings(code)
+    local command = [[%s -e 'cache = require("plimsoll").open().store.get("app:cache") %s' 2>&1]]
+    return output_of(command:format(arg[-1], code))
+  end
+  local collected = warnings 'cache:lock("a") b = cache:lock("b") collectgarbage() assert(cache:lock("a", {wait = 60}))'
+  assert(collected:find('^plimsoll: warning: the lock "a" was released by the garbage collector[^\n]*\n$'), collected)
+  equal(warnings 'a = cache:lock("a") cache:lock("b"):release() collectgarbage() local c = cache:lock("c")', "")
+  if _VERSION < "Lua 5.4" then return end
+  equal(warnings 'local a <close> = cache:lock("a") a:release()', "")
+  assert(warnings('a = cache:lock("a") for _ = 1, 2 do local b <close> = a end'):find("second <close> block"))
+end
+
+-- Each example of the README prints the text of its `-->` comments, also in a second run.
 function cases.examples_of_the_readme_print_what_they_say()
   local count = 0
   local readme = arg[0]:gsub("tests/cases.lua$", "README.md")
@@ -192,7 +219,7 @@ function cases.examples_of_the_readme_print_what_they_say()
     file:close()
     local expected = ""
     for line in code:gmatch("%-%-> ([^\n]*\n)") do expected = expected .. line end
-    equal(output_of(arg[-1] .. " example.lua; echo $?"), expected .. "0\n")
+    for _ = 1, 2 do equal(output_of(arg[-1] .. " example.lua 2>&1; echo $?"), expected .. "0\n") end
     count = count + 1
   end
   assert(count >= 3)

@@ -1,9 +1,12 @@
 "use strict";
 
 const { call, keepAlive } = require("./calls.js");
+const { invalid } = require("./error.js");
 
 /** @import * as api from "../index" */
 /** @import * as native from "./native.js" */
+
+const USED_AGAIN = "the lock is already released; call store.lock() for each `await using`";
 
 /** @implements {api.Lock} */
 class Lock {
@@ -11,6 +14,7 @@ class Lock {
   #ended;
   #closing;
   #wasReleased = false;
+  #wasDisposed = false;
 
   /**
    * @param {native.Lock} lock
@@ -41,9 +45,20 @@ class Lock {
     if (this.signal.reason.details.reason !== "released") throw this.signal.reason;
   }
 
-  /** Does not repeat an error that the caller has got from `release`. */
-  async [Symbol.asyncDispose]() {
-    if (!this.#wasReleased) await this.release();
+  /**
+   * `await using` reads this property at the start of its block, and calls the result at the end.
+   *
+   * A direct call after `release` does nothing, and does not repeat its error. Such a call follows the read at once.
+   */
+  get [Symbol.asyncDispose]() {
+    if (this.#wasDisposed) throw invalid(USED_AGAIN);
+    let isUnprotectedBlock = false;
+    if (this.#wasReleased) queueMicrotask(() => (isUnprotectedBlock = true));
+    return async () => {
+      if (this.#wasDisposed || isUnprotectedBlock) throw invalid(USED_AGAIN);
+      this.#wasDisposed = true;
+      if (!this.#wasReleased) await this.release();
+    };
   }
 }
 

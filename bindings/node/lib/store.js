@@ -143,7 +143,13 @@ class Store {
  * @returns {native.Write}
  */
 function toWrite(op, key, value, options) {
+  /** @type {native.Write} */
   const write = { op, key: check.text("the key", key), ...check.options(options, OPTIONS[op]) };
+  // Null usually stands for the version of an absent entry, so the caller does not want a blind write.
+  if (Object(options).ifVersion === null && !write.ifAbsent) {
+    const otherwise = op === "delete" ? "leave it out to delete any version" : "set ifAbsent: true for an absent key";
+    throw invalid(`ifVersion is null; pass a version, or ${otherwise}`);
+  }
   return op === "put" ? { ...write, value: encode(value) } : write;
 }
 

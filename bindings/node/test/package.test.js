@@ -4,16 +4,17 @@ const assert = require("node:assert/strict");
 const { readFileSync } = require("node:fs");
 const { dirname, join } = require("node:path");
 const { test } = require("node:test");
-const { run } = require("./support.js");
+const { newFolder, run } = require("./support.js");
 
-test("examples of the README print their comments", async () => {
+test("examples of the README print their comments, also in a second run", async () => {
   const readme = readFileSync(join(dirname(require.resolve("plimsoll-kv/package.json")), "README.md"), "utf8");
   const examples = [...readme.matchAll(/^```js\n(.*?)^```/gms)].map(([, code]) => code);
   assert.ok(examples.length >= 3);
   for (const [index, code] of examples.entries()) {
     const prelude = index === 0 ? "" : 'const jobs = await (await open()).store("app:deployments");\n';
     const output = [...code.matchAll(/\/\/ > (.*\n)/g)].map(([, line]) => line).join("");
-    assert.deepEqual(await run(prelude + code), { code: 0, output });
+    const folder = newFolder();
+    for (let round = 0; round < 2; round++) assert.deepEqual(await run(prelude + code, folder), { code: 0, output });
   }
 });
 

@@ -28,6 +28,11 @@ test("wrong arguments reject the promise, and write nothing", async (t) => {
     [() => store.set("k", 1, { ifAbsent: true }), "none", /unknown option "ifAbsent"/],
     [() => store.put("k", 1, { if_absent: true }), "none", /unknown option "if_absent"; known are ttl, ifAbsent/],
     [() => store.put("k", 1, { ifVersion: "" }), "none", /is not a version/],
+    [() => store.put("k", 1, { ifVersion: null }), "none", /ifVersion is null/],
+    [() => store.put("k", 1, { ifVersion: null, ifAbsent: false }), "none", /ifVersion is null/],
+    [() => store.delete("k", { ifVersion: null }), "none", /ifVersion is null/],
+    [() => store.transact([{ op: "put", key: "k", value: 1, ifVersion: null }]), "none", /ifVersion is null/],
+    [() => store.transact([{ op: "delete", key: "k", ifVersion: null }]), "none", /ifVersion is null/],
     [() => store.transact({}), "none", /must be an array/],
     [() => store.transact([{ op: "check", key: "k" }]), "none", /condition/],
     [() => store.lock("k", { wait: -1 }), "none", /wait: -1 is no duration/],
@@ -35,6 +40,13 @@ test("wrong arguments reject the promise, and write nothing", async (t) => {
     await assert.rejects(promise(), { name: "PlimsollError", kind: "Invalid", outcome, message });
   }
   assert.deepEqual((await store.list({ limit: Infinity, prefix: null })).items, []);
+});
+
+test("version may be null beside ifAbsent, and undefined is no condition", async (t) => {
+  const { store } = await openStore(t);
+  await store.put("k", 1, { ifVersion: null, ifAbsent: true });
+  await assert.rejects(store.put("k", 2, { ifVersion: null, ifAbsent: true }), { kind: "AlreadyExists" });
+  assert.equal((await store.put("k", 3, { ifVersion: undefined })).value, 3);
 });
 
 test("error of a transaction names its operation", async (t) => {

@@ -111,6 +111,32 @@ test("lost lock aborts its signal, and fails its release once", async (t) => {
   await assert.rejects(disposed[Symbol.asyncDispose](), lost);
 });
 
+test("lock serves one `await using`", async (t) => {
+  const { store } = await openStore(t);
+  /** @type {(lock: AsyncDisposable, block?: () => unknown) => Promise<void>} What the statement does, which Node 20 lacks. */
+  const using = async (lock, block) => {
+    const dispose = lock[Symbol.asyncDispose];
+    await block?.();
+    await dispose.call(lock);
+  };
+  const [used, released, shared] = await Promise.all(["a", "b", "c"].map((key) => store.lock(key)));
+  const usedAgain = { kind: "Invalid", message: /already released/ };
+  await using(used, () => used.release());
+  await assert.rejects(using(used, assert.fail), usedAgain);
+  await released.release();
+  await assert.rejects(using(released), usedAgain);
+  await assert.rejects(using(shared, () => using(shared)), usedAgain);
+});
+
+test("lock without a variable survives the garbage collector", async (t) => {
+  const { store } = await openStore(t);
+  await store.lock("k");
+  await store.has("k");
+  require("node:v8").setFlagsFromString("--expose-gc");
+  require("node:vm").runInNewContext("gc")();
+  await assert.rejects(store.lock("k", { wait: 0.3 }), { kind: "AlreadyExists" });
+});
+
 test("lock stays held while the event loop is blocked", async (t) => {
   const { store } = await openStore(t);
   const lock = await store.lock("k", { ttl: 1.5 });

@@ -31,7 +31,7 @@ START = """
     "holder", ["lock = jobs.lock('job')", "plimsoll.open().store('app:deployments').lock('job')"], ids=["held", "dropped"]
 )
 def test_exit_releases_a_lock(holder: str) -> None:
-    python(START, holder)
+    python(START, "import warnings; warnings.simplefilter('ignore', RuntimeWarning)", holder)
     assert python(START, "print(jobs.has('job'))") == "False\n"
 
 

@@ -13,7 +13,8 @@ DRIVER = [sys.executable, str(TESTS / "driver.py")]
 
 
 @pytest.mark.parametrize("number", range(len(EXAMPLES)))
-def test_example_runs_and_has_correct_types(number: int) -> None:
+def test_example_runs_twice_and_has_correct_types(number: int) -> None:
+    python(EXAMPLES[number])
     python(EXAMPLES[number])
     run(sys.executable, "-m", "mypy", "--strict", "-c", EXAMPLES[number])
 

@@ -29,7 +29,8 @@ def test_ctrl_c_ends_each_wait_and_leaves_no_trace(cache: plimsoll.Store) -> Non
     interrupt(lock.lost)
     interrupt(lambda: cache.lock("job"))
     lock.release()
-    assert cache.lock("job", wait=PATIENCE).token > lock.token
+    with cache.lock("job", wait=PATIENCE) as later:
+        assert later.token > lock.token
     assert cache.put("a", 1).version == next(watch).revision == watch.position
 
 

@@ -109,6 +109,8 @@ use home::Home;
 pub use host::{Host, HostFuture};
 #[cfg(feature = "lua")]
 pub use interrupt::Interrupt;
+#[cfg(feature = "cli")]
+pub(crate) use lock::end_lock_warnings;
 #[cfg(feature = "lua")]
 pub use sandbox::{Sandbox, SandboxOptions};
 #[cfg(feature = "lua")]

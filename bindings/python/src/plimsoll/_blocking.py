@@ -78,11 +78,18 @@ class Store:
     def put(
         self, key: str, value: Any, ttl: float | None = None, *, if_absent: bool = False, if_version: str | None = None
     ) -> Entry:
-        """Writes a value and returns the new entry. A failed condition raises AlreadyExists, Conflict or NotFound."""
+        """Writes a value and returns the new entry. A failed condition raises AlreadyExists, Conflict or NotFound.
+
+        `if_version=None` is no condition: for a key that was absent, pass `if_absent=True`. Without `ttl`, the key
+        becomes permanent.
+        """
         return self._store.current().put(key, value, ttl, if_absent, if_version, True).wait()
 
     def delete(self, key: str, *, if_version: str | None = None) -> bool:
-        """Deletes a key, and returns whether it was present. A failed condition raises Conflict or NotFound."""
+        """Deletes a key, and returns whether it was present. A failed condition raises Conflict or NotFound.
+
+        `if_version=None` is no condition.
+        """
         return self._store.current().delete(key, if_version).wait()
 
     def transact(self, operations: Iterable[Put | Delete | Check]) -> builtins.list[Any]:
@@ -103,7 +110,7 @@ class Store:
         The lock counts as held for `ttl` (default: 30) after each renewal. After `wait` (default: no limit), the call
         raises AlreadyExists. A client passes `clock_bound` if that of the cluster is greater than its own.
         """
-        return Lock(self._store.current().lock(key, ttl, wait, clock_bound).wait(), self._store.engine)
+        return Lock(self._store.current().lock(key, ttl, wait, clock_bound).wait(), self._store.engine, key)
 
 
 class Watch(BaseWatch):
@@ -131,7 +138,7 @@ class Watch(BaseWatch):
 
 
 class Lock(BaseLock):
-    """A held lock. The end of a `with` block releases it, and so does the garbage collector."""
+    """A held lock, for one `with` block, whose end releases it. So does the garbage collector, with a warning."""
 
     def lost(self, timeout: float | None = None) -> Error | None:
         """Waits until the lock has ended and returns the reason, or None if it is still held after the timeout."""
@@ -142,6 +149,7 @@ class Lock(BaseLock):
         self._native.release().wait()
 
     def __enter__(self) -> Lock:
+        self._enter()
         return self
 
     def __exit__(self, exception_type: object, *rest: object) -> None:

@@ -7,11 +7,12 @@ A forked child never touches the engine of its parent. It opens one of its own a
 import atexit
 import os
 import threading
+import warnings
 import weakref
 from contextlib import suppress
 
 from . import _native
-from ._types import Change, Unavailable
+from ._types import Change, Invalid, Unavailable
 
 WAKER_THREAD = "plimsoll-asyncio"
 
@@ -95,11 +96,13 @@ class BaseWatch:
 
 
 class BaseLock:
-    def __init__(self, native: _native.Lock, engine: ProcessEngine) -> None:
+    def __init__(self, native: _native.Lock, engine: ProcessEngine, key: str) -> None:
         self._native = native
+        self._key = key
+        self._first_block = threading.Lock()
         self._token = native.token()
         _locks[id(self)] = self
-        weakref.finalize(self, _release_in_background, native, engine).atexit = False
+        weakref.finalize(self, _release_collected, native, key, engine).atexit = False
 
     @property
     def token(self) -> int:
@@ -110,8 +113,28 @@ class BaseLock:
         """Returns whether the lock counts as held. Once False, it stays False."""
         return self._native.is_held()
 
+    def _enter(self) -> None:
+        """Raises unless the lock protects the `with` block that starts."""
+        # The reason of a lock that has ended needs no wait.
+        if not self.is_held() and (reason := self._native.lost(0).wait()):
+            reason.args = (f"{reason}; call store.lock() for each `with` block",)
+            raise reason
+        # Two blocks would not exclude each other, and the first to end would release the lock.
+        if not self._first_block.acquire(blocking=False):
+            raise Invalid(f"the lock {self._key!r} is in use; call store.lock() for each `with` block")
 
-def _release_in_background(lock: _native.Lock, keeps_open: ProcessEngine | None = None) -> None:
+
+def _release_collected(lock: _native.Lock, key: str, keeps_open: ProcessEngine) -> None:
+    was_held = not lock.is_inherited() and lock.is_held()
+    # This comes first, because a filter can turn the warning into an exception.
+    _release_in_background(lock)
+    if was_held:
+        message = f"the lock {key!r} was released by the garbage collector; use `with`, or keep it until release()"
+        # Python would hide a ResourceWarning by default.
+        warnings.warn(message, RuntimeWarning, stacklevel=3)
+
+
+def _release_in_background(lock: _native.Lock) -> None:
     if not lock.is_inherited():
         lock.release()
 

@@ -91,6 +91,7 @@ class _Opening(Coroutine[Any, Any, _Resource]):
 
     async def __aenter__(self) -> _Resource:
         self._resource = await self._coroutine
+        await self._resource.__aenter__()
         return self._resource
 
     async def __aexit__(self, *exception: Any) -> None:
@@ -181,7 +182,7 @@ class Store:
         """Like `plimsoll.Store.lock`. Use it with `await` or `async with`."""
 
         async def lock() -> Lock:
-            return Lock(await _finish((await self._current()).lock(key, ttl, wait, clock_bound)), self._store.engine)
+            return Lock(await _finish((await self._current()).lock(key, ttl, wait, clock_bound)), self._store.engine, key)
 
         return _Opening(lock())
 
@@ -219,6 +220,7 @@ class Lock(BaseLock):
         await _finish(self._native.release())
 
     async def __aenter__(self) -> Lock:
+        self._enter()
         return self
 
     async def __aexit__(self, exception_type: object, *rest: object) -> None:

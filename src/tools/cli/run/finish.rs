@@ -3,7 +3,7 @@
 //! When Lua closes its state, finalizers can't use stores any more. Therefore `finish.lua` runs them before.
 
 use crate::lua::mlua::{self, Function, Lua, MultiValue, Table};
-use crate::lua::run_script;
+use crate::lua::{end_lock_warnings, run_script};
 
 /// Sets up [`run_finalizers`]. Call this before the script runs: only values that are created
 /// afterwards get finalized.
@@ -17,6 +17,7 @@ pub fn prepare_finalizers(lua: &Lua, variables: Option<&Table>) -> mlua::Result<
 
 /// Runs the finalizers of a script that has ended, while they can still use its variables and stores.
 pub async fn run_finalizers(lua: &Lua) {
+    end_lock_warnings(lua);
     if let Ok(finish) = lua.named_registry_value::<Function>(FINISH) {
         // Lua reports the errors of finalizers as warnings.
         let _ = run_script(lua, finish, MultiValue::new()).await;
@@ -25,6 +26,7 @@ pub async fn run_finalizers(lua: &Lua) {
 
 /// Runs the finalizers of a script synchronously, for callers that cannot await.
 pub(super) fn run_finalizers_blocking(lua: &Lua) {
+    end_lock_warnings(lua);
     if let Ok(finish) = lua.named_registry_value::<Function>(FINISH) {
         let _ = finish.call::<()>(());
     }
