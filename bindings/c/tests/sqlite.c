@@ -37,15 +37,14 @@ int main(int count, char **arguments) {
     char text[100];
     snprintf(text, sizeof text, "PRAGMA journal_mode = %s; CREATE TABLE orders (text)", arguments[1]);
     CHECK(mkdir(".plimsoll", 0700) == 0 && run_elsewhere(program, text) == SQLITE_OK);
-    sqlite3 *host = strcmp(arguments[2], "early") == 0 ? open_database(writing) : NULL;
+    sqlite3 *host, *early = strcmp(arguments[2], "early") == 0 ? open_database(writing) : NULL;
     plimsoll_engine_t *engine;
     plimsoll_store_t *store;
-    if (host) RUN(host, "BEGIN IMMEDIATE");
+    if (early) RUN(early, "BEGIN IMMEDIATE");
     CHECK(!plimsoll_open(NULL, NULL, &engine));
-    if (host) RUN(host, "COMMIT");
+    if (early) RUN(early, "COMMIT");
     CHECK(!plimsoll_store(engine, "app:records", NULL, &store));
     CHECK(run_elsewhere(program, "BEGIN EXCLUSIVE") == SQLITE_OK);
-    sqlite3_close(host);
 
     for (int number = 0; number < 20; number++) {
         snprintf(text, sizeof text, "k%d", number);
@@ -54,8 +53,8 @@ int main(int count, char **arguments) {
         sqlite3_close(host);
     }
 
-    // A read-only descriptor takes the shared lock, and another one upgrades it.
-    sqlite3 *reader = open_database(SQLITE_OPEN_READONLY);
+    // An early or read-only descriptor takes the shared lock, and another one upgrades it.
+    sqlite3 *reader = early ? early : open_database(SQLITE_OPEN_READONLY);
     RUN(reader, "BEGIN; SELECT * FROM orders");
     RUN(host = open_database(writing), "BEGIN; " INSERT);
     sqlite3_close(reader);
