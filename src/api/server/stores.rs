@@ -60,6 +60,7 @@ impl Stores {
         if let Phase::Member(member) = node.phase {
             let leader = member.raft.leader.and_then(|id| member.members.get(&id));
             status.ready = leader.is_some()
+                && !member.refuses_calls()
                 && !matches!(cluster, ClusterAccess::Node(node) if node.health.borrow().problem().is_some());
             status.leader = leader.map(|leader| leader.name.clone()).unwrap_or_default();
             status.members = member.members.into_values().map(|member| member.name).collect();

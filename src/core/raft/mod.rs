@@ -62,6 +62,8 @@ mod node;
 mod options;
 mod recovery;
 mod request;
+#[cfg(feature = "node")]
+pub(crate) mod sole_member;
 mod state;
 #[doc(hidden)]
 pub mod steps;

@@ -31,7 +31,7 @@ use crate::error::Outcome;
 use crate::kv::FIRST_FORMAT;
 use crate::limits::{CLIENT_WATCH_BYTES_MAX, crossed, exceeds, reaches};
 use crate::protocol::{
-    ClientFrame, ClientRequest, ClientResponse, GOODBYE_ID, LAG_ID, NodeFrame, time_left,
+    ClientFrame, ClientRequest, ClientResponse, GOODBYE_ID, LAG_ID, NodeFrame, Phase, time_left,
 };
 use crate::raft::{Failure, FailureReason};
 use crate::transport::{Connection, FrameSender, TransportError};
@@ -89,6 +89,8 @@ enum ConnectionVerdict {
     /// Requests fail on the current node. The client stops sending, waits for the responses to
     /// requests that are unsafe to resend, and then switches to the next node.
     SwitchNodeAfterDraining,
+    /// The node refuses all calls. The client drains it, however new the connection is.
+    LeaveRefusingNode,
     /// The client switches nodes at once, because the current node has stopped or sends invalid
     /// data.
     SwitchNodeNow,
@@ -275,6 +277,7 @@ impl ConnectionTask {
                     // Give a new connection some time, for example to outlast an election.
                     is_draining |= connected_at.elapsed() >= CONNECTION_TIME_MIN;
                 }
+                ConnectionVerdict::LeaveRefusingNode => is_draining = true,
                 ConnectionVerdict::SwitchNodeNow => return Ok(()),
             }
         }
@@ -373,7 +376,14 @@ impl ConnectionTask {
         self.lag_ms.store(self.announced_lag_ms, Ordering::Relaxed);
 
         // Ignore the response if its request was canceled or has timed out.
-        let Some(pending) = self.pending.get(id) else { return ConnectionVerdict::Keep };
+        let Some(pending) = self.pending.get_mut(id) else { return ConnectionVerdict::Keep };
+
+        // A refused request had no effect. The caller sees the refusal if no address does better.
+        if is_refusal(&response) && pending.refusals + 1 < self.options.addresses.len() {
+            pending.refusals += 1;
+            pending.times_sent = pending.times_sent.saturating_sub(1);
+            return ConnectionVerdict::LeaveRefusingNode;
+        }
 
         // If the node has stopped and the request is safe to repeat, the caller needn't see the
         // failure. We keep the request pending, and resend it to the next node.
@@ -518,6 +528,19 @@ impl ConnectionTask {
 /// Returns true if a response reports that the node has stopped.
 const fn is_node_stopped(response: &ClientResponse) -> bool {
     matches!(response, ClientResponse::Failed(Failure { reason: FailureReason::Stopped, .. }))
+}
+
+/// Returns true if a response reports that the node refuses calls because it has met another cluster.
+fn is_refusal(response: &ClientResponse) -> bool {
+    match response {
+        ClientResponse::Failed(Failure { reason: FailureReason::NoNode(_), outcome }) => {
+            *outcome == Outcome::None
+        }
+        ClientResponse::Status(status) => {
+            matches!(&status.phase, Phase::Member(member) if member.refuses_calls())
+        }
+        _ => false,
+    }
 }
 
 /// Returns true if a response reports that the node's CRDT replica is unavailable, for example

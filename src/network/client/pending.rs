@@ -63,6 +63,8 @@ pub struct PendingRequest {
     pub response_sender: ResponseSender,
     /// Number of times that the client has sent the request.
     pub times_sent: u32,
+    /// Number of times that a node has refused the request because it has met another cluster.
+    pub refusals: usize,
     /// Time at which the request times out, or None for a running watch, which has no time limit.
     timeout_at: Option<Instant>,
 }
@@ -151,7 +153,14 @@ impl PendingRequest {
         deadline: Instant,
         response_sender: ResponseSender,
     ) -> Self {
-        Self { request, deadline, response_sender, times_sent: 0, timeout_at: Some(deadline) }
+        Self {
+            request,
+            deadline,
+            response_sender,
+            times_sent: 0,
+            refusals: 0,
+            timeout_at: Some(deadline),
+        }
     }
 
     /// Returns true if a node may have received the request.

@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::membership::{JoinRejection, JoinRequest};
 use crate::error::Outcome;
 use crate::protocol::{NodeStatus, Phase};
+use crate::raft::sole_member::OtherCluster;
 use crate::raft::{
     BootstrapStatus, Envelope, Failure, FailureReason, Hello, RaftId, Request, Success,
 };
@@ -33,6 +34,10 @@ pub(super) enum Input {
     },
     /// A node of an older release was refused. Contains its advertised address.
     RefusedOlderNode(String),
+    /// The node at this address belongs to another cluster. None if it has not described that yet.
+    OtherCluster(String, Option<OtherCluster>),
+    /// The question for the cluster of the node at this address has ended.
+    Asked(String),
     /// Messages to this member could not be sent.
     Unreachable(RaftId),
     /// Request of a client, or of the program that runs the node.

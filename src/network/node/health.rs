@@ -17,6 +17,9 @@ use tracing::{info, warn};
 use super::events::{DISK, RAFT};
 use super::options::NodeOptions;
 use crate::limits::{NODE_STALL_MS_MAX, exceeds, reaches};
+use crate::protocol::MET_ANOTHER_CLUSTER;
+use crate::raft::sole_member::Service;
+use crate::raft::{Failure, FailureReason};
 use crate::storage::Disk;
 
 /// Time without progress after which a member starts a probe.
@@ -28,15 +31,26 @@ pub(crate) struct Health {
     pub is_disk_stalled: bool,
     /// True if the node can't confirm that it has the changes of the other members.
     pub is_behind: bool,
+    pub service: Service,
 }
 
 impl Health {
+    /// Fails if the node refuses calls because it has met another cluster.
+    pub fn check_service(self) -> Result<(), Failure> {
+        if self.service != Service::Refuses {
+            return Ok(());
+        }
+        Err(Failure::without_effect(FailureReason::NoNode(MET_ANOTHER_CLUSTER.to_owned())))
+    }
+
     /// Describes what is wrong, if anything.
     #[cfg(any(feature = "http", feature = "store"))]
     pub const fn problem(self) -> Option<&'static str> {
         match self {
             Self { is_disk_stalled: true, .. } => Some("the disk of the node does not respond"),
             Self { is_behind: true, .. } => Some("the node gets no answers from a leader"),
+            Self { service: Service::Refuses, .. } => Some(MET_ANOTHER_CLUSTER),
+            Self { service: Service::Looks, .. } => Some("the node looks for other clusters"),
             _ => None,
         }
     }
@@ -91,6 +105,10 @@ impl HealthMonitor {
         timer
     }
 
+    pub fn set_service(&self, service: Service) {
+        self.health.send_if_modified(|it| std::mem::replace(&mut it.service, service) != service);
+    }
+
     pub fn needs_probe(&self) -> bool {
         reaches!(self.ms_without_progress, PROBE_AFTER_MS)
     }
@@ -119,11 +137,12 @@ impl HealthMonitor {
             if has_other_members { self.ms_without_progress + tick_ms } else { 0 };
         // An election with a split vote is no stall.
         let limit_ms = NODE_STALL_MS_MAX.max(PROBE_AFTER_MS + 4 * options.raft.election_ms());
+        let before = *self.health.borrow();
         let health = Health {
             is_disk_stalled: self.disks.iter().any(|disk| disk.is_stalled),
             is_behind: self.ms_without_progress > limit_ms,
+            ..before
         };
-        let before = *self.health.borrow();
         if health != before {
             self.health.send_replace(health);
         }

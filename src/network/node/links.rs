@@ -64,7 +64,7 @@ pub(super) struct Links {
     /// Time without an acknowledgement after which a connection counts as dead.
     connection_timeout: Duration,
     /// Channel for reporting undelivered messages to the task that runs Raft.
-    raft_inbox: mpsc::WeakSender<Input>,
+    pub raft_inbox: mpsc::WeakSender<Input>,
     metrics: Arc<Metrics>,
     observer: Option<Arc<dyn NodeObserver>>,
     links: BTreeMap<String, Link>,

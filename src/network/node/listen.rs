@@ -135,12 +135,9 @@ impl Acceptor {
             }
         };
 
-        // Nodes that belong to no cluster yet must be able to connect, to create or join one.
         let remote = connection.peer;
-        let is_foreign = remote.cluster.is_some() && cluster.is_some() && remote.cluster != cluster;
-        if is_foreign {
-            let why = format!("{} belongs to another cluster", remote.name);
-            return self.report_rejection(ConnectionRejection::Foreign, from, &why);
+        if self.is_foreign(&remote) {
+            return self.refuse_foreign(remote, from).await;
         }
 
         let own_name = &self.greeting.name;
@@ -170,6 +167,19 @@ impl Acceptor {
             warn!(target: NET, node, %from, why, "has rejected a connection");
         } else {
             debug!(target: NET, node, %from, why, "has rejected a connection");
+        }
+    }
+
+    /// Nodes that belong to no cluster yet must be able to connect, to create or join one.
+    fn is_foreign(&self, remote: &Greeting) -> bool {
+        remote.cluster.zip(self.members.borrow().cluster).is_some_and(|(other, own)| other != own)
+    }
+
+    async fn refuse_foreign(&self, remote: Greeting, from: SocketAddr) {
+        let why = format!("{} belongs to another cluster", remote.name);
+        self.report_rejection(ConnectionRejection::Foreign, from, &why);
+        if remote.role == Role::Peer {
+            _ = self.node.inbox.send(Input::OtherCluster(remote.address, None)).await;
         }
     }
 
@@ -211,6 +221,10 @@ impl Acceptor {
         }
 
         while let Some(bytes) = next_frame(&mut receiver).await {
+            // This node may have got its cluster after the handshake.
+            if self.is_foreign(&peer) {
+                return self.refuse_foreign(peer, from).await;
+            }
             if is_outdated() {
                 return self.refuse_older_node(peer, from).await;
             }

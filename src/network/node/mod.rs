@@ -218,8 +218,12 @@ impl ClusterNode {
         let published = watch::Sender::new(PublishedState::empty());
         let format_phase = watch::Sender::new(FormatPhase::at_start(recovered.identity.as_deref()));
         let for_crdt = options.for_replicas();
-        let (crdt, channels) =
-            replica_driver::channels(&for_crdt, replica_disk.is_some(), format_phase.subscribe());
+        let (crdt, channels) = replica_driver::channels(
+            &for_crdt,
+            replica_disk.is_some(),
+            format_phase.subscribe(),
+            monitor.health.subscribe(),
+        );
         let handle = NodeHandle {
             inbox,
             crdt,

@@ -34,6 +34,7 @@ pub use replica_status::{CrdtStatus, DurabilityConflict, PeerStatus, ReplicaStat
 pub(crate) use request::{ClientFrame, ClientRequest, Read};
 pub use response::{AppliedWrite, ReadPosition};
 pub(crate) use response::{ClientResponse, NodeFrame};
+pub(crate) use status::MET_ANOTHER_CLUSTER;
 pub use status::{MemberRole, MemberState, MemberStatus, NodeStatus, Phase};
 
 /// Result of decoding a message or a part of it.

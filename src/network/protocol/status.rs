@@ -102,8 +102,22 @@ pub struct MemberStatus {
     /// Description of what a blocked membership change is waiting for, or None if nothing is
     /// blocked.
     ///
-    /// The change may be this node's own request to join.
+    /// The change may be this node's own request to join. A sole member that refuses calls gives
+    /// its reason here.
     pub waits_for: Option<String>,
+}
+
+/// Reason why a sole member refuses calls. Clients of other releases recognize its first two words.
+pub(crate) const MET_ANOTHER_CLUSTER: &str = "another cluster has the same secret, so this node, \
+    the only member of its own, refuses calls; to join the other cluster, stop this node, empty its \
+    data folder and name a member in cluster.membership.join_addrs; to keep this node's data \
+    instead, stop the other nodes and restart this one";
+
+impl MemberStatus {
+    /// Returns true if the node is a sole member that has met another cluster.
+    pub(crate) fn refuses_calls(&self) -> bool {
+        self.waits_for.as_ref().is_some_and(|why| why.starts_with("another cluster "))
+    }
 }
 
 /// Role and reachability of a member.

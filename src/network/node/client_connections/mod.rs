@@ -336,6 +336,7 @@ impl RunningRequest {
             // Requests for a CRDT replica bypass Raft.
             ClientRequest::Replica(replica_kind, request) => {
                 let crdt = self.node.crdt();
+                crdt.until_served(time_left(self.deadline)).await?;
                 let timeout = time_left(self.deadline);
                 Ok(replica_requests::respond(crdt, replica_kind, request, timeout).await)
             }

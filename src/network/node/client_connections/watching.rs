@@ -144,7 +144,7 @@ impl<'a> Watch<'a> {
             return tokio::select! {
                 biased;
                 result = self.wait_for_changes() => result,
-                Ok(_) = health.wait_for(|health| health.is_behind) => Err(WatchEnd::Behind),
+                Ok(_) = health.wait_for(|it| it.is_behind || it.check_service().is_err()) => Err(WatchEnd::Behind),
             };
         }
 

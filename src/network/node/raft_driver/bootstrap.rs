@@ -215,7 +215,7 @@ impl Driver {
     }
 
     /// Fails the requests whose deadline has passed, and those whose caller no longer waits.
-    fn fail_expired_requests(&self, requests: &mut Vec<PendingRequest>) {
+    pub(super) fn fail_expired_requests(&self, requests: &mut Vec<PendingRequest>) {
         let now_ms = self.now().monotonic_ms;
         let has_expired = |request: &mut PendingRequest| {
             request.deadline_ms <= now_ms || request.response_sender.is_closed()
@@ -225,7 +225,10 @@ impl Driver {
 }
 
 /// Fails each request with `reason`, and reports to its caller that the request had no effect.
-fn fail_requests(requests: impl IntoIterator<Item = PendingRequest>, reason: &FailureReason) {
+pub(super) fn fail_requests(
+    requests: impl IntoIterator<Item = PendingRequest>,
+    reason: &FailureReason,
+) {
     for mut request in requests {
         request.response_sender.send(Err(Failure::without_effect(reason.clone())));
     }

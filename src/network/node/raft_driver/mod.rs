@@ -19,6 +19,7 @@ mod commit_notices;
 mod disk;
 mod handover;
 mod membership;
+mod other_clusters;
 mod output;
 mod status;
 
@@ -48,12 +49,14 @@ use super::unanswered::DeadConnectionDetector;
 use crate::kv::NEWEST_FORMAT;
 use crate::limits::{NODE_STALL_MS_MAX, exceeds, limit, reaches};
 use crate::raft::disk::DiskWork;
+use crate::raft::sole_member::Service;
 use crate::raft::{self, Body, Envelope, Identity, Member, Now, RaftId, RequestId};
 use crate::storage::{Recovered, SharedDisk, Storage};
-use bootstrap::MemberStart;
+use bootstrap::{MemberStart, fail_requests};
 use commit_notices::CommitNotices;
 use disk::{DiskEvent, DiskTask};
 use handover::Handover;
+use other_clusters::Lookout;
 
 /// Stop reason that is reported when the node was shut down normally.
 const STOPPED_ON_REQUEST: &str = "it was closed";
@@ -98,6 +101,7 @@ struct RunningMember {
     probe: Option<RequestId>,
     handover: Option<Handover>,
     commit_notices: CommitNotices,
+    lookout: Lookout,
     /// Number of snapshots from the leader that have replaced the state machine.
     installed_snapshots: u64,
 }
@@ -176,6 +180,7 @@ impl Driver {
     ) -> Result<(), String> {
         let MemberStart { storage, recovered, join_address, pending_requests } = start;
         let mut member = RunningMember::new(self, storage, recovered, join_address).await?;
+        member.start_lookout();
 
         // Make the recovered state visible to readers before the node applies anything new.
         member.publish_format();
@@ -233,6 +238,7 @@ impl RunningMember {
             probe: None,
             handover: None,
             commit_notices: CommitNotices::default(),
+            lookout: Lookout::default(),
             installed_snapshots: 0,
             node,
             driver,
@@ -336,6 +342,7 @@ impl RunningMember {
         self.publish_members();
         self.manage_membership(now);
         self.check_health(now);
+        self.tick_lookout(self.driver.options.raft.tick_ms);
     }
 
     fn check_health(&mut self, now: Now) {
@@ -409,6 +416,8 @@ impl RunningMember {
             match input {
                 // Messages of other nodes, and changes of the connections to them.
                 Input::Message(envelope) => self.handle_message(envelope, now),
+                Input::Hello(_) | Input::JoinRequest(_)
+                    if !self.lookout.sole_member.admits_members() => {}
                 Input::Hello(hello) => self.handle_hello(hello, now),
                 Input::JoinRequest(request) => self.handle_join_request(request, now),
                 Input::JoinRejected(reason) => self.handle_join_rejection(reason, now),
@@ -421,12 +430,22 @@ impl RunningMember {
                 Input::RefusedOlderNode(address) => {
                     self.driver.links.send_frame(&address, Frame::Keepalive);
                 }
+                Input::OtherCluster(address, other) => self.handle_other_cluster(address, other),
+                Input::Asked(address) => self.lookout.sole_member.handle_asked(&address),
                 Input::Unreachable(id) => {
                     self.node.handle_unreachable(id, now);
                     self.handover.iter_mut().for_each(|handover| handover.exclude(id));
                 }
 
                 // Requests of clients, and of the program that runs the node.
+                Input::Request(mut request)
+                    if self.lookout.sole_member.service() != Service::Serves =>
+                {
+                    match self.driver.monitor.health.borrow().check_service() {
+                        Ok(()) => self.lookout.held_requests.push(request),
+                        Err(refusal) => request.response_sender.send(Err(refusal)),
+                    }
+                }
                 Input::Request(PendingRequest { request, deadline_ms, response_sender }) => {
                     let id = self.next_request_id();
                     self.response_senders.insert(id, response_sender);
@@ -493,6 +512,7 @@ impl RunningMember {
 
         // Fail any request that the Raft node has left unanswered. It may have taken effect.
         drop(self.response_senders);
+        fail_requests(self.lookout.held_requests, &raft::FailureReason::Stopped);
 
         // Close the disk queue, and wait until the disk task has ended.
         drop(self.disk.work_sender);

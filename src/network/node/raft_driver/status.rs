@@ -2,8 +2,9 @@
 
 use super::RunningMember;
 use crate::node::driver_inbox::DetailedStatus;
-use crate::protocol::{MemberStatus, NodeStatus, Phase};
+use crate::protocol::{MET_ANOTHER_CLUSTER, MemberStatus, NodeStatus, Phase};
 use crate::raft::Now;
+use crate::raft::sole_member::Service;
 
 impl RunningMember {
     pub(super) fn detailed_status(&self, now: Now) -> DetailedStatus {
@@ -40,7 +41,10 @@ impl RunningMember {
             log_time_ms: state_machine.log_time().0,
             // The role and reachability of each member.
             standings: self.membership.member_states(node, gossip.as_ref(), now),
-            waits_for: self.membership.describe_what_blocks_changes(node, gossip.as_ref(), now),
+            waits_for: match self.lookout.sole_member.service() {
+                Service::Refuses => Some(MET_ANOTHER_CLUSTER.to_owned()),
+                _ => self.membership.describe_what_blocks_changes(node, gossip.as_ref(), now),
+            },
         }
     }
 }

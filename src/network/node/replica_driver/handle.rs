@@ -20,7 +20,10 @@ use crate::hlc::ClockRejection;
 use crate::kv::QualifiedKey;
 use crate::limits::CRDT_CLOCK_BOUND_MS_DEFAULT;
 use crate::node::format::FormatPhase;
+use crate::node::health::Health;
 use crate::protocol::{CrdtStatus, time_left};
+use crate::raft::sole_member::Service;
+use crate::raft::{Failure, FailureReason};
 use crate::value::Encoded;
 
 /// Handle through which a program uses the CRDT replicas of a running node. Clones refer to the
@@ -39,6 +42,7 @@ pub struct CrdtHandle {
     /// True if the node has a disk for CRDT replicas. Without one, it has no replicas.
     pub(super) has_disk: bool,
     pub(super) format_phase: watch::Receiver<FormatPhase>,
+    pub(super) health: watch::Receiver<Health>,
 }
 
 /// Request to the background task that runs the CRDT replicas.
@@ -125,12 +129,13 @@ impl CrdtHandle {
         let maybe_executed = |error: Error| error.with_outcome(Outcome::Unknown);
         self.check_node_has_replicas().map_err(not_executed)?;
         let deadline = Instant::now() + time_limit;
+        self.until_served(time_limit).await.map_err(|failure| failure.to_error())?;
 
         // Queue the write for the background task that owns the replicas. The queue closes when the
         // node stops.
         let (result_sender, result_receiver) = oneshot::channel();
         let request = Request::Write(Write { replica_kind: kind, key, action, result_sender });
-        match timeout(time_limit, self.requests.send(request)).await {
+        match timeout(time_left(deadline), self.requests.send(request)).await {
             Ok(Ok(())) => {}
             Ok(Err(_queue_closed)) => {
                 return Err(not_executed(stopped_error(&self.published.borrow())));
@@ -192,6 +197,7 @@ impl CrdtHandle {
         read: impl FnOnce(&Replica) -> T,
     ) -> Result<T> {
         self.check_node_has_replicas()?;
+        self.health.borrow().check_service().map_err(|failure| failure.to_error())?;
 
         // A background task owns the replicas, and publishes copies of them after each change. We
         // read from the latest copies, so that we don't have to wait for the task.
@@ -233,6 +239,21 @@ impl CrdtHandle {
 
         // The wait fails if the background task is gone. We then have nothing to wait for either.
         _ = receiver.wait_for(is_readable_or_stopped).await;
+        _ = self.health.clone().wait_for(|it| it.service != Service::Looks).await;
+    }
+
+    /// Waits while the node looks for other clusters, and fails if it refuses calls.
+    pub(in crate::network::node) async fn until_served(
+        &self,
+        time_limit: Duration,
+    ) -> Result<(), Failure> {
+        let has_looked = |health: &Health| health.service != Service::Looks;
+        if !has_looked(&self.health.borrow())
+            && timeout(time_limit, self.health.clone().wait_for(has_looked)).await.is_err()
+        {
+            return Err(Failure::without_effect(FailureReason::Timeout));
+        }
+        self.health.borrow().check_service()
     }
 
     /// Returns the current wall-clock time of this node, which is used to expire keys.

@@ -61,7 +61,7 @@ use task::ReplicaDriver;
 
 use super::driver_inbox;
 use super::format::FormatPhase;
-use super::health::DiskTimer;
+use super::health::{DiskTimer, Health};
 use super::links::Links;
 use super::metadata::GossipView;
 use super::options::NodeOptions;
@@ -126,6 +126,7 @@ pub(super) fn channels(
     options: &NodeOptions,
     has_disk: bool,
     format_phase: watch::Receiver<FormatPhase>,
+    health: watch::Receiver<Health>,
 ) -> (CrdtHandle, TaskChannels) {
     let (request_sender, request_receiver) = mpsc::channel(limit!(CRDT_INBOX_MAX));
     let (gossip_sender, gossip_receiver) = gossip_queue::channel();
@@ -141,6 +142,7 @@ pub(super) fn channels(
         clock: Arc::clone(&options.clock),
         has_disk,
         format_phase,
+        health,
     };
     let task_channels = TaskChannels {
         requests: request_receiver,

@@ -1,5 +1,7 @@
 //! `plimsoll status`: prints the state of each node as tables or as JSON.
 
+use std::collections::BTreeMap;
+
 use super::status_json::{role_of, status_json};
 use super::{TIMEOUT, client_of};
 use crate::cli::Exit;
@@ -9,14 +11,14 @@ use crate::clock::{Clock as _, UnixMillis};
 use crate::crdt::{MemberId, Status as ReplicaStatus};
 use crate::error::{Error, Result};
 use crate::gossip::{Lag, SUMMARY_INTERVAL_MS};
-use crate::protocol::{DurabilityConflict, MemberStatus, NodeStatus, Phase};
+use crate::protocol::{DurabilityConflict, MET_ANOTHER_CLUSTER, MemberStatus, NodeStatus, Phase};
 use crate::raft::RaftId;
 use crate::store::SystemClock;
 
 /// Number of leading digits of a digest that the tables show.
 const DIGEST_DIGITS: usize = 8;
 
-/// Runs `plimsoll status`. The exit code is 0 if any node knows a leader, and 3 otherwise.
+/// Runs `plimsoll status`. The exit code is 0 if the nodes are one cluster with a leader, else 3.
 pub async fn status(args: StatusArgs) -> Result<Exit> {
     let nodes = request_all(&args.cluster).await?;
     let members = || nodes.iter().filter_map(|node| member_of(&node.status));
@@ -29,7 +31,29 @@ pub async fn status(args: StatusArgs) -> Result<Exit> {
         print_tables(&nodes, newest_commit);
         nodes.iter().for_each(print_problems);
     }
+    check_one_cluster(&nodes)?;
     if has_leader { Ok(Exit::Done) } else { Err(Error::unavailable("no node has a leader")) }
+}
+
+/// Fails if the nodes belong to different clusters, or if one of them has met another cluster.
+fn check_one_cluster(nodes: &[NodeResponse]) -> Result<()> {
+    let members = || nodes.iter().filter_map(|it| Some((&*it.address, member_of(&it.status)?)));
+    let mut clusters = BTreeMap::<_, Vec<_>>::new();
+    for (address, member) in members() {
+        clusters.entry(member.cluster).or_default().push(address);
+    }
+    if clusters.len() > 1 {
+        let groups = clusters.iter().map(|(id, nodes)| format!("{} in {id}", nodes.join(", ")));
+        return Err(Error::unavailable(format!(
+            "the nodes belong to different clusters ({}); keep one, and let the other nodes join \
+             it with empty data folders",
+            groups.collect::<Vec<_>>().join("; ")
+        )));
+    }
+    match members().find(|(_, member)| member.refuses_calls()) {
+        Some((address, _)) => Err(Error::unavailable(MET_ANOTHER_CLUSTER).context(address)),
+        None => Ok(()),
+    }
 }
 
 /// Prints the nodes, their CRDT replicas, and the replicas that lag behind.

@@ -1,0 +1,142 @@
+//! Finds other clusters while the node is the only member of its own. [`SoleMember`] decides what
+//! follows.
+//!
+//! The node asks for their status as a client, because nodes of every release and of every cluster
+//! answer a client.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use tracing::error;
+
+use super::RunningMember;
+use crate::limits::RAFT_MEMBERS_MAX;
+use crate::node::driver_inbox::{Input, PendingRequest};
+use crate::node::events::NODE;
+use crate::node::owned_task::OwnedTask;
+use crate::protocol::{
+    ClientFrame, ClientRequest, ClientResponse, MET_ANOTHER_CLUSTER, NodeFrame, Phase,
+};
+use crate::raft::sole_member::{LOOK_MS, OtherCluster, Service, SoleMember};
+use crate::raft::{ClusterId, Member};
+use crate::transport::{Greeting, Role, Secret, connect};
+
+/// Time limit of a question, and the pause before the next one to the same address.
+const QUESTION_TIME: Duration = Duration::from_millis(LOOK_MS);
+
+/// State of the search for other clusters.
+#[derive(Default)]
+pub(super) struct Lookout {
+    pub sole_member: SoleMember,
+    /// Requests that wait while the node looks.
+    pub held_requests: Vec<PendingRequest>,
+    questions: BTreeMap<String, OwnedTask>,
+}
+
+impl RunningMember {
+    fn is_sole_member(&self) -> bool {
+        self.node.members().keys().eq([&self.driver.identity.id])
+    }
+
+    pub(super) fn start_lookout(&mut self) {
+        if let Some(network) = &self.driver.options.network
+            && network.member_listen_address().is_some()
+        {
+            let revision = self.node.machine().revision();
+            self.lookout.sole_member =
+                SoleMember::at_start(revision, &network.join, &network.advertise);
+        }
+        self.tick_lookout(0);
+    }
+
+    pub(super) fn tick_lookout(&mut self, elapsed_ms: u64) {
+        self.lookout.questions.retain(|_, task| !task.is_finished());
+        if !self.is_sole_member() {
+            self.lookout.sole_member = SoleMember::default();
+        } else if let Some(network) = &self.driver.options.network {
+            self.lookout.sole_member.handle_tick(elapsed_ms);
+            network.join.clone().into_iter().for_each(|address| self.ask(address));
+        }
+        self.driver.monitor.set_service(self.lookout.sole_member.service());
+
+        self.driver.fail_expired_requests(&mut self.lookout.held_requests);
+        let held = std::mem::take(&mut self.lookout.held_requests);
+        if !held.is_empty() {
+            self.handle_inputs(held.into_iter().map(Input::Request));
+        }
+    }
+
+    pub(super) fn handle_other_cluster(&mut self, address: String, other: Option<OtherCluster>) {
+        if !self.is_sole_member() {
+            return;
+        }
+        let sole_member = &mut self.lookout.sole_member;
+        let before = sole_member.service();
+        sole_member.handle_meeting(self.node.machine().revision(), other);
+        if sole_member.service() != before {
+            self.driver.monitor.set_service(Service::Refuses);
+            let (node, why) = (&self.driver.options.name, MET_ANOTHER_CLUSTER);
+            error!(target: NODE, node, address, why, "refuses calls");
+        }
+        self.ask(address);
+    }
+
+    /// Asks the node at an address for its cluster, unless it was just asked.
+    fn ask(&mut self, address: String) {
+        let (driver, questions) = (&self.driver, &mut self.lookout.questions);
+        let Some(network) = &driver.options.network else { return };
+        if address == network.advertise
+            || questions.contains_key(&address)
+            || questions.len() >= network.join.len() + RAFT_MEMBERS_MAX
+        {
+            return;
+        }
+        let (secret, inbox) = (network.secret.clone(), driver.links.raft_inbox.clone());
+        let (own, cluster) = (driver.own_member(), driver.identity.cluster);
+        let key = address.clone();
+        let task = OwnedTask::spawn(async move {
+            let answer = timeout(QUESTION_TIME, cluster_at(&address, &secret, &own, cluster)).await;
+            if let Some(inbox) = inbox.upgrade() {
+                if let Ok(Some(other)) = answer {
+                    _ = inbox.send(Input::OtherCluster(address.clone(), Some(other))).await;
+                }
+                _ = inbox.send(Input::Asked(address)).await;
+            }
+            sleep(QUESTION_TIME).await;
+        });
+        questions.insert(key, task);
+    }
+}
+
+/// Returns the cluster of the node at an address, if it responds and belongs to another one.
+async fn cluster_at(
+    address: &str,
+    secret: &Secret,
+    own: &Member,
+    own_cluster: Option<ClusterId>,
+) -> Option<OtherCluster> {
+    let name = own.name.clone();
+    let greeting =
+        Greeting { role: Role::Client, cluster: None, id: None, name, address: String::new() };
+    let mut connection = connect(address, secret, &greeting, QUESTION_TIME).await.ok()?;
+    if connection.peer.cluster? == own_cluster? {
+        return None;
+    }
+    let frame = ClientFrame::Request { id: 1, timeout_ms: LOOK_MS, request: ClientRequest::Status };
+    connection.sender.push(&frame.encode()).ok()?;
+    connection.sender.flush().await.ok()?;
+    loop {
+        let frame = NodeFrame::decode(connection.receiver.receive().await.ok()??).ok()?;
+        if let NodeFrame::Response { response: ClientResponse::Status(status), .. } = frame
+            && let Phase::Member(other) = status.phase
+        {
+            let is_this_node = |it: &Member| it.name == own.name || it.address == own.address;
+            return Some(OtherCluster {
+                revision: other.revision,
+                member_count: other.members.len(),
+                lists_this_node: other.members.values().any(is_this_node),
+            });
+        }
+    }
+}
