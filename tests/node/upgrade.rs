@@ -1,9 +1,14 @@
 //! Nodes and clients of this release, together with those of a release that has format version 1.
 //!
 //! `PLIMSOLL_OLD` names the older program; `.ci/old-release` builds it.
+//! `PLIMSOLL_UPGRADE_FROM` names a program of any release for the upgrade under load.
 
 use std::process::Command;
+use std::time::Duration;
 
+use plimsoll::kv::NEWEST_FORMAT;
+
+use crate::helpers::load::Load;
 use crate::support::processes::{PATIENCE, Processes, skipped};
 
 const NEW: &str = env!("CARGO_BIN_EXE_plimsoll");
@@ -32,14 +37,14 @@ impl Processes {
     }
 
     /// Repeats a command at one node until it succeeds, and returns its output.
-    fn succeed(&self, node: usize, arguments: &[&str]) -> String {
+    pub fn succeed(&self, node: usize, arguments: &[&str]) -> String {
         self.wait(PATIENCE, || match self.cli_at([node], arguments) {
             (true, text) => Ok(text.trim_end().to_owned()),
             (false, text) => Err(text),
         })
     }
 
-    fn wait_for_log(&self, node: usize, text: &str) {
+    pub fn wait_for_log(&self, node: usize, text: &str) {
         self.wait(PATIENCE, || self.log(node).contains(text).then_some(()).ok_or(text.to_owned()));
     }
 
@@ -94,6 +99,36 @@ fn cluster_switches_after_its_last_member_is_upgraded() {
 }
 
 #[test]
+fn history_stays_linearizable_during_an_upgrade() {
+    let Some(old) = std::env::var("PLIMSOLL_UPGRADE_FROM").ok().or_else(old_program) else {
+        return;
+    };
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let mut cluster = Processes::made();
+    cluster.snapshot_often();
+    cluster.with(&old).run_all();
+    cluster.serves();
+    cluster.succeed(0, &["set", STORES[1], "from before", "kept"]);
+    let load = Load::start(runtime.handle(), 6, |number| cluster.client_options(number % 3));
+    std::thread::sleep(Duration::from_secs(1));
+    for node in 0..3 {
+        cluster.kill(node);
+        cluster.with(NEW).run(node);
+        cluster.catches_up(node);
+        // A newer node leads, and then the last of the older ones.
+        for leader in [node, 2] {
+            cluster.lead(leader);
+            std::thread::sleep(Duration::from_secs(1));
+        }
+    }
+    (0..3).for_each(|node| cluster.wait_for_log(node, &format!("format={NEWEST_FORMAT}")));
+    let done = load.finish(runtime.handle(), || cluster.logs());
+    assert!(done.done > 100, "{done:?}");
+    cluster.become_equal();
+    assert_eq!(cluster.succeed(2, &["get", STORES[1], "from before"]), "kept");
+}
+
+#[test]
 fn older_client_gets_the_values_that_it_knows() {
     let Some(old) = old_program() else { return };
     let mut cluster = Processes::start();
@@ -142,7 +177,7 @@ fn older_node_is_refused_after_the_switch() {
     (0..3).for_each(|node| cluster.wait_for_log(node, SWITCHED));
 
     cluster.with(&old).run(3);
-    cluster.wait_for_log(3, "the peer uses version 2 of the protocol");
+    cluster.wait_for_log(3, &format!("the peer uses version {NEWEST_FORMAT} of the protocol"));
     cluster.wait_for_log(0, "n4 runs an older release of Plimsoll");
     assert!(!cluster.with(NEW).succeed(0, &["member", "list"]).contains("n4"));
 
