@@ -40,6 +40,7 @@ mod silent_network;
 mod transport;
 mod transport_attacks;
 mod transport_idle;
+mod two_clusters;
 mod unknown_outcomes;
 mod upgrade;
 #[cfg(unix)]

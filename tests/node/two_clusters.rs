@@ -1,0 +1,179 @@
+//! Two clusters with one secret: after a founder was replaced, and after restores and recoveries.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
+use crate::support::processes::{PATIENCE, Processes};
+
+const WAY_OUT: &str = "empty its data folder and name a member in cluster.membership.join_addrs";
+const STORES: [&str; 2] = ["deployments", "crdt-durable:documents"];
+const GET: [&str; 3] = ["get", "deployments", "k"];
+
+impl Processes {
+    fn set_join_addrs(&self, node: usize, others: &[usize]) {
+        let addresses: Vec<_> = others.iter().map(|it| self.member_address(*it)).collect();
+        self.edit(node, |line| match line.split_once(": ") {
+            Some((field @ "    join_addrs", _)) => format!("{field}: {addresses:?}"),
+            Some((field @ "    bootstrap_expect", _)) => format!("{field}: 1"),
+            _ => line.to_owned(),
+        });
+    }
+
+    fn erase(&mut self, node: usize) {
+        self.kill(node);
+        std::fs::remove_dir_all(self.folder.path().join(format!("c/n{}/data", node + 1))).unwrap();
+    }
+
+    fn restore_at(&mut self, node: usize) {
+        self.erase(node);
+        let config = format!("c/n{}/plimsoll.yaml", node + 1);
+        self.succeed(node, &["restore", "saved", "--config", &config]);
+    }
+
+    fn become_one_cluster(&self) {
+        (0..3).for_each(|node| assert_eq!(self.succeed(node, &GET), "v"));
+        self.wait(PATIENCE, || match self.cli(&["status"]) {
+            (true, text) if text.matches("follower").count() == 2 => Ok(()),
+            (_, text) => Err(text),
+        });
+    }
+
+    /// Requires that a command never succeeds at these nodes, and soon names the way out.
+    fn assert_refused(&self, nodes: &[usize], arguments: &[&str]) {
+        self.wait(PATIENCE, || {
+            let (is_done, text) = self.cli_at(nodes.iter().copied(), arguments);
+            assert!(!is_done, "{arguments:?}: {text}\n{}", self.logs());
+            if text.contains(WAY_OUT) { Ok(()) } else { Err(text) }
+        });
+    }
+
+    fn assert_status_reports_different_clusters(&self) {
+        for arguments in [&["status"][..], &["status", "--json"]] {
+            let (is_done, text) = self.cli(arguments);
+            assert!(!is_done && text.contains("different clusters"), "{text}");
+        }
+    }
+}
+
+fn http_get(port: u16, path: &str) -> String {
+    let (mut stream, mut text) = (TcpStream::connect(("127.0.0.1", port)).unwrap(), String::new());
+    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).unwrap();
+    stream.read_to_string(&mut text).unwrap();
+    text
+}
+
+fn cluster_with_backup() -> Processes {
+    let cluster = Processes::start();
+    cluster.succeed(0, &["set", "deployments", "k", "v"]);
+    cluster.become_one_cluster();
+    cluster.succeed(0, &["backup", "saved"]);
+    cluster
+}
+
+#[test]
+fn replaced_founder_refuses_calls_until_it_joins() {
+    let mut cluster = Processes::made();
+    cluster.set_join_addrs(0, &[]);
+    cluster.run(0);
+    cluster.succeed(0, &["set", "deployments", "k", "v"]);
+    for node in [1, 2] {
+        cluster.set_join_addrs(node, &[0]);
+        cluster.run(node);
+    }
+    cluster.become_one_cluster();
+
+    // Not even the first call after a start succeeds.
+    cluster.erase(0);
+    cluster.succeed(1, &GET);
+    cluster.run(0);
+    cluster.assert_refused(&[0], &["set", STORES[1], "k", "lost"]);
+    cluster.kill(0);
+    // These commands embed the node.
+    for store in ["app:deployments", "app:sessions"] {
+        cluster.assert_refused(&[0], &["list", store, "--config", "c/n1/plimsoll.yaml"]);
+    }
+    cluster.run(0);
+    for store in STORES {
+        cluster.assert_refused(&[0], &["set", store, "k", "lost"]);
+        cluster.assert_refused(&[0], &["list", store]);
+        cluster.wait(PATIENCE, || {
+            let (is_done, text) = cluster.cli(&["set", store, "moved on", "1"]);
+            if is_done { Ok(()) } else { Err(text) }
+        });
+        assert_eq!(cluster.succeed(2, &["get", store, "moved on"]), "1");
+    }
+    cluster.assert_refused(&[0], &["backup", "saved"]);
+    cluster.assert_refused(&[0], &["status"]);
+    cluster.assert_status_reports_different_clusters();
+    assert!(cluster.cli(&["member", "list"]).1.contains("n3"));
+    cluster.wait_for_log(0, WAY_OUT);
+
+    let api = cluster.grpc_address(0).port();
+    assert!(http_get(api, "/v1/status").contains(r#""ready":false"#));
+    for (port, path) in [
+        (api - 1, "/readyz"),
+        (api, "/v1/stores/app:deployments/entries/k"),
+        (api, "/v1/stores/app:sessions/entries/k"),
+    ] {
+        let text = http_get(port, path);
+        assert!(text.starts_with("HTTP/1.1 503") && text.contains(WAY_OUT), "{text}");
+    }
+
+    cluster.erase(0);
+    cluster.set_join_addrs(0, &[1, 2]);
+    cluster.run(0);
+    cluster.become_one_cluster();
+}
+
+#[test]
+fn nodes_that_were_all_restored_refuse_calls_until_one_is_left() {
+    let mut cluster = cluster_with_backup();
+    (0..3).for_each(|node| cluster.restore_at(node));
+    cluster.run(0);
+    assert_eq!(cluster.succeed(0, &GET), "v");
+    for node in [1, 2] {
+        cluster.run(node);
+        cluster.assert_refused(&[node], &GET);
+    }
+    cluster.wait_for_log(0, WAY_OUT);
+    cluster.assert_refused(&[0, 1, 2], &GET);
+    cluster.assert_status_reports_different_clusters();
+
+    // A second member ends the refusal, and a cluster of two serves beside a sole member.
+    cluster.kill(2);
+    cluster.erase(1);
+    cluster.run(1);
+    cluster.succeed(1, &GET);
+    cluster.run(2);
+    cluster.assert_refused(&[2], &GET);
+    cluster.succeed(0, &GET);
+    cluster.erase(2);
+    cluster.run(2);
+    cluster.become_one_cluster();
+}
+
+#[test]
+fn restored_or_recovered_node_serves_while_former_members_run() {
+    let mut cluster = cluster_with_backup();
+    for is_restore in [true, false] {
+        if is_restore {
+            cluster.restore_at(0);
+        } else {
+            cluster.kill(0);
+            cluster.succeed(0, &["recover", "--data-dir", "c/n1/data", "--force-new-cluster"]);
+        }
+        let earlier = cluster.log(0).len();
+        cluster.run(0);
+        cluster.wait(PATIENCE, || {
+            let has_met = cluster.log(0)[earlier..].contains("belongs to another cluster");
+            has_met.then_some(()).ok_or_else(|| "no former member connects".to_owned())
+        });
+        cluster.succeed(0, &["set", "deployments", "later", "1"]);
+        cluster.assert_status_reports_different_clusters();
+        (1..3).for_each(|node| cluster.erase(node));
+        (1..3).for_each(|node| cluster.run(node));
+        cluster.become_one_cluster();
+    }
+    assert!(!cluster.logs().contains(WAY_OUT));
+}
