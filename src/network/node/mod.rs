@@ -207,8 +207,7 @@ impl ClusterNode {
         let own_id = MemberId(identity.id.0);
         let replica_disk = match crdt {
             Some(disk) => {
-                let timer = monitor.watch_disk(&disk, "CRDT replicas");
-                Some(replica_driver::open_disk(disk, timer, &options, &identity).await?)
+                Some(replica_driver::open_disk(disk, &mut monitor, &options, &identity).await?)
             }
             None => None,
         };

@@ -61,7 +61,7 @@ use task::ReplicaDriver;
 
 use super::driver_inbox;
 use super::format::FormatPhase;
-use super::health::{DiskTimer, Health};
+use super::health::{Health, HealthMonitor};
 use super::links::Links;
 use super::metadata::GossipView;
 use super::options::NodeOptions;
@@ -70,6 +70,7 @@ use crate::crdt::{MemberId, MemberList};
 use crate::error::{Error, Result};
 use crate::gossip::ReplicaKind;
 use crate::gossip::folder::{FIRST_LIST_EPOCH, FolderContents, Persister, Settings};
+use crate::raft::sole_member::Service;
 use crate::raft::{ClusterId, FIRST_INDEX, Identity};
 use crate::storage::{Disk, SharedDisk, Storage, StorageOptions};
 
@@ -171,10 +172,12 @@ pub(super) fn start(
 /// Returns an error if the disk belongs to another node, is damaged or in use, or fails.
 pub(super) async fn open_disk<D: SharedDisk + Send + 'static>(
     disk: D,
-    timer: DiskTimer,
+    monitor: &mut HealthMonitor,
     options: &NodeOptions,
     identity: &Identity,
 ) -> Result<ReplicaDisk> {
+    let timer = monitor.watch_disk(&disk, "CRDT replicas");
+
     // Read the saved state on a blocking thread.
     let storage_options = options.storage;
     let clock_bound_ms = options.crdt.clock_bound_ms;
@@ -184,6 +187,11 @@ pub(super) async fn open_disk<D: SharedDisk + Send + 'static>(
         Ok(result) => result?,
         Err(task_failure) => return Err(Error::internal(task_failure.to_string())),
     };
+
+    // The replicas start before the Raft driver, which decides whether a sole member may serve.
+    if contents.metadata.member_list.members.len() == 1 && !options.address().is_empty() {
+        monitor.set_service(Service::Looks);
+    }
 
     let settings = Settings {
         start_number: identity.start,
