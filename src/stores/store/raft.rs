@@ -376,8 +376,10 @@ impl ChangeSource for LocalChangeSource {
                 if let Some(change) = self.next_available()? {
                     return Ok(change);
                 }
-                // A watch outlasts a time without a leader, but a disk may hang for good.
-                let is_stuck = |health: &Health| health.is_behind && health.is_disk_stalled;
+                // A watch outlasts a time without a leader, but a hung disk or a refusal may last.
+                let is_stuck = |health: &Health| {
+                    (health.is_behind && health.is_disk_stalled) || health.check_service().is_err()
+                };
                 tokio::select! {
                     biased;
                     changed = self.state_updates.changed() => {
