@@ -97,7 +97,7 @@ fn armed_power_failure_ends_with_all_other_faults() {
 fn pause_of_any_length_leaves_one_raft_tick_scheduled() {
     for pause_us in [1, SECOND_US] {
         let mut world = running_world();
-        world.pause(0, pause_us);
+        world.pause(0, pause_us, 0);
         run_for(&mut world, 2 * SECOND_US);
 
         let process = world.run.current_process(0);
