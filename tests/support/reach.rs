@@ -22,9 +22,10 @@ impl Reach {
         (self == Self::Client).then(|| NetworkOptions {
             secret: secret(),
             advertise: listen.clone(),
+            // A founder without addresses to join would first wait for other clusters.
+            join: vec![listen.clone()],
             listen,
             listen_clients: Some(free_address()),
-            join: Vec::new(),
         })
     }
 
