@@ -6,7 +6,7 @@ use plimsoll::entry::ListQuery;
 use plimsoll::error::{Error, ErrorKind, Outcome};
 use plimsoll::store::SqlOptions;
 
-use super::{Fixture, SEED_DDL, database_at};
+use super::{Fixture, SEED_DDL, all_keys, database_at};
 
 fn assert_locked(error: &Error, outcome: Option<Outcome>) {
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
@@ -196,6 +196,63 @@ async fn removed_database_file_is_detected() {
     let rows: i64 =
         replaced.query_row("SELECT count(*) FROM kv_store", (), |row| row.get(0)).unwrap();
     assert_eq!(rows, 1);
+}
+
+#[cfg(unix)]
+#[tokio::test]
+async fn write_is_acknowledged_only_in_files_that_are_in_place() {
+    let ddl = format!("PRAGMA journal_mode = WAL; {SEED_DDL}");
+    for (accident, expected) in [
+        ("rm *", None),
+        ("rm $0", None),
+        ("mkdir old; mv $0* old", None),
+        ("rm $0-wal", Some("after before")),
+        ("rm $0-wal $0-shm", Some("after before")),
+        ("mv $1 $0", Some("after restored")),
+        ("rm *; mv $1 $0", Some("after restored")),
+    ] {
+        let (fixture, backup) = (Fixture::with(&ddl), Fixture::with(&ddl));
+        backup.run("INSERT INTO kv_store VALUES ('restored', '1', NULL)");
+        let store = fixture.store().await;
+        store.set("before", 1, None).await.unwrap();
+        assert!(store.has("before").await.unwrap());
+        let run = |script: &str, other: &Fixture| {
+            let mut shell = std::process::Command::new("sh");
+            shell.args(["-c", script]).args([fixture.path(), other.path()]);
+            assert!(shell.current_dir(fixture.folder.path()).status().unwrap().success());
+        };
+        run(accident, &backup);
+
+        let written = store.set("after", 1, None).await;
+        let Some(expected) = expected else {
+            assert_eq!(written.expect_err(accident).outcome(), Some(Outcome::None));
+            store.get("before").await.expect_err(accident);
+            continue;
+        };
+        written.expect(accident);
+        // The copy is what a crash would leave.
+        let copy = Fixture::empty();
+        run("cp $0 $1; cp $0-wal $1-wal", &copy);
+        for store in [store, copy.store().await] {
+            assert_eq!(all_keys(&store, ListQuery::new()).await.join(" "), expected, "{accident}");
+        }
+    }
+}
+
+#[cfg(unix)]
+#[tokio::test]
+async fn write_fails_if_its_file_is_removed_while_it_waits() {
+    let fixture = Fixture::with(&format!("PRAGMA journal_mode = WAL; {SEED_DDL}"));
+    let store = fixture.patient_store().await;
+    store.set("k", 1, None).await.unwrap();
+    let other = fixture.other_program();
+    other.execute_batch("BEGIN IMMEDIATE").unwrap();
+    let (written, ()) = tokio::join!(store.set("k", 2, None), async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        std::fs::remove_file(fixture.path()).unwrap();
+        other.execute_batch("COMMIT").unwrap();
+    });
+    assert_eq!(written.unwrap_err().kind(), ErrorKind::Unavailable);
 }
 
 /// A process that may not write beyond a size of file meets a true input and output error, in the

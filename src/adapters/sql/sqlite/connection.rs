@@ -128,6 +128,14 @@ impl Opener {
         }
     }
 
+    /// Returns the path of the database, or None if it is in memory.
+    pub(super) fn path(&self) -> Option<&Path> {
+        match &self.file {
+            SqliteFile::Memory => None,
+            SqliteFile::Path(path) => Some(path),
+        }
+    }
+
     pub(super) fn is_in_memory(&self) -> bool {
         matches!(self.file, SqliteFile::Memory)
     }

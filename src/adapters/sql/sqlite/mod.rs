@@ -18,6 +18,7 @@ mod failure;
 mod jsonb;
 mod namespace_rows;
 mod namespaces;
+mod open_files;
 mod reader;
 mod readers;
 mod statements;

@@ -46,7 +46,7 @@ pub(super) struct Readers {
     idle: [Slot<Reader>; SQLITE_BLOCKING_READS_MAX],
     /// Only connection of an in-memory database.
     memory: Mutex<Option<Connection>>,
-    /// Counter that grows whenever the writer opens the file, which may have been replaced.
+    /// Counter that grows whenever the writer opens or loses the file, which may have been replaced.
     generation: AtomicU64,
     is_closed: AtomicBool,
     /// Limits the number of reads that may wait for locks.
@@ -118,9 +118,10 @@ impl Readers {
         write(self.open_memory_once(&mut memory).map_err(to_open_error)?)
     }
 
-    /// Records that the writer has opened a connection, so that readers stop using older ones.
-    pub(super) fn writer_opened(&self) {
+    /// Makes the next reads open new connections, because the path may now lead to another file.
+    pub(super) fn reopen(&self) {
         self.generation.fetch_add(1, Ordering::AcqRel);
+        self.idle.iter().for_each(Slot::clear);
     }
 
     /// Closes the idle connections and makes every later read fail.

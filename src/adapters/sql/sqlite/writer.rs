@@ -5,7 +5,7 @@
 //! commits a single write at once.
 //!
 //! Guarantees for the caller:
-//! 1. A write is acknowledged only after the commit that contains it.
+//! 1. A write is acknowledged only after the commit that contains it, to files that are still in place.
 //! 2. If one statement fails, only this statement is undone and returns an error. The others commit.
 //! 3. If a whole transaction fails, it is rolled back. The writer then runs each of its writes once more
 //!    in a separate transaction, so that each gets its own result. It does not do so if a lock caused the
@@ -27,6 +27,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use super::connection::Purpose;
 use super::failure::Failure;
 use super::jsonb;
+use super::open_files::OpenFiles;
 use super::reader::to_deadline;
 use super::readers::Readers;
 use super::statements::TableInfo;
@@ -98,7 +99,7 @@ struct Writer {
     /// Request that was taken from the queue too early, and runs after the current group of writes.
     deferred: Option<Request>,
     /// Connection to the database file. None until first use, and always for an in-memory database.
-    connection: Slot<Connection>,
+    connection: Slot<(Connection, OpenFiles)>,
     cleanups: Vec<Cleanup>,
 }
 
@@ -257,24 +258,34 @@ impl Writer {
         let database_name = opener.name();
         let to_open_failure = |failure| TransactionFailure::before_commit(failure, &database_name);
         // An in-memory database has a single connection, which the writer borrows from the readers.
-        if opener.is_in_memory() {
+        let Some(path) = opener.path() else {
             return self.readers.with_memory_connection(
                 |connection| write(connection, &database_name),
                 to_open_failure,
             );
-        }
+        };
         let mut slot = self.connection.lock();
-        let connection = match slot.take() {
-            Some(connection) => connection,
+        if let Some((connection, files)) = slot.take_if(|(_, files)| !files.are_in_place()) {
+            self.readers.reopen();
+            files.close(connection);
+        }
+        let (connection, mut files) = match slot.take() {
+            Some(open) => open,
             None => {
                 let connection = opener.open(purpose).map_err(to_open_failure)?;
-                self.readers.writer_opened();
-                connection
+                self.readers.reopen();
+                (connection, OpenFiles::at(path))
             }
         };
-        let result = write(&connection, &database_name);
+        let mut result = write(&connection, &database_name);
+        if result.is_ok() && !files.are_in_place() {
+            // A file that was only moved contains the write.
+            let message = format!("{database_name} was removed or replaced during the write");
+            let error = Error::unavailable(message).with_outcome(Outcome::Unknown);
+            result = Err(TransactionFailure::at_commit(error.into(), &database_name));
+        }
         if !result.as_ref().is_err_and(|failure| failure.must_close_connection) {
-            *slot = Some(connection);
+            *slot = Some((connection, files));
         }
         result
     }
