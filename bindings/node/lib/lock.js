@@ -14,7 +14,6 @@ class Lock {
   #ended;
   #closing;
   #wasReleased = false;
-  #wasDisposed = false;
 
   /**
    * @param {native.Lock} lock
@@ -49,14 +48,13 @@ class Lock {
    * `await using` reads this property at the start of its block, and calls the result at the end.
    *
    * A direct call after `release` does nothing, and does not repeat its error. Such a call follows the read at once.
+   * The read can't tell the two apart, so a block that began after the release fails only at its end.
    */
   get [Symbol.asyncDispose]() {
-    if (this.#wasDisposed) throw invalid(USED_AGAIN);
     let isUnprotectedBlock = false;
     if (this.#wasReleased) queueMicrotask(() => (isUnprotectedBlock = true));
     return async () => {
-      if (this.#wasDisposed || isUnprotectedBlock) throw invalid(USED_AGAIN);
-      this.#wasDisposed = true;
+      if (isUnprotectedBlock) throw invalid(USED_AGAIN);
       if (!this.#wasReleased) await this.release();
     };
   }

@@ -119,13 +119,13 @@ test("lock serves one `await using`", async (t) => {
     await block?.();
     await dispose.call(lock);
   };
-  const [used, released, shared] = await Promise.all(["a", "b", "c"].map((key) => store.lock(key)));
+  const [used, released] = await Promise.all(["a", "b"].map((key) => store.lock(key)));
   const usedAgain = { kind: "Invalid", message: /already released/ };
   await using(used, () => used.release());
-  await assert.rejects(using(used, assert.fail), usedAgain);
+  await assert.rejects(using(used), usedAgain);
   await released.release();
   await assert.rejects(using(released), usedAgain);
-  await assert.rejects(using(shared, () => using(shared)), usedAgain);
+  await assert.doesNotReject(used[Symbol.asyncDispose]());
 });
 
 test("lock without a variable survives the garbage collector", async (t) => {
