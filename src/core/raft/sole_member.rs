@@ -56,8 +56,8 @@ impl SoleMember {
         Self { look_ms_left: if looks { LOOK_MS } else { 0 }, unasked, ..Self::default() }
     }
 
-    pub const fn handle_tick(&mut self, tick_ms: u64) {
-        self.look_ms_left = self.look_ms_left.saturating_sub(tick_ms);
+    pub const fn handle_tick(&mut self, elapsed_ms: u64) {
+        self.look_ms_left = self.look_ms_left.saturating_sub(elapsed_ms);
     }
 
     /// Records that a question to an address has ended, with or without an answer.

@@ -342,7 +342,7 @@ impl RunningMember {
         self.publish_members();
         self.manage_membership(now);
         self.check_health(now);
-        self.tick_lookout(self.driver.options.raft.tick_ms);
+        self.tick_lookout();
     }
 
     fn check_health(&mut self, now: Now) {

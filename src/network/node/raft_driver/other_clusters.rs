@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::error;
 
 use super::RunningMember;
@@ -32,6 +32,7 @@ pub(super) struct Lookout {
     /// Requests that wait while the node looks.
     pub held_requests: Vec<PendingRequest>,
     questions: BTreeMap<String, OwnedTask>,
+    last_tick: Option<Instant>,
 }
 
 impl RunningMember {
@@ -47,10 +48,16 @@ impl RunningMember {
             self.lookout.sole_member =
                 SoleMember::at_start(revision, &network.join, &network.advertise);
         }
-        self.tick_lookout(0);
+        self.tick_lookout();
     }
 
-    pub(super) fn tick_lookout(&mut self, elapsed_ms: u64) {
+    pub(super) fn tick_lookout(&mut self) {
+        // A busy node skips ticks, so they do not measure time. A paused one hears nobody, so a long gap counts less.
+        let elapsed_ms = self.lookout.last_tick.replace(Instant::now()).map_or(0, |last| {
+            (last.elapsed().as_millis() as u64)
+                .min(LOOK_MS / 4)
+                .max(self.driver.options.raft.tick_ms)
+        });
         self.lookout.questions.retain(|_, task| !task.is_finished());
         if !self.is_sole_member() {
             self.lookout.sole_member = SoleMember::default();
