@@ -38,6 +38,11 @@ pub enum Content {
         timestamp: UnixMillis,
         encoded: Bytes,
     },
+    /// The leader's record of the lag of log time.
+    Lag {
+        timestamp: UnixMillis,
+        encoded: Bytes,
+    },
     /// A membership change: each affected node, and whether it votes from now on.
     ///
     /// A change of several nodes starts a joint phase, which needs majorities of the old and the new voters.
@@ -62,9 +67,12 @@ impl Entry {
 
 fn decode_put(encoded: &Bytes) -> Content {
     let LogEntry { stamp, command } = LogEntry::decode(encoded.clone()).expect("a node wrote it");
-    let [Write::Put { value, .. }] = command.action.writes() else {
+    let [Write::Put { key, value, .. }] = command.action.writes() else {
         unreachable!("clients send only puts")
     };
+    if key.key() != "k" {
+        return Content::Lag { timestamp: stamp, encoded: encoded.clone() };
+    }
     let Value::Integer(value) = value.decode() else { unreachable!("clients put only integers") };
     Content::Put { value: value as u8, timestamp: stamp, encoded: encoded.clone() }
 }
@@ -86,6 +94,7 @@ impl fmt::Display for Entry {
         match &self.content {
             Content::Empty => write!(f, "empty"),
             Content::Put { value, .. } => write!(f, "put {value}"),
+            Content::Lag { .. } => write!(f, "lag of log time"),
             Content::Change(_) => write!(f, "membership change"),
             Content::EndOfJointPhase => write!(f, "end of the joint phase"),
         }?;
@@ -106,7 +115,7 @@ impl Voters {
     pub fn after(&self, entry: &Entry) -> Self {
         let mut voters = self.clone();
         match &entry.content {
-            Content::Empty | Content::Put { .. } => {}
+            Content::Empty | Content::Put { .. } | Content::Lag { .. } => {}
             Content::EndOfJointPhase => voters.outgoing.clear(),
             Content::Change(roles) => {
                 if roles.len() > 1 {

@@ -151,7 +151,7 @@ impl History {
             });
         }
 
-        if let Content::Put { encoded, .. } = &entry.content {
+        if let Content::Put { encoded, .. } | Content::Lag { encoded, .. } = &entry.content {
             let LogEntry { stamp, command } =
                 LogEntry::decode(encoded.clone()).expect("it is a put");
             self.machine.apply(entry.index, stamp, &command);

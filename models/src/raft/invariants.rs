@@ -95,9 +95,12 @@ fn uncommitted_acknowledged_put(cluster: &Cluster) -> Option<String> {
 }
 
 fn timestamp_in_the_future(cluster: &Cluster) -> Option<String> {
-    let entry = cluster.members.iter().flat_map(|member| &member.log).find(
-        |entry| matches!(entry.content, Content::Put { timestamp, .. } if timestamp > CORRECT_TIME),
-    )?;
+    let entry = cluster.members.iter().flat_map(|member| &member.log).find(|entry| match entry
+        .content
+    {
+        Content::Put { timestamp, .. } | Content::Lag { timestamp, .. } => timestamp > CORRECT_TIME,
+        _ => false,
+    })?;
     Some(format!("the timestamp of {entry} is ahead of the clocks of the majority"))
 }
 
