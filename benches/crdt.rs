@@ -32,6 +32,7 @@ fn main() {
     for size in [10_000, 1_000_000] {
         merge(size);
     }
+    conflicts(10_000);
     for what in ["key", "tombstone"] {
         // Each measurement runs in its own process, so that memory freed earlier does not distort it.
         let program = std::env::current_exe().expect("it runs");
@@ -67,6 +68,25 @@ fn merge(size: usize) {
         rate(map_best),
         replica_best.as_secs_f64() / map_best.as_secs_f64()
     );
+}
+
+/// Measures merges into keys that exist, where one of two writes has to win.
+fn conflicts(size: usize) {
+    let mut source = replica(1);
+    let [older, newer] = [(); 2].map(|()| {
+        fill(&mut source, size);
+        source.map().clone()
+    });
+    for (incoming, ours, theirs) in [("newer", &older, &newer), ("older", &newer, &older)] {
+        let mut best = Duration::MAX;
+        for _ in 0..30 {
+            let (mut map, start) = (ours.clone(), Instant::now());
+            map.merge_map(theirs);
+            best = best.min(start.elapsed());
+            assert!(map == newer, "the newer writes win");
+        }
+        println!("merge of {size} {incoming} writes: {:?} each", best / size as u32);
+    }
 }
 
 /// Returns the time that a second replica needs to merge the decoded answers of an exchange.

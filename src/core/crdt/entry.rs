@@ -15,7 +15,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use crdts::LWWReg;
+use crdts::{CvRDT as _, LWWReg};
 use triomphe::ThinArc;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128, xxh3_128_with_seed};
 
@@ -253,17 +253,18 @@ impl Entry {
 
     /// Returns true if `incoming`, an entry with the same key, wins against this entry in a merge.
     pub(super) fn is_replaced_by(&self, incoming: &Self) -> bool {
-        let ours = self.fields();
-        let theirs = incoming.fields();
-
-        // The last writer wins.
-        if ours.stamp != theirs.stamp {
-            return ours.stamp < theirs.stamp;
-        }
+        let (ours, theirs) = (self.register(), incoming.register());
 
         // Only a bug gives two values the same timestamp. Break the tie the same way everywhere.
-        if ours.metadata != theirs.metadata {
-            return ours.metadata < theirs.metadata;
+        if ours.validate_merge(&theirs).is_err() {
+            return ours.val < theirs.val;
+        }
+
+        // The last writer wins.
+        let mut merged = ours.clone();
+        merged.merge(theirs);
+        if merged != ours {
+            return true;
         }
 
         // Our copy may lack its value, if it had expired on the sender. Another copy of the write
@@ -280,9 +281,7 @@ impl Entry {
 
     /// Returns true if both entries have the same timestamp but different values, which indicates a bug.
     pub(super) fn has_same_stamp_but_other_value(&self, other: &Self) -> bool {
-        let ours = self.fields();
-        let theirs = other.fields();
-        ours.stamp == theirs.stamp && ours.metadata != theirs.metadata
+        self.register().validate_merge(&other.register()).is_err()
     }
 
     /// Returns true if both entries have the same timestamp, deadline, value length and value hash.
