@@ -26,8 +26,8 @@ pub use text::{check, check_numbers, compact, parses_losslessly};
 
 use serde_json::{Map, Number, Value as Json};
 
-use crate::error::{Error, Result};
-use crate::value::{Table, TableKey, Value};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::value::{Table, TableKey, Value};
 
 /// Parses JSON text into a value. Returns None for `null`.
 ///

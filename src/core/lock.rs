@@ -19,7 +19,7 @@
 //! - The holder has one write at a time, and resolves its outcome before the next one.
 //! - Only the caller's release deletes the entry. After a loss, the caller may still be working.
 
-use crate::entry::{Condition, Version};
+use crate::core::types::entry::{Condition, Version};
 
 /// Time after which a waiting holder reads the entry even without a hint. A watch on a node that is
 /// cut off from the cluster reports nothing.

@@ -27,6 +27,6 @@ pub mod policy;
 #[cfg(feature = "raft")]
 pub mod raft;
 pub mod storage;
-mod types;
+pub(crate) mod types;
 
 pub use types::*;

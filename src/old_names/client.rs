@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::{Client, ClientObserver, ClientOptions, ClientWatch};
-use crate::cluster::{ClusterSession, Replicas};
-use crate::entry::Version;
-use crate::gossip::ReplicaKind;
-use crate::kv::Action;
+use crate::core::gossip::ReplicaKind;
+use crate::core::kv::Action;
+use crate::core::types::entry::Version;
+use crate::network::client::{Client, ClientObserver, ClientOptions, ClientWatch};
+use crate::network::cluster::{ClusterSession, Replicas};
 
 impl Client {
     /// Former name of [`Client::with_observer`].

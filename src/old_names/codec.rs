@@ -1,6 +1,6 @@
 //! Former names in `codec`.
 
-use crate::codec::{DecodeError, Reader};
+use crate::core::types::codec::{DecodeError, Reader};
 
 impl Reader {
     /// Former name of [`Reader::expected`].

@@ -1,62 +1,62 @@
 //! Former names in `crdt`.
 
-use crate::clock::{Now, UnixMillis};
-use crate::crdt::{
+use crate::core::crdt::{
     Author, Entry, Envelope, KeyState, LwwMap, MemberId, Replica, ReplicaRejection, SavedState,
     Trie, TrieComparison, TrieNode, TriePath, VisibleValue, WriteId, WriteIdSet,
 };
-use crate::kv::QualifiedKey;
+use crate::core::kv::QualifiedKey;
+use crate::core::types::clock::{Now, UnixMillis};
 
-pub use crate::crdt::ExchangeData as Reply;
-pub use crate::crdt::ExchangeQuery as Question;
-pub use crate::crdt::KeyState as Standing;
-pub use crate::crdt::MergeResult as Merged;
-pub use crate::crdt::ReplicaRejection as Refusal;
-pub use crate::crdt::ReplicaReport as Image;
-pub use crate::crdt::SavedState as Kept;
-pub use crate::crdt::TrieComparison as Walk;
-pub use crate::crdt::TrieNode as Look;
-pub use crate::crdt::WriteId as Dot;
+pub use crate::core::crdt::ExchangeData as Reply;
+pub use crate::core::crdt::ExchangeQuery as Question;
+pub use crate::core::crdt::KeyState as Standing;
+pub use crate::core::crdt::MergeResult as Merged;
+pub use crate::core::crdt::ReplicaRejection as Refusal;
+pub use crate::core::crdt::ReplicaReport as Image;
+pub use crate::core::crdt::SavedState as Kept;
+pub use crate::core::crdt::TrieComparison as Walk;
+pub use crate::core::crdt::TrieNode as Look;
+pub use crate::core::crdt::WriteId as Dot;
 
 /// Former name of [`crate::crdt::ValueMetadata`].
 #[deprecated(note = "renamed to `ValueMetadata`")]
-pub type Content = crate::crdt::ValueMetadata;
+pub type Content = crate::core::crdt::ValueMetadata;
 
 /// Former name of [`crate::crdt::PushedWrite`].
 #[deprecated(note = "renamed to `PushedWrite`")]
-pub type Pushed = crate::crdt::PushedWrite;
+pub type Pushed = crate::core::crdt::PushedWrite;
 
 /// Former name of [`crate::crdt::ExchangeRequest`].
 #[deprecated(note = "renamed to `ExchangeRequest`")]
-pub type Ask = crate::crdt::ExchangeRequest;
+pub type Ask = crate::core::crdt::ExchangeRequest;
 
 /// Former name of [`crate::crdt::ExchangeResponse`].
 #[deprecated(note = "renamed to `ExchangeResponse`")]
-pub type Answer = crate::crdt::ExchangeResponse;
+pub type Answer = crate::core::crdt::ExchangeResponse;
 
 /// Former name of [`crate::crdt::StartOptions`].
 #[deprecated(note = "renamed to `StartOptions`")]
-pub type Start = crate::crdt::StartOptions;
+pub type Start = crate::core::crdt::StartOptions;
 
 /// Former name of [`crate::crdt::WriteResult`].
 #[deprecated(note = "renamed to `WriteResult`")]
-pub type Written = crate::crdt::WriteResult;
+pub type Written = crate::core::crdt::WriteResult;
 
 /// Former name of [`crate::crdt::MessageResult`].
 #[deprecated(note = "renamed to `MessageResult`")]
-pub type Handled = crate::crdt::MessageResult;
+pub type Handled = crate::core::crdt::MessageResult;
 
 /// Former name of [`crate::crdt::WriteIdSet`].
 #[deprecated(note = "renamed to `WriteIdSet`")]
-pub type Coverage = crate::crdt::WriteIdSet;
+pub type Coverage = crate::core::crdt::WriteIdSet;
 
 /// Former name of [`crate::crdt::VisibleValue`].
 #[deprecated(note = "renamed to `VisibleValue`")]
-pub type Shown = crate::crdt::VisibleValue;
+pub type Shown = crate::core::crdt::VisibleValue;
 
 /// Former name of [`crate::crdt::TriePath`].
 #[deprecated(note = "renamed to `TriePath`")]
-pub type Path = crate::crdt::TriePath;
+pub type Path = crate::core::crdt::TriePath;
 
 impl Replica {
     /// Former name of [`Replica::start_exchange`], which starts to copy missing entries from `server`.

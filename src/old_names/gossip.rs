@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use crate::clock::{Now, UnixMillis};
-use crate::gossip::{KnownPeer, Node};
+use crate::core::gossip::{KnownPeer, Node};
+use crate::core::types::clock::{Now, UnixMillis};
 
-pub use crate::gossip::KnownPeer as Sight;
-pub use crate::gossip::ReplicaKind as Space;
+pub use crate::core::gossip::KnownPeer as Sight;
+pub use crate::core::gossip::ReplicaKind as Space;
 
 /// Former name of [`crate::gossip::SUMMARY_INTERVAL_MS`].
 #[deprecated(note = "renamed to `SUMMARY_INTERVAL_MS`")]
-pub const DIGEST_MS: u64 = crate::gossip::SUMMARY_INTERVAL_MS;
+pub const DIGEST_MS: u64 = crate::core::gossip::SUMMARY_INTERVAL_MS;
 
 impl Node {
     /// Former name of [`Node::can_check_clock`].

@@ -1,9 +1,9 @@
 //! Former names in `hlc`.
 
-use crate::clock::UnixMillis;
-use crate::hlc::HybridClock;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::hlc::HybridClock;
 
-pub use crate::hlc::ClockRejection as ClockRefusal;
+pub use crate::core::types::hlc::ClockRejection as ClockRefusal;
 
 impl HybridClock {
     /// Former name of [`HybridClock::first_unused_time`].

@@ -2,21 +2,21 @@
 
 use bytes::Bytes;
 
-use crate::clock::UnixMillis;
-use crate::kv::{Action, FreeSpace, LogEntry, Rejection, StateMachine, Write};
+use crate::core::kv::{Action, FreeSpace, LogEntry, Rejection, StateMachine, Write};
+use crate::core::types::clock::UnixMillis;
 
-pub use crate::kv::CommandResult as Reply;
-pub use crate::kv::FreeSpace as Room;
-pub use crate::kv::RejectionReason as Reason;
-pub use crate::kv::WriteResult as Written;
+pub use crate::core::kv::CommandResult as Reply;
+pub use crate::core::kv::FreeSpace as Room;
+pub use crate::core::kv::RejectionReason as Reason;
+pub use crate::core::kv::WriteResult as Written;
 
 /// Former name of [`crate::kv::Rejection`].
 #[deprecated(note = "renamed to `Rejection`")]
-pub type Refusal = crate::kv::Rejection;
+pub type Refusal = crate::core::kv::Rejection;
 
 /// Former name of [`crate::kv::ApplyResult`].
 #[deprecated(note = "renamed to `ApplyResult`")]
-pub type Outcome = crate::kv::ApplyResult;
+pub type Outcome = crate::core::kv::ApplyResult;
 
 impl StateMachine {
     /// Former name of [`StateMachine::with_log_time`].
@@ -59,8 +59,8 @@ impl LogEntry {
 
 /// Former names in `kv::wire`.
 pub(crate) mod wire_functions {
-    use crate::codec::{DecodeError, Reader, Writer};
-    use crate::kv::{CommandResult, wire};
+    use crate::core::kv::{CommandResult, wire};
+    use crate::core::types::codec::{DecodeError, Reader, Writer};
 
     /// Former name of [`wire::encode_result`].
     #[deprecated(note = "renamed to `encode_result`")]

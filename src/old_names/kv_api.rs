@@ -2,4 +2,4 @@
 
 /// Former name of [`crate::kv_api::BackendFuture`].
 #[deprecated(note = "renamed to `BackendFuture`")]
-pub type Answer<'a, T> = crate::kv_api::BackendFuture<'a, T>;
+pub type Answer<'a, T> = crate::core::kv_api::BackendFuture<'a, T>;

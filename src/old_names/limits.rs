@@ -1,6 +1,6 @@
 //! Former names in `limits`.
 
-use crate::limits;
+use crate::core::types::limits;
 
 /// Former name of [`limits::RAFT_UNSYNCED_WRITES_MAX`].
 #[deprecated(note = "renamed to `RAFT_UNSYNCED_WRITES_MAX`")]

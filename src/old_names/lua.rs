@@ -1,7 +1,7 @@
 //! Former names in `lua`.
 
-use crate::error::Error;
-use crate::lua::Interrupt;
+use crate::api::lua::Interrupt;
+use crate::core::types::error::Error;
 
 impl Interrupt {
     /// Former name of [`Interrupt::reason_to_stop`].

@@ -4,46 +4,46 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::clock::UnixMillis;
-use crate::kv::{SessionId, SessionStamp};
-use crate::raft::{
+use crate::core::kv::{SessionId, SessionStamp};
+use crate::core::raft::{
     Bootstrap, ClientSession, ClusterId, DiskWrite, Identity, Member, MemberActivity, Node, Now,
     RaftId, SnapshotJob, StateChange, first_snapshot,
 };
-use crate::storage::SnapshotMeta;
+use crate::core::storage::SnapshotMeta;
+use crate::core::types::clock::UnixMillis;
 
-pub use crate::raft::BootstrapStatus as FoundingStatus;
-pub use crate::raft::ForwardRejection as Decline;
-pub use crate::raft::StateChange as Progress;
-pub use crate::raft::Success as Answer;
+pub use crate::core::raft::BootstrapStatus as FoundingStatus;
+pub use crate::core::raft::ForwardRejection as Decline;
+pub use crate::core::raft::StateChange as Progress;
+pub use crate::core::raft::Success as Answer;
 
 /// Former name of [`crate::raft::Bootstrap`].
 #[deprecated(note = "renamed to `Bootstrap`")]
-pub type Founding = crate::raft::Bootstrap;
+pub type Founding = crate::core::raft::Bootstrap;
 
 /// Former name of [`crate::raft::BootstrapAgreement`].
 #[deprecated(note = "renamed to `BootstrapAgreement`")]
-pub type Pledge = crate::raft::BootstrapAgreement;
+pub type Pledge = crate::core::raft::BootstrapAgreement;
 
 /// Former name of [`crate::raft::SnapshotId`].
 #[deprecated(note = "renamed to `SnapshotId`")]
-pub type SnapshotName = crate::raft::SnapshotId;
+pub type SnapshotName = crate::core::raft::SnapshotId;
 
 /// Former name of [`crate::raft::MemberActivity`].
 #[deprecated(note = "renamed to `MemberActivity`")]
-pub type Reached = crate::raft::MemberActivity;
+pub type Reached = crate::core::raft::MemberActivity;
 
 /// Former name of [`crate::raft::DiskWrite`].
 #[deprecated(note = "renamed to `DiskWrite`")]
-pub type Persist = crate::raft::DiskWrite;
+pub type Persist = crate::core::raft::DiskWrite;
 
 /// Former name of [`crate::raft::RequestOrigin`].
 #[deprecated(note = "renamed to `RequestOrigin`")]
-pub type Origin = crate::raft::RequestOrigin;
+pub type Origin = crate::core::raft::RequestOrigin;
 
 /// Former name of [`crate::raft::AppliedCommand`].
 #[deprecated(note = "renamed to `AppliedCommand`")]
-pub type Applied = crate::raft::AppliedCommand;
+pub type Applied = crate::core::raft::AppliedCommand;
 
 /// Former name of [`first_snapshot`].
 #[must_use]

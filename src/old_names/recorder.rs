@@ -1,9 +1,9 @@
 //! Former names in `history::recorder`.
 
-use crate::history::recorder::Recorder;
+use crate::adapters::history::recorder::Recorder;
 
 pub(crate) mod module {
-    use crate::kv::CommandResult;
+    use crate::core::kv::CommandResult;
 
     /// Former name of [`CommandResult::is_session_rejection`].
     #[must_use]
@@ -16,9 +16,9 @@ pub(crate) mod module {
 pub(crate) mod answers {
     use std::sync::Arc;
 
-    use crate::check::history::{CallResult, LogPosition, Request};
-    use crate::history::recorder::answers;
-    use crate::kv::{CommandResult, MachinePage, Record, StateMachine};
+    use crate::adapters::history::recorder::answers;
+    use crate::core::check::history::{CallResult, LogPosition, Request};
+    use crate::core::kv::{CommandResult, MachinePage, Record, StateMachine};
 
     /// Former name of [`answers::from_record`].
     #[must_use]

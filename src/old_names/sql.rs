@@ -1,8 +1,8 @@
 //! Former names in `sql`.
 
-use crate::entry::ListQuery;
-use crate::sql::range::KeyRange;
-use crate::sql::{SqlClock, Table};
+use crate::adapters::sql::range::KeyRange;
+use crate::adapters::sql::{SqlClock, Table};
+use crate::core::types::entry::ListQuery;
 
 impl SqlClock {
     /// Former name of [`SqlClock::time_override_ms`].

@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use crate::store::{HandleFuture, StoreBackend};
+use crate::stores::store::{HandleFuture, StoreBackend};
 
-pub use crate::store::RawWallClock as BareWallClock;
-pub use crate::store::ResolvedWrite as Resolved;
+pub use crate::stores::store::RawWallClock as BareWallClock;
+pub use crate::stores::store::ResolvedWrite as Resolved;
 
 /// Former name of [`crate::store::HandleFuture`].
 #[deprecated(note = "renamed to `HandleFuture`")]
-pub type Acquiring = crate::store::HandleFuture;
+pub type Acquiring = crate::stores::store::HandleFuture;
 
 /// Former name of [`crate::store::StoreBackend`].
 #[deprecated(note = "renamed to `StoreBackend`")]
-pub type BoundStore = crate::store::StoreBackend;
+pub type BoundStore = crate::stores::store::StoreBackend;
 
 impl StoreBackend {
     /// Former name of [`StoreBackend::lazy`].
@@ -25,7 +25,7 @@ impl StoreBackend {
 }
 
 #[cfg(feature = "node")]
-impl crate::store::CrdtStore {
+impl crate::stores::store::CrdtStore {
     /// Former name of [`crate::store::CrdtStore::wait_until_ready`].
     #[deprecated(note = "renamed to `wait_until_ready`")]
     pub async fn until_joined(&self, wait: std::time::Duration) {

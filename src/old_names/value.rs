@@ -1,6 +1,6 @@
 //! Former names in `value`.
 
-use crate::value::{Table, TableKey, Value};
+use crate::core::types::value::{Table, TableKey, Value};
 
 impl Table {
     /// Former name of [`Table::non_array_pairs`].

@@ -9,7 +9,7 @@ use std::path::Path;
 use serde_json::json;
 
 use super::{Bar, Event, Page};
-use crate::quote::visible;
+use crate::core::types::quote::visible;
 
 /// Room for the events of all pages of a file, which leaves the file below 2 MB.
 const EVENT_BYTES_MAX: usize = 1_500_000;

@@ -10,12 +10,12 @@ mod html;
 mod suite;
 mod terminal;
 
-pub use crate::check::reasons::with_guilty_writes;
+pub use crate::core::check::reasons::with_guilty_writes;
 pub use html::{save, to_html};
 pub use suite::Suite;
 
-use crate::check::history::Call;
-use crate::check::reasons::reasons;
+use crate::core::check::history::Call;
+use crate::core::check::reasons::reasons;
 
 /// The explanation of one run.
 #[derive(Clone, Debug, Default)]

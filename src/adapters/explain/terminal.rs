@@ -1,7 +1,7 @@
 //! A page as text that fits on one screen.
 
 use super::{Event, Page};
-use crate::quote::visible;
+use crate::core::types::quote::visible;
 
 /// Largest number of lines for each of: the details, the bars, the reasons and the faults.
 const PART_LINES_MAX: usize = 6;

@@ -7,8 +7,8 @@ use serde_json::Value as Json;
 use super::file;
 use super::jepsen::{self, JepsenHistory, Syntax};
 use super::lines::{Lines, line_error};
-use crate::check::history::History;
-use crate::error::{Error, Result};
+use crate::core::check::history::History;
+use crate::core::types::error::{Error, Result};
 
 /// A history in one of the supported formats.
 #[derive(Debug)]

@@ -2,8 +2,8 @@
 
 use std::io::BufRead;
 
-use crate::error::{Error, Result};
-use crate::limits::{HISTORY_LINE_BYTES_MAX, HISTORY_LINES_MAX};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::{HISTORY_LINE_BYTES_MAX, HISTORY_LINES_MAX};
 
 /// Some editors write this mark at the start of a file.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();

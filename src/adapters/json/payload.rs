@@ -47,10 +47,10 @@ use std::io::{self, Write};
 use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
-use crate::error::{Error, Result};
-use crate::limits::{PAYLOAD_BYTES_MAX, VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
-use crate::value::shape::{implies_list, null_keys};
-use crate::value::{Encoded, Shape, Table, TableKey, Value};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::{PAYLOAD_BYTES_MAX, VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
+use crate::core::types::value::shape::{implies_list, null_keys};
+use crate::core::types::value::{Encoded, Shape, Table, TableKey, Value};
 
 /// Name of the JSON member that tags a value which plain JSON can't represent, such as NaN.
 const TYPE_TAG: &str = "$plimsoll";

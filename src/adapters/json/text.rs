@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde::de::IgnoredAny;
 
-use crate::error::{Error, Result};
-use crate::limits::JSON_DEPTH_MAX;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::JSON_DEPTH_MAX;
 
 /// Removes the white space between the tokens of a JSON text. The tokens do not change: numbers keep all digits,
 /// strings their escapes, and objects their null members and the order of their members.

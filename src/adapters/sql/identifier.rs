@@ -10,8 +10,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::error::{Error, Result};
-use crate::limits::IDENTIFIER_BYTES_MAX;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::IDENTIFIER_BYTES_MAX;
 
 /// Valid name of a table or column. Clones share the text.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

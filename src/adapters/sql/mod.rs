@@ -43,12 +43,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::{Clock, UnixMillis};
-use crate::entry::{Entry, Key, ListQuery, Page, Read, Ttl};
-use crate::error::Result;
-pub use crate::json::payload;
-use crate::policy::Rights;
-use crate::value::{Shape, Value};
+pub use crate::adapters::json::payload;
+use crate::core::policy::Rights;
+use crate::core::types::clock::{Clock, UnixMillis};
+use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read, Ttl};
+use crate::core::types::error::Result;
+use crate::core::types::value::{Shape, Value};
 
 pub use identifier::Identifier;
 #[cfg(feature = "postgres")]

@@ -10,7 +10,7 @@
 
 use std::ops::Bound;
 
-use crate::entry::ListQuery;
+use crate::core::types::entry::ListQuery;
 
 /// Range of keys that a listing may return. The bounds are valid UTF-8 without NUL bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,12 +1,12 @@
 //! Conversion of a database row to an entry, shared by SQLite and PostgreSQL.
 
-use crate::clock::UnixMillis;
-use crate::codec::Writer;
-use crate::entry::{Entry, Key, Page, Read, Version};
-use crate::error::{Error, Result};
-use crate::sql::TableNames;
-use crate::value::encoding::encode_shape;
-use crate::value::{Encoded, Shape, Value};
+use crate::adapters::sql::TableNames;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::Writer;
+use crate::core::types::entry::{Entry, Key, Page, Read, Version};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::value::encoding::encode_shape;
+use crate::core::types::value::{Encoded, Shape, Value};
 
 /// Builds an entry and its shape from the decoded columns of its row.
 ///

@@ -9,8 +9,8 @@
 //! change these columns.
 
 use super::Identifier;
-use crate::error::{Error, Result};
-use crate::value::Value;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::value::Value;
 
 /// Configured names of a store's table and its columns.
 #[derive(Clone, Debug, PartialEq, Eq)]

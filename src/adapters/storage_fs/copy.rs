@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use super::lock::LOCK_FILE;
 use super::{disk_error, is_unused, sorted_names, sync_folder};
-use crate::storage::{Disk, DiskError, DiskErrorKind, FileRole, IDENTITY, SECTOR_BYTES};
+use crate::core::storage::{Disk, DiskError, DiskErrorKind, FileRole, IDENTITY, SECTOR_BYTES};
 
 /// Files of a folder, copied into memory. Changes affect only the copy.
 #[derive(Debug)]

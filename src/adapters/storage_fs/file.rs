@@ -8,7 +8,7 @@
 use std::fs::File;
 use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
 
-use crate::storage::SECTOR_BYTES;
+use crate::core::storage::SECTOR_BYTES;
 
 /// Alignment of the memory from which a device reads, in bytes.
 const PAGE_BYTES: usize = 4_096;

@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 #[cfg(unix)]
-use crate::fork::Marked;
+use crate::adapters::fork::Marked;
 
 #[derive(Debug)]
 pub(crate) struct Folder {

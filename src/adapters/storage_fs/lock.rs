@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 
 use super::disk_error;
 use super::folder::{Folder, Found, Opening, look_up};
-use crate::fork::{self, Marked};
-use crate::storage::{DiskError, DiskErrorKind};
+use crate::adapters::fork::{self, Marked};
+use crate::core::storage::{DiskError, DiskErrorKind};
 
 /// Time to wait for a folder that other processes have open.
 #[derive(Clone, Copy, Debug)]
@@ -102,7 +102,7 @@ impl FolderLock {
         let new = Marked::open(|| locked.folder.file(LOCK_FILE, Opening::New))?;
         // If an older release is faster, the next check finds that the folder is lost.
         new.try_lock()?;
-        crate::private_files::copy_owner_and_mode(&file, &new);
+        crate::adapters::private_files::copy_owner_and_mode(&file, &new);
         let old = std::mem::replace(&mut *file, new);
         writeln!(&**file, "{}", read_holder(&old))
     }

@@ -26,8 +26,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::private_files::{copy_owner_and_mode, folder_builder};
-use crate::storage::{Disk, DiskError, DiskErrorKind, SharedDisk};
+use crate::adapters::private_files::{copy_owner_and_mode, folder_builder};
+use crate::core::storage::{Disk, DiskError, DiskErrorKind, SharedDisk};
 
 pub use copy::{FolderCopy, LogEnd, read_folder};
 use file::DataFile;
@@ -200,7 +200,7 @@ pub fn is_unused(folder: &Path) -> bool {
 /// Returns true if a folder has a snapshot, as it does from the end of its node's first start.
 #[cfg(all(feature = "node", feature = "store"))]
 pub(crate) fn has_snapshot(folder: &Path) -> bool {
-    use crate::storage::FileRole;
+    use crate::core::storage::FileRole;
     let names = sorted_names(folder).unwrap_or_default();
     names.iter().any(|name| matches!(FileRole::from_name(name), FileRole::Snapshot(_)))
 }

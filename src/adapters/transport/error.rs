@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use crate::codec::DecodeError;
-use crate::kv::NEWEST_FORMAT;
-use crate::limits::{FRAME_BYTES_MAX, GREETING_TEXT_BYTES_MAX};
+use crate::core::kv::NEWEST_FORMAT;
+use crate::core::types::codec::DecodeError;
+use crate::core::types::limits::{FRAME_BYTES_MAX, GREETING_TEXT_BYTES_MAX};
 
 /// Reason why a connection could not be opened, or has failed.
 ///

@@ -8,9 +8,9 @@
 use bytes::Bytes;
 
 use super::error::TransportError;
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::limits::GREETING_TEXT_BYTES_MAX;
-use crate::raft::{ClusterId, RaftId};
+use crate::core::raft::{ClusterId, RaftId};
+use crate::core::types::codec::{DecodeError, Reader, Writer};
+use crate::core::types::limits::GREETING_TEXT_BYTES_MAX;
 
 const ROLE_PEER: u8 = 0;
 const ROLE_CLIENT: u8 = 1;

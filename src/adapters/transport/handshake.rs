@@ -29,8 +29,8 @@ use super::receiver::FrameReceiver;
 use super::record::new_pair;
 use super::secret::{Key, Secret};
 use super::sender::FrameSender;
-use crate::kv::{FIRST_FORMAT, NEWEST_FORMAT};
-use crate::limits::HANDSHAKE_MS_MAX;
+use crate::core::kv::{FIRST_FORMAT, NEWEST_FORMAT};
+use crate::core::types::limits::HANDSHAKE_MS_MAX;
 
 const MAGIC: &[u8] = b"PLIMSOLL";
 const PREAMBLE_BYTES: usize = MAGIC.len() + 1;

@@ -15,8 +15,8 @@ use tokio::io::split;
 use tokio::net::TcpStream;
 
 use super::{Connection, Greeting, Secret, TransportError, handshake};
-use crate::fork::AsRawFd as _;
-use crate::kv::NEWEST_FORMAT;
+use crate::adapters::fork::AsRawFd as _;
+use crate::core::kv::NEWEST_FORMAT;
 
 pub(crate) use system::{Listener, is_listening};
 
@@ -74,8 +74,8 @@ mod system {
     use tokio::net::UnixListener;
 
     use super::{Path, PathBuf, TcpStream, io};
-    use crate::fork::Marked;
-    use crate::limits::CONNECTIONS_MAX;
+    use crate::adapters::fork::Marked;
+    use crate::core::types::limits::CONNECTIONS_MAX;
 
     /// Listening socket. Dropping it removes its file.
     pub(crate) struct Listener {

@@ -51,8 +51,8 @@ use std::time::Duration;
 use tokio::io::{ReadHalf, WriteHalf, split};
 use tokio::net::TcpStream;
 
-use crate::fork::{AsRawFd as _, Mark};
-use crate::kv::{FIRST_FORMAT, NEWEST_FORMAT};
+use crate::adapters::fork::{AsRawFd as _, Mark};
+use crate::core::kv::{FIRST_FORMAT, NEWEST_FORMAT};
 
 pub use error::TransportError;
 pub use greeting::{Greeting, Role};

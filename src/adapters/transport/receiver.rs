@@ -14,8 +14,8 @@ use tokio::net::TcpStream;
 use super::decode::FrameDecoder;
 use super::error::TransportError;
 use super::record::Decryptor;
-use crate::fork::Mark;
-use crate::limits::FRAME_BYTES_MAX;
+use crate::adapters::fork::Mark;
+use crate::core::types::limits::FRAME_BYTES_MAX;
 
 const READ_BYTES_MIN: usize = 16 << 10;
 const READ_BYTES_MAX: usize = 256 << 10;

@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use crate::quote::shell_path;
+use crate::core::types::quote::shell_path;
 
 const SECRET_BYTES: usize = 32;
 

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use super::decode::PREFIX_BYTES;
 use super::error::TransportError;
 use super::record::Encryptor;
-use crate::limits::FRAME_BYTES_MAX;
+use crate::core::types::limits::FRAME_BYTES_MAX;
 
 /// Size of the encrypted records that are written to the socket at once, in bytes.
 const WRITE_BYTES: usize = 192 << 10;

@@ -4,9 +4,9 @@ use std::fmt;
 use std::time::Duration;
 
 use super::Store;
-use crate::error::{Error, Result};
-use crate::fork::Local;
-use crate::store::{self, LockOptions};
+use crate::adapters::fork::Local;
+use crate::core::types::error::{Error, Result};
+use crate::stores::store::{self, LockOptions};
 
 impl Store {
     /// Waits until the key is free, and holds it as a lock until the guard is released or dropped.

@@ -35,11 +35,11 @@ mod watch;
 
 use std::fmt;
 
-use crate::config::Config;
-use crate::engine;
-use crate::error::Result;
-use crate::fork::Local;
-use crate::policy::Actor;
+use crate::adapters::fork::Local;
+use crate::core::policy::Actor;
+use crate::core::types::error::Result;
+use crate::stores::config::Config;
+use crate::stores::engine;
 
 pub use lock::Lock;
 use runtime::Runtime;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tokio::runtime;
 
-use crate::error::{Error, Outcome, Result};
-use crate::fork::{self, Local};
+use crate::adapters::fork::{self, Local};
+use crate::core::types::error::{Error, Outcome, Result};
 
 const FORKED: &str = "the engine was opened before a fork; open it again in this process";
 

@@ -4,13 +4,13 @@ use std::fmt;
 
 use super::Watch;
 use super::runtime::Runtime;
-use crate::entry::{
+use crate::adapters::fork::Local;
+use crate::core::types::entry::{
     Entry, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes, Ttl, Version,
 };
-use crate::error::{Error, Result};
-use crate::fork::Local;
-use crate::store::{Backend, Info, ResolvedWrite, StoreHandle, WatchQuery};
-use crate::value::{Shape, Value};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::value::{Shape, Value};
+use crate::stores::store::{Backend, Info, ResolvedWrite, StoreHandle, WatchQuery};
 
 /// A handle to a store. Its methods work like those of [`StoreHandle`], and block until they are
 /// done.

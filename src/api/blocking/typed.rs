@@ -4,8 +4,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Store;
-use crate::entry::{Entry, PutOptions, Ttl};
-use crate::error::Result;
+use crate::core::types::entry::{Entry, PutOptions, Ttl};
+use crate::core::types::error::Result;
 
 impl Store {
     /// Returns the value of a key as the type `T`, or None if the key is absent or expired.

@@ -4,10 +4,10 @@ use std::fmt;
 use std::time::Duration;
 
 use super::runtime::Runtime;
-use crate::entry::Change;
-use crate::error::Result;
-use crate::fork::Local;
-use crate::store;
+use crate::adapters::fork::Local;
+use crate::core::types::entry::Change;
+use crate::core::types::error::Result;
+use crate::stores::store;
 
 /// Stream of changes, returned by [`Store::watch`](super::Store::watch).
 ///

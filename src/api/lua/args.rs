@@ -10,11 +10,11 @@ use mlua::{Either, LuaString, UserDataRef, Value as LuaValue};
 use super::call_error::CallError;
 use super::home::{Home, Owned};
 use super::value::{self, ReadLimits, type_of};
-use crate::entry::{Condition, Key, ListQuery, Operation, PutOptions, Ttl, Version};
-use crate::error::{Error, Result};
-use crate::limits::{KEY_BYTES_MAX, PAGE_ITEMS_MAX};
-use crate::store::{StoreHandle, WatchQuery};
-use crate::value::Value;
+use crate::core::types::entry::{Condition, Key, ListQuery, Operation, PutOptions, Ttl, Version};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::{KEY_BYTES_MAX, PAGE_ITEMS_MAX};
+use crate::core::types::value::Value;
+use crate::stores::store::{StoreHandle, WatchQuery};
 
 /// The `self` argument of a Lua method: an object of type `T`, or another value by mistake.
 pub(super) type SelfArgument<T> = Either<UserDataRef<Owned<T>>, LuaValue>;

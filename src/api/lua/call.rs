@@ -26,7 +26,7 @@ use super::blocking::wait_on_this_thread;
 use super::call_error::CallError;
 use super::error_object::error_value;
 use super::home::{Home, Owned};
-use crate::error::{Error, ErrorKind, Outcome, Result};
+use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
 
 /// Result of a Rust callback that a script has called.
 pub(super) type CallResult = Result<CallState, CallError>;

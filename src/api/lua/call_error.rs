@@ -1,6 +1,6 @@
 //! [`CallError`], the reason why a script's call into the engine failed.
 
-use crate::error::Error;
+use crate::core::types::error::Error;
 
 /// Reason why a script's call into the engine failed.
 pub(super) enum CallError {

@@ -18,7 +18,7 @@ use mlua::{AnyUserData, Lua, MetaMethod, Table, UserDataFields, Value as LuaValu
 use super::memory;
 use super::stack::Stack;
 use super::value::{as_lua_value, type_of};
-use crate::error::{Details, Error, ErrorKind};
+use crate::core::types::error::{Details, Error, ErrorKind};
 
 /// Contents of the userdata that represents an error in Lua.
 #[derive(Clone)]

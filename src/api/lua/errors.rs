@@ -9,7 +9,7 @@ use super::call_error::CallError;
 use super::error_object::{creation_stack, has_kind, script_error, with_context};
 use super::glue::FunctionFactory;
 use super::value::type_of;
-use crate::error::{Error, ErrorKind, Result};
+use crate::core::types::error::{Error, ErrorKind, Result};
 
 /// Creates the table `errors`.
 pub(super) fn create_module(lua: &Lua, functions: &FunctionFactory) -> mlua::Result<Table> {

@@ -13,9 +13,9 @@ use super::glue::FunctionFactory;
 use super::home::{Home, Owned};
 use super::value::{self, entry_to_lua};
 use super::{integers, memory, watch};
-use crate::entry::{Entry, OperationResult, Page, Read, Version};
-use crate::error::{Error, Result};
-use crate::store::{Info, ResolvedWrite, StoreHandle};
+use crate::core::types::entry::{Entry, OperationResult, Page, Read, Version};
+use crate::core::types::error::{Error, Result};
+use crate::stores::store::{Info, ResolvedWrite, StoreHandle};
 
 /// Registers the userdata type of store handles in a Lua state.
 pub(super) fn register(lua: &Lua, functions: &FunctionFactory) -> mlua::Result<()> {

@@ -20,7 +20,7 @@ use mlua::Lua;
 use tokio::runtime::Handle;
 
 use super::host::{self, Host, HostFuture};
-use crate::error::{Error, Result};
+use crate::core::types::error::{Error, Result};
 
 /// Where the objects of a script belong. Clones are cheap.
 #[derive(Clone)]

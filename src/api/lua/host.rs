@@ -7,9 +7,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use mlua::Lua;
 
-use crate::engine::Plimsoll;
-use crate::error::{Error, Result};
-use crate::store::StoreHandle;
+use crate::core::types::error::{Error, Result};
+use crate::stores::engine::Plimsoll;
+use crate::stores::store::StoreHandle;
 
 /// Future that a [`Host`] returns.
 pub type HostFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;

@@ -8,10 +8,10 @@ use std::sync::OnceLock;
 
 use mlua::Lua;
 
-use crate::entry::Entry;
-use crate::error::Result;
-use crate::json::Tokens;
-use crate::value::{ConversionError, TableKey, Value};
+use crate::adapters::json::Tokens;
+use crate::core::types::entry::Entry;
+use crate::core::types::error::Result;
+use crate::core::types::value::{ConversionError, TableKey, Value};
 
 /// True if Lua has only floats. A program links one version of Lua, so all states agree.
 static HAS_ONLY_FLOATS: OnceLock<bool> = OnceLock::new();

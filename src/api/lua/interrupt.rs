@@ -31,7 +31,7 @@ use mlua::debug::{Debug, DebugEvent};
 use mlua::{HookTriggers, Lua, VmState};
 use tokio::sync::Notify;
 
-use crate::error::{Error, Result};
+use crate::core::types::error::{Error, Result};
 
 /// Stops the scripts of one Lua state, at once or at a deadline. All clones control the same state.
 ///

@@ -17,8 +17,8 @@ use super::call::{CallResult, OnError, done};
 use super::glue::FunctionFactory;
 use super::value::type_of;
 use super::{integers, memory};
-use crate::error::Error;
-use crate::json;
+use crate::adapters::json;
+use crate::core::types::error::Error;
 
 pub(super) use read::to_lua;
 pub(super) use write::to_text;

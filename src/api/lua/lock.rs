@@ -21,7 +21,7 @@ use super::error_object::error_value;
 use super::glue::FunctionFactory;
 use super::home::Owned;
 use super::{integers, memory};
-use crate::store::{Lock, LockOptions};
+use crate::stores::store::{Lock, LockOptions};
 
 /// Approximate Rust memory of a lock and its task in bytes, which counts towards the Lua memory
 /// limit.

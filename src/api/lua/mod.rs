@@ -98,9 +98,9 @@ use std::sync::Arc;
 
 use mlua::{Lua, Table, Value};
 
-use crate::engine::Plimsoll;
-use crate::kv_api::Namespaces;
-use crate::store::StoreHandle;
+use crate::core::kv_api::Namespaces;
+use crate::stores::engine::Plimsoll;
+use crate::stores::store::StoreHandle;
 
 pub use blocking::allow_blocking;
 pub use error_object::{describe, engine_error, error_value, is_error};

@@ -18,10 +18,10 @@ use super::home::{Home, Owned};
 use super::json::{to_lua, to_text};
 use super::value::type_of;
 use super::{integers, memory};
-use crate::error::{Error, Result};
-use crate::json;
-use crate::kv_api::{Cursor, Expiry, Namespace, Namespaces, Page, PutOptions, Query, Record};
-use crate::value::Value;
+use crate::adapters::json;
+use crate::core::kv_api::{Cursor, Expiry, Namespace, Namespaces, Page, PutOptions, Query, Record};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::value::Value;
 
 /// Creates the table `KV`.
 pub(super) fn create_module(

@@ -1,6 +1,6 @@
 //! Prepares script files for Lua, as editors and other programs save them.
 
-use crate::error::{Error, Result};
+use crate::core::types::error::{Error, Result};
 
 /// Returns the part of a script that Lua can read: without a byte order mark, and without a first
 /// line that starts with `#`. The newline of that line stays, so that line numbers remain correct.

@@ -8,7 +8,7 @@ use super::call::{CallResult, OnError, run_operation};
 use super::glue::FunctionFactory;
 use super::home::Owned;
 use super::{Host, args, handle};
-use crate::store::{Backend, Consistency};
+use crate::stores::store::{Backend, Consistency};
 
 /// Creates the Lua module `store`.
 pub(super) fn create_module(

@@ -12,8 +12,8 @@ use super::call::{CallResult, OnError, done, run_operation};
 use super::glue::FunctionFactory;
 use super::home::{Home, Owned};
 use super::host::Host;
-use crate::config::parse_duration;
-use crate::error::Result;
+use crate::core::types::error::Result;
+use crate::stores::config::parse_duration;
 
 /// Creates the Lua module `time`.
 pub(super) fn create_module(

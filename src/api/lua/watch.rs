@@ -23,9 +23,9 @@ use super::home::{Home, Owned};
 use super::host::HostFuture;
 use super::value::entry_to_lua;
 use super::{integers, memory};
-use crate::entry::Change;
-use crate::error::{Error, Result};
-use crate::store::Watch;
+use crate::core::types::entry::Change;
+use crate::core::types::error::{Error, Result};
+use crate::stores::store::Watch;
 
 /// Stream of changes that a script holds. All clones share the same stream.
 #[derive(Clone)]

@@ -10,8 +10,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::error::{Error, ErrorKind, Result};
-use crate::limits::{SERVER_BUFFER_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX};
+use crate::core::types::error::{Error, ErrorKind, Result};
+use crate::core::types::limits::{
+    SERVER_BUFFER_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
+};
 
 /// Share of one connection, so that one stalled client does not block the others.
 const CONNECTION_BYTES_MAX: usize = SERVER_BUFFER_BYTES_MAX / 4;

@@ -11,16 +11,16 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use super::key_queues::KeyQueues;
 use super::request_ids::{SessionOwner, SessionSigner};
 use super::stores::Stores;
-use crate::entry::{
+use crate::adapters::transport::Secret;
+use crate::core::policy::Actor;
+use crate::core::types::entry::{
     Change, Condition, Key, Operation, OperationResult, PutOptions, Shapes, Ttl, Version,
 };
-use crate::error::{Error, ErrorKind, Outcome, Result};
-use crate::limits::{SERVER_IDLE_MS_MAX, SERVER_WATCHES_MAX};
-use crate::node::{GaugeGuard, ServerMetrics};
-use crate::policy::Actor;
-use crate::store::{Backend, StoreHandle, Watch, WatchQuery};
-use crate::transport::Secret;
-use crate::value::Value;
+use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
+use crate::core::types::limits::{SERVER_IDLE_MS_MAX, SERVER_WATCHES_MAX};
+use crate::core::types::value::Value;
+use crate::network::node::{GaugeGuard, ServerMetrics};
+use crate::stores::store::{Backend, StoreHandle, Watch, WatchQuery};
 
 /// Time after which a quiet watch reports its position. This keeps its connection open.
 const PROGRESS_PERIOD: Duration = Duration::from_millis(SERVER_IDLE_MS_MAX / 3);

@@ -20,12 +20,12 @@ use super::budget::Budget;
 use super::caller::GRACE_TIME;
 use super::executor::{Calls, TURN_BYTES};
 use super::router::{Peer, Router};
-use crate::error::{Error, ErrorKind};
-use crate::fork::Marked;
-use crate::limits::{
+use crate::adapters::fork::Marked;
+use crate::core::types::error::{Error, ErrorKind};
+use crate::core::types::limits::{
     CLIENT_REQUESTS_MAX, CONNECTIONS_MAX, HANDSHAKE_MS_MAX, HTTP_HEAD_BYTES_MAX, SERVER_IDLE_MS_MAX,
 };
-use crate::node::spare_files;
+use crate::network::node::spare_files;
 
 /// Number of connections that the server accepts even if the process may open only few files.
 const CONNECTIONS_MIN: usize = 64;

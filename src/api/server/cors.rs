@@ -14,7 +14,7 @@ use hyper::http::uri::Authority;
 use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use tonic::body::Body;
 
-use crate::error::{Error, Result};
+use crate::core::types::error::{Error, Result};
 
 /// Headers of the API that a page can read only if a response names them.
 const EXPOSED_HEADERS: &str =

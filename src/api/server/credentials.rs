@@ -19,10 +19,10 @@ use super::caller::{Caller, Shared};
 use super::stores::Stores;
 use super::tls;
 use super::tokens::{Callers, Tokens};
-use crate::config::{Config, GrpcOptions, LoadOptions};
-use crate::error::{Error, Result};
-use crate::policy::Actor;
-use crate::transport::Secret;
+use crate::adapters::transport::Secret;
+use crate::core::policy::Actor;
+use crate::core::types::error::{Error, Result};
+use crate::stores::config::{Config, GrpcOptions, LoadOptions};
 
 const READ_PERIOD: Duration = Duration::from_secs(1);
 /// Time for which changed files must stay the same, so that a half-written one has no effect.

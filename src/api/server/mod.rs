@@ -66,12 +66,12 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::cluster::ClusterAccess;
-use crate::config::GrpcOptions;
-use crate::engine::Plimsoll;
-use crate::error::{Error, Result};
-use crate::fork::Marked;
-use crate::store::StoreHandle;
+use crate::adapters::fork::Marked;
+use crate::core::types::error::{Error, Result};
+use crate::network::cluster::ClusterAccess;
+use crate::stores::config::GrpcOptions;
+use crate::stores::engine::Plimsoll;
+use crate::stores::store::StoreHandle;
 use caller::Shared;
 use cors::Origins;
 use credentials::{Credentials, Sources};

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use tonic::{Code, body::Body};
 
 use super::grpc;
-use crate::limits::SERVER_WARNING_PAUSE_MS;
-use crate::node::{CallLabels, ServerMetrics};
+use crate::core::types::limits::SERVER_WARNING_PAUSE_MS;
+use crate::network::node::{CallLabels, ServerMetrics};
 
 /// Names of the status codes of gRPC, by their number.
 const GRPC_CODES: [&str; 17] = [

@@ -9,10 +9,10 @@
 
 use ring::hmac;
 
-use crate::error::{Error, Outcome, Result};
-use crate::kv::{SessionId, SessionStamp};
-use crate::limits::SERVER_REQUEST_IDS_MAX;
-use crate::transport::Secret;
+use crate::adapters::transport::Secret;
+use crate::core::kv::{SessionId, SessionStamp};
+use crate::core::types::error::{Error, Outcome, Result};
+use crate::core::types::limits::SERVER_REQUEST_IDS_MAX;
 
 /// Signs sessions with its first key, and accepts the request ids of all its keys.
 pub(super) struct SessionSigner(Vec<hmac::Key>);

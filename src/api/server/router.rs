@@ -18,8 +18,8 @@ use super::cors::{self, Origins};
 use super::report::Reporter;
 use super::tokens::{Callers, bearer_token};
 use super::{grpc, json};
-use crate::error::{Error, Result};
-use crate::limits::{SERVER_REQUEST_BYTES_MAX, SERVER_REQUEST_MS_MAX};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::{SERVER_REQUEST_BYTES_MAX, SERVER_REQUEST_MS_MAX};
 
 /// Memory that a call needs besides its request and its response.
 const CALL_BYTES: usize = 16 << 10;

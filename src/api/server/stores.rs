@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use super::proto::StatusResponse;
-use crate::cluster::ClusterAccess;
-use crate::engine::Plimsoll;
-use crate::error::{Error, Result};
-use crate::policy::Actor;
-use crate::protocol::{NodeStatus, Phase};
-use crate::store::StoreHandle;
-use crate::transport::Secret;
+use crate::adapters::transport::Secret;
+use crate::core::policy::Actor;
+use crate::core::types::error::{Error, Result};
+use crate::network::cluster::ClusterAccess;
+use crate::network::protocol::{NodeStatus, Phase};
+use crate::stores::engine::Plimsoll;
+use crate::stores::store::StoreHandle;
 
 /// Maximum time to wait for the status of the node.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);

@@ -18,8 +18,8 @@ use x509_cert::der::oid::db::rfc8410::ID_ED_25519;
 use x509_cert::der::{Decode as _, Encode as _};
 use x509_cert::ext::pkix::SubjectAltName;
 
-use crate::config::TlsFiles;
-use crate::error::{Error, Result};
+use crate::core::types::error::{Error, Result};
+use crate::stores::config::TlsFiles;
 
 /// Command for a key and a certificate that all common clients accept. `docs/grpc.md` shows it too.
 const NEW_CERTIFICATE: &str = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \

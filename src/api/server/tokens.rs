@@ -9,10 +9,10 @@ use ring::digest::{SHA256, digest};
 
 use super::caller::{Caller, Shared, unauthenticated};
 use super::stores::Stores;
-use crate::config::TokenFile;
-use crate::error::Result;
-use crate::policy::Actor;
-use crate::transport::Secret;
+use crate::adapters::transport::Secret;
+use crate::core::policy::Actor;
+use crate::core::types::error::Result;
+use crate::stores::config::TokenFile;
 
 /// Callers that a server accepts.
 pub(super) enum Callers {

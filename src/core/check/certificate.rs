@@ -20,9 +20,9 @@ use super::history::{
     ReturnValue,
 };
 use super::spec::{FullKey, Profile, Rejection, Spec};
-use crate::clock::UnixMillis;
-use crate::entry::{Entry, Key, Operation, OperationResult, PutOptions, Version};
-use crate::error::ErrorKind;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{Entry, Key, Operation, OperationResult, PutOptions, Version};
+use crate::core::types::error::ErrorKind;
 
 pub use super::history::Step;
 

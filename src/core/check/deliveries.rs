@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use super::history::{Delivery, History, ShortVersion, Step};
 use super::spec::Revision;
 use super::violation::Violation;
-use crate::entry::{Event, Version};
+use crate::core::types::entry::{Event, Version};
 
 /// The changes that one command made during the replay of a history.
 pub(super) struct CreatedRevision {

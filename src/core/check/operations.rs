@@ -3,9 +3,9 @@
 
 use super::history::Request;
 use super::spec::Rejection;
-use crate::entry::{Condition, Key, Operation, Ttl, Version};
-use crate::error::ErrorKind;
-use crate::value::Value;
+use crate::core::types::entry::{Condition, Key, Operation, Ttl, Version};
+use crate::core::types::error::ErrorKind;
+use crate::core::types::value::Value;
 
 /// An operation on one key, which borrows its key and value from a [`Request`].
 #[derive(Clone, Copy)]

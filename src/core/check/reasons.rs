@@ -6,9 +6,9 @@
 use super::history::{Call, CallResult, History, Request, ReturnValue};
 use super::operations::{Effect, failed_operation_index, operations_of};
 use super::violation::{CALLS_MAX, Violation};
-use crate::entry::{Condition, Key, Version};
-use crate::error::ErrorKind;
-use crate::value::Value;
+use crate::core::types::entry::{Condition, Key, Version};
+use crate::core::types::error::ErrorKind;
+use crate::core::types::value::Value;
 
 /// Number of last calls that get sentences. A search can list thousands, and each sentence reads all.
 const LINKED_MAX: usize = 40;

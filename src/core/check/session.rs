@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::limits::{CLIENT_SESSIONS_MAX, SESSION_REPLIES_MAX, limit};
+use crate::core::types::limits::{CLIENT_SESSIONS_MAX, SESSION_REPLIES_MAX, limit};
 
 pub use crate::old_names::check::session::*;
 

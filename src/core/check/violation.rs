@@ -8,8 +8,8 @@ use std::fmt;
 
 use super::history::{Call, Request};
 use super::operations::operations_of;
-use crate::entry::Key;
-use crate::keyspace::Keyspace;
+use crate::core::types::entry::Key;
+use crate::core::types::keyspace::Keyspace;
 
 /// Maximum number of client calls that [`Violation::new`] keeps.
 ///

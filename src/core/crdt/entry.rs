@@ -20,12 +20,12 @@ use triomphe::ThinArc;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128, xxh3_128_with_seed};
 
 use super::stamp::{Author, Incarnation, MemberId, Stamp, WriteId};
-use crate::clock::UnixMillis;
-use crate::codec::{DecodeError, Reader, Writer, varint_at};
-use crate::hlc::HybridTime;
-use crate::kv::{Digest, QualifiedKey};
-use crate::limits::VALUE_BYTES_MAX;
-use crate::value::Encoded;
+use crate::core::kv::{Digest, QualifiedKey};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::{DecodeError, Reader, Writer, varint_at};
+use crate::core::types::hlc::HybridTime;
+use crate::core::types::limits::VALUE_BYTES_MAX;
+use crate::core::types::value::Encoded;
 
 /// Maximum size in bytes of an encoded entry, not counting its key and value.
 pub(super) const ENTRY_OVERHEAD_BYTES: usize = 75;

@@ -34,9 +34,11 @@ use super::stamp::{Author, MemberId, WriteId};
 use super::trie::{Trie, TrieNode, TriePath};
 use super::trie_comparison::TrieComparison;
 use super::write_id_set::WriteIdSet;
-use crate::hlc::HybridTime;
-use crate::kv::QualifiedKey;
-use crate::limits::{CRDT_CHUNK_BYTES, CRDT_TRIE_NODES_PER_MESSAGE_MAX, crossed, limit, reaches};
+use crate::core::kv::QualifiedKey;
+use crate::core::types::hlc::HybridTime;
+use crate::core::types::limits::{
+    CRDT_CHUNK_BYTES, CRDT_TRIE_NODES_PER_MESSAGE_MAX, crossed, limit, reaches,
+};
 
 /// Progress of a replica that copies its missing entries from another replica, the *server*.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -11,7 +11,7 @@ use imbl::Vector;
 
 use super::rule::MemberList;
 use super::saved_state::SavedState;
-use crate::limits::{CRDT_PENDING_RECORDS_MAX, reaches};
+use crate::core::types::limits::{CRDT_PENDING_RECORDS_MAX, reaches};
 
 /// Tracks which changes to a CRDT replica are already on disk, and which are still being saved.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

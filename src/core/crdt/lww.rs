@@ -28,9 +28,9 @@ use super::order::EntryByKey;
 use super::trie::Trie;
 use super::write_id_set::WriteIdSet;
 use super::write_index::WriteIndex;
-use crate::clock::UnixMillis;
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::kv::{KeyRef, QualifiedKey};
+use crate::core::kv::{KeyRef, QualifiedKey};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::{DecodeError, Reader, Writer};
 
 /// Minimum size of an encoded entry in bytes. The decoder uses it to reject impossible list lengths.
 const ENTRY_BYTES_MIN: usize = 2;
@@ -442,8 +442,8 @@ impl Hash for LwwMap {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::crdt::test_entries::{author, key, stamp};
-    use crate::value::{Encoded, Value};
+    use crate::core::crdt::test_entries::{author, key, stamp};
+    use crate::core::types::value::{Encoded, Value};
 
     const CLOCK_BOUND_MS: u64 = 5_000;
 

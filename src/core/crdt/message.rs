@@ -8,9 +8,9 @@ use super::entry::Entry;
 use super::stamp::{Author, Incarnation, MemberId, WriteId};
 use super::trie::{TrieNode, TriePath};
 use super::write_id_set::WriteIdSet;
-use crate::clock::UnixMillis;
-use crate::hlc::HybridTime;
-use crate::kv::QualifiedKey;
+use crate::core::kv::QualifiedKey;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::hlc::HybridTime;
 
 /// A message between two replicas, with its sender and receiver.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

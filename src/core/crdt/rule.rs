@@ -37,7 +37,7 @@ use super::lww::{KeyState, LwwMap, MergeResult};
 use super::message::{ReplicaReport, Summary};
 use super::stamp::{Author, Incarnation, MemberId, WriteId};
 use super::write_id_set::WriteIdSet;
-use crate::codec::Writer;
+use crate::core::types::codec::Writer;
 
 /// Maximum number of tombstones that a status request examines, so that the request stays cheap.
 const TOMBSTONE_SAMPLE_SIZE: usize = 100;

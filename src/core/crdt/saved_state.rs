@@ -47,9 +47,9 @@ use super::lww::LwwMap;
 use super::rule::{DroppedTombstones, MemberList, ReplicaState};
 use super::stamp::{Author, Incarnation, MemberId, WriteId};
 use super::write_id_set::WriteIdSet;
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::hlc::HybridTime;
-use crate::kv::wire::decode_key;
+use crate::core::kv::wire::decode_key;
+use crate::core::types::codec::{DecodeError, Reader, Writer};
+use crate::core::types::hlc::HybridTime;
 
 const MAGIC: &[u8] = b"PLIMCRDT";
 const FORMAT_VERSION: u8 = 1;

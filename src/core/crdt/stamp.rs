@@ -9,9 +9,9 @@
 
 use std::fmt;
 
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::entry::{StampVersion, Version};
-use crate::hlc::HybridTime;
+use crate::core::types::codec::{DecodeError, Reader, Writer};
+use crate::core::types::entry::{StampVersion, Version};
+use crate::core::types::hlc::HybridTime;
 
 /// Id of a node that is a member of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

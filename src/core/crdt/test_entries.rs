@@ -1,11 +1,11 @@
 //! Creates the parts of entries for unit tests.
 
 use super::stamp::{Author, Incarnation, MemberId, Stamp};
-use crate::clock::UnixMillis;
-use crate::entry::Key;
-use crate::hlc::HybridTime;
-use crate::keyspace::Keyspace;
-use crate::kv::QualifiedKey;
+use crate::core::kv::QualifiedKey;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::Key;
+use crate::core::types::hlc::HybridTime;
+use crate::core::types::keyspace::Keyspace;
 
 pub fn key(name: impl ToString) -> QualifiedKey {
     QualifiedKey::new(&Keyspace::new("k").unwrap(), &Key::new(&name.to_string()).unwrap())

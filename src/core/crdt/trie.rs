@@ -19,9 +19,9 @@ use triomphe::Arc;
 
 use super::entry::{Entry, HashedEntry};
 use super::trie_node::{BITS_PER_LEVEL, Changes, Content, Node, SubtreeStats, child_index};
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::kv::QualifiedKey;
-use crate::limits::exceeds;
+use crate::core::kv::QualifiedKey;
+use crate::core::types::codec::{DecodeError, Reader, Writer};
+use crate::core::types::limits::exceeds;
 
 /// Number of children per branch when replicas compare their Merkle tries: one per hex digit.
 pub const FANOUT: usize = 16;
@@ -265,8 +265,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::crdt::TrieComparison;
-    use crate::crdt::test_entries::{author, key, stamp};
+    use crate::core::crdt::TrieComparison;
+    use crate::core::crdt::test_entries::{author, key, stamp};
 
     const NODES_PER_REQUEST_MAX: usize = 256;
     const EMPTY_HASH: u128 = 0;

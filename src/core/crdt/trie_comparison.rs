@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::trie::{Trie, TrieNode, TriePath};
-use crate::kv::QualifiedKey;
+use crate::core::kv::QualifiedKey;
 
 /// Comparison of this replica's hash trie with that of another replica, to find keys that differ.
 ///

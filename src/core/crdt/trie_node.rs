@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use triomphe::Arc;
 
 use super::entry::{Entry, HashedEntry};
-use crate::limits::{exceeds, limit};
+use crate::core::types::limits::{exceeds, limit};
 
 /// Number of key hash bits that each level of the trie uses to choose a child.
 pub(super) const BITS_PER_LEVEL: u8 = 2;

@@ -3,11 +3,11 @@
 use super::entry::Entry;
 use super::replica::{Replica, ReplicaRejection};
 use super::stamp::Stamp;
-use crate::clock::UnixMillis;
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::kv::wire::decode_value;
-use crate::kv::{KeyPage, PageQuery, QualifiedKey};
-use crate::value::Encoded;
+use crate::core::kv::wire::decode_value;
+use crate::core::kv::{KeyPage, PageQuery, QualifiedKey};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::{DecodeError, Reader, Writer};
+use crate::core::types::value::Encoded;
 
 /// Value of a key, as returned to a client.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -46,12 +46,12 @@ use super::saved_state::{
 use super::stamp::{Author, MemberId, WriteId};
 use super::trie::{FANOUT, TrieNode, TriePath};
 use super::write_id_set::WriteIdSet;
-use crate::clock::UnixMillis;
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::hlc::HybridTime;
-use crate::kv::QualifiedKey;
-use crate::kv::wire::decode_key;
-use crate::limits::CRDT_TRIE_NODES_PER_MESSAGE_MAX;
+use crate::core::kv::QualifiedKey;
+use crate::core::kv::wire::decode_key;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::{DecodeError, Reader, Writer};
+use crate::core::types::hlc::HybridTime;
+use crate::core::types::limits::CRDT_TRIE_NODES_PER_MESSAGE_MAX;
 
 type DecodeResult<T> = Result<T, DecodeError>;
 

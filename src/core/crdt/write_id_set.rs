@@ -19,7 +19,7 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
 use super::stamp::{Author, WriteId};
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::core::types::codec::{DecodeError, Reader, Writer};
 
 /// Each replica numbers its writes with a counter, which starts at this value.
 const FIRST_COUNTER: u64 = 1;

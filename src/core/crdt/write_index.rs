@@ -9,7 +9,7 @@ use triomphe::Arc;
 
 use super::entry::Entry;
 use super::stamp::{Author, WriteId};
-use crate::limits::{limit, reaches};
+use crate::core::types::limits::{limit, reaches};
 
 /// Maximum number of entries in a block.
 const BLOCK_ENTRIES_MAX: usize = 32;
@@ -165,7 +165,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::crdt::test_entries::{author, key, stamp};
+    use crate::core::crdt::test_entries::{author, key, stamp};
 
     const WRITES_PER_AUTHOR: u64 = 700;
 

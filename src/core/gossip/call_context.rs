@@ -2,8 +2,8 @@
 
 use super::message::Outgoing;
 use super::random::Random;
-use crate::clock::Now;
-use crate::crdt::{Envelope, MemberId};
+use crate::core::crdt::{Envelope, MemberId};
+use crate::core::types::clock::Now;
 
 /// Inputs and outputs for handling one gossip event, such as a received message or a timer.
 ///

@@ -20,9 +20,9 @@ use super::fetcher::Fetcher;
 use super::lag::{Lag, LagTracker};
 use super::message::Incoming;
 use super::pusher::Pusher;
-use crate::clock::Now;
-use crate::crdt::{Author, Body, Envelope, MemberId, MemberList, Replica, WriteIdSet};
-use crate::limits::{exceeds, limit};
+use crate::core::crdt::{Author, Body, Envelope, MemberId, MemberList, Replica, WriteIdSet};
+use crate::core::types::clock::Now;
+use crate::core::types::limits::{exceeds, limit};
 
 /// Duration of a gossip round in milliseconds. A replica announces its recent writes once a round.
 const GOSSIP_ROUND_MS: u64 = 200;

@@ -19,8 +19,8 @@ use foca::{Config, Foca, NoCustomBroadcast, Notification, PeriodicParams, Runtim
 
 use super::peer::{Peer, PeerCodec};
 use super::random::Random;
-use crate::crdt::MemberId;
-use crate::limits::{GOSSIP_PACKET_BYTES_MAX, GOSSIP_PEERS_MAX, crossed};
+use crate::core::crdt::MemberId;
+use crate::core::types::limits::{GOSSIP_PACKET_BYTES_MAX, GOSSIP_PEERS_MAX, crossed};
 
 /// Interval in milliseconds at which this node pings another one.
 const PING_INTERVAL_MS: u64 = 1_000;

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use super::call_context::CallContext;
 use super::pending_fetch::PendingFetch;
-use crate::crdt::{MemberId, Replica, WriteIdSet};
+use crate::core::crdt::{MemberId, Replica, WriteIdSet};
 
 /// Time in milliseconds that a replica waits for missing writes before it fetches them.
 const FETCH_DELAY_MS: u64 = 400;

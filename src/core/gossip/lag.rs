@@ -8,7 +8,7 @@
 //! tracker therefore takes a *checkpoint*: the ids of all writes that either side has. Once both
 //! sides have received these writes, they count as *in sync* as of the time of the checkpoint.
 
-use crate::crdt::{Author, WriteIdSet};
+use crate::core::crdt::{Author, WriteIdSet};
 
 /// Replication lag between the local replica and a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,7 +133,7 @@ impl Checkpoint {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::crdt::{Incarnation, MemberId, WriteId};
+    use crate::core::crdt::{Incarnation, MemberId, WriteId};
 
     const A: Author = Author { member: MemberId(1), incarnation: Incarnation(1) };
     const B: Author = Author { member: MemberId(2), incarnation: Incarnation(1) };

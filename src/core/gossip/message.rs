@@ -10,8 +10,8 @@
 
 use bytes::Bytes;
 
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::crdt::{Envelope, MemberId, WriteIdSet};
+use crate::core::crdt::{Envelope, MemberId, WriteIdSet};
+use crate::core::types::codec::{DecodeError, Reader, Writer};
 
 // Types of messages.
 const FAILURE_DETECTOR_PACKET: u8 = 0;

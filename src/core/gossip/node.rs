@@ -19,12 +19,12 @@ use super::lag::Lag;
 use super::message::{Message, Outgoing, ReplicaKind, encode_failure_detector_packet};
 use super::peer::Peer;
 use super::random::Random;
-use crate::clock::{Now, UnixMillis};
-use crate::codec::DecodeError;
-use crate::crdt::{MemberId, MemberList, Replica, ReplicaRejection, WriteResult};
-use crate::entry::Ttl;
-use crate::kv::QualifiedKey;
-use crate::value::Encoded;
+use crate::core::crdt::{MemberId, MemberList, Replica, ReplicaRejection, WriteResult};
+use crate::core::kv::QualifiedKey;
+use crate::core::types::clock::{Now, UnixMillis};
+use crate::core::types::codec::DecodeError;
+use crate::core::types::entry::Ttl;
+use crate::core::types::value::Encoded;
 
 /// A message that the caller must send to another node.
 #[derive(Clone, Debug, PartialEq, Eq)]

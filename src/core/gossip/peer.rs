@@ -16,9 +16,9 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes};
 use foca::{Codec, Header, Member, Message, State};
 
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::crdt::MemberId;
-use crate::limits::{GOSSIP_ADDRESS_BYTES_MAX, GOSSIP_METADATA_BYTES_MAX};
+use crate::core::crdt::MemberId;
+use crate::core::types::codec::{DecodeError, Reader, Writer};
+use crate::core::types::limits::{GOSSIP_ADDRESS_BYTES_MAX, GOSSIP_METADATA_BYTES_MAX};
 
 /// Placeholder for the receiver's id, used when the sender knows only the receiver's address.
 const UNKNOWN_ID: MemberId = MemberId(0);

@@ -4,8 +4,8 @@
 //! because it may belong to any of the attempts (Karn and Partridge: "Improving round-trip time
 //! estimates in reliable transport protocols", 1987).
 
-use crate::crdt::{MemberId, WriteIdSet};
-use crate::limits::{crossed, limit, reaches};
+use crate::core::crdt::{MemberId, WriteIdSet};
+use crate::core::types::limits::{crossed, limit, reaches};
 
 const TIMEOUT_MS_MIN: u64 = 500;
 const TIMEOUT_MS_MAX: u64 = 8_000;

@@ -11,8 +11,8 @@ use super::FANOUT;
 use super::call_context::CallContext;
 use super::message::Outgoing;
 use super::recent_writes::{RecentWrites, announcement_rounds, split_into_messages};
-use crate::crdt::{MemberId, PushedWrite, Replica, WriteIdSet};
-use crate::limits::{GOSSIP_PUSHED_BYTES_MAX, exceeds};
+use crate::core::crdt::{MemberId, PushedWrite, Replica, WriteIdSet};
+use crate::core::types::limits::{GOSSIP_PUSHED_BYTES_MAX, exceeds};
 
 /// Minimum interval between two batches of new writes, in milliseconds.
 const PUSH_INTERVAL_MS: u64 = 10;

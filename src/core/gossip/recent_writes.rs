@@ -7,8 +7,8 @@
 use std::collections::VecDeque;
 
 use super::FANOUT;
-use crate::crdt::{PushedWrite, WriteId, WriteIdSet};
-use crate::limits::{CRDT_CHUNK_BYTES, GOSSIP_CACHE_BYTES_MAX, exceeds};
+use crate::core::crdt::{PushedWrite, WriteId, WriteIdSet};
+use crate::core::types::limits::{CRDT_CHUNK_BYTES, GOSSIP_CACHE_BYTES_MAX, exceeds};
 
 /// Number of extra gossip rounds for which a write stays cached, to serve late requests.
 ///

@@ -13,7 +13,7 @@ use imbl::OrdMap;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::packed::Packed;
-use crate::limits::{limit, reaches};
+use crate::core::types::limits::{limit, reaches};
 
 /// Number of entries at which a block is split.
 const BLOCK_KEYS_MAX: usize = 64;
@@ -143,12 +143,12 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::clock::UnixMillis;
-    use crate::codec::Writer;
-    use crate::entry::Version;
-    use crate::kv::wire::{encode_key, encode_record};
-    use crate::kv::{QualifiedKey, Record};
-    use crate::value::{Encoded, Value};
+    use crate::core::kv::wire::{encode_key, encode_record};
+    use crate::core::kv::{QualifiedKey, Record};
+    use crate::core::types::clock::UnixMillis;
+    use crate::core::types::codec::Writer;
+    use crate::core::types::entry::Version;
+    use crate::core::types::value::{Encoded, Value};
 
     fn key(number: u64) -> QualifiedKey {
         QualifiedKey::from_checked(&format!("a\0{number}"))

@@ -6,11 +6,11 @@
 use std::fmt;
 
 use super::key::QualifiedKey;
-use crate::clock::UnixMillis;
-use crate::entry::{Condition, Ttl, Version};
-use crate::error::{Error, ErrorKind};
-use crate::limits::SESSION_REPLIES_MAX;
-use crate::value::Encoded;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{Condition, Ttl, Version};
+use crate::core::types::error::{Error, ErrorKind};
+use crate::core::types::limits::SESSION_REPLIES_MAX;
+use crate::core::types::value::Encoded;
 
 /// Command that all replicas of the state machine execute in the same order.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use std::fmt;
 
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
-use crate::clock::UnixMillis;
-use crate::entry::Version;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::Version;
 
 /// Digest of a set: the sum of the hashes of its elements.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -15,7 +15,7 @@ use super::digest::Digest;
 use super::key::{KeyRef, QualifiedKey};
 use super::packed::Packed;
 use super::record::{Record, encoded_len};
-use crate::clock::UnixMillis;
+use crate::core::types::clock::UnixMillis;
 
 /// Entries of all keyspaces, including expired entries that have not been removed yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

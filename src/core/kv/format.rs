@@ -49,9 +49,9 @@ impl super::Action {
 mod for_older_clients {
     use std::sync::Arc;
 
-    use crate::kv::history::History;
-    use crate::kv::session::Sessions;
-    use crate::kv::{QualifiedKey, Record, RevisionChange, StateMachine};
+    use crate::core::kv::history::History;
+    use crate::core::kv::session::Sessions;
+    use crate::core::kv::{QualifiedKey, Record, RevisionChange, StateMachine};
 
     impl Record {
         /// Replaces the record of a key by one without a shape.

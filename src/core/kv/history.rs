@@ -12,9 +12,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::digest::{Digest, ElementKind};
 use super::key::QualifiedKey;
 use super::record::{Record, byte_string_len, encoded_len};
-use crate::codec::varint_len;
-use crate::entry::{Entry, Event, EventKind};
-use crate::limits::{HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX, exceeds};
+use crate::core::types::codec::varint_len;
+use crate::core::types::entry::{Entry, Event, EventKind};
+use crate::core::types::limits::{HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX, exceeds};
 
 /// Changes that one command made to the entries. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]

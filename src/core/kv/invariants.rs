@@ -18,9 +18,9 @@ use super::key::QualifiedKey;
 use super::machine::StateMachine;
 use super::record::Record;
 use super::session::{CachedResult, ClientSession};
-use crate::clock::UnixMillis;
-use crate::entry::{EventKind, Version};
-use crate::limits::{HISTORY_REVISIONS_MAX, REMOVALS_MAX, TTL_MS_MAX, limit};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{EventKind, Version};
+use crate::core::types::limits::{HISTORY_REVISIONS_MAX, REMOVALS_MAX, TTL_MS_MAX, limit};
 
 /// Result of checking an invariant of a decoded snapshot.
 pub(super) type Validation = Result<(), InvalidSnapshot>;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use equivalent::{Comparable, Equivalent};
 
-use crate::entry::Key;
-use crate::keyspace::Keyspace;
+use crate::core::types::entry::Key;
+use crate::core::types::keyspace::Keyspace;
 
 /// Key together with the name of its keyspace. Cheap to clone.
 ///

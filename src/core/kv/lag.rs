@@ -5,7 +5,7 @@
 //! Every release therefore replicates it, and keeps it in snapshots and backups.
 
 use super::machine::StateMachine;
-use crate::value::{Encoded, Value};
+use crate::core::types::value::{Encoded, Value};
 
 /// Keyspace and key of the entry. Its value is the lag in milliseconds, as an integer.
 const LAG_KEY: &str = "plimsoll.internal\0log-time-lag-ms";
@@ -37,7 +37,7 @@ impl super::Action {
             key: super::QualifiedKey::from_checked(LAG_KEY),
             value: Encoded::new(&lag_ms.into()).expect("an integer is a valid value"),
             ttl: None,
-            condition: crate::entry::Condition::None,
+            condition: crate::core::types::entry::Condition::None,
         };
         Self::Write { write, make_room: false }
     }

@@ -29,10 +29,10 @@ use super::wire::{
     FIRST_FORMAT, NEWEST_FORMAT, decode_key, decode_session_id, decode_value, decode_version,
     encode_key, encode_session_id, encode_version,
 };
-use crate::clock::UnixMillis;
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::entry::{Condition, Ttl, Version};
-use crate::limits::TRANSACTION_OPERATIONS_MAX;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::{DecodeError, Reader, Writer};
+use crate::core::types::entry::{Condition, Ttl, Version};
+use crate::core::types::limits::TRANSACTION_OPERATIONS_MAX;
 
 /// Size of a log entry's header (format version and timestamp), in bytes.
 const HEADER_BYTES: usize = 9;
@@ -305,10 +305,10 @@ fn decode_flag(reader: &mut Reader) -> Decoded<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entry::Key;
-    use crate::keyspace::Keyspace;
-    use crate::kv::{QualifiedKey, SessionId};
-    use crate::value::{Encoded, Value};
+    use crate::core::kv::{QualifiedKey, SessionId};
+    use crate::core::types::entry::Key;
+    use crate::core::types::keyspace::Keyspace;
+    use crate::core::types::value::{Encoded, Value};
 
     fn key(name: &str) -> QualifiedKey {
         QualifiedKey::new(&Keyspace::new("app").unwrap(), &Key::new(name).unwrap())

@@ -22,10 +22,10 @@ use super::packed::Packed;
 use super::record::Record;
 use super::session::{Admission, CachedResult, Sessions};
 use super::writes_hash::WritesHash;
-use crate::clock::UnixMillis;
-use crate::codec::Writer;
-use crate::entry::{Condition, EventKind, Version};
-use crate::limits::{REMOVALS_MAX, limit, reaches};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::Writer;
+use crate::core::types::entry::{Condition, EventKind, Version};
+use crate::core::types::limits::{REMOVALS_MAX, limit, reaches};
 
 /// Replicated key-value state machine. Cloning takes constant time.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,11 +12,11 @@ use super::digest::{Digest, entry_hash};
 use super::key::QualifiedKey;
 use super::record::{Record, byte_string_len};
 use super::wire::{encode_key, encode_record, encode_version};
-use crate::clock::UnixMillis;
-use crate::codec::{Writer, varint_at};
-use crate::entry::Version;
-use crate::limits::exceeds;
-use crate::value::Encoded;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::{Writer, varint_at};
+use crate::core::types::entry::Version;
+use crate::core::types::limits::exceeds;
+use crate::core::types::value::Encoded;
 
 /// Size of the largest value that is stored together with its key, in bytes.
 const PACKED_VALUE_BYTES_MAX: usize = 1_024;

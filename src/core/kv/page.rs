@@ -7,8 +7,8 @@
 use std::ops::Bound;
 
 use super::key::{KeyRef, QualifiedKey};
-use crate::entry::ListQuery;
-use crate::limits::PAGE_BYTES_MAX;
+use crate::core::types::entry::ListQuery;
+use crate::core::types::limits::PAGE_BYTES_MAX;
 
 /// One page of a sorted key listing, with data of type `T` for each key.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -15,11 +15,11 @@ use super::page::{KeyPage, PageQuery};
 use super::record::Record;
 #[cfg(feature = "store")]
 use super::{packed::Unpacked, page::Selection};
-use crate::clock::UnixMillis;
+use crate::core::types::clock::UnixMillis;
 #[cfg(feature = "store")]
-use crate::entry::Key;
-use crate::entry::ListQuery;
-use crate::limits::{REMOVALS_MAX, limit};
+use crate::core::types::entry::Key;
+use crate::core::types::entry::ListQuery;
+use crate::core::types::limits::{REMOVALS_MAX, limit};
 
 /// Page of the keys and records that [`StateMachine::list`] returns.
 pub type MachinePage = KeyPage<Arc<Record>>;

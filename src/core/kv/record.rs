@@ -2,10 +2,10 @@
 
 use super::digest::{Digest, entry_hash};
 use super::key::QualifiedKey;
-use crate::clock::UnixMillis;
-use crate::codec::varint_len;
-use crate::entry::Version;
-use crate::value::Encoded;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::varint_len;
+use crate::core::types::entry::Version;
+use crate::core::types::value::Encoded;
 
 /// Stored value of a key, with its version and expiry time.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -20,9 +20,9 @@ use super::command::{CommandResult, Execution, RejectionReason, SessionId, Sessi
 use super::digest::{Digest, ElementKind};
 use super::wire::{decode_result, encode_result, encode_session_id};
 use super::writes_hash::WritesHash;
-use crate::clock::UnixMillis;
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::limits::{CLIENT_SESSIONS_MAX, SESSION_REPLIES_MAX, exceeds, limit};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::{DecodeError, Reader, Writer};
+use crate::core::types::limits::{CLIENT_SESSIONS_MAX, SESSION_REPLIES_MAX, exceeds, limit};
 
 /// Byte that announces the hash of a cached result. No encoded result starts with it.
 const HASH_FOLLOWS: u8 = 0xff;

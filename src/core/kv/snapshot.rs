@@ -37,9 +37,9 @@ use super::wire::{
     FIRST_FORMAT, NEWEST_FORMAT, decode_events_with, decode_key, decode_record, decode_session_id,
     encode_events, encode_session_id,
 };
-use crate::clock::UnixMillis;
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::limits::{CLIENT_SESSIONS_MAX, REVISION_MAX, limit, reaches};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::{DecodeError, Reader, Writer};
+use crate::core::types::limits::{CLIENT_SESSIONS_MAX, REVISION_MAX, limit, reaches};
 
 #[cfg(test)]
 mod tests;

@@ -26,10 +26,10 @@ use super::command::{CommandResult, Rejection, RejectionReason, SessionId, Write
 use super::history::KeyEvent;
 use super::key::QualifiedKey;
 use super::record::Record;
-use crate::clock::UnixMillis;
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::entry::{EventKind, Version};
-use crate::value::Encoded;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::{DecodeError, Reader, Writer};
+use crate::core::types::entry::{EventKind, Version};
+use crate::core::types::value::Encoded;
 
 /// First format version, which every release knows.
 pub(crate) const FIRST_FORMAT: u8 = 1;

@@ -7,8 +7,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::command::Write;
 use super::log_entry::{encode_write, encoded_len_hint};
-use crate::codec::Writer;
-use crate::entry::{Condition, Version};
+use crate::core::types::codec::Writer;
+use crate::core::types::entry::{Condition, Version};
 
 /// Hash of the writes of a command.
 ///

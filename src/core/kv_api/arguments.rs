@@ -6,9 +6,9 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::clock::{UnixMillis, milliseconds_of};
-use crate::error::{Error, Result};
-use crate::limits::{KV_PAGE_KEYS_DEFAULT, KV_PAGE_KEYS_MAX};
+use crate::core::types::clock::{UnixMillis, milliseconds_of};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::{KV_PAGE_KEYS_DEFAULT, KV_PAGE_KEYS_MAX};
 
 /// First character of the text of every [`Cursor`].
 const CURSOR_PREFIX: &str = "k";

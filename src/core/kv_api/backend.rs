@@ -9,8 +9,8 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 
-use crate::clock::UnixMillis;
-use crate::error::Result;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::error::Result;
 
 /// Future that a method of a [`Backend`] returns.
 pub type BackendFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;

@@ -15,8 +15,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 
 use super::backend::{Backend, BackendFuture, Batch, Range, Record, Row, is_present, ready};
-use crate::clock::UnixMillis;
-use crate::limits::REMOVALS_MAX;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::limits::REMOVALS_MAX;
 
 /// Backend that keeps namespaces in memory.
 #[derive(Debug, Default)]

@@ -31,9 +31,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::clock::{Clock, UnixMillis};
-use crate::error::{Error, Outcome, Result};
-use crate::limits::{
+use crate::core::types::clock::{Clock, UnixMillis};
+use crate::core::types::error::{Error, Outcome, Result};
+use crate::core::types::limits::{
     KV_KEY_BYTES_MAX, KV_METADATA_BYTES_MAX, KV_NAMESPACE_BYTES_MAX, KV_PAGE_BYTES_MAX,
     KV_VALUE_BYTES_MAX,
 };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::value::{Table, Value};
+use crate::core::types::value::{Table, Value};
 
 /// The user or program that makes a call: an id, groups and metadata.
 ///

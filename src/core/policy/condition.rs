@@ -4,9 +4,9 @@ use regex_lite::Regex;
 
 use super::field_value::FieldValue;
 use super::{Actor, Decision, Subject};
-use crate::error::{Error, Result};
-use crate::limits::POLICY_PATTERN_BYTES_MAX;
-use crate::value::Value;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::POLICY_PATTERN_BYTES_MAX;
+use crate::core::types::value::Value;
 
 /// The field that a condition reads.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use crate::value::{Table, Value};
+use crate::core::types::value::{Table, Value};
 
 /// The smallest float above all `i64` numbers.
 const TWO_TO_63: f64 = 9_223_372_036_854_775_808.0;

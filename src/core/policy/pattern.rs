@@ -1,7 +1,7 @@
 //! Patterns for actions and resources: a name, or a prefix followed by `*`.
 
 use super::Permission;
-use crate::error::{Error, Result};
+use crate::core::types::error::{Error, Result};
 
 /// A pattern for the names of actions or resources.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::{Decision, Effect, Permission, Policy, Subject};
-use crate::error::{Error, Result};
+use crate::core::types::error::{Error, Result};
 
 /// The rights of an actor on a resource, such as a store. Cloning is cheap.
 #[derive(Clone)]

@@ -39,9 +39,9 @@ use bytes::Bytes;
 
 use super::identity::{BootstrapAgreement, Identity};
 use super::{ClusterId, Member, Now};
-use crate::clock::UnixMillis;
-use crate::limits::RAFT_FOUNDERS_MAX;
-use crate::storage::{Disk, SnapshotMeta, Storage, StorageError};
+use crate::core::storage::{Disk, SnapshotMeta, Storage, StorageError};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::limits::RAFT_FOUNDERS_MAX;
 
 pub use peers::Hello;
 use peers::{Peers, ReceivedHello};

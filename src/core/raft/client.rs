@@ -15,9 +15,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::error::{Error, ErrorKind, Outcome, Result};
-use crate::kv::{SessionId, SessionStamp};
-use crate::limits::{SESSION_REPLIES_MAX, reaches};
+use crate::core::kv::{SessionId, SessionStamp};
+use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
+use crate::core::types::limits::{SESSION_REPLIES_MAX, reaches};
 
 /// Assigns sequence numbers to the writes of one client. A retried write keeps its number, so the
 /// cluster executes it only once.

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Now, RaftId};
-use crate::clock::UnixMillis;
+use crate::core::types::clock::UnixMillis;
 
 /// Wall clock times that the other members last reported, used to estimate their current clocks.
 #[derive(Clone, Debug, Default)]

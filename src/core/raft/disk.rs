@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::node::{DiskWrite, SavedSnapshot, SnapshotJob};
-use crate::storage::{Disk, SnapshotMeta, SnapshotSaver, Storage, StorageError};
+use crate::core::storage::{Disk, SnapshotMeta, SnapshotSaver, Storage, StorageError};
 
 /// Work for the disk of a member.
 #[derive(Debug)]

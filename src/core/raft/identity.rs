@@ -21,11 +21,11 @@ use bytes::Bytes;
 
 use super::state::{MEMBER_BYTES_MIN, first_snapshot, read_member, write_member};
 use super::{ClusterId, Member, RaftId};
-use crate::clock::UnixMillis;
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::kv::{FIRST_FORMAT, NEWEST_FORMAT};
-use crate::limits::RAFT_FOUNDERS_MAX;
-use crate::storage::SnapshotMeta;
+use crate::core::kv::{FIRST_FORMAT, NEWEST_FORMAT};
+use crate::core::storage::SnapshotMeta;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::{DecodeError, Reader, Writer};
+use crate::core::types::limits::RAFT_FOUNDERS_MAX;
 
 /// Identity of a data directory: which member uses it, and to which cluster it belongs.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -16,10 +16,10 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use super::message::SnapshotId;
 use super::state::SnapshotState;
-use crate::clock::UnixMillis;
-use crate::kv::LogEntry;
-use crate::limits::{RAFT_MESSAGE_BYTES_MAX, crossed};
-use crate::storage::{HardState, StoredEntry};
+use crate::core::kv::LogEntry;
+use crate::core::storage::{HardState, StoredEntry};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::limits::{RAFT_MESSAGE_BYTES_MAX, crossed};
 
 /// Log entries of a node since its last compaction.
 #[derive(Debug)]

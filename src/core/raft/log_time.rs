@@ -12,8 +12,8 @@
 
 use super::Now;
 pub use super::clock::WallClocks;
-use crate::clock::UnixMillis;
-use crate::limits::RAFT_LAG_TOLERANCE_MS;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::limits::RAFT_LAG_TOLERANCE_MS;
 
 /// Source of the timestamps of one leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -42,7 +42,10 @@ impl LeaderClock {
 
     /// Returns the log time and the lag with which a sole voter would continue its state now.
     #[cfg(all(feature = "node", feature = "store"))]
-    pub(crate) fn resume(machine: &crate::kv::StateMachine, wall: UnixMillis) -> (UnixMillis, i64) {
+    pub(crate) fn resume(
+        machine: &crate::core::kv::StateMachine,
+        wall: UnixMillis,
+    ) -> (UnixMillis, i64) {
         let (clocks, now) = (WallClocks::of(wall, &[], 0), Now { monotonic_ms: 0, wall });
         let clock = Self::start(machine.log_time(), machine.lag_ms(), &clocks, now);
         (clock.timestamp(now), clock.changed_lag_ms(&clocks, now).unwrap_or(clock.lag_ms))

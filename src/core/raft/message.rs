@@ -9,8 +9,8 @@ use raft::eraftpb::{ConfState, Message, MessageType, Snapshot};
 
 use super::request::{MemberChange, RequestId, RequestOrigin};
 use super::{ClusterId, RaftId};
-use crate::clock::UnixMillis;
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::{DecodeError, Reader, Writer};
 
 /// Message from one node to another, with its sender, receiver and cluster.
 #[derive(Clone, Debug, PartialEq)]

@@ -71,9 +71,9 @@ mod wire;
 
 use std::fmt;
 
-use crate::codec::{DecodeError, Reader};
+use crate::core::types::codec::{DecodeError, Reader};
 
-pub use crate::clock::Now;
+pub use crate::core::types::clock::Now;
 #[doc(hidden)]
 pub use bootstrap::BootstrapWrite;
 pub use bootstrap::{Bootstrap, BootstrapStatus, Hello};

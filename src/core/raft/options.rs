@@ -2,7 +2,7 @@
 //!
 //! Addresses and files are settings of the driver, not of the node.
 
-use crate::limits::{RAFT_CHUNK_BYTES, RAFT_LOG_BYTES_MAX, RAFT_SNAPSHOT_KEPT_BYTES};
+use crate::core::types::limits::{RAFT_CHUNK_BYTES, RAFT_LOG_BYTES_MAX, RAFT_SNAPSHOT_KEPT_BYTES};
 
 /// Settings of a Raft node. All members of a cluster should use the same timing settings.
 #[derive(Clone, Debug, PartialEq, Eq)]

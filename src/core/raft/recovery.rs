@@ -20,8 +20,8 @@ use super::log::from_stored;
 use super::node::decode_change;
 use super::state::{FIRST_INDEX, FIRST_TERM, SnapshotState};
 use super::{ClusterId, Member, RaftId, StartError};
-use crate::kv::{LogEntry, StateMachine};
-use crate::storage::{Batch, HardState, Recovered, SnapshotMeta, StoredEntry};
+use crate::core::kv::{LogEntry, StateMachine};
+use crate::core::storage::{Batch, HardState, Recovered, SnapshotMeta, StoredEntry};
 
 /// Data with which a node restarts as the only member of a new cluster.
 ///
@@ -218,8 +218,8 @@ mod tests {
     use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2};
 
     use super::*;
-    use crate::clock::UnixMillis;
-    use crate::raft::state::first_snapshot;
+    use crate::core::raft::state::first_snapshot;
+    use crate::core::types::clock::UnixMillis;
 
     fn entry_that_adds_voter(RaftId(node_id): RaftId) -> StoredEntry {
         let change_type = ConfChangeType::AddNode;

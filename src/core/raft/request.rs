@@ -7,10 +7,10 @@
 use std::fmt;
 
 use super::{Member, RaftId};
-use crate::clock::UnixMillis;
-use crate::error::{Error, ErrorKind, Outcome};
-use crate::kv;
-use crate::limits::RAFT_REQUESTS_MAX;
+use crate::core::kv;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::error::{Error, ErrorKind, Outcome};
+use crate::core::types::limits::RAFT_REQUESTS_MAX;
 
 /// Id of a request to a node. Ids must not repeat while the node runs, but may after a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

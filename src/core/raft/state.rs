@@ -22,10 +22,10 @@ use bytes::Bytes;
 use raft::eraftpb::ConfState;
 
 use super::{ClusterId, Member, RaftId};
-use crate::clock::UnixMillis;
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::kv::StateMachine;
-use crate::storage::{HardState, SnapshotMeta};
+use crate::core::kv::StateMachine;
+use crate::core::storage::{HardState, SnapshotMeta};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::{DecodeError, Reader, Writer};
 
 /// Content of a snapshot: the complete state of a member at one log index.
 #[derive(Clone, Debug)]

@@ -29,9 +29,9 @@ use super::message::{Body, Envelope, ForwardRejection, SnapshotId};
 use super::request::{MemberChange, RequestId, RequestOrigin};
 use super::state::{read_member, write_member};
 use super::{ClusterId, RaftId};
-use crate::clock::UnixMillis;
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::limits::RAFT_MEMBERS_MAX;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::{DecodeError, Reader, Writer};
+use crate::core::types::limits::RAFT_MEMBERS_MAX;
 
 /// Size up to which the decoded entries of a message share its memory, in bytes.
 const SHARED_MESSAGE_BYTES: usize = 128 << 10;
@@ -334,7 +334,7 @@ const REJECTION_REFUSED: u8 = 3;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::Member;
+    use crate::core::raft::Member;
 
     /// Returns a message of every kind.
     fn sample_bodies() -> Vec<Body> {

@@ -16,7 +16,7 @@
 
 use bytes::Bytes;
 
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::core::types::codec::{DecodeError, Reader, Writer};
 
 /// State that a Raft member must remember in addition to its log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

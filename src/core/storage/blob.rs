@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 use super::disk::{Disk, sync_folder};
 use super::sector::FORMAT_VERSION;
 use super::{Damage, SnapshotMeta, StorageError};
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::core::types::codec::{DecodeError, Reader, Writer};
 
 /// Name of the identity file, which holds the Raft member's id and cluster.
 pub(crate) const IDENTITY: &str = "identity";

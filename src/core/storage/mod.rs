@@ -55,7 +55,7 @@ pub use error::{Damage, StorageError};
 pub(crate) use files::FileRole;
 pub use mem::{MemDisk, UnsyncedChange};
 
-use crate::limits::{IDENTITY_BYTES_MAX, SEGMENT_BYTES};
+use crate::core::types::limits::{IDENTITY_BYTES_MAX, SEGMENT_BYTES};
 use batch::Position;
 use files::Files;
 use repair::repair_and_open_wal;

@@ -26,7 +26,7 @@ use super::batch::{self, HardState, Position, StoredBatch};
 use super::disk::SECTOR_BYTES;
 use super::sector::{self, BatchAddress, BatchSectors, Sector};
 use super::{Damage, StorageError};
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::core::types::codec::{DecodeError, Reader, Writer};
 
 /// Number of the segment with which a new log starts.
 pub(super) const FIRST_SEGMENT: u64 = 1;

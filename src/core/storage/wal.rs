@@ -24,7 +24,7 @@ use super::disk::{Disk, SECTOR_BYTES, sync_folder};
 use super::recovery::{RecoveredLog, Segment};
 use super::sector::{self, BatchAddress};
 use super::segment::{FIRST_BATCH_SECTOR, FIRST_SEGMENT, Header, segment_name};
-use crate::limits::{BATCH_BYTES_MAX, SEGMENT_BYTES, crossed};
+use crate::core::types::limits::{BATCH_BYTES_MAX, SEGMENT_BYTES, crossed};
 
 /// Write-ahead log of a Raft member, open for appending.
 #[derive(Debug, Default)]

@@ -8,11 +8,11 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::clock::{UnixMillis, milliseconds_of};
-use crate::error::{Error, Result};
-use crate::hlc::HybridTime;
-use crate::limits::{KEY_BYTES_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, TTL_MS_MAX};
-use crate::value::{Shape, Value};
+use crate::core::types::clock::{UnixMillis, milliseconds_of};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::hlc::HybridTime;
+use crate::core::types::limits::{KEY_BYTES_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, TTL_MS_MAX};
+use crate::core::types::value::{Shape, Value};
 
 /// Largest wall time that fits into a [`StampVersion`].
 const WALL_MAX: u64 = (1 << 48) - 1;
@@ -333,7 +333,7 @@ impl Entry {
     /// within the value.
     pub fn typed<T: serde::de::DeserializeOwned>(self) -> Result<Entry<T>> {
         let Self { key, value, version, expires_at } = self;
-        let value = crate::value::from_value(&value)
+        let value = crate::core::types::value::from_value(&value)
             .map_err(|error| error.context(format_args!("the entry {key:?}")))?;
         Ok(Entry { key, value, version, expires_at })
     }

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::value_types::Value;
+use crate::core::types::value_types::Value;
 
 /// A result with the error type of the engine.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

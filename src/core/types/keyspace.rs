@@ -7,8 +7,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::error::{Error, Result};
-use crate::limits::KEYSPACE_BYTES_MAX;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::KEYSPACE_BYTES_MAX;
 
 /// The name of a keyspace. Clones share the text.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -16,7 +16,7 @@ pub use crate::old_names::limits::*;
 macro_rules! limit {
     ($name:ident) => {{
         #[cfg(feature = "simulation")]
-        let value = $crate::limits::simulated::value(stringify!($name), $name);
+        let value = $crate::core::types::limits::simulated::value(stringify!($name), $name);
         #[cfg(not(feature = "simulation"))]
         let value = $name;
         value
@@ -29,7 +29,7 @@ macro_rules! crossed {
         let (_, is_crossed) = ($name, $is_crossed);
         #[cfg(feature = "simulation")]
         if is_crossed {
-            $crate::limits::simulated::count(stringify!($name));
+            $crate::core::types::limits::simulated::count(stringify!($name));
         }
         is_crossed
     }};
@@ -38,14 +38,20 @@ macro_rules! crossed {
 /// Returns `amount > LIMIT`, with [`limit`] and [`crossed`].
 macro_rules! exceeds {
     ($amount:expr, $name:ident) => {
-        $crate::limits::crossed!($name, $amount > $crate::limits::limit!($name))
+        $crate::core::types::limits::crossed!(
+            $name,
+            $amount > $crate::core::types::limits::limit!($name)
+        )
     };
 }
 
 /// Returns `amount >= LIMIT`, with [`limit`] and [`crossed`].
 macro_rules! reaches {
     ($amount:expr, $name:ident) => {
-        $crate::limits::crossed!($name, $amount >= $crate::limits::limit!($name))
+        $crate::core::types::limits::crossed!(
+            $name,
+            $amount >= $crate::core::types::limits::limit!($name)
+        )
     };
 }
 

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use super::{BACKOFF_MAX, BACKOFF_MIN, CONNECT_TIMEOUT};
-use crate::limits::{crossed, reaches};
-use crate::transport::TransportError;
+use crate::adapters::transport::TransportError;
+use crate::core::types::limits::{crossed, reaches};
 
 /// Backoff state of a client: its failed attempts to connect, and the pause before the next one.
 pub struct ConnectAttempts {

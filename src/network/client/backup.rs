@@ -13,10 +13,10 @@ use super::attempts::{ConnectAttempts, NextAttempt};
 use super::{
     ClientOptions, KEEPALIVE_PERIOD, deadline_after, failed_read_error, response_to_error,
 };
-use crate::error::{Error, Result};
-use crate::protocol::time_left;
-use crate::protocol::{ClientFrame, ClientRequest, ClientResponse, NodeFrame};
-use crate::transport::{Connection, TransportError};
+use crate::adapters::transport::{Connection, TransportError};
+use crate::core::types::error::{Error, Result};
+use crate::network::protocol::time_left;
+use crate::network::protocol::{ClientFrame, ClientRequest, ClientResponse, NodeFrame};
 
 /// Id of the backup request. A backup has its own connection, so a fixed id is enough.
 const REQUEST_ID: u64 = 1;
@@ -48,7 +48,7 @@ impl Backup {
         timeout: Duration,
     ) -> Result<Option<Self>> {
         let connection = connect_to_any(&client.shared.options, deadline_after(timeout)).await?;
-        let is_supported = connection.receiver.format > crate::kv::FIRST_FORMAT;
+        let is_supported = connection.receiver.format > crate::core::kv::FIRST_FORMAT;
         is_supported
             .then(|| Self::request(connection, ClientRequest::ReplicaBackup, timeout))
             .transpose()

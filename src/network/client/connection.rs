@@ -27,15 +27,15 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::attempts::{ConnectAttempts, NextAttempt};
 use super::pending::{PendingRequest, PendingRequests, ResponseSender};
 use super::{BACKOFF_MAX, BACKOFF_MIN, ClientOptions, KEEPALIVE_PERIOD, SILENCE_MAX};
-use crate::error::Outcome;
-use crate::kv::FIRST_FORMAT;
-use crate::limits::{CLIENT_WATCH_BYTES_MAX, crossed, exceeds, reaches};
-use crate::protocol::{
+use crate::adapters::transport::{Connection, FrameSender, TransportError};
+use crate::core::kv::FIRST_FORMAT;
+use crate::core::raft::{Failure, FailureReason};
+use crate::core::types::error::Outcome;
+use crate::core::types::limits::{CLIENT_WATCH_BYTES_MAX, crossed, exceeds, reaches};
+use crate::core::types::value::Value;
+use crate::network::protocol::{
     ClientFrame, ClientRequest, ClientResponse, GOODBYE_ID, LAG_ID, NodeFrame, Phase, time_left,
 };
-use crate::raft::{Failure, FailureReason};
-use crate::transport::{Connection, FrameSender, TransportError};
-use crate::value::Value;
 
 /// Maximum size of the requests that wait in the buffer of a connection, in bytes.
 const SEND_BUFFER_BYTES_MAX: usize = 1 << 20;
@@ -556,7 +556,7 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::transport::Secret;
+    use crate::adapters::transport::Secret;
 
     #[test]
     fn request_keeps_its_timeout_after_wrong_kind_of_response() {

@@ -30,19 +30,21 @@ use bytes::Bytes;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::entry::{ListQuery, Version};
-use crate::error::{Error, Outcome, Result};
-use crate::keyspace::Keyspace;
-use crate::kv::{Command, MachinePage, QualifiedKey, Record};
-use crate::limits::{CLIENT_REQUESTS_MAX, CLIENT_TIMEOUT_MS_MAX, KEY_BYTES_MAX, crossed, limit};
-use crate::protocol::{
-    AppliedWrite, ClientRequest, ClientResponse, NodeStatus, Read, ReadPosition, rejection_for,
-    time_left,
-};
-use crate::raft::{Failure, FailureReason, MemberChange, RaftId};
-use crate::transport::{
+use crate::adapters::transport::{
     ALL_FORMATS, Connection, Greeting, Role, Secret, TimeLimits, TransportError, connect_within,
     local,
+};
+use crate::core::kv::{Command, MachinePage, QualifiedKey, Record};
+use crate::core::raft::{Failure, FailureReason, MemberChange, RaftId};
+use crate::core::types::entry::{ListQuery, Version};
+use crate::core::types::error::{Error, Outcome, Result};
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::limits::{
+    CLIENT_REQUESTS_MAX, CLIENT_TIMEOUT_MS_MAX, KEY_BYTES_MAX, crossed, limit,
+};
+use crate::network::protocol::{
+    AppliedWrite, ClientRequest, ClientResponse, NodeStatus, Read, ReadPosition, rejection_for,
+    time_left,
 };
 
 pub use backup::Backup;

@@ -7,9 +7,9 @@ use std::sync::atomic::AtomicUsize;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::error::Outcome;
-use crate::protocol::{ClientRequest, ClientResponse};
-use crate::raft::Failure;
+use crate::core::raft::Failure;
+use crate::core::types::error::Outcome;
+use crate::network::protocol::{ClientRequest, ClientResponse};
 
 /// Channel that passes the responses of a node to the caller of a request.
 pub enum ResponseSender {

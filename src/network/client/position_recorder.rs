@@ -7,9 +7,9 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::ClientObserver;
-use crate::check::history::LogPosition;
-use crate::kv::{Command, SessionStamp};
-use crate::protocol::{AppliedWrite, ReadPosition};
+use crate::core::check::history::LogPosition;
+use crate::core::kv::{Command, SessionStamp};
+use crate::network::protocol::{AppliedWrite, ReadPosition};
 
 /// Records where a client's most recent operation falls in the Raft log.
 ///
@@ -80,8 +80,8 @@ impl ClientObserver for PositionRecorder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::UnixMillis;
-    use crate::kv::{Action, CommandResult, Rejection, RejectionReason, SessionId};
+    use crate::core::kv::{Action, CommandResult, Rejection, RejectionReason, SessionId};
+    use crate::core::types::clock::UnixMillis;
 
     const LOG_POSITION: LogPosition = LogPosition { index: 9, log_time: UnixMillis(5), epoch: 7 };
     const SESSION: SessionId = SessionId { epoch: LOG_POSITION.epoch, index: 3 };

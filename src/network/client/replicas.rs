@@ -6,14 +6,14 @@
 use std::time::Duration;
 
 use super::{Client, response_to_error};
-use crate::crdt::VisibleValue;
-use crate::entry::{ListQuery, Ttl};
-use crate::error::{Outcome, Result};
-use crate::gossip::ReplicaKind;
-use crate::keyspace::Keyspace;
-use crate::kv::{KeyPage, QualifiedKey};
-use crate::protocol::{ClientRequest, ClientResponse, ReplicaRequest, ReplicaWriteResult};
-use crate::value::Encoded;
+use crate::core::crdt::VisibleValue;
+use crate::core::gossip::ReplicaKind;
+use crate::core::kv::{KeyPage, QualifiedKey};
+use crate::core::types::entry::{ListQuery, Ttl};
+use crate::core::types::error::{Outcome, Result};
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::value::Encoded;
+use crate::network::protocol::{ClientRequest, ClientResponse, ReplicaRequest, ReplicaWriteResult};
 
 impl Client {
     /// Reads a key from the CRDT replica of the connected node.

@@ -16,12 +16,12 @@ use super::pending::ResponseSender;
 use super::{
     CancelOnDrop, Client, TASK_ENDED, deadline_after, failed_read_error, response_to_error,
 };
-use crate::entry::Version;
-use crate::error::{Error, Result};
-use crate::keyspace::Keyspace;
-use crate::kv::RevisionChange;
-use crate::limits::reaches;
-use crate::protocol::{ClientRequest, ClientResponse};
+use crate::core::kv::RevisionChange;
+use crate::core::types::entry::Version;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::limits::reaches;
+use crate::network::protocol::{ClientRequest, ClientResponse};
 
 /// Minimum time between two restarts of an interrupted watch.
 const RESTART_PERIOD: Duration = Duration::from_millis(100);

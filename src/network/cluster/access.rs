@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::{Client, WriteResponse};
-use crate::entry::Version;
-use crate::error::Result;
-use crate::kv::{Command, KeyRef, QualifiedKey, Record};
-use crate::node::NodeHandle;
+use crate::core::kv::{Command, KeyRef, QualifiedKey, Record};
+use crate::core::types::entry::Version;
+use crate::core::types::error::Result;
+use crate::network::client::{Client, WriteResponse};
+use crate::network::node::NodeHandle;
 
 /// Access to a cluster, through a node in this process or over the network.
 #[derive(Clone, Debug)]

@@ -9,16 +9,16 @@
 use std::time::Duration;
 
 use super::access::ClusterAccess;
-use crate::crdt::VisibleValue;
-use crate::entry::{ListQuery, Ttl};
-use crate::error::{Outcome, Result};
-use crate::gossip::ReplicaKind;
-use crate::keyspace::Keyspace;
-use crate::kv::{KeyPage, QualifiedKey};
-use crate::node::replica_requests;
-use crate::node::{CrdtHandle, NodeHandle};
-use crate::protocol::ReplicaWriteResult;
-use crate::value::Encoded;
+use crate::core::crdt::VisibleValue;
+use crate::core::gossip::ReplicaKind;
+use crate::core::kv::{KeyPage, QualifiedKey};
+use crate::core::types::entry::{ListQuery, Ttl};
+use crate::core::types::error::{Outcome, Result};
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::value::Encoded;
+use crate::network::node::replica_requests;
+use crate::network::node::{CrdtHandle, NodeHandle};
+use crate::network::protocol::ReplicaWriteResult;
 
 /// Access to one keyspace of a CRDT cluster, either of its durable or of its volatile replicas.
 #[derive(Clone, Debug)]

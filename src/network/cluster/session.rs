@@ -21,13 +21,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::access::ClusterAccess;
-use crate::client::WriteResponse;
-use crate::error::{Error, Outcome, Result};
-use crate::kv::{
+use crate::core::kv::{
     Action, Command, CommandResult, Rejection, RejectionReason, SessionId, SessionStamp,
 };
-use crate::protocol::{AppliedWrite, time_left};
-use crate::raft::{ClientSession, Failure};
+use crate::core::raft::{ClientSession, Failure};
+use crate::core::types::error::{Error, Outcome, Result};
+use crate::network::client::WriteResponse;
+use crate::network::protocol::{AppliedWrite, time_left};
 
 /// Ten years. A longer timeout, such as `Duration::MAX`, counts as this.
 const TIMEOUT_WITHOUT_OVERFLOW: Duration = Duration::from_hours(87_600);

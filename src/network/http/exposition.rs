@@ -10,12 +10,12 @@ use prometheus_client::encoding::{DescriptorEncoder, text};
 use prometheus_client::registry::{Registry, Unit};
 
 use super::metric_writer::{Label, MetricWriter};
-use crate::gossip::Lag;
-use crate::node::{
+use crate::core::gossip::Lag;
+use crate::core::raft::{RaftId, Role};
+use crate::network::node::{
     ConnectionKind, ConnectionRejection, DetailedStatus, NodeHandle, RequestKind, RequestResult,
 };
-use crate::protocol::{CrdtStatus, MemberStatus, Phase, ReplicaStatus};
-use crate::raft::{RaftId, Role};
+use crate::network::protocol::{CrdtStatus, MemberStatus, Phase, ReplicaStatus};
 
 /// Content type of the format.
 pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

@@ -6,7 +6,7 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue, NoLabelSe
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
 
-use crate::node::Histogram;
+use crate::network::node::Histogram;
 
 /// Name and value of a label.
 pub(super) type Label<'a> = (&'static str, &'a str);

@@ -28,9 +28,9 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
-use crate::error::{Error, Result};
-use crate::fork::Marked;
-use crate::node::NodeHandle;
+use crate::adapters::fork::Marked;
+use crate::core::types::error::{Error, Result};
+use crate::network::node::NodeHandle;
 use readiness::Readiness;
 use serve::Service;
 

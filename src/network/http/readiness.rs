@@ -9,9 +9,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::limits::HTTP_PROBE_MS_MAX;
-use crate::node::NodeHandle;
-use crate::raft::Request;
+use crate::core::raft::Request;
+use crate::core::types::limits::HTTP_PROBE_MS_MAX;
+use crate::network::node::NodeHandle;
 
 /// Timeout of the Raft read that confirms readiness. A majority normally responds in milliseconds.
 ///

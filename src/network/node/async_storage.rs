@@ -6,7 +6,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::options::NodeObserver;
-use crate::storage::{Disk, Storage, StorageError};
+use crate::core::storage::{Disk, Storage, StorageError};
 
 /// Wrapper that runs the blocking operations of a storage on a separate thread, one at a time.
 ///

@@ -13,13 +13,13 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::clock::UnixMillis;
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::crdt;
-use crate::error::{Error, Result};
-use crate::kv::QualifiedKey;
-use crate::kv::wire::{decode_key, decode_value};
-use crate::value::Encoded;
+use crate::core::crdt;
+use crate::core::kv::QualifiedKey;
+use crate::core::kv::wire::{decode_key, decode_value};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::{DecodeError, Reader, Writer};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::value::Encoded;
 
 /// First bytes of a backup of only the Raft stores: the signature "PLIMBK", then the format version 1.
 pub const BACKUP_HEAD: &[u8] = b"PLIMBK\x01";

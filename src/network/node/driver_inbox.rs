@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 use tokio::sync::{mpsc, oneshot};
 
 use super::membership::{JoinRejection, JoinRequest};
-use crate::error::Outcome;
-use crate::protocol::{NodeStatus, Phase};
-use crate::raft::sole_member::OtherCluster;
-use crate::raft::{
+use crate::core::raft::sole_member::OtherCluster;
+use crate::core::raft::{
     BootstrapStatus, Envelope, Failure, FailureReason, Hello, RaftId, Request, Success,
 };
+use crate::core::types::error::Outcome;
+use crate::network::protocol::{NodeStatus, Phase};
 
 /// Message to the task that runs the Raft node.
 pub(super) enum Input {

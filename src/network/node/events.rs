@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use tracing::{info, warn};
 
-use crate::raft::{Member, Node, Now, RaftId, Role, Status};
+use crate::core::raft::{Member, Node, Now, RaftId, Role, Status};
 
 use super::metrics::Metrics;
 

@@ -6,9 +6,9 @@
 //! - keeps the shapes of values in CRDT writes;
 //! - marks its directory, so that an older release refuses to open it.
 
-use crate::kv::{FIRST_FORMAT, NEWEST_FORMAT};
-use crate::raft;
-use crate::transport::{ALL_FORMATS, Formats};
+use crate::adapters::transport::{ALL_FORMATS, Formats};
+use crate::core::kv::{FIRST_FORMAT, NEWEST_FORMAT};
+use crate::core::raft;
 
 /// Progress of the cluster towards the newest format version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,9 +16,9 @@ use bytes::Bytes;
 
 use super::membership::{JoinRejection, JoinRequest};
 use super::metadata::NodeMetadata;
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::protocol::read_flag;
-use crate::raft::{Envelope, Hello, read_member, write_member};
+use crate::core::raft::{Envelope, Hello, read_member, write_member};
+use crate::core::types::codec::{DecodeError, Reader, Writer};
+use crate::network::protocol::read_flag;
 
 const KEEPALIVE: u8 = 0;
 const MESSAGE: u8 = 1;
@@ -126,8 +126,8 @@ fn read_join_request(reader: &mut Reader) -> Result<JoinRequest, DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::UnixMillis;
-    use crate::raft::{Body, ClusterId, Member, RaftId};
+    use crate::core::raft::{Body, ClusterId, Member, RaftId};
+    use crate::core::types::clock::UnixMillis;
 
     #[test]
     fn frames_round_trip_and_truncated_frames_are_rejected() {

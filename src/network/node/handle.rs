@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
-use crate::clock::Clock;
-use crate::kv::{Command, StateMachine};
-use crate::protocol::{AppliedWrite, NodeStatus};
-use crate::raft::{Failure, FailureReason, Request, Success};
+use crate::core::kv::{Command, StateMachine};
+use crate::core::raft::{Failure, FailureReason, Request, Success};
+use crate::core::types::clock::Clock;
+use crate::network::protocol::{AppliedWrite, NodeStatus};
 
 use super::driver_inbox::{DetailedStatus, Input, PendingRequest, ResponseSender};
 use super::format::FormatPhase;
 use super::health::Health;
 use super::metrics::Metrics;
 use super::replica_driver::CrdtHandle;
-use crate::limits::{NODE_INBOX_MAX, crossed};
+use crate::core::types::limits::{NODE_INBOX_MAX, crossed};
 
 const PANICKED: &str = "it has panicked";
 

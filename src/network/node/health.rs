@@ -16,11 +16,11 @@ use tracing::{info, warn};
 
 use super::events::{DISK, RAFT};
 use super::options::NodeOptions;
-use crate::limits::{NODE_STALL_MS_MAX, exceeds, reaches};
-use crate::protocol::MET_ANOTHER_CLUSTER;
-use crate::raft::sole_member::Service;
-use crate::raft::{Failure, FailureReason};
-use crate::storage::Disk;
+use crate::core::raft::sole_member::Service;
+use crate::core::raft::{Failure, FailureReason};
+use crate::core::storage::Disk;
+use crate::core::types::limits::{NODE_STALL_MS_MAX, exceeds, reaches};
+use crate::network::protocol::MET_ANOTHER_CLUSTER;
 
 /// Time without progress after which a member starts a probe.
 const PROBE_AFTER_MS: u64 = 1_000;

@@ -29,9 +29,11 @@ use super::frames::Frame;
 use super::metrics::{ConnectionKind, Metrics};
 use super::options::{NodeObserver, NodeOptions};
 use super::owned_task::OwnedTask;
-use crate::limits::{LINK_BYTES_MAX, crossed, exceeds, limit, reaches};
-use crate::raft::{ClusterId, Envelope, RaftId};
-use crate::transport::{Connection, Greeting, Secret, TimeLimits, TransportError, connect_within};
+use crate::adapters::transport::{
+    Connection, Greeting, Secret, TimeLimits, TransportError, connect_within,
+};
+use crate::core::raft::{ClusterId, Envelope, RaftId};
+use crate::core::types::limits::{LINK_BYTES_MAX, crossed, exceeds, limit, reaches};
 
 /// Time limit for one attempt to connect, including the handshake.
 const LINK_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -497,7 +499,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::transport::{Role, accept};
+    use crate::adapters::transport::{Role, accept};
 
     #[tokio::test]
     async fn link_connects_again_if_its_peer_reads_nothing() {

@@ -26,10 +26,12 @@ use super::metrics::{ConnectionKind, ConnectionRejection};
 use super::options::NodeObserver;
 use super::owned_task::OwnedTask;
 use super::replica_driver::ClusterMembers;
-use crate::fork::Marked;
-use crate::kv::NEWEST_FORMAT;
-use crate::limits::{CONNECTIONS_MAX, HANDSHAKE_MS_MAX, crossed, limit, reaches};
-use crate::transport::{FrameReceiver, Greeting, Role, Secret, TransportError, accept, turn_away};
+use crate::adapters::fork::Marked;
+use crate::adapters::transport::{
+    FrameReceiver, Greeting, Role, Secret, TransportError, accept, turn_away,
+};
+use crate::core::kv::NEWEST_FORMAT;
+use crate::core::types::limits::{CONNECTIONS_MAX, HANDSHAKE_MS_MAX, crossed, limit, reaches};
 
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(HANDSHAKE_MS_MAX);
 /// This node closes an incoming connection from a peer if nothing arrives for this long.

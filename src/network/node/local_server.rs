@@ -14,9 +14,9 @@ use super::driver_inbox::Input;
 use super::handle::NodeHandle;
 use super::listen::{ACCEPT_PAUSE, HANDSHAKE_TIMEOUT};
 use super::owned_task::OwnedTask;
-use crate::gossip::ReplicaKind;
-use crate::limits::CONNECTIONS_MAX;
-use crate::transport::{Greeting, Role, local};
+use crate::adapters::transport::{Greeting, Role, local};
+use crate::core::gossip::ReplicaKind;
+use crate::core::types::limits::CONNECTIONS_MAX;
 
 /// Time for which a closing server waits for its running requests and for its clients.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -114,10 +114,10 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::clock::{ManualClock, UnixMillis};
-    use crate::node::{ClusterNode, Disks, NetworkOptions, NodeOptions, RandomNumbers};
-    use crate::storage_fs::FsDisk;
-    use crate::transport::Secret;
+    use crate::adapters::storage_fs::FsDisk;
+    use crate::adapters::transport::Secret;
+    use crate::core::types::clock::{ManualClock, UnixMillis};
+    use crate::network::node::{ClusterNode, Disks, NetworkOptions, NodeOptions, RandomNumbers};
 
     #[tokio::test]
     async fn server_waits_only_briefly_for_its_replicas_and_for_a_silent_client() {

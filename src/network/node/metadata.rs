@@ -15,11 +15,11 @@ use bytes::Bytes;
 
 use super::namespace_settings::{PackedSetting, published_settings};
 use super::options::NodeOptions;
-use crate::codec::{Reader, Writer};
-use crate::error::{Error, Result};
-use crate::limits::{GOSSIP_ADDRESS_BYTES_MAX, GOSSIP_METADATA_BYTES_MAX};
-use crate::protocol::{Decoded, read_flag};
-use crate::raft::RaftId;
+use crate::core::raft::RaftId;
+use crate::core::types::codec::{Reader, Writer};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::{GOSSIP_ADDRESS_BYTES_MAX, GOSSIP_METADATA_BYTES_MAX};
+use crate::network::protocol::{Decoded, read_flag};
 
 /// Settings of one node that determine its suitability as a voter. The leader uses them to choose
 /// the voters.
@@ -190,7 +190,9 @@ mod tests {
 
     #[test]
     fn too_long_metadata_is_rejected() {
-        let clock = Arc::new(crate::clock::ManualClock::new(crate::clock::UnixMillis(0)));
+        let clock = Arc::new(crate::core::types::clock::ManualClock::new(
+            crate::core::types::clock::UnixMillis(0),
+        ));
         let with_domain_length = |domain_bytes: usize| NodeOptions {
             failure_domain: Some("x".repeat(domain_bytes)),
             ..NodeOptions::alone("n1", clock.clone())
@@ -202,7 +204,8 @@ mod tests {
 
         for extra_bytes in [0, 1] {
             let network = Some(super::super::options::NetworkOptions {
-                secret: crate::transport::Secret::parse(&"0123456789abcdef".repeat(4)).unwrap(),
+                secret: crate::adapters::transport::Secret::parse(&"0123456789abcdef".repeat(4))
+                    .unwrap(),
                 listen: String::new(),
                 listen_clients: None,
                 advertise: "x".repeat(GOSSIP_ADDRESS_BYTES_MAX + extra_bytes),

@@ -17,7 +17,7 @@ pub use labels::{ConnectionKind, ConnectionRejection, RequestKind, RequestResult
 pub(crate) use server::CallLabels;
 pub(crate) use server::ServerMetrics;
 
-use crate::raft::{Failure, Request, Success};
+use crate::core::raft::{Failure, Request, Success};
 
 /// Upper bounds of histogram buckets for times, from 0.1 ms to 10 s.
 const TIME_BOUNDS_NS: &[u64] = &[

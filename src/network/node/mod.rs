@@ -70,13 +70,15 @@ use tokio::sync::{Mutex, Semaphore, mpsc, oneshot, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tracing::info;
 
-use crate::crdt::MemberId;
-use crate::error::{Error, ErrorKind, Result};
-use crate::fork::Marked;
-use crate::limits::{CLIENT_BACKUPS_MAX, NODE_INBOX_MAX, limit};
-use crate::raft::{ClusterId, Identity, RaftId};
-use crate::storage::{DiskErrorKind, Recovered, SharedDisk, Storage, StorageError, StorageOptions};
-use crate::transport::{Greeting, Role};
+use crate::adapters::fork::Marked;
+use crate::adapters::transport::{Greeting, Role};
+use crate::core::crdt::MemberId;
+use crate::core::raft::{ClusterId, Identity, RaftId};
+use crate::core::storage::{
+    DiskErrorKind, Recovered, SharedDisk, Storage, StorageError, StorageOptions,
+};
+use crate::core::types::error::{Error, ErrorKind, Result};
+use crate::core::types::limits::{CLIENT_BACKUPS_MAX, NODE_INBOX_MAX, limit};
 
 pub use backup::{BACKUP_HEAD, read_backup};
 #[cfg(feature = "cli")]

@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::gossip::ReplicaKind;
-use crate::keyspace::Keyspace;
-use crate::limits::CRDT_CLAIMS_MAX;
+use crate::core::gossip::ReplicaKind;
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::limits::CRDT_CLAIMS_MAX;
 
 /// Hash of a CRDT namespace's name. The lowest bit is always 0, to leave room for a flag.
 pub(super) type NameHash = u64;

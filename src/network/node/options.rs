@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::boot_clock::Stopwatch;
-use crate::clock::{Clock, UnixMillis};
-use crate::crdt::{self, MemberId, MemberList, Replica, WriteResult};
-use crate::gossip::ReplicaKind;
-use crate::keyspace::Keyspace;
-use crate::kv::QualifiedKey;
-use crate::limits::CRDT_SNAPSHOT_BYTES_MIN;
-use crate::raft::{self, StateChange};
-use crate::storage::StorageOptions;
-use crate::transport::Secret;
-use crate::value::Encoded;
+use crate::adapters::boot_clock::Stopwatch;
+use crate::adapters::transport::Secret;
+use crate::core::crdt::{self, MemberId, MemberList, Replica, WriteResult};
+use crate::core::gossip::ReplicaKind;
+use crate::core::kv::QualifiedKey;
+use crate::core::raft::{self, StateChange};
+use crate::core::storage::StorageOptions;
+use crate::core::types::clock::{Clock, UnixMillis};
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::limits::CRDT_SNAPSHOT_BYTES_MIN;
+use crate::core::types::value::Encoded;
 
 /// Options of a node.
 #[derive(Clone)]

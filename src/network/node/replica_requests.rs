@@ -8,15 +8,15 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 
 use super::replica_driver::{CrdtHandle, rejection_error};
-use crate::crdt::{Replica, VisibleValue, WriteResult};
-use crate::entry::ListQuery;
-use crate::error::{Error, ErrorKind, Outcome, Result};
-use crate::gossip::ReplicaKind;
-use crate::keyspace::Keyspace;
-use crate::kv::{KeyPage, PageQuery, QualifiedKey};
-use crate::limits::exceeds;
-use crate::protocol::{ClientResponse, ReplicaRequest, ReplicaWriteResult};
-use crate::raft::{Failure, FailureReason};
+use crate::core::crdt::{Replica, VisibleValue, WriteResult};
+use crate::core::gossip::ReplicaKind;
+use crate::core::kv::{KeyPage, PageQuery, QualifiedKey};
+use crate::core::raft::{Failure, FailureReason};
+use crate::core::types::entry::ListQuery;
+use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::limits::exceeds;
+use crate::network::protocol::{ClientResponse, ReplicaRequest, ReplicaWriteResult};
 
 /// Threshold above which a key scan moves to a separate thread, so as not to stall the async
 /// runtime.

@@ -9,11 +9,11 @@ use std::time::SystemTime;
 use bytes::Bytes;
 
 use super::storage_error;
-use crate::error::{Error, Result};
-use crate::kv::StateMachine;
-use crate::limits::RESTORED_TOKEN_MAX;
-use crate::raft::{self, ClusterId, Identity, Member, Recovery};
-use crate::storage::{Disk, Recovered, Storage, StorageOptions};
+use crate::core::kv::StateMachine;
+use crate::core::raft::{self, ClusterId, Identity, Member, Recovery};
+use crate::core::storage::{Disk, Recovered, Storage, StorageOptions};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::RESTORED_TOKEN_MAX;
 
 /// Time by which the clock of a restore may be behind that of the old cluster, in milliseconds.
 const CLOCK_LAG_MS_MAX: u64 = 60_000;

@@ -4,12 +4,12 @@
 //! the node at the same time.
 
 use super::{saved_identity, storage_error};
-use crate::crdt::{self, Replica, StartOptions};
-use crate::error::{Error, Result};
-use crate::gossip::folder::FolderContents;
-use crate::kv::StateMachine;
-use crate::raft::load_single_node_state;
-use crate::storage::{Disk, Storage, StorageOptions};
+use crate::core::crdt::{self, Replica, StartOptions};
+use crate::core::gossip::folder::FolderContents;
+use crate::core::kv::StateMachine;
+use crate::core::raft::load_single_node_state;
+use crate::core::storage::{Disk, Storage, StorageOptions};
+use crate::core::types::error::{Error, Result};
 
 /// Result of trying to read the state machine from a node's files, without starting the node.
 #[derive(Clone, Debug)]

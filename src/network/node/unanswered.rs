@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::raft::RaftId;
+use crate::core::raft::RaftId;
 
 /// Minimum number of unanswered Raft messages before a connection counts as dead.
 ///

@@ -21,12 +21,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::entry::ListQuery;
-use crate::keyspace::Keyspace;
-use crate::kv::{Action, Command, Write};
-use crate::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
-use crate::raft::{Failure, FailureReason};
+use crate::core::kv::{Action, Command, Write};
+use crate::core::raft::{Failure, FailureReason};
+use crate::core::types::codec::{DecodeError, Reader, Writer};
+use crate::core::types::entry::ListQuery;
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 
 pub(crate) use replica::ReplicaRequest;
 pub use replica::ReplicaWriteResult;

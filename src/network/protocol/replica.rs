@@ -1,15 +1,15 @@
 //! Requests to the CRDT replicas of a node, and their responses.
 
 use super::{Decoded, OVERHEAD_BYTES, read_flag, read_page_query, write_page_query};
-use crate::clock::UnixMillis;
-use crate::codec::{Reader, Writer};
-use crate::crdt::{Stamp, VisibleValue};
-use crate::entry::{ListQuery, Ttl};
-use crate::gossip::ReplicaKind;
-use crate::keyspace::Keyspace;
-use crate::kv::wire::{decode_key, encode_key};
-use crate::kv::{KeyPage, QualifiedKey};
-use crate::value::Encoded;
+use crate::core::crdt::{Stamp, VisibleValue};
+use crate::core::gossip::ReplicaKind;
+use crate::core::kv::wire::{decode_key, encode_key};
+use crate::core::kv::{KeyPage, QualifiedKey};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::{Reader, Writer};
+use crate::core::types::entry::{ListQuery, Ttl};
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::value::Encoded;
 
 // Kinds of replicas.
 const VOLATILE: u8 = 0;

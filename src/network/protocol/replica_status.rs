@@ -20,11 +20,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     Decoded, read_count, read_flag, read_keyspace, read_list, read_map, read_set, write_list,
 };
-use crate::clock::UnixMillis;
-use crate::codec::{Reader, Writer};
-use crate::crdt::{Author, Incarnation, MemberId, Replica, Status};
-use crate::gossip::{KnownPeer, Lag, ReplicaKind};
-use crate::keyspace::Keyspace;
+use crate::core::crdt::{Author, Incarnation, MemberId, Replica, Status};
+use crate::core::gossip::{KnownPeer, Lag, ReplicaKind};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::{Reader, Writer};
+use crate::core::types::keyspace::Keyspace;
 
 // Minimum encoded sizes, in bytes.
 const REPLICA_BYTES_MIN: usize = 31;

@@ -4,14 +4,14 @@ use bytes::Bytes;
 
 use super::replica::ReplicaRequest;
 use super::{Decoded, KEEPALIVE, OVERHEAD_BYTES, read_keyspace, read_page_query, write_page_query};
-use crate::codec::{Reader, Writer};
-use crate::entry::{ListQuery, Version};
-use crate::gossip::ReplicaKind;
-use crate::keyspace::Keyspace;
-use crate::kv::wire::{decode_key, decode_version, encode_key, encode_version};
-use crate::kv::{Command, QualifiedKey, decode_command, encode_command};
-use crate::limits::{KEY_BYTES_MAX, RAFT_MEMBERS_MAX};
-use crate::raft::{MemberChange, RaftId, read_change, write_change};
+use crate::core::gossip::ReplicaKind;
+use crate::core::kv::wire::{decode_key, decode_version, encode_key, encode_version};
+use crate::core::kv::{Command, QualifiedKey, decode_command, encode_command};
+use crate::core::raft::{MemberChange, RaftId, read_change, write_change};
+use crate::core::types::codec::{Reader, Writer};
+use crate::core::types::entry::{ListQuery, Version};
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::limits::{KEY_BYTES_MAX, RAFT_MEMBERS_MAX};
 
 // Frame types other than `KEEPALIVE`.
 const REQUEST: u8 = 1;

@@ -8,18 +8,18 @@ use super::replica::{self, ReplicaWriteResult};
 use super::{
     Decoded, KEEPALIVE, NodeStatus, OVERHEAD_BYTES, read_flag, read_list, read_optional, status,
 };
-use crate::clock::UnixMillis;
-use crate::codec::{Reader, Writer};
-use crate::crdt::VisibleValue;
-use crate::entry::Version;
-use crate::error::{Error, ErrorKind, Outcome};
-use crate::kv::wire::{
+use crate::core::crdt::VisibleValue;
+use crate::core::kv::wire::{
     decode_events, decode_key, decode_record, decode_result, decode_version, encode_events,
     encode_key, encode_record, encode_result, encode_version,
 };
-use crate::kv::{CommandResult, KeyPage, MachinePage, QualifiedKey, Record, RevisionChange};
-use crate::raft::{Failure, FailureReason};
-use crate::value::Value;
+use crate::core::kv::{CommandResult, KeyPage, MachinePage, QualifiedKey, Record, RevisionChange};
+use crate::core::raft::{Failure, FailureReason};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::{Reader, Writer};
+use crate::core::types::entry::Version;
+use crate::core::types::error::{Error, ErrorKind, Outcome};
+use crate::core::types::value::Value;
 
 /// Frame type of a response.
 const RESPONSE: u8 = 1;

@@ -28,11 +28,11 @@ use std::collections::BTreeMap;
 use super::{
     CrdtStatus, Decoded, read_count, read_flag, read_map, read_optional, read_set, write_list,
 };
-use crate::codec::{Reader, Writer};
-use crate::raft::{
+use crate::core::raft::{
     BootstrapStatus, ClusterId, MEMBER_BYTES_MIN, Member, RaftId, Role, Status, read_member,
     write_member,
 };
+use crate::core::types::codec::{Reader, Writer};
 
 /// Minimum size of one encoded `MemberState` with its member id, in bytes.
 const MEMBER_STATE_BYTES_MIN: usize = 11;

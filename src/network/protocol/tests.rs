@@ -6,22 +6,22 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::*;
-use crate::clock::UnixMillis;
-use crate::crdt::{self, Author, Incarnation, MemberId, Stamp, VisibleValue};
-use crate::entry::{Condition, EventKind, Key, ListQuery, Ttl, Version};
-use crate::error::{Error, ErrorKind, Outcome};
-use crate::gossip::{Lag, ReplicaKind};
-use crate::hlc::HybridTime;
-use crate::kv::{
+use crate::core::crdt::{self, Author, Incarnation, MemberId, Stamp, VisibleValue};
+use crate::core::gossip::{Lag, ReplicaKind};
+use crate::core::kv::{
     CommandResult, KeyEvent, KeyPage, MachinePage, QualifiedKey, Record, Rejection,
     RejectionReason, RevisionChange, SessionId, SessionStamp, StateMachine, WriteResult,
 };
-use crate::protocol::{
+use crate::core::raft::{BootstrapStatus, ClusterId, Member, MemberChange, RaftId, Role, Status};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{Condition, EventKind, Key, ListQuery, Ttl, Version};
+use crate::core::types::error::{Error, ErrorKind, Outcome};
+use crate::core::types::hlc::HybridTime;
+use crate::core::types::value::{Encoded, Value};
+use crate::network::protocol::{
     CrdtStatus, DurabilityConflict, MemberRole, MemberState, MemberStatus, NodeStatus, PeerStatus,
     Phase, ReplicaStatus,
 };
-use crate::raft::{BootstrapStatus, ClusterId, Member, MemberChange, RaftId, Role, Status};
-use crate::value::{Encoded, Value};
 
 /// Page that shows the bytes of one frame of each kind.
 const DOCUMENTATION: &str = include_str!("frames.md");

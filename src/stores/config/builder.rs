@@ -27,15 +27,15 @@ use super::source;
 #[cfg(feature = "sql")]
 use super::sql;
 use super::suggest::did_you_mean;
-use crate::error::Result;
-use crate::policy::Policy;
 #[cfg(feature = "postgres")]
-use crate::sql::PostgresOptions;
+use crate::adapters::sql::PostgresOptions;
 #[cfg(feature = "sql")]
-use crate::sql::SqliteOptions;
-use crate::store::MemoryOptions;
+use crate::adapters::sql::SqliteOptions;
+use crate::core::policy::Policy;
+use crate::core::types::error::Result;
+use crate::stores::store::MemoryOptions;
 #[cfg(feature = "sql")]
-use crate::store::SqlOptions;
+use crate::stores::store::SqlOptions;
 
 /// Builder for a [`Config`]; [`Config::builder`] creates one. Ids have the form `namespace:name`.
 ///

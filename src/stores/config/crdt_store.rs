@@ -5,7 +5,7 @@
 
 use super::fields::{Example, Fields};
 use super::nodes::YamlMapping;
-use crate::keyspace::Keyspace;
+use crate::core::types::keyspace::Keyspace;
 
 /// Options of a store that is replicated as a CRDT (`store.kv.crdt`).
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use crate::error::{Error, Result};
+use crate::core::types::error::{Error, Result};
 
 /// Parses a duration such as `5m`, `1h30m`, `500ms` or `0`.
 ///

@@ -17,13 +17,13 @@ use super::raft_store::{self, RaftStoreOptions};
 #[cfg(feature = "sql")]
 use super::sql::{self, SqlStoreEntry};
 use super::suggest::did_you_mean;
-use crate::error::Error;
-use crate::policy::Policy;
 #[cfg(feature = "postgres")]
-use crate::sql::PostgresOptions;
+use crate::adapters::sql::PostgresOptions;
 #[cfg(feature = "sql")]
-use crate::sql::{SqlClock, SqliteOptions};
-use crate::store::MemoryOptions;
+use crate::adapters::sql::{SqlClock, SqliteOptions};
+use crate::core::policy::Policy;
+use crate::core::types::error::Error;
+use crate::stores::store::MemoryOptions;
 
 /// Validated entry of a configuration, such as a store, a database or a policy.
 #[derive(Clone, Debug)]

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use super::fields::{Example, Fields};
 use super::problem::Origin;
-use crate::error::{Error, Result};
-use crate::limits::ENTRY_ID_PART_BYTES_MAX;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::ENTRY_ID_PART_BYTES_MAX;
 
 /// Valid id of a registry entry, such as `app:cache`. Clones share the text.
 ///

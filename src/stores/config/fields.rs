@@ -17,8 +17,8 @@ use super::environment::{Environment, trim_quotes};
 use super::problem::{FieldPath, Origin, Position, Problem};
 use super::suggest::did_you_mean;
 use super::yaml::{Content, Member, Node, ScalarType};
-use crate::error::{Error, Result};
-use crate::value::Value;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::value::Value;
 
 /// The configuration file that is being read, and the problems found in it so far.
 pub(super) struct Context<'a> {

@@ -19,7 +19,7 @@ use super::problem::{self, FieldPath, Origin, Problem};
 use super::references;
 use super::source::{self, Source};
 use super::yaml;
-use crate::error::{Error, Result};
+use crate::core::types::error::{Error, Result};
 
 /// Options for reading a configuration.
 #[derive(Clone, Debug, Default)]

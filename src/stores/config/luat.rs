@@ -13,8 +13,8 @@ use toml::de::{DeTable, DeValue};
 use super::problem::{Origin, Problem, into_error};
 use super::source;
 use super::typing_hint::typing_hint;
-use crate::error::{Error, Result};
-use crate::limits::CONFIG_FILE_BYTES_MAX;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::CONFIG_FILE_BYTES_MAX;
 
 /// Project folder in which the command line keeps the data of the `KV` API.
 ///

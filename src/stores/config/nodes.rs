@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::duration::duration_text;
 use super::problem::Position;
 use super::yaml::{Content, Member, Node, Scalar};
-use crate::value::Value;
+use crate::core::types::value::Value;
 
 /// YAML mapping that the configuration builder generates. Errors in it point to the Rust call that added it.
 pub(super) struct YamlMapping {

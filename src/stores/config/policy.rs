@@ -3,10 +3,10 @@
 use super::fields::{Example, FieldValue, Fields};
 use super::nodes::YamlMapping;
 use super::suggest::did_you_mean;
-use crate::error::{Error, Result};
-use crate::policy::{
+use crate::core::policy::{
     Effect, Field, Operand, Operator, Pattern, Permission, Policy, PolicyCondition,
 };
+use crate::core::types::error::{Error, Result};
 
 /// Reads the fields of a `security.policy`. Returns None if it has reported a problem.
 pub(super) fn read(fields: &mut Fields<'_>) -> Option<Policy> {

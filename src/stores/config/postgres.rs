@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::fields::{Example, FieldValue, Fields};
 use super::nodes::YamlMapping;
-use crate::error::{Error, Result};
-use crate::limits::POSTGRES_CONNECTIONS_MAX;
-use crate::sql::postgres::TIMEOUT_MAX;
-use crate::sql::{Password, PoolOptions, PostgresOptions, RootCertificates, SslMode};
+use crate::adapters::sql::postgres::TIMEOUT_MAX;
+use crate::adapters::sql::{Password, PoolOptions, PostgresOptions, RootCertificates, SslMode};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::POSTGRES_CONNECTIONS_MAX;
 
 /// Reads the options of a PostgreSQL database. Returns None if a required field is missing or invalid.
 pub(super) fn read(fields: &mut Fields<'_>) -> Option<PostgresOptions> {

@@ -4,7 +4,7 @@
 
 use super::fields::{Example, Fields};
 use super::nodes::YamlMapping;
-use crate::keyspace::Keyspace;
+use crate::core::types::keyspace::Keyspace;
 
 /// Options of a store that is replicated with Raft (`store.kv.raft`).
 #[derive(Clone, Debug, PartialEq, Eq)]

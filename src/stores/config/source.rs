@@ -10,7 +10,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::problem::{Origin, Problem};
-use crate::limits::{CONFIG_FILE_BYTES_MAX, CONFIG_FILES_MAX, CONFIG_FOLDER_DEPTH_MAX};
+use crate::core::types::limits::{
+    CONFIG_FILE_BYTES_MAX, CONFIG_FILES_MAX, CONFIG_FOLDER_DEPTH_MAX,
+};
 
 /// Text of a configuration file.
 pub(super) struct Source {

@@ -6,9 +6,9 @@ use std::time::Duration;
 use super::entry_id::{EntryId, Reference, Wanted};
 use super::fields::{Example, FieldValue, Fields};
 use super::nodes::YamlMapping;
-use crate::error::{Error, Result};
-use crate::sql::{Identifier, SqliteFile, SqliteOptions, Synchronous, TableNames};
-use crate::store::SqlOptions;
+use crate::adapters::sql::{Identifier, SqliteFile, SqliteOptions, Synchronous, TableNames};
+use crate::core::types::error::{Error, Result};
+use crate::stores::store::SqlOptions;
 
 /// Entry of the kind `store.sql`: a store in a database table.
 #[derive(Clone, Debug)]

@@ -1,6 +1,6 @@
 //! Suggestions for misspelled names ("did you mean").
 
-use crate::limits::ENTRY_ID_PART_BYTES_MAX;
+use crate::core::types::limits::ENTRY_ID_PART_BYTES_MAX;
 
 /// Returns the known name that is most similar, or None if none is similar enough.
 fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {

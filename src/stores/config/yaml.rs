@@ -17,7 +17,7 @@ use granit_parser::{ErrorKind, Event, Marker, Parser, ScalarStyle, ScanError, St
 
 use super::problem::{FieldPath, Origin, Position, Problem};
 use super::typing_hint::typing_hint;
-use crate::limits::{CONFIG_DEPTH_MAX, CONFIG_NODES_MAX};
+use crate::core::types::limits::{CONFIG_DEPTH_MAX, CONFIG_NODES_MAX};
 
 /// Node of a parsed YAML document. Clones share the content, so a YAML alias (`*name`) needs no copy.
 #[derive(Clone, Debug)]

@@ -10,8 +10,8 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 
 use super::node_folders::read_error;
-use crate::error::{Error, Result};
-use crate::storage_fs::{FolderCopy, LogEnd, read_folder};
+use crate::adapters::storage_fs::{FolderCopy, LogEnd, read_folder};
+use crate::core::types::error::{Error, Result};
 
 /// Cache for the data that was last loaded from a folder.
 #[derive(Debug)]

@@ -15,11 +15,11 @@ use super::node::OpenNode;
 use super::node_folders::NodeFolders;
 use super::node_options::replica_options;
 use super::{Purpose, engine_closed};
-use crate::cluster::ClusterAccess;
-use crate::config::{ClusterOptions, Config, RaftRole};
-use crate::crdt::Replica;
-use crate::error::{Error, ErrorKind, Result};
-use crate::node::{SavedMachine, read_machine, read_replica};
+use crate::core::crdt::Replica;
+use crate::core::types::error::{Error, ErrorKind, Result};
+use crate::network::cluster::ClusterAccess;
+use crate::network::node::{SavedMachine, read_machine, read_replica};
+use crate::stores::config::{ClusterOptions, Config, RaftRole};
 
 /// Maximum time to wait for a temporarily started node to remove an expired entry.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);

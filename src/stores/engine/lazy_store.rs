@@ -14,21 +14,21 @@ use tokio::sync::OnceCell;
 use super::lazy_node::{LazyNode, WeakNode};
 use super::node::OpenNode;
 use super::polling_watch::PollingWatch;
-use crate::clock::Clock as _;
-use crate::config::{CrdtStoreOptions, RaftStoreOptions};
-use crate::entry::{
+use crate::core::kv::{SessionId, SessionStamp};
+use crate::core::policy::Rights;
+use crate::core::types::clock::Clock as _;
+use crate::core::types::entry::{
     Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes, Version,
 };
-use crate::error::{Outcome, Result};
-use crate::keyspace::Keyspace;
-use crate::kv::{SessionId, SessionStamp};
-use crate::node::SavedMachine;
-use crate::policy::Rights;
-use crate::store::{
+use crate::core::types::error::{Outcome, Result};
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::value::{Shape, Value};
+use crate::network::node::SavedMachine;
+use crate::stores::config::{CrdtStoreOptions, RaftStoreOptions};
+use crate::stores::store::{
     CrdtStore, Info, RaftStore, ResolvedWrite, SavedStore, Store, WallClock, Watch, WatchCursor,
     WatchQuery,
 };
-use crate::value::{Shape, Value};
 
 /// Maximum time to wait for a CRDT replica to receive the data of the other members.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);

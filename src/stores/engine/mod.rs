@@ -39,11 +39,11 @@ use std::sync::Arc;
 
 use tokio::sync::RwLock;
 
-use crate::config::{Config, EntryKind, RegistryEntry, did_you_mean};
-use crate::error::{Error, ErrorKind, Result};
-use crate::kv_api::Namespaces;
-use crate::policy::{Actor, Permission, Policies, Rights, Subject};
-use crate::store::{LockContext, StoreBackend, StoreHandle, WallClock};
+use crate::core::kv_api::Namespaces;
+use crate::core::policy::{Actor, Permission, Policies, Rights, Subject};
+use crate::core::types::error::{Error, ErrorKind, Result};
+use crate::stores::config::{Config, EntryKind, RegistryEntry, did_you_mean};
+use crate::stores::store::{LockContext, StoreBackend, StoreHandle, WallClock};
 
 #[cfg(feature = "node")]
 pub use node::OpenNode;
@@ -104,7 +104,7 @@ impl Purpose {
     }
 
     /// Returns true if the process that runs the node accepts others on its socket.
-    fn serves(self, options: &crate::config::ClusterOptions) -> bool {
+    fn serves(self, options: &crate::stores::config::ClusterOptions) -> bool {
         match self {
             Self::Embedded | Self::RunNode | Self::Server => true,
             Self::Command => options.membership.socket_addr().is_some(),

@@ -12,12 +12,12 @@ use super::node_folders::NodeFolders;
 use super::node_options::client_options;
 use super::running_node::RunningNode;
 use super::standby::Standby;
-use crate::client::{Client, ClientOptions};
-use crate::cluster::{ClusterAccess, ClusterSession};
-use crate::config::{ClusterOptions, RaftRole, RegistryEntry};
-use crate::error::{Error, ErrorKind, Outcome, Result};
-use crate::node::ClusterNode;
-use crate::transport::local;
+use crate::adapters::transport::local;
+use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
+use crate::network::client::{Client, ClientOptions};
+use crate::network::cluster::{ClusterAccess, ClusterSession};
+use crate::network::node::ClusterNode;
+use crate::stores::config::{ClusterOptions, RaftRole, RegistryEntry};
 
 /// This process's participant in a cluster: a running node, or only a client if the node runs elsewhere.
 #[derive(Debug)]

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::Purpose;
-use crate::config::{ClusterOptions, default_folder};
-use crate::error::{Error, Result};
-use crate::fork::Marked;
-use crate::node::{Disks, storage_error};
-use crate::private_files::{file_options, folder_builder};
-use crate::storage::{DiskError, DiskErrorKind, IDENTITY, StorageError};
-use crate::storage_fs::{self, FsDisk, Patience};
-use crate::transport::local;
+use crate::adapters::fork::Marked;
+use crate::adapters::private_files::{file_options, folder_builder};
+use crate::adapters::storage_fs::{self, FsDisk, Patience};
+use crate::adapters::transport::local;
+use crate::core::storage::{DiskError, DiskErrorKind, IDENTITY, StorageError};
+use crate::core::types::error::{Error, Result};
+use crate::network::node::{Disks, storage_error};
+use crate::stores::config::{ClusterOptions, default_folder};
 
 /// Maximum time to wait for another process to release a folder lock. The wait restarts for each new lock holder.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);

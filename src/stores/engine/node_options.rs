@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::ClientOptions;
-use crate::config::{ClusterOptions, CrdtOptions, EntryKind, RaftOptions, RegistryEntry};
-use crate::crdt;
-use crate::error::{Error, Result};
-use crate::gossip::ReplicaKind;
-use crate::keyspace::Keyspace;
-use crate::node::{NetworkOptions, NodeOptions};
-use crate::raft;
-use crate::store::RawWallClock;
-use crate::transport::Secret;
+use crate::adapters::transport::Secret;
+use crate::core::crdt;
+use crate::core::gossip::ReplicaKind;
+use crate::core::raft;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::keyspace::Keyspace;
+use crate::network::client::ClientOptions;
+use crate::network::node::{NetworkOptions, NodeOptions};
+use crate::stores::config::{ClusterOptions, CrdtOptions, EntryKind, RaftOptions, RegistryEntry};
+use crate::stores::store::RawWallClock;
 
 /// Longest Raft tick in milliseconds. A node checks the deadlines of requests once per tick.
 const TICK_MS_MAX: u64 = 100;

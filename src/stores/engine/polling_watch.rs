@@ -13,16 +13,16 @@ use tokio::time::timeout;
 
 use super::lazy_node::{LazyNode, WeakNode, store_closed};
 use super::node::OpenNode;
-use crate::clock::{Clock as _, UnixMillis};
-use crate::entry::{Change, Shapes, Version};
-use crate::error::{Error, Result};
-use crate::keyspace::Keyspace;
-use crate::kv::StateMachine;
-use crate::node::SavedMachine;
-use crate::policy::Rights;
-use crate::raft::log_time::LeaderClock;
-use crate::storage_fs::loss_error;
-use crate::store::{
+use crate::adapters::storage_fs::loss_error;
+use crate::core::kv::StateMachine;
+use crate::core::policy::Rights;
+use crate::core::raft::log_time::LeaderClock;
+use crate::core::types::clock::{Clock as _, UnixMillis};
+use crate::core::types::entry::{Change, Shapes, Version};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::keyspace::Keyspace;
+use crate::network::node::SavedMachine;
+use crate::stores::store::{
     ChangeSource, NextChange, RaftStore, RawWallClock, Store as _, Watch, WatchCursor, WatchQuery,
 };
 

@@ -15,16 +15,16 @@ use super::Purpose;
 use super::lazy_node::LazyNode;
 #[cfg(feature = "node")]
 use super::lazy_store::{LazyStore, ReplicatedKind};
-use crate::config::{Config, EntryId, EntryKind, RegistryEntry};
-use crate::error::{Error, Result};
 #[cfg(feature = "postgres")]
-use crate::sql::PostgresDatabase;
+use crate::adapters::sql::PostgresDatabase;
 #[cfg(feature = "sql")]
-use crate::sql::{Database, SqliteDatabase, SqliteFile};
+use crate::adapters::sql::{Database, SqliteDatabase, SqliteFile};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::value::Value;
+use crate::stores::config::{Config, EntryId, EntryKind, RegistryEntry};
 #[cfg(feature = "sql")]
-use crate::store::SqlStore;
-use crate::store::{MemoryStore, Store};
-use crate::value::Value;
+use crate::stores::store::SqlStore;
+use crate::stores::store::{MemoryStore, Store};
 
 /// Stores, databases and cluster node of an engine.
 pub(super) struct Resources {

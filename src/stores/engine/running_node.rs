@@ -10,14 +10,14 @@ use tokio::time::timeout;
 use super::Purpose;
 use super::node_folders::{NodeFolders, ServerClaim};
 use super::node_options::node_options;
-use crate::config::{ClusterOptions, RegistryEntry};
-use crate::error::{Error, Result};
+use crate::adapters::storage_fs::{FolderLock, FsDisk};
+use crate::adapters::transport::local;
+use crate::core::storage::DiskError;
+use crate::core::types::error::{Error, Result};
 #[cfg(feature = "http")]
-use crate::http::{HttpListener, HttpServer};
-use crate::node::{ClusterNode, LocalServer, NodeHandle, RandomNumbers};
-use crate::storage::DiskError;
-use crate::storage_fs::{FolderLock, FsDisk};
-use crate::transport::local;
+use crate::network::http::{HttpListener, HttpServer};
+use crate::network::node::{ClusterNode, LocalServer, NodeHandle, RandomNumbers};
+use crate::stores::config::{ClusterOptions, RegistryEntry};
 
 /// Time between two checks that the node still has its folders.
 const FOLDER_CHECK_PERIOD: Duration = Duration::from_millis(100);

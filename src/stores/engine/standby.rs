@@ -19,9 +19,9 @@ use tokio::time::sleep;
 use super::Purpose;
 use super::node_folders::NodeFolders;
 use super::running_node::RunningNode;
-use crate::config::{ClusterOptions, RegistryEntry};
-use crate::storage::DiskError;
-use crate::storage_fs::{Folder, loss_error};
+use crate::adapters::storage_fs::{Folder, loss_error};
+use crate::core::storage::DiskError;
+use crate::stores::config::{ClusterOptions, RegistryEntry};
 
 /// Time between two looks at the folder lock. It doubles after each failed takeover.
 const PAUSE_MIN: Duration = Duration::from_millis(50);

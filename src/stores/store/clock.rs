@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::boot_clock;
-use crate::clock::{Clock, UnixMillis};
+use crate::adapters::boot_clock;
+use crate::core::types::clock::{Clock, UnixMillis};
 
 /// Monotonic clock that starts at the system time and ignores later adjustments of the system time.
 ///

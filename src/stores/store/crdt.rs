@@ -14,16 +14,16 @@ use async_trait::async_trait;
 
 use super::paging::{list_remotely, page_from};
 use super::{Backend, Consistency, Info, Store};
-use crate::cluster::{ClusterAccess, Replicas};
-use crate::crdt::VisibleValue;
-use crate::entry::{Entry, Key, ListQuery, Page, PutOptions, Read, Version};
-use crate::error::Result;
-use crate::gossip::ReplicaKind;
-use crate::keyspace::Keyspace;
-use crate::kv::{KeyPage, QualifiedKey};
-use crate::policy::Rights;
-use crate::protocol::ReplicaWriteResult;
-use crate::value::{Encoded, Shape, Value};
+use crate::core::crdt::VisibleValue;
+use crate::core::gossip::ReplicaKind;
+use crate::core::kv::{KeyPage, QualifiedKey};
+use crate::core::policy::Rights;
+use crate::core::types::entry::{Entry, Key, ListQuery, Page, PutOptions, Read, Version};
+use crate::core::types::error::Result;
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::value::{Encoded, Shape, Value};
+use crate::network::cluster::{ClusterAccess, Replicas};
+use crate::network::protocol::ReplicaWriteResult;
 
 /// Time limit of each operation on the store, for example of a read or a write.
 const TIMEOUT: Duration = Duration::from_secs(5);

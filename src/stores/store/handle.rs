@@ -11,15 +11,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{Backend, Info, ResolvedWrite, Store, Watch, WatchQuery};
-use crate::entry::{
+use crate::core::kv::SessionStamp;
+use crate::core::policy::{Permission, Rights, Subject};
+use crate::core::types::entry::{
     Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes,
     Ttl, Version,
 };
-use crate::error::{Error, Outcome, Result};
-use crate::kv::SessionStamp;
-use crate::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
-use crate::policy::{Permission, Rights, Subject};
-use crate::value::{Encoded, Shape, Value};
+use crate::core::types::error::{Error, Outcome, Result};
+use crate::core::types::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
+use crate::core::types::value::{Encoded, Shape, Value};
 
 /// Name of the error detail that identifies a write operation whose outcome is unknown.
 const WRITE_ID_DETAIL: &str = "operation";
@@ -378,7 +378,7 @@ impl StoreHandle {
 
     /// Opens a client session. That is a write, so the actor must be allowed to write some key.
     #[cfg(feature = "grpc")]
-    pub(crate) async fn open_session(&self) -> Result<crate::kv::SessionId> {
+    pub(crate) async fn open_session(&self) -> Result<crate::core::kv::SessionId> {
         let store = self.store()?;
         if !self.shared.rights.allow(Permission::KeyDelete, Subject::SomeKey) {
             self.shared.rights.check(Permission::KeySet, Subject::SomeKey)?;

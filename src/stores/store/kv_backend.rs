@@ -23,12 +23,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::StoreHandle;
-use crate::clock::UnixMillis;
-use crate::entry::{Entry, Key, ListQuery, Page, Ttl};
-use crate::error::{Error, Result};
-use crate::json;
-use crate::kv_api::{Backend, BackendFuture, Batch, Range, Record, Row};
-use crate::value::{Table, Value};
+use crate::adapters::json;
+use crate::core::kv_api::{Backend, BackendFuture, Batch, Range, Record, Row};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{Entry, Key, ListQuery, Page, Ttl};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::value::{Table, Value};
 
 // Fields of the table that holds a record.
 const BYTES_FIELD: &str = "bytes";

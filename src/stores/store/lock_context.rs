@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::limits::LOCK_RELEASE_MS_MAX;
+use crate::core::types::limits::LOCK_RELEASE_MS_MAX;
 
 /// The part of an engine that its locks need.
 pub(crate) struct LockContext {

@@ -22,20 +22,20 @@ use super::state_machine::{
 use super::watch::{ChangeSource, NextChange};
 use super::watch_cursor::{WatchCursor, closed_error};
 use super::{Backend, Consistency, Info, Store, SystemClock, Watch, WatchQuery};
-use crate::clock::{Clock, UnixMillis};
-use crate::entry::{
-    Change, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes,
-    Version,
-};
-use crate::error::{Error, Result};
-use crate::keyspace::Keyspace;
-use crate::kv::{
+use crate::core::kv::{
     Action, Command, CommandResult, FreeSpace, KeyRef, QualifiedKey, SessionId, SessionStamp,
     StateMachine, Write,
 };
-use crate::limits::MEMORY_ENTRIES_DEFAULT;
-use crate::policy::Rights;
-use crate::value::{Shape, Value};
+use crate::core::policy::Rights;
+use crate::core::types::clock::{Clock, UnixMillis};
+use crate::core::types::entry::{
+    Change, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes,
+    Version,
+};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::limits::MEMORY_ENTRIES_DEFAULT;
+use crate::core::types::value::{Shape, Value};
 
 /// Options of a [`MemoryStore`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -49,13 +49,13 @@ mod watch_cursor;
 
 use async_trait::async_trait;
 
-use crate::entry::{
+use crate::core::kv::{SessionId, SessionStamp};
+use crate::core::policy::Rights;
+use crate::core::types::entry::{
     Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes, Version,
 };
-use crate::error::{Error, Result};
-use crate::kv::{SessionId, SessionStamp};
-use crate::policy::Rights;
-use crate::value::{Shape, Value};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::value::{Shape, Value};
 
 pub use clock::{RawWallClock, SystemClock, WallClock};
 #[cfg(feature = "node")]

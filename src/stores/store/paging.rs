@@ -1,13 +1,13 @@
 //! Construction of [`Page`]s.
 
 #[cfg(feature = "node")]
-use crate::entry::ListQuery;
-use crate::entry::{Entry, Page, Read, Version};
+use crate::core::policy::Rights;
 #[cfg(feature = "node")]
-use crate::error::Result;
+use crate::core::types::entry::ListQuery;
+use crate::core::types::entry::{Entry, Page, Read, Version};
 #[cfg(feature = "node")]
-use crate::policy::Rights;
-use crate::value::Shape;
+use crate::core::types::error::Result;
+use crate::core::types::value::Shape;
 
 /// Creates one page of a key listing. The last key becomes the cursor for fetching the next page.
 pub(super) fn page_from(

@@ -23,22 +23,22 @@ use super::wall_time::WithDeadlines;
 use super::watch::{ChangeSource, NextChange};
 use super::watch_cursor::{WatchCursor, WatchFilter, closed_error};
 use super::{Backend, Consistency, Info, ResolvedWrite, Store, Watch, WatchQuery};
-use crate::client::{Client, ClientWatch};
-use crate::cluster::{ClusterAccess, ClusterSession};
-use crate::entry::{
-    Change, Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read,
-    Shapes, Version,
-};
-use crate::error::{Error, Outcome, Result};
-use crate::keyspace::Keyspace;
-use crate::kv::{
+use crate::core::kv::{
     Action, Command, CommandResult, MachinePage, QualifiedKey, Record, SessionId, SessionStamp,
     StateMachine, Write, WriteResult,
 };
-use crate::node::{GaugeGuard, Health, NodeHandle, PublishedState};
-use crate::policy::{Permission, Rights, Subject};
-use crate::raft::Failure;
-use crate::value::{Shape, Value};
+use crate::core::policy::{Permission, Rights, Subject};
+use crate::core::raft::Failure;
+use crate::core::types::entry::{
+    Change, Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read,
+    Shapes, Version,
+};
+use crate::core::types::error::{Error, Outcome, Result};
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::value::{Shape, Value};
+use crate::network::client::{Client, ClientWatch};
+use crate::network::cluster::{ClusterAccess, ClusterSession};
+use crate::network::node::{GaugeGuard, Health, NodeHandle, PublishedState};
 
 /// Time limit of each operation on the store, for example of a read or a write.
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -7,15 +7,15 @@ use super::RawWallClock;
 use super::crdt::{self, replica_value_to_entry};
 use super::state_machine::{list_on_blocking_thread, list_readable, to_entry};
 use super::wall_time::WithDeadlines as _;
-use crate::clock::{Clock as _, UnixMillis};
-use crate::crdt::Replica;
-use crate::entry::{Entry, Key, ListQuery, Page, Read};
-use crate::error::Result;
-use crate::keyspace::Keyspace;
-use crate::kv::{KeyRef, PageQuery, QualifiedKey, StateMachine};
-use crate::node::rejection_error;
-use crate::policy::Rights;
-use crate::raft::log_time::LeaderClock;
+use crate::core::crdt::Replica;
+use crate::core::kv::{KeyRef, PageQuery, QualifiedKey, StateMachine};
+use crate::core::policy::Rights;
+use crate::core::raft::log_time::LeaderClock;
+use crate::core::types::clock::{Clock as _, UnixMillis};
+use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read};
+use crate::core::types::error::Result;
+use crate::core::types::keyspace::Keyspace;
+use crate::network::node::rejection_error;
 
 /// Read-only copy of a store, loaded from the files of a node.
 pub(crate) enum SavedStore {

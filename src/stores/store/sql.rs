@@ -14,11 +14,13 @@ use async_trait::async_trait;
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::{Backend, Consistency, Info, Store, unsupported};
-use crate::entry::{Condition, Entry, Key, ListQuery, Page, PutOptions, Read, Version};
-use crate::error::{Error, ErrorKind, Result};
-use crate::policy::Rights;
-use crate::sql::{Database, Identifier, SqlClock, Table, TableNames, TableOptions};
-use crate::value::{Encoded, Shape, Value};
+use crate::adapters::sql::{Database, Identifier, SqlClock, Table, TableNames, TableOptions};
+use crate::core::policy::Rights;
+use crate::core::types::entry::{
+    Condition, Entry, Key, ListQuery, Page, PutOptions, Read, Version,
+};
+use crate::core::types::error::{Error, ErrorKind, Result};
+use crate::core::types::value::{Encoded, Shape, Value};
 
 /// Options of an [`SqlStore`].
 #[derive(Clone, Debug)]

@@ -3,18 +3,18 @@
 //! The memory store and the Raft store both keep their entries in a [`StateMachine`].
 
 use super::paging::page_from;
-use crate::clock::UnixMillis;
-use crate::entry::{
-    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes,
-};
-use crate::error::{Error, Outcome, Result};
-use crate::keyspace::Keyspace;
-use crate::kv::{
+use crate::core::kv::{
     Action, CommandResult, PageQuery, QualifiedKey, Rejection, SessionId, StateMachine, Unpacked,
     Write, WriteResult,
 };
-use crate::policy::Rights;
-use crate::value::{Encoded, Shape, Value};
+use crate::core::policy::Rights;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{
+    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes,
+};
+use crate::core::types::error::{Error, Outcome, Result};
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::value::{Encoded, Shape, Value};
 
 /// Maximum number of entries that a listing scans on the calling thread, which takes about a
 /// millisecond. A longer scan would delay other tasks, so it gets a thread of its own.
@@ -222,8 +222,8 @@ pub(super) fn unexpected_reply(reply: &CommandResult) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::ErrorKind;
-    use crate::kv::RejectionReason;
+    use crate::core::kv::RejectionReason;
+    use crate::core::types::error::ErrorKind;
 
     #[test]
     fn rejection_of_a_write_that_the_command_lacks_is_an_internal_error() {

@@ -6,9 +6,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::StoreHandle;
-use crate::entry::{Entry, PutOptions, Ttl};
-use crate::error::{Error, Outcome, Result};
-use crate::value::{Value, to_value};
+use crate::core::types::entry::{Entry, PutOptions, Ttl};
+use crate::core::types::error::{Error, Outcome, Result};
+use crate::core::types::value::{Value, to_value};
 
 impl StoreHandle {
     /// Returns the value of a key as the type `T`, or None if the key is absent or expired.

@@ -2,9 +2,9 @@
 //!
 //! The two differ by the [lag](crate::kv::StateMachine::lag_ms) once the wall clocks have stepped.
 
-use crate::clock::UnixMillis;
-use crate::entry::{Change, Entry, Page, Read};
-use crate::kv::{CommandResult, WriteResult};
+use crate::core::kv::{CommandResult, WriteResult};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{Change, Entry, Page, Read};
 
 /// Result that may contain deadlines.
 pub(crate) trait WithDeadlines: Sized {

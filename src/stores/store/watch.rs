@@ -3,8 +3,8 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use crate::entry::{Change, Shapes, Version};
-use crate::error::{Error, Result};
+use crate::core::types::entry::{Change, Shapes, Version};
+use crate::core::types::error::{Error, Result};
 
 /// Selects the changes that a watch reports. The default is all future changes of all keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

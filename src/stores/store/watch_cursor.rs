@@ -8,12 +8,12 @@
 
 use super::WatchQuery;
 use super::wall_time::WithDeadlines as _;
-use crate::entry::{Change, Key, Shapes, Version};
-use crate::error::{Error, ErrorKind, Result};
-use crate::keyspace::Keyspace;
-use crate::kv::{QualifiedKey, RevisionChange, StateMachine};
-use crate::policy::Rights;
-use crate::value::Encoded;
+use crate::core::kv::{QualifiedKey, RevisionChange, StateMachine};
+use crate::core::policy::Rights;
+use crate::core::types::entry::{Change, Key, Shapes, Version};
+use crate::core::types::error::{Error, ErrorKind, Result};
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::value::Encoded;
 
 /// Position of a watch in the history of a state machine.
 pub(crate) struct WatchCursor {

@@ -23,12 +23,12 @@ use super::open_store::OpenStore;
 use super::output::{progress, say, warning};
 use super::signals::StopSignal;
 use super::{Exit, stdout};
-use crate::entry::{Condition, ListQuery, PutOptions, Version};
-use crate::error::{Error, Outcome, Result};
-use crate::limits::PAGE_ITEMS_MAX;
-use crate::quote::shell_argument;
-use crate::store::StoreHandle;
-use crate::value::Value;
+use crate::core::types::entry::{Condition, ListQuery, PutOptions, Version};
+use crate::core::types::error::{Error, Outcome, Result};
+use crate::core::types::limits::PAGE_ITEMS_MAX;
+use crate::core::types::quote::shell_argument;
+use crate::core::types::value::Value;
+use crate::stores::store::StoreHandle;
 
 /// Benchmark run, which all clients share.
 struct Benchmark {

@@ -17,17 +17,17 @@ use bytes::Bytes;
 use super::args::{CopyArgs, LocationArgs, Target};
 use super::open_store::{OpenStore, check_cluster, open_store};
 use super::{Exit, kv, namespaces, open, output};
-use crate::clock::{Clock, UnixMillis};
-use crate::config::Config;
-use crate::engine::Plimsoll;
-use crate::entry::{self, Condition, Entry, Key, ListQuery, Shapes, Ttl};
-use crate::error::{Error, ErrorKind, Result};
-use crate::json;
-use crate::kv_api::{Cursor, Expiry, Namespace, Namespaces, PutOptions, Query, Record};
-use crate::limits::PAGE_ITEMS_MAX;
-use crate::quote::shell_word;
-use crate::store::{StoreHandle, WallClock};
-use crate::value::{Encoded, Shape, Value};
+use crate::adapters::json;
+use crate::core::kv_api::{Cursor, Expiry, Namespace, Namespaces, PutOptions, Query, Record};
+use crate::core::types::clock::{Clock, UnixMillis};
+use crate::core::types::entry::{self, Condition, Entry, Key, ListQuery, Shapes, Ttl};
+use crate::core::types::error::{Error, ErrorKind, Result};
+use crate::core::types::limits::PAGE_ITEMS_MAX;
+use crate::core::types::quote::shell_word;
+use crate::core::types::value::{Encoded, Shape, Value};
+use crate::stores::config::Config;
+use crate::stores::engine::Plimsoll;
+use crate::stores::store::{StoreHandle, WallClock};
 
 /// Runs `plimsoll copy`.
 pub async fn copy(args: CopyArgs) -> Result<Exit> {

@@ -11,12 +11,12 @@ use tokio::task::JoinSet;
 use super::args::{DeleteArgs, Target};
 use super::open_store::OpenStore;
 use super::{Exit, kv, output};
-use crate::entry::{Key, ListQuery, Operation, OperationResult};
-use crate::error::{Error, Result};
-use crate::kv_api::{Cursor, Query};
-use crate::limits::{PAGE_ITEMS_MAX, TRANSACTION_OPERATIONS_MAX};
-use crate::quote::shell_word;
-use crate::store::StoreHandle;
+use crate::core::kv_api::{Cursor, Query};
+use crate::core::types::entry::{Key, ListQuery, Operation, OperationResult};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::{PAGE_ITEMS_MAX, TRANSACTION_OPERATIONS_MAX};
+use crate::core::types::quote::shell_word;
+use crate::stores::store::StoreHandle;
 
 /// Deletes all keys with a prefix, and prints their number.
 pub async fn delete_prefix(args: &DeleteArgs, prefix: Vec<u8>) -> Result<Exit> {

@@ -9,7 +9,7 @@ use std::io;
 use std::process::Command;
 
 use super::Exit;
-use crate::error::Error;
+use crate::core::types::error::Error;
 
 /// Runs the external command that the arguments of this process name, or returns None if they name none.
 ///

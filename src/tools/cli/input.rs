@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::args::{FormatArgs, ValueArgs};
 use super::inherited;
-use crate::error::Error;
+use crate::core::types::error::Error;
 
 // Byte order marks.
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";

@@ -4,12 +4,12 @@ use super::args::{ConfigArgs, DeleteArgs, GetArgs, KeyArgs, ListArgs, ValueArgs}
 use super::input::value_bytes;
 use super::output::Listing;
 use super::{Exit, absent, namespaces, open, output, stdout};
-use crate::engine::Plimsoll;
-use crate::error::Error;
-use crate::json;
-use crate::kv_api::{Cursor, Expiry, Namespace, Namespaces, PutOptions, Query};
-use crate::limits::{KV_PAGE_KEYS_DEFAULT, KV_PAGE_KEYS_MAX, KV_VALUE_BYTES_MAX};
-use crate::store::{Backend, StoreHandle};
+use crate::adapters::json;
+use crate::core::kv_api::{Cursor, Expiry, Namespace, Namespaces, PutOptions, Query};
+use crate::core::types::error::Error;
+use crate::core::types::limits::{KV_PAGE_KEYS_DEFAULT, KV_PAGE_KEYS_MAX, KV_VALUE_BYTES_MAX};
+use crate::stores::engine::Plimsoll;
+use crate::stores::store::{Backend, StoreHandle};
 
 /// Checks that `kv:NAMESPACE` is not also the id of a store in the configuration.
 ///

@@ -16,8 +16,8 @@ use tracing_subscriber::registry;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use super::args::{LogArgs, LogFormat};
-use crate::error::{Error, Result};
-use crate::limits::LOG_LINES_MAX;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::LOG_LINES_MAX;
 
 /// Log of this process.
 ///

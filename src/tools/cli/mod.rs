@@ -44,13 +44,13 @@ use std::sync::Arc;
 
 use clap::CommandFactory as _;
 
-use crate::config::{Config, LoadOptions, LuatProject};
-use crate::engine::{Plimsoll, Purpose};
-use crate::error::{Error, ErrorKind};
-use crate::kv_api::Namespaces;
-use crate::sql::SqliteNamespaces;
-use crate::store::WallClock;
-use crate::value::Value;
+use crate::adapters::sql::SqliteNamespaces;
+use crate::core::kv_api::Namespaces;
+use crate::core::types::error::{Error, ErrorKind};
+use crate::core::types::value::Value;
+use crate::stores::config::{Config, LoadOptions, LuatProject};
+use crate::stores::engine::{Plimsoll, Purpose};
+use crate::stores::store::WallClock;
 use args::{CheckConfigArgs, Cli, ClusterArgs, Command, ConfigArgs, is_set};
 use signals::StopSignal;
 

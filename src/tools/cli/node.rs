@@ -11,12 +11,12 @@ use super::log::Log;
 use super::output::error_text;
 use super::signals::StopSignal;
 use super::{Exit, stdout};
-use crate::config::{ClusterOptions, Config, LoadOptions};
-use crate::engine::{Plimsoll, Purpose};
-use crate::error::Error;
-use crate::node::PublishedState;
-use crate::quote::visible;
-use crate::server::Server;
+use crate::api::server::Server;
+use crate::core::types::error::Error;
+use crate::core::types::quote::visible;
+use crate::network::node::PublishedState;
+use crate::stores::config::{ClusterOptions, Config, LoadOptions};
+use crate::stores::engine::{Plimsoll, Purpose};
 
 /// Runs `plimsoll node`: starts the configured node and its auto-start stores, and waits until the
 /// node stops.
@@ -106,7 +106,7 @@ fn allow_more_open_files() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
     // This is enough for the connections of all listeners.
-    let wanted = 4 * crate::limits::CONNECTIONS_MAX as u64;
+    let wanted = 4 * crate::core::types::limits::CONNECTIONS_MAX as u64;
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current.is_some_and(|current| current < wanted) {
         let current = Some(maximum.unwrap_or(wanted).min(wanted));

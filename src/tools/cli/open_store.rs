@@ -2,13 +2,13 @@
 
 use super::args::LocationArgs;
 use super::{open, output, secret_file};
-use crate::config::{
+use crate::core::types::error::{Error, ErrorKind};
+use crate::core::types::keyspace::Keyspace;
+use crate::stores::config::{
     ClusterOptions, Config, CrdtStoreOptions, EntryKind, HostAddress, RaftRole, RaftStoreOptions,
 };
-use crate::engine::Plimsoll;
-use crate::error::{Error, ErrorKind};
-use crate::keyspace::Keyspace;
-use crate::store::{Backend, StoreHandle};
+use crate::stores::engine::Plimsoll;
+use crate::stores::store::{Backend, StoreHandle};
 
 /// An open store, together with the engine that must be closed after use.
 pub struct OpenStore {

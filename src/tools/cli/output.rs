@@ -8,27 +8,27 @@ use std::io::Write as _;
 
 use super::args::FormatArgs;
 use super::{Exit, stdout};
-use crate::config::Config;
-use crate::entry::{Change, Entry, Event, Shapes, Version};
-use crate::error::Error;
-use crate::json::compact;
-use crate::kv_api::{Record, Row};
-use crate::quote::{is_printable, shell_word, visible};
-use crate::sql::payload;
-use crate::store::Info;
-use crate::value::{Shape, Table, Value};
+use crate::adapters::json::compact;
+use crate::adapters::sql::payload;
+use crate::core::kv_api::{Record, Row};
+use crate::core::types::entry::{Change, Entry, Event, Shapes, Version};
+use crate::core::types::error::Error;
+use crate::core::types::quote::{is_printable, shell_word, visible};
+use crate::core::types::value::{Shape, Table, Value};
+use crate::stores::config::Config;
+use crate::stores::store::Info;
 
 /// Prints a line without styles.
 macro_rules! say {
-    () => { $crate::cli::output::line("") };
-    ($($arg:tt)*) => { $crate::cli::output::line(&format!($($arg)*)) };
+    () => { $crate::tools::cli::output::line("") };
+    ($($arg:tt)*) => { $crate::tools::cli::output::line(&format!($($arg)*)) };
 }
 pub(super) use say;
 
 /// Prints a line with styles, such as [`BOLD`]. The text must not come from users, because it is not escaped.
 macro_rules! say_styled {
-    () => { $crate::cli::output::line("") };
-    ($($arg:tt)*) => { $crate::cli::stdout::write_styled(&(format!($($arg)*) + "\n")) };
+    () => { $crate::tools::cli::output::line("") };
+    ($($arg:tt)*) => { $crate::tools::cli::stdout::write_styled(&(format!($($arg)*) + "\n")) };
 }
 pub(super) use say_styled;
 

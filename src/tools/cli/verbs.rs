@@ -14,13 +14,13 @@ use super::input::value_bytes;
 use super::open_store::OpenStore;
 use super::output::Listing;
 use super::{Exit, absent, delete, kv, output, stdout};
-use crate::entry::{Condition, Entry, ListQuery, PutOptions, Read, Ttl, Version};
-use crate::error::Error;
-use crate::json;
-use crate::limits::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, VALUE_BYTES_MAX};
-use crate::sql::payload;
-use crate::store::WatchQuery;
-use crate::value::{Shape, Value};
+use crate::adapters::json;
+use crate::adapters::sql::payload;
+use crate::core::types::entry::{Condition, Entry, ListQuery, PutOptions, Read, Ttl, Version};
+use crate::core::types::error::Error;
+use crate::core::types::limits::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, VALUE_BYTES_MAX};
+use crate::core::types::value::{Shape, Value};
+use crate::stores::store::WatchQuery;
 
 /// Runs `plimsoll get`.
 pub async fn get(args: GetArgs) -> Result<Exit, Error> {

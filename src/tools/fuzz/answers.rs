@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::check::history::Request;
-use crate::entry::Condition;
+use crate::core::check::history::Request;
+use crate::core::types::entry::Condition;
 
 /// Minimum number of unanswered requests before their kind counts as untested.
 const UNANSWERED_MIN: u64 = 5;

@@ -8,8 +8,8 @@ use super::driver::operations_of;
 use super::faults::Fault;
 use super::promise::Promise;
 use super::results::Contradiction;
-use crate::check::history::Request;
-use crate::entry::{Condition, Operation, PutOptions};
+use crate::core::check::history::Request;
+use crate::core::types::entry::{Condition, Operation, PutOptions};
 
 /// Returns the promise that the calls of a program violate under these faults.
 pub fn blame(contradiction: &Contradiction, faults: &[Fault]) -> Promise {

@@ -13,12 +13,12 @@ use super::driver::{
 use super::program::{Action, Requirement, Step, Write};
 use super::promise::Promise;
 use super::totals::Totals;
-use crate::check::history::{CallResult, Request, ReturnValue};
-use crate::check::spec::Rejection;
-use crate::entry::{
+use crate::core::check::history::{CallResult, Request, ReturnValue};
+use crate::core::check::spec::Rejection;
+use crate::core::types::entry::{
     Condition, Key, ListQuery, Operation, OperationResult, PutOptions, Ttl, Version,
 };
-use crate::error::{Error, ErrorKind, Outcome, Result};
+use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
 
 pub const LONG_TTL_MS: u64 = 600_000;
 /// Distance between the first values of two clients. A client writes fewer values in one program.

@@ -9,10 +9,12 @@ use async_trait::async_trait;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::promise::{Promise, Promises};
-use crate::check::history::{Observation, Request, ReturnValue};
-use crate::entry::{Condition, Entry, Key, Operation, OperationResult, Page, PutOptions, Version};
-use crate::error::{Error, ErrorKind, Outcome, Result};
-use crate::value::Value;
+use crate::core::check::history::{Observation, Request, ReturnValue};
+use crate::core::types::entry::{
+    Condition, Entry, Key, Operation, OperationResult, Page, PutOptions, Version,
+};
+use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
+use crate::core::types::value::Value;
 
 /// Time after which a client normally gives up a call.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(1);

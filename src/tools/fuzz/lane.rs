@@ -12,9 +12,9 @@ use super::driver::{Capabilities, Driver};
 use super::program::{CLIENTS_MAX, Program};
 use super::results::Verdict;
 use super::{many_clients, one_client};
-use crate::check::history::Request;
-use crate::entry::Key;
-use crate::error::{Error, Result};
+use crate::core::check::history::Request;
+use crate::core::types::entry::Key;
+use crate::core::types::error::{Error, Result};
 
 /// Number of leftover keys above which a lane deletes the oldest ones.
 const LEFTOVER_KEYS_MAX: usize = 100;

@@ -7,12 +7,12 @@
 //! each such delete has either removed an entry or seen none, and one combination must fit.
 
 use super::client::{Exchange, LONG_TTL_MS};
-use crate::check::history::{Call, CallResult, History, Request};
-use crate::check::search::{self, Limits, SearchResult};
-use crate::check::spec::Rejection;
-use crate::entry::{Operation, Ttl};
-use crate::error::ErrorKind;
-use crate::keyspace::Keyspace;
+use crate::core::check::history::{Call, CallResult, History, Request};
+use crate::core::check::search::{self, Limits, SearchResult};
+use crate::core::check::spec::Rejection;
+use crate::core::types::entry::{Operation, Ttl};
+use crate::core::types::error::ErrorKind;
+use crate::core::types::keyspace::Keyspace;
 
 /// A history that needs more is undecided, so that it cannot hold up the run.
 const SEARCH_LIMITS: Limits = Limits { states_max: 500_000, steps_max: 10_000_000 };

@@ -13,9 +13,9 @@ use super::driver::{Capabilities, Driver, START_TIMEOUT, let_pass};
 use super::linearize::linearize;
 use super::program::{Program, Step};
 use super::results::{Contradiction, Verdict};
-use crate::check::history::Request;
-use crate::check::search::SearchResult;
-use crate::error::Result;
+use crate::core::check::history::Request;
+use crate::core::check::search::SearchResult;
+use crate::core::types::error::Result;
 
 /// Runs a program. `clients` must be at least as many as the program has.
 ///

@@ -16,13 +16,13 @@ use super::driver::{
 };
 use super::program::Step;
 use super::results::{Contradiction, Verdict};
-use crate::check::history::{CallResult, Request, ReturnValue};
-use crate::check::spec::{Profile, Rejection, Spec};
-use crate::check::violation::CALLS_MAX;
-use crate::clock::UnixMillis;
-use crate::entry::{Condition, Key, Operation, OperationResult, PutOptions, Version};
-use crate::error::{ErrorKind, Result};
-use crate::keyspace::Keyspace;
+use crate::core::check::history::{CallResult, Request, ReturnValue};
+use crate::core::check::spec::{Profile, Rejection, Spec};
+use crate::core::check::violation::CALLS_MAX;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{Condition, Key, Operation, OperationResult, PutOptions, Version};
+use crate::core::types::error::{ErrorKind, Result};
+use crate::core::types::keyspace::Keyspace;
 
 /// Id of the store in the specification.
 const SPEC_EPOCH: u64 = 1;

@@ -6,9 +6,9 @@ use super::linearize::history_of;
 use super::program::Program;
 use super::promise::Promise;
 use super::totals::Event;
-use crate::check::history::Call;
-use crate::check::reasons::with_guilty_writes;
-use crate::check::violation::Violation;
+use crate::core::check::history::Call;
+use crate::core::check::reasons::with_guilty_writes;
+use crate::core::check::violation::Violation;
 
 /// Result of one run of a program.
 #[derive(Debug)]

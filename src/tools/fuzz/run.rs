@@ -27,7 +27,7 @@ use super::scope::{Mode, Options};
 use super::shrink::{SHRINK_TIME, frequency, is_minimal, random_simpler_program, shrink};
 use super::totals::{Totals, lock};
 use super::workloads::{CROWD_SIZE, Deadlines, PATIENCE, Workloads};
-use crate::error::Result;
+use crate::core::types::error::Result;
 
 /// Only every fourth lane uses TTLs, because its programs spend most of their time waiting.
 const LANES_PER_LANE_WITH_TTL: usize = 4;

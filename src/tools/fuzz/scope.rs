@@ -7,7 +7,7 @@ use super::evidence::Obstacle;
 use super::faults::{Fault, Injector};
 use super::program::Program;
 use super::promise::{Promise, Promises};
-use crate::error::{Error, Result};
+use crate::core::types::error::{Error, Result};
 
 /// Number of clients in the programs of a phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

@@ -11,8 +11,8 @@ use super::driver::{Capabilities, Connection, answer_from_value};
 use super::drivers::PlimsollDriver;
 use super::faults::{Fault, Injector, Proxy};
 use super::{Driver, Failure, Mode, Options, Program, Promise, Promises, Run, generate};
-use crate::check::history::{Request, ReturnValue};
-use crate::error::Result;
+use crate::core::check::history::{Request, ReturnValue};
+use crate::core::types::error::Result;
 
 /// Fuzzes a memory store on this thread, on which a deliberate bug may be active.
 fn fuzz_memory_store(mode: Mode, duration: Duration) -> (Arc<Run>, Option<Failure>) {

@@ -5,7 +5,7 @@
 
 use serde_json::{Map, Value as Json};
 
-use crate::entry::{Condition, Version};
+use crate::core::types::entry::{Condition, Version};
 
 /// The result of parsing. The error is a message for the user.
 pub(super) type ParseResult<T> = std::result::Result<T, String>;

@@ -10,21 +10,21 @@ use serde_json::Value as Json;
 use super::HEADER;
 use super::fields::{Fields, ParseResult, from_hex};
 use super::strict::Strict;
-use crate::check::history::{
+use crate::adapters::history::lines::{Lines, line_error};
+use crate::adapters::json;
+use crate::core::check::history::{
     Call, CallResult, CommandId, Delivery, History, LogPosition, Maintenance, MaintenanceKind,
     Observation, Request, ReturnValue,
 };
-use crate::check::spec::Rejection;
-use crate::clock::UnixMillis;
-use crate::entry::{
+use crate::core::check::spec::Rejection;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{
     Change, Condition, Entry, Event, EventKind, Key, ListQuery, Operation, OperationResult, Page,
     PutOptions, Ttl, Version,
 };
-use crate::error::{ErrorKind, Result};
-use crate::history::lines::{Lines, line_error};
-use crate::json;
-use crate::keyspace::Keyspace;
-use crate::value::{Encoded, Value};
+use crate::core::types::error::{ErrorKind, Result};
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::value::{Encoded, Value};
 
 /// The JSON field that contains the return value of a successful call.
 const RETURN_VALUE_FIELD: &str = "ok";

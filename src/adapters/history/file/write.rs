@@ -6,17 +6,17 @@ use std::io::{self, Write};
 use serde_json::{Map, Value as Json};
 
 use super::HEADER;
-use crate::check::history::{
+use crate::adapters::json;
+use crate::core::check::history::{
     Call, CallResult, CommandId, Delivery, History, LogPosition, Maintenance, MaintenanceKind,
     Observation, Request, ReturnValue,
 };
-use crate::check::spec::Rejection;
-use crate::clock::UnixMillis;
-use crate::entry::{
+use crate::core::check::spec::Rejection;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{
     Condition, Entry, Event, EventKind, Key, Operation, OperationResult, Page, Ttl, Version,
 };
-use crate::json;
-use crate::value::{Encoded, Value};
+use crate::core::types::value::{Encoded, Value};
 
 /// Writes a history to a file or another writer.
 ///

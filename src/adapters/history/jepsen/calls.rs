@@ -11,15 +11,15 @@ use serde_json::Value as Json;
 
 use super::operations::{Event, Function, Operation, Status};
 use super::{INITIAL_CALL, kinds};
-use crate::check::history::{Call, CallResult, Observation, Request, ReturnValue};
-use crate::check::search::ValueHistory;
-use crate::check::spec::Rejection;
-use crate::entry::{self, Condition, Entry, Key, OperationResult, PutOptions};
-use crate::error::{Error, ErrorKind, Result};
-use crate::history::lines::line_error;
-use crate::json;
-use crate::keyspace::Keyspace;
-use crate::value::Encoded;
+use crate::adapters::history::lines::line_error;
+use crate::adapters::json;
+use crate::core::check::history::{Call, CallResult, Observation, Request, ReturnValue};
+use crate::core::check::search::ValueHistory;
+use crate::core::check::spec::Rejection;
+use crate::core::types::entry::{self, Condition, Entry, Key, OperationResult, PutOptions};
+use crate::core::types::error::{Error, ErrorKind, Result};
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::value::Encoded;
 
 /// The key of a history that has only one register.
 const ONLY_KEY: &str = "register";

@@ -10,9 +10,9 @@ use std::io::BufRead;
 
 use serde_json::{Map, Value as Json};
 
-use crate::error::{Error, Result};
-use crate::history::lines::{Lines, line_error};
-use crate::limits::HISTORY_EDN_DEPTH_MAX;
+use crate::adapters::history::lines::{Lines, line_error};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::HISTORY_EDN_DEPTH_MAX;
 
 /// The fields of a map by their names, each with its value or its first flaw.
 pub(super) type Fields = Vec<(String, Result<Json>)>;

@@ -9,9 +9,9 @@ use serde_json::Value as Json;
 use super::edn::{Fields, Parser};
 use super::operations::{Event, Pairing};
 use super::{events, text};
-use crate::error::Result;
-use crate::history::file::strict::Strict;
-use crate::history::lines::{Lines, line_error};
+use crate::adapters::history::file::strict::Strict;
+use crate::adapters::history::lines::{Lines, line_error};
+use crate::core::types::error::Result;
 
 /// The fields that the check reads. The last two belong to a log that Jepsen wrote as JSON.
 const FIELDS: [&str; 8] =

@@ -19,9 +19,9 @@ use std::io::BufRead;
 use serde_json::Value as Json;
 
 use super::lines::Lines;
-use crate::check::history::{Call, Request};
-use crate::check::search::ValueHistory;
-use crate::error::Result;
+use crate::core::check::history::{Call, Request};
+use crate::core::check::search::ValueHistory;
+use crate::core::types::error::Result;
 use operations::{Operation, Pairing};
 
 /// The id of the calls that write the initial value of each register, before all other calls.

@@ -5,8 +5,8 @@ use std::fmt;
 
 use serde_json::Value as Json;
 
-use crate::error::Result;
-use crate::history::lines::line_error;
+use crate::adapters::history::lines::line_error;
+use crate::core::types::error::Result;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Status {

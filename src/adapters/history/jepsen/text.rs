@@ -11,9 +11,9 @@ use serde_json::Value as Json;
 
 use super::operations::{Event, Function, Pairing, Status};
 use super::{edn, events};
-use crate::error::Result;
-use crate::history::file::HEADER;
-use crate::history::lines::{Lines, line_error};
+use crate::adapters::history::file::HEADER;
+use crate::adapters::history::lines::{Lines, line_error};
+use crate::core::types::error::Result;
 
 /// The loggers of events, in older and newer versions of Jepsen.
 const LOGGERS: [&str; 2] = ["jepsen.util", "jepsen.print"];

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use crate::check::history::{CallResult, LogPosition, Observation, Request, ReturnValue};
-use crate::check::spec::Rejection;
-use crate::clock::UnixMillis;
-use crate::entry::{Entry, Operation, OperationResult, Page};
-use crate::error::ErrorKind;
-use crate::keyspace::Keyspace;
-use crate::kv::{
+use crate::core::check::history::{CallResult, LogPosition, Observation, Request, ReturnValue};
+use crate::core::check::spec::Rejection;
+use crate::core::kv::{
     self, CommandResult, KeyRef, MachinePage, Record, RejectionReason, StateMachine, WriteResult,
 };
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{Entry, Operation, OperationResult, Page};
+use crate::core::types::error::ErrorKind;
+use crate::core::types::keyspace::Keyspace;
 
 pub use crate::old_names::recorder::answers::*;
 

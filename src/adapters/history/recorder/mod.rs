@@ -17,14 +17,14 @@ pub mod answers;
 
 use std::collections::BTreeMap;
 
-use crate::check::history::{
+use crate::core::check::history::{
     Call, CallResult, CommandId, Delivery, History, LogPosition, Maintenance, MaintenanceKind,
     Request,
 };
-use crate::entry::{Operation, PutOptions};
-use crate::keyspace::Keyspace;
-use crate::kv::{Action, SessionStamp, Write};
-use crate::raft::AppliedCommand;
+use crate::core::kv::{Action, SessionStamp, Write};
+use crate::core::raft::AppliedCommand;
+use crate::core::types::entry::{Operation, PutOptions};
+use crate::core::types::keyspace::Keyspace;
 
 pub use crate::old_names::recorder::module::*;
 
@@ -271,12 +271,12 @@ fn to_operation(write: &Write) -> Operation {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::verdict::{Verdict, judge};
-    use crate::clock::UnixMillis;
-    use crate::entry::{Condition, Key};
-    use crate::kv::CommandResult;
-    use crate::kv::{Command, QualifiedKey, SessionId, StateMachine};
-    use crate::value::{Encoded, Value};
+    use crate::core::check::verdict::{Verdict, judge};
+    use crate::core::kv::CommandResult;
+    use crate::core::kv::{Command, QualifiedKey, SessionId, StateMachine};
+    use crate::core::types::clock::UnixMillis;
+    use crate::core::types::entry::{Condition, Key};
+    use crate::core::types::value::{Encoded, Value};
 
     const EPOCH: u64 = 7;
     const CLIENT: u8 = 1;

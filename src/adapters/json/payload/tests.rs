@@ -144,7 +144,7 @@ fn invalid_payload_is_an_internal_error() {
         (&far_too_large, "the limit is"),
     ] {
         let error = decode(payload.as_bytes()).expect_err(message);
-        assert_eq!(error.kind(), crate::error::ErrorKind::Internal);
+        assert_eq!(error.kind(), crate::core::types::error::ErrorKind::Internal);
         assert!(error.message().contains(message), "{error}");
     }
     assert!(decode(b"\"\xff\"").is_err());

@@ -22,8 +22,8 @@ use super::connection::{Answer, Connection};
 use super::failure::Failure;
 use super::pool::{Lease, Pool};
 use super::scan::Scan;
-use crate::error::Result;
-use crate::sql::SqlClock;
+use crate::adapters::sql::SqlClock;
+use crate::core::types::error::Result;
 
 /// Statement or transaction that runs on one connection of the pool.
 #[derive(Debug)]

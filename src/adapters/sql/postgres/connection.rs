@@ -18,8 +18,8 @@ use super::failure::{Failure, may_be_tls_mismatch};
 use super::options::{Address, PostgresOptions, SslMode};
 use super::report::Stage;
 use super::tls::Tls;
-use crate::error::Error;
-use crate::limits::POSTGRES_STATEMENTS_MAX;
+use crate::core::types::error::Error;
+use crate::core::types::limits::POSTGRES_STATEMENTS_MAX;
 
 /// Opens connections and cancels statements.
 #[derive(Clone)]
@@ -35,7 +35,7 @@ impl Connector {
     ///
     /// # Errors
     /// `INVALID`, naming the configuration field, if the certificates can't be used.
-    pub(super) fn new(options: &PostgresOptions) -> crate::error::Result<Self> {
+    pub(super) fn new(options: &PostgresOptions) -> crate::core::types::error::Result<Self> {
         let mut config = Config::new();
         config
             .port(options.port)
@@ -118,7 +118,10 @@ pub(super) struct Answer {
 }
 
 /// Returns the value in a column of a row. `index` is the column's position in the statement, from 0.
-pub(super) fn column<'a, T: FromSql<'a>>(row: &'a Row, index: usize) -> crate::error::Result<T> {
+pub(super) fn column<'a, T: FromSql<'a>>(
+    row: &'a Row,
+    index: usize,
+) -> crate::core::types::error::Result<T> {
     row.try_get(index).map_err(|error| {
         Error::internal(format!(
             "the server answers with another type than it was asked for: {error}"

@@ -9,12 +9,12 @@ use super::access::{Parameter, Query, run_query};
 use super::connection::column;
 use super::pool::Pool;
 use super::statements::{PayloadType, Statements};
-use crate::entry::Key;
-use crate::error::{Error, Result};
-use crate::sql::schema::{
+use crate::adapters::sql::schema::{
     ColumnDescription, ColumnType, KeyLimit, RelationKind, TableDescription, TableNames,
 };
-use crate::sql::{SqlClock, TableOptions};
+use crate::adapters::sql::{SqlClock, TableOptions};
+use crate::core::types::entry::Key;
+use crate::core::types::error::{Error, Result};
 
 /// Names, SQL statements and limits for one definition of a table.
 #[derive(Debug)]

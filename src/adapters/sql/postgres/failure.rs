@@ -15,8 +15,8 @@ use std::io;
 use tokio_postgres::error::SqlState;
 
 use super::report::{ErrorCategory, Report, Stage};
-use crate::error::{Error, ErrorKind, Outcome};
-use crate::sql::schema::schema_mismatch;
+use crate::adapters::sql::schema::schema_mismatch;
+use crate::core::types::error::{Error, ErrorKind, Outcome};
 
 /// Reason why a call to a database failed.
 #[derive(Debug)]

@@ -54,12 +54,12 @@ use self::statements::PayloadType;
 use super::range::KeyRange;
 use super::schema::{Dialect, TableNames, is_schema_mismatch};
 use super::{Identifier, TableOptions, payload};
-use crate::clock::UnixMillis;
-use crate::entry::{Entry, Key, ListQuery, Page, Read, Ttl};
-use crate::error::{Error, Outcome, Result};
-use crate::limits::{POSTGRES_ACCESSES_MAX, REMOVALS_MAX};
-use crate::policy::Rights;
-use crate::value::{Shape, Value};
+use crate::core::policy::Rights;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read, Ttl};
+use crate::core::types::error::{Error, Outcome, Result};
+use crate::core::types::limits::{POSTGRES_ACCESSES_MAX, REMOVALS_MAX};
+use crate::core::types::value::{Shape, Value};
 
 pub use options::{Password, PoolOptions, PostgresOptions, RootCertificates, SslMode, TIMEOUT_MAX};
 

@@ -9,7 +9,7 @@ use tokio_postgres::Config;
 #[cfg(unix)]
 use tokio_postgres::config::Host;
 
-use crate::limits::POSTGRES_CONNECTIONS_MAX;
+use crate::core::types::limits::POSTGRES_CONNECTIONS_MAX;
 
 /// Settings for connections to a PostgreSQL database.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout_at};
 use super::connection::{Connection, Connector};
 use super::failure::Failure;
 use super::options::PostgresOptions;
-use crate::error::{Error, Result};
+use crate::core::types::error::{Error, Result};
 
 /// Connections to one database.
 pub(super) struct Pool {

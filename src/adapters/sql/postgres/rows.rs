@@ -11,15 +11,15 @@ use super::connection::column;
 use super::describe::TableInfo;
 use super::scan::Scan;
 use super::statements::{PAGE_PAYLOADS_BYTES_MAX, PayloadType};
-use crate::clock::UnixMillis;
-use crate::entry::{Entry, Key, ListQuery, Page, Read};
-use crate::error::{Error, Result};
-use crate::limits::{PAGE_BYTES_MAX, PAYLOAD_BYTES_MAX};
-use crate::policy::Rights;
-use crate::sql::payload::{self, JsonColumn};
-use crate::sql::range::KeyRange;
-use crate::sql::row;
-use crate::value::Shape;
+use crate::adapters::sql::payload::{self, JsonColumn};
+use crate::adapters::sql::range::KeyRange;
+use crate::adapters::sql::row;
+use crate::core::policy::Rights;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::{PAGE_BYTES_MAX, PAYLOAD_BYTES_MAX};
+use crate::core::types::value::Shape;
 
 /// Returns the entry of a key, or None if there is no row.
 pub(super) fn to_entry(

@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-use crate::error::{Error, Result};
+use crate::core::types::error::{Error, Result};
 
 /// Thread with a tokio runtime. It starts at first use.
 pub(super) struct Background(Mutex<State>);

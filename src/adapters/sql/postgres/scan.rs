@@ -11,10 +11,10 @@ use std::sync::Arc;
 use super::connection::{Answer, Connection, column};
 use super::failure::Failure;
 use super::statements::{PAGE_PAYLOADS_BYTES_MAX, select_now};
-use crate::error::{Error, Result};
-use crate::policy::Rights;
-use crate::sql::SqlClock;
-use crate::sql::range::{KeyRange, text_after};
+use crate::adapters::sql::SqlClock;
+use crate::adapters::sql::range::{KeyRange, text_after};
+use crate::core::policy::Rights;
+use crate::core::types::error::{Error, Result};
 
 /// Scan of a key range that skips the keys which the caller may not read.
 #[derive(Debug)]

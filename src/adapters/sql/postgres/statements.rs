@@ -13,9 +13,9 @@
 
 use std::sync::Arc;
 
-use crate::limits::{KEY_BYTES_MAX, PAGE_BYTES_MAX, PAYLOAD_BYTES_MAX};
-use crate::sql::range::KeyRange;
-use crate::sql::schema::TableNames;
+use crate::adapters::sql::range::KeyRange;
+use crate::adapters::sql::schema::TableNames;
+use crate::core::types::limits::{KEY_BYTES_MAX, PAGE_BYTES_MAX, PAYLOAD_BYTES_MAX};
 
 /// Maximum size of the JSON payloads that the server sends for one page, exceeded by one row at most.
 ///

@@ -29,7 +29,7 @@ use tokio_rustls::TlsConnector;
 
 use super::chain::Certificate;
 use super::options::{RootCertificates, SslMode};
-use crate::error::{Error, Result};
+use crate::core::types::error::{Error, Result};
 
 /// Encrypts connections as configured. Clones share the configuration.
 #[derive(Clone)]

@@ -19,8 +19,8 @@ use rusqlite::{Connection, OpenFlags};
 
 use super::failure::Failure;
 use super::{SqliteFile, SqliteOptions, Synchronous};
-use crate::error::Error;
-use crate::private_files::{file_options, folder_builder};
+use crate::adapters::private_files::{file_options, folder_builder};
+use crate::core::types::error::Error;
 
 /// Purpose of a new connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,10 +6,10 @@
 use rusqlite::{Connection, OptionalExtension, Row};
 
 use super::failure::Failure;
-use crate::error::Error;
-use crate::sql::schema::{
+use crate::adapters::sql::schema::{
     ColumnDescription, ColumnType, RelationKind, TableDescription, TableNames,
 };
+use crate::core::types::error::Error;
 
 /// Returns the definition of a table, or None if the table does not exist.
 pub(super) fn describe(

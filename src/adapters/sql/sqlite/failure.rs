@@ -7,8 +7,8 @@
 
 use rusqlite::{ErrorCode, ffi};
 
-use crate::error::{Error, Outcome};
-use crate::sql::schema::schema_mismatch;
+use crate::adapters::sql::schema::schema_mismatch;
+use crate::core::types::error::{Error, Outcome};
 
 /// Reason why a call to a database failed.
 #[derive(Debug)]
@@ -213,7 +213,7 @@ const SHARED_MEMORY_FAILURES: [i32; 4] = [
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::ErrorKind::{Internal, Invalid, Unavailable};
+    use crate::core::types::error::ErrorKind::{Internal, Invalid, Unavailable};
 
     #[test]
     fn every_sqlite_error_code_has_a_kind_and_an_outcome() {

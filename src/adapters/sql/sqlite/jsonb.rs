@@ -11,10 +11,10 @@
 
 use rusqlite::Connection;
 
-use crate::error::Result;
-use crate::limits::PAYLOAD_BYTES_MAX;
-use crate::sql::payload;
-use crate::value::{Shape, Value};
+use crate::adapters::sql::payload;
+use crate::core::types::error::Result;
+use crate::core::types::limits::PAYLOAD_BYTES_MAX;
+use crate::core::types::value::{Shape, Value};
 
 /// Appends a space to JSON text if SQLite would otherwise mistake the text for binary JSONB.
 pub(super) fn pad_if_ambiguous(mut text: Vec<u8>) -> Vec<u8> {

@@ -40,12 +40,12 @@ use self::statements::TableInfo;
 use self::writer::{CleanupGuard, Job, Request, Write, Written};
 use super::schema::{Dialect, KeyLimit, TableNames, is_schema_mismatch};
 use super::{TableOptions, payload};
-use crate::clock::UnixMillis;
-use crate::entry::{Entry, Key, ListQuery, Page, Read, Ttl};
-use crate::error::{Error, Outcome, Result};
-use crate::limits::SQLITE_WRITES_MAX;
-use crate::policy::Rights;
-use crate::value::{Shape, Value};
+use crate::core::policy::Rights;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read, Ttl};
+use crate::core::types::error::{Error, Outcome, Result};
+use crate::core::types::limits::SQLITE_WRITES_MAX;
+use crate::core::types::value::{Shape, Value};
 
 pub use self::namespaces::SqliteNamespaces;
 

@@ -20,11 +20,11 @@ use bytes::Bytes;
 
 use super::describe::check_encoding;
 use super::failure::Failure;
-use crate::clock::UnixMillis;
-use crate::error::Error;
-use crate::kv_api::{Batch, Range, Record, Row};
-use crate::limits::KV_PAGE_BYTES_MAX;
-use crate::sql::range::end_of_prefix;
+use crate::adapters::sql::range::end_of_prefix;
+use crate::core::kv_api::{Batch, Range, Record, Row};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::error::Error;
+use crate::core::types::limits::KV_PAGE_BYTES_MAX;
 
 /// SQL that creates the table in a new file. Existing files have the same schema.
 pub(super) const DDL: &str = "\

@@ -27,11 +27,11 @@ use super::namespace_rows::{self as rows, NamespaceKey};
 use super::readers::run_blocking;
 use super::writer::Written;
 use super::{SqliteDatabase, SqliteFile, SqliteOptions};
-use crate::clock::UnixMillis;
-use crate::error::{Error, Result};
-use crate::kv_api::{Backend, BackendFuture, Batch, Range, Record};
-use crate::private_files::folder_builder;
-use crate::sql::schema::is_schema_mismatch;
+use crate::adapters::private_files::folder_builder;
+use crate::adapters::sql::schema::is_schema_mismatch;
+use crate::core::kv_api::{Backend, BackendFuture, Batch, Range, Record};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::error::{Error, Result};
 
 /// Backend of the Lua `KV` API that keeps all namespaces in one SQLite file.
 #[derive(Debug)]

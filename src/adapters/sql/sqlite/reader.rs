@@ -9,14 +9,14 @@ use rusqlite::types::{Type, Value as SqlValue, ValueRef};
 use super::failure::Failure;
 use super::jsonb;
 use super::statements::TableInfo;
-use crate::clock::UnixMillis;
-use crate::entry::{Entry, Key, ListQuery, Page, Read};
-use crate::error::{Error, Result};
-use crate::limits::PAGE_BYTES_MAX;
-use crate::policy::Rights;
-use crate::sql::range::KeyRange;
-use crate::sql::{payload, row};
-use crate::value::{Shape, Value};
+use crate::adapters::sql::range::KeyRange;
+use crate::adapters::sql::{payload, row};
+use crate::core::policy::Rights;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::PAGE_BYTES_MAX;
+use crate::core::types::value::{Shape, Value};
 
 /// Returns the entry of a key, or None if the key is absent or expired.
 pub(super) fn entry(

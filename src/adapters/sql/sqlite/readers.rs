@@ -23,9 +23,9 @@ use tokio::sync::Semaphore;
 
 use super::connection::{FileFingerprint, Opener, Purpose};
 use super::failure::Failure;
-use crate::error::{Error, Result};
-use crate::fork::{self, Slot};
-use crate::limits::SQLITE_BLOCKING_READS_MAX;
+use crate::adapters::fork::{self, Slot};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::SQLITE_BLOCKING_READS_MAX;
 
 /// Time that a read waits for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,8 +7,8 @@
 //! Statements name the bytewise collation explicitly, so keys are compared bytewise even if the column
 //! has another collation.
 
-use crate::sql::SqlClock;
-use crate::sql::schema::{KeyLimit, TableNames};
+use crate::adapters::sql::SqlClock;
+use crate::adapters::sql::schema::{KeyLimit, TableNames};
 
 /// Names, SQL statements and limits of an open table.
 #[derive(Debug)]
@@ -103,7 +103,7 @@ mod tests {
     use rusqlite::Connection;
 
     use super::*;
-    use crate::sql::Identifier;
+    use crate::adapters::sql::Identifier;
 
     /// Every statement finds its rows through an index, without a scan of the table or a sort.
     #[test]
@@ -116,7 +116,9 @@ mod tests {
             expire: name("expires_at"),
         };
         let connection = Connection::open_in_memory().expect("opens");
-        connection.execute_batch(&names.ddl(crate::sql::schema::Dialect::Sqlite)).expect("valid");
+        connection
+            .execute_batch(&names.ddl(crate::adapters::sql::schema::Dialect::Sqlite))
+            .expect("valid");
         let statements = Statements::new(&names);
         let by_key = "INDEX sqlite_autoindex_kv_store_1 (key";
         let by_deadline = "INDEX idx_kv_store_expires_at (expires_at<?)";

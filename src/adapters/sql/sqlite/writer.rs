@@ -31,11 +31,11 @@ use super::open_files::OpenFiles;
 use super::reader::to_deadline;
 use super::readers::Readers;
 use super::statements::TableInfo;
-use crate::clock::UnixMillis;
-use crate::entry::{Key, Ttl};
-use crate::error::{Error, Outcome, Result};
-use crate::fork::{self, Slot};
-use crate::limits::{REMOVALS_MAX, SQLITE_WRITES_MAX};
+use crate::adapters::fork::{self, Slot};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{Key, Ttl};
+use crate::core::types::error::{Error, Outcome, Result};
+use crate::core::types::limits::{REMOVALS_MAX, SQLITE_WRITES_MAX};
 
 /// Statements of one write. They run in a transaction, which may be rolled back and run again.
 pub(super) type Write = Box<dyn Fn(&Connection) -> Result<Written, Failure> + Send>;
@@ -420,7 +420,7 @@ fn instant_after(interval: Duration) -> Instant {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::ErrorKind;
+    use crate::core::types::error::ErrorKind;
 
     const NOT_WRITTEN: Outcome = Outcome::None;
 

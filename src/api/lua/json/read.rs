@@ -3,8 +3,8 @@
 use mlua::{Function, IntoLua, Lua, Table, Value as LuaValue};
 
 use super::{ARRAY, OBJECT, ORIGINAL_TEXTS_FIELD, TYPE_FIELD, original_texts};
-use crate::json::{Tokens, float_round_trips};
-use crate::lua::integers::has_only_floats;
+use crate::adapters::json::{Tokens, float_round_trips};
+use crate::api::lua::integers::has_only_floats;
 
 /// Converts a JSON text to a Lua value. The text must have passed [`json::check`](crate::json::check).
 pub fn to_lua(lua: &Lua, text: &str) -> mlua::Result<LuaValue> {

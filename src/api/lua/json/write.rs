@@ -3,13 +3,13 @@
 use mlua::{Lua, Table, Value as LuaValue};
 
 use super::{ARRAY, TYPE_FIELD, original_texts};
-use crate::json::{self, MIXED_KEYS, TOO_MANY_HOLES};
-use crate::limits::{JSON_BYTES_MAX, JSON_DEPTH_MAX};
-use crate::lua::call_error::CallError;
-use crate::lua::integers::has_only_floats;
-use crate::lua::memory;
-use crate::lua::value::{LuaReader, ReadLimits, ValueError, for_each_member, member_of};
-use crate::value::{TableKey, Value};
+use crate::adapters::json::{self, MIXED_KEYS, TOO_MANY_HOLES};
+use crate::api::lua::call_error::CallError;
+use crate::api::lua::integers::has_only_floats;
+use crate::api::lua::memory;
+use crate::api::lua::value::{LuaReader, ReadLimits, ValueError, for_each_member, member_of};
+use crate::core::types::limits::{JSON_BYTES_MAX, JSON_DEPTH_MAX};
+use crate::core::types::value::{TableKey, Value};
 
 /// Encodes a Lua value as JSON on one line. `name` identifies the value in error messages.
 ///

@@ -7,10 +7,10 @@
 use mlua::{Lua, LuaOptions, StdLib, Table, Value as LuaValue};
 
 use super::{SandboxOptions, strings};
-use crate::error::Error;
-use crate::limits::{SANDBOX_DATE_FORMAT_BYTES_MAX, SANDBOX_FORMAT_ARGUMENTS_MAX};
-use crate::lua::interrupt::Interrupt;
-use crate::lua::memory::is_memory_error;
+use crate::api::lua::interrupt::Interrupt;
+use crate::api::lua::memory::is_memory_error;
+use crate::core::types::error::Error;
+use crate::core::types::limits::{SANDBOX_DATE_FORMAT_BYTES_MAX, SANDBOX_FORMAT_ARGUMENTS_MAX};
 
 /// Returns a new Lua state with the allowed functions of Lua's libraries, still without limits.
 pub(super) fn new_state() -> mlua::Result<Lua> {

@@ -38,13 +38,13 @@ use tokio::runtime::Handle;
 
 use super::interrupt::Interrupt;
 use super::{install, memory, script, source_text};
-use crate::engine::Plimsoll;
-use crate::error::{Error, ErrorKind, Result};
-use crate::limits::{
+use crate::core::types::error::{Error, ErrorKind, Result};
+use crate::core::types::limits::{
     SANDBOX_GRACE_MS, SANDBOX_MEMORY_BYTES_DEFAULT, SANDBOX_MEMORY_BYTES_MIN,
     SANDBOX_SOURCE_BYTES_MAX, SANDBOX_TIME_MS_DEFAULT,
 };
-use crate::value::Value;
+use crate::core::types::value::Value;
+use crate::stores::engine::Plimsoll;
 
 use run::{Convert, LimitErrors, Script, ScriptJob, first_value};
 

@@ -13,7 +13,7 @@
 //! Backtracking does not need to restore captures, because a capture is always written again before
 //! it is read.
 
-use crate::limits::SANDBOX_PATTERN_BYTES_MAX;
+use crate::core::types::limits::SANDBOX_PATTERN_BYTES_MAX;
 
 /// Parsed pattern.
 pub(super) struct Pattern {

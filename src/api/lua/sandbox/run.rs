@@ -6,14 +6,14 @@ use mlua::chunk::ChunkMode;
 use mlua::{Lua, MultiValue, Value as LuaValue};
 
 use super::SandboxOptions;
-use crate::error::{Error, ErrorKind, Result};
-use crate::lua::call_error::CallError;
-use crate::lua::error_object::{describe_without_metamethods, engine_error};
-use crate::lua::interrupt::Interrupt;
-use crate::lua::memory::{is_memory_error, is_mlua_memory_error};
-use crate::lua::script::{Thrown, run_stoppable};
-use crate::lua::value::{self, ReadLimits};
-use crate::value::Value;
+use crate::api::lua::call_error::CallError;
+use crate::api::lua::error_object::{describe_without_metamethods, engine_error};
+use crate::api::lua::interrupt::Interrupt;
+use crate::api::lua::memory::{is_memory_error, is_mlua_memory_error};
+use crate::api::lua::script::{Thrown, run_stoppable};
+use crate::api::lua::value::{self, ReadLimits};
+use crate::core::types::error::{Error, ErrorKind, Result};
+use crate::core::types::value::Value;
 
 /// A script with its limits, which the sandbox hands to a blocking thread.
 pub(super) struct ScriptJob {

@@ -4,9 +4,9 @@
 use mlua::{FromLuaMulti, IntoLua, Lua, LuaString, MultiValue, Table, Value as LuaValue, Variadic};
 
 use super::pattern::{Capture, Caret, Match, Pattern};
-use crate::lua::interrupt::Interrupt;
-use crate::lua::memory::NOT_ENOUGH_MEMORY;
-use crate::lua::value::type_of;
+use crate::api::lua::interrupt::Interrupt;
+use crate::api::lua::memory::NOT_ENOUGH_MEMORY;
+use crate::api::lua::value::type_of;
 
 /// Adds the Rust helpers for pattern matching to the table that `guard.lua` receives.
 ///

@@ -15,8 +15,8 @@ use hyper::body::{Frame, Incoming};
 use tonic::{Status, body::Body};
 
 use super::{PREFIX_BYTES, status};
-use crate::error::{Error, Result};
-use crate::server::budget::{Budget, Reservation};
+use crate::api::server::budget::{Budget, Reservation};
+use crate::core::types::error::{Error, Result};
 
 /// Value of the header `grpc-accept-encoding`.
 pub(super) const ACCEPTED: &str = "identity,deflate,gzip";

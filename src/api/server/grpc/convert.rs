@@ -1,11 +1,11 @@
 //! Conversions between the types of the engine and the messages of the service.
 
-use crate::entry::{Change, Entry, Event, EventKind, Operation, OperationResult};
-use crate::error::{Error, Result};
-use crate::server::caller::{WriteFields, revision_of};
-use crate::server::proto::{self, operation, operation_result, value::Scalar};
-use crate::store::Info;
-use crate::value::{Table, TableKey, Value};
+use crate::api::server::caller::{WriteFields, revision_of};
+use crate::api::server::proto::{self, operation, operation_result, value::Scalar};
+use crate::core::types::entry::{Change, Entry, Event, EventKind, Operation, OperationResult};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::value::{Table, TableKey, Value};
+use crate::stores::store::Info;
 
 impl From<&Value> for proto::Value {
     fn from(value: &Value) -> Self {

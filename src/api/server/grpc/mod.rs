@@ -29,8 +29,8 @@ use super::caller::Caller;
 use super::proto::DESCRIPTORS;
 use super::proto::store_server::{SERVICE_NAME, StoreServer};
 use super::stores::Stores;
-use crate::error::{Error, Result};
-use crate::limits::{HTTP_HEAD_BYTES_MAX, SERVER_REQUEST_BYTES_MAX};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::{HTTP_HEAD_BYTES_MAX, SERVER_REQUEST_BYTES_MAX};
 use compression::Encoding;
 use schema::Schema;
 

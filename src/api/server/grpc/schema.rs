@@ -10,9 +10,9 @@ use prost::encoding::{WireType, decode_key, decode_varint};
 use prost_types::field_descriptor_proto::Type;
 use prost_types::{DescriptorProto, FileDescriptorSet};
 
-use crate::error::{Error, Result};
-use crate::limits::VALUE_DEPTH_MAX;
-use crate::server::proto::DESCRIPTORS;
+use crate::api::server::proto::DESCRIPTORS;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::VALUE_DEPTH_MAX;
 
 /// Maximum nesting of messages: a transaction, its operation, the tables of a value, and a scalar.
 const DEPTH_MAX: usize = VALUE_DEPTH_MAX + 3;

@@ -5,10 +5,10 @@ use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use super::status;
-use crate::entry::{ListQuery, OperationResult, Page, Shapes, Version};
-use crate::error::{Error, Result};
-use crate::server::caller::{CallError, Caller, POSITION, WriteFields};
-use crate::server::proto::{self, store_server::Store};
+use crate::api::server::caller::{CallError, Caller, POSITION, WriteFields};
+use crate::api::server::proto::{self, store_server::Store};
+use crate::core::types::entry::{ListQuery, OperationResult, Page, Shapes, Version};
+use crate::core::types::error::{Error, Result};
 
 /// Size at which a page ends. By default, gRPC clients reject a message of more than 4 MiB.
 const PAGE_BYTES_MAX: usize = (4 << 20) - (16 << 10);

@@ -9,9 +9,9 @@ use hyper::body::Frame;
 use prost::Message as _;
 use tonic::{Code, Status};
 
-use crate::error::{ErrorKind, Outcome};
-use crate::server::caller::CallError;
-use crate::server::proto::{self, error::Kind};
+use crate::api::server::caller::CallError;
+use crate::api::server::proto::{self, error::Kind};
+use crate::core::types::error::{ErrorKind, Outcome};
 
 /// Returns a status whose details contain the error as a [`proto::Error`].
 pub(super) fn encode(failure: &CallError) -> Status {

@@ -16,8 +16,8 @@ use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::{Request, Status, body::Body};
 
 use super::{PREFIX_BYTES, status};
-use crate::server::caller::Caller;
-use crate::server::proto::{self, store_server::Store};
+use crate::api::server::caller::Caller;
+use crate::api::server::proto::{self, store_server::Store};
 
 pub(super) const PATH: &str = "/plimsoll.v1.Store/Watch";
 

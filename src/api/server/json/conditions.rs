@@ -17,8 +17,8 @@ use tonic::body::Body;
 
 use super::input::{empty, list};
 use super::{failure_response, response, with_header};
-use crate::entry::{Condition, Version};
-use crate::error::{Error, Result};
+use crate::core::types::entry::{Condition, Version};
+use crate::core::types::error::{Error, Result};
 
 const BYTES_SUFFIX: &str = ".bytes";
 

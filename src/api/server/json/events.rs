@@ -16,8 +16,8 @@ use tonic::body::Body;
 
 use super::accept::Accept;
 use super::{Call, Reply, error_response, is_read, output, response, with_header};
-use crate::entry::Version;
-use crate::error::{Error, ErrorKind};
+use crate::core::types::entry::Version;
+use crate::core::types::error::{Error, ErrorKind};
 
 const EVENTS: &str = "text/event-stream";
 const LAST_EVENT_ID: &str = "last-event-id";

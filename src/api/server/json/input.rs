@@ -12,14 +12,14 @@ use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
-use crate::config::did_you_mean;
-use crate::entry::{Operation, Shapes};
-use crate::error::{Error, Result};
-use crate::json::{self, Tokens, payload};
-use crate::limits::TRANSACTION_OPERATIONS_MAX;
-use crate::server::budget::{Budget, Reservation};
-use crate::server::caller::WriteFields;
-use crate::value::{Shape, Value};
+use crate::adapters::json::{self, Tokens, payload};
+use crate::api::server::budget::{Budget, Reservation};
+use crate::api::server::caller::WriteFields;
+use crate::core::types::entry::{Operation, Shapes};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::TRANSACTION_OPERATIONS_MAX;
+use crate::core::types::value::{Shape, Value};
+use crate::stores::config::did_you_mean;
 
 /// Request with its whole body.
 pub(super) struct Input<'a>(pub &'a Request<Bytes>);

@@ -27,8 +27,8 @@ use tonic::body::Body;
 
 use super::budget::Budget;
 use super::caller::{CallError, Caller, POSITION};
-use crate::entry::{ListQuery, Version};
-use crate::error::{Error, ErrorKind, Outcome};
+use crate::core::types::entry::{ListQuery, Version};
+use crate::core::types::error::{Error, ErrorKind, Outcome};
 use conditions::Conditions;
 use input::{Input, percent_decoded};
 

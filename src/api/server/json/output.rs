@@ -2,13 +2,13 @@
 
 use serde_json::{Map, Value as Json, json};
 
-use crate::entry::{Change, Entry, Event, OperationResult, Page, Read, Shapes};
-use crate::error::{Outcome, Result};
-use crate::json::payload;
-use crate::server::caller::{CallError, revision_of};
-use crate::server::proto::StatusResponse;
-use crate::store::Info;
-use crate::value::Shape;
+use crate::adapters::json::payload;
+use crate::api::server::caller::{CallError, revision_of};
+use crate::api::server::proto::StatusResponse;
+use crate::core::types::entry::{Change, Entry, Event, OperationResult, Page, Read, Shapes};
+use crate::core::types::error::{Outcome, Result};
+use crate::core::types::value::Shape;
+use crate::stores::store::Info;
 
 pub(super) fn entry(entry: &Entry, shape: &Shape) -> Result<String> {
     // The value is already text, so it is joined with the other members as text.
@@ -65,7 +65,7 @@ pub(super) fn error_event(failure: &CallError) -> String {
 
 pub(super) fn error(failure: &CallError) -> Json {
     let details = failure.details().filter_map(|(name, value)| {
-        Some((name.to_owned(), crate::json::to_json(name, &value).ok()?))
+        Some((name.to_owned(), crate::adapters::json::to_json(name, &value).ok()?))
     });
     json!({ "error": {
         "kind": failure.error.kind().constant(),

@@ -17,9 +17,9 @@ use super::{BYTES, Call, JSON, Reply, output};
 use super::{
     error_response, failure_response, response, whole_response, with_header, with_position,
 };
-use crate::entry::Entry;
-use crate::error::{Error, ErrorKind, Result};
-use crate::value::{Shape, Value};
+use crate::core::types::entry::Entry;
+use crate::core::types::error::{Error, ErrorKind, Result};
+use crate::core::types::value::{Shape, Value};
 
 enum Representation<'a> {
     Json,

@@ -18,11 +18,11 @@ use tokio::time::{Instant, timeout};
 
 use super::conditions::{Conditions, Etag, with_etag};
 use super::{Call, Reply, failure_response, output};
-use crate::entry::{Condition, Operation, OperationResult, Shapes, Version};
-use crate::error::{Error, ErrorKind, Outcome};
-use crate::limits::SERVER_CONDITION_MS_MAX;
-use crate::server::caller::{CallError, WriteFields};
-use crate::value::Value;
+use crate::api::server::caller::{CallError, WriteFields};
+use crate::core::types::entry::{Condition, Operation, OperationResult, Shapes, Version};
+use crate::core::types::error::{Error, ErrorKind, Outcome};
+use crate::core::types::limits::SERVER_CONDITION_MS_MAX;
+use crate::core::types::value::Value;
 
 impl Call<'_> {
     /// Executes a `PUT` or a `DELETE`.

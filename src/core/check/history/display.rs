@@ -5,8 +5,10 @@ use std::fmt;
 use super::{
     Call, CallResult, DeleteRequest, LogPosition, Observation, PutRequest, Request, ReturnValue,
 };
-use crate::check::spec::Rejection;
-use crate::entry::{Condition, Entry, ListQuery, Operation, OperationResult, Page, Ttl, Version};
+use crate::core::check::spec::Rejection;
+use crate::core::types::entry::{
+    Condition, Entry, ListQuery, Operation, OperationResult, Page, Ttl, Version,
+};
 
 /// Maximum number of entries that are printed for the result of a `list` call.
 const PRINTED_ENTRIES_MAX: usize = 8;

@@ -28,13 +28,13 @@ use std::sync::Arc;
 
 use super::session::SessionName;
 use super::spec::Rejection;
-use crate::clock::UnixMillis;
-use crate::entry::{
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{
     Change, Condition, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Ttl, Version,
 };
-use crate::error::ErrorKind;
-use crate::keyspace::Keyspace;
-use crate::value::Value;
+use crate::core::types::error::ErrorKind;
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::value::Value;
 
 pub(crate) use display::ShortVersion;
 

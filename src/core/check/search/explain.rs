@@ -4,9 +4,9 @@ use super::names::{KeyId, Names};
 use super::state::Slot;
 use super::steps::{Action, Step};
 use super::walk::DeadEnd;
-use crate::check::history::{Call, ShortVersion};
-use crate::check::operations::{Effect, operations_of};
-use crate::check::violation::Violation;
+use crate::core::check::history::{Call, ShortVersion};
+use crate::core::check::operations::{Effect, operations_of};
+use crate::core::check::violation::Violation;
 
 /// Lists all calls of the group. Names the call at which their longest valid order ends, and the
 /// content of its key at that point.

@@ -35,9 +35,9 @@ use std::sync::Arc;
 
 use super::history::History;
 use super::violation::Violation;
-use crate::entry::Version;
-use crate::limits::{SEARCH_STATES_MAX, SEARCH_STEPS_MAX};
-use crate::value::Value;
+use crate::core::types::entry::Version;
+use crate::core::types::limits::{SEARCH_STATES_MAX, SEARCH_STEPS_MAX};
+use crate::core::types::value::Value;
 use names::Names;
 use state::State;
 use walk::{Failure, Walk};

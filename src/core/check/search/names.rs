@@ -6,11 +6,11 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::ValueHistory;
-use crate::check::history::{Call, CallResult, History, Request, ReturnValue};
-use crate::check::operations::operations_of;
-use crate::entry::{Key, ListQuery, StampVersion, Version};
-use crate::keyspace::Keyspace;
-use crate::value::{Encoded, Value};
+use crate::core::check::history::{Call, CallResult, History, Request, ReturnValue};
+use crate::core::check::operations::operations_of;
+use crate::core::types::entry::{Key, ListQuery, StampVersion, Version};
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::value::{Encoded, Value};
 
 /// Position of a key among the sorted keys of the history.
 pub(super) type KeyId = u32;

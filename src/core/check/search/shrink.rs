@@ -19,7 +19,7 @@ use super::state::State;
 use super::steps::Action;
 use super::walk::{DeadEnd, Failure, Walk};
 use super::{Limits, explain};
-use crate::check::violation::Violation;
+use crate::core::check::violation::Violation;
 
 /// Steps that one trial may take, beyond twice those of the search that failed.
 const TRIAL_STEPS: usize = 200_000;

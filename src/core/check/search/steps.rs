@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::names::{KeyId, Names, UNSEEN, ValueId, VersionId};
-use crate::check::history::{Call, CallResult, History, Request, ReturnValue, ShortVersion};
-use crate::check::operations::{Effect, OperationRef, failed_operation_index, operations_of};
-use crate::check::spec::Rejection;
-use crate::check::violation::Violation;
-use crate::entry::{Condition, Key, ListQuery, OperationResult, Page, Version};
-use crate::error::ErrorKind;
-use crate::value::Value;
+use crate::core::check::history::{Call, CallResult, History, Request, ReturnValue, ShortVersion};
+use crate::core::check::operations::{Effect, OperationRef, failed_operation_index, operations_of};
+use crate::core::check::spec::Rejection;
+use crate::core::check::violation::Violation;
+use crate::core::types::entry::{Condition, Key, ListQuery, OperationResult, Page, Version};
+use crate::core::types::error::ErrorKind;
+use crate::core::types::value::Value;
 
 /// A condition on the store, or a change of one key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::names::{UNSEEN, ValueId};
-use crate::value::Value;
+use crate::core::types::value::Value;
 
 /// Number of the empty text, which an absent key holds.
 const EMPTY: ValueId = UNSEEN - 1;

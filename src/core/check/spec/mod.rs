@@ -40,16 +40,16 @@ mod types;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::clock::UnixMillis;
-use crate::entry::{
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{
     Condition, Entry, Event, EventKind, Key, ListQuery, Operation, OperationResult, Page, Version,
 };
-use crate::error::ErrorKind;
-use crate::keyspace::Keyspace;
-use crate::limits::{
+use crate::core::types::error::ErrorKind;
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::limits::{
     HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX, PAGE_BYTES_MAX, REMOVALS_MAX, limit,
 };
-use crate::value::{Encoded, Value};
+use crate::core::types::value::{Encoded, Value};
 
 pub use types::{FullKey, Profile, Rejection, Revision};
 

@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use super::types::{FullKey, Rejection};
 use super::{Spec, encoded_bytes};
-use crate::clock::UnixMillis;
-use crate::entry::{Condition, Entry, Operation, OperationResult, PutOptions, Version};
-use crate::error::ErrorKind;
-use crate::keyspace::Keyspace;
-use crate::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
-use crate::value::Value;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{
+    Condition, Entry, Operation, OperationResult, PutOptions, Version,
+};
+use crate::core::types::error::ErrorKind;
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
+use crate::core::types::value::Value;
 
 #[derive(Clone, Copy)]
 struct EntryCounts {

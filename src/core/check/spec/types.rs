@@ -1,8 +1,8 @@
 //! Types of the specification that the engine does not share.
 
-use crate::entry::{Event, Key, Version};
-use crate::error::ErrorKind;
-use crate::keyspace::Keyspace;
+use crate::core::types::entry::{Event, Key, Version};
+use crate::core::types::error::ErrorKind;
+use crate::core::types::keyspace::Keyspace;
 
 /// The features and limits of a kind of store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -25,8 +25,8 @@ use super::history::{
     Call, CallResult, CommandId, History, LogPosition, Maintenance, MaintenanceKind, Step,
 };
 use super::violation::Violation;
-use crate::clock::UnixMillis;
-use crate::entry::Version;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::Version;
 use replay::Replay;
 use results::Mismatch;
 

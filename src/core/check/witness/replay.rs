@@ -14,18 +14,18 @@ use super::results::{
     ExpectedResult, Mismatch, StoredEntry, check_page_end, describe_key_state, entry_matches,
     has_wrong_result_count, observation_matches, result_matches,
 };
-use crate::check::deliveries::CreatedRevision;
-use crate::check::history::{
+use crate::core::check::deliveries::CreatedRevision;
+use crate::core::check::history::{
     Call, CallResult, LogPosition, Maintenance, MaintenanceKind, Request, ReturnValue,
     ShortVersion, Step,
 };
-use crate::check::operations::{Effect, OperationRef, failed_operation_index, operations_of};
-use crate::check::spec::{Rejection, Revision, encoded_bytes};
-use crate::clock::UnixMillis;
-use crate::entry::{Condition, Entry, Event, EventKind, Key, ListQuery, Version};
-use crate::error::ErrorKind;
-use crate::keyspace::Keyspace;
-use crate::limits::{PAGE_BYTES_MAX, REMOVALS_MAX, limit};
+use crate::core::check::operations::{Effect, OperationRef, failed_operation_index, operations_of};
+use crate::core::check::spec::{Rejection, Revision, encoded_bytes};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{Condition, Entry, Event, EventKind, Key, ListQuery, Version};
+use crate::core::types::error::ErrorKind;
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::limits::{PAGE_BYTES_MAX, REMOVALS_MAX, limit};
 
 /// The checker's copy of the store, on which it executes the recorded calls again.
 pub(super) struct Replay<'a> {

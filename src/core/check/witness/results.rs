@@ -2,12 +2,12 @@
 //!
 //! `replay` is built on this module, and stores its entries as [`StoredEntry`].
 
-use crate::check::history::{
+use crate::core::check::history::{
     Call, CallResult, Observation, Request, ReturnValue, ShortVersion, Step, is_same_value,
 };
-use crate::clock::UnixMillis;
-use crate::entry::{Entry, Key, OperationResult, Page, Version};
-use crate::value::Value;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{Entry, Key, OperationResult, Page, Version};
+use crate::core::types::value::Value;
 
 /// An entry in the checker's copy of the store. It borrows its key and value from the history.
 #[derive(Clone, Copy)]

@@ -7,8 +7,8 @@
 //! version of the chain between the two times. This period is the *zone* of the chain.
 
 use super::key_facts::{CallIndex, KeyFacts, VersionFacts};
-use crate::check::history::{Call, ShortVersion};
-use crate::check::violation::Violation;
+use crate::core::check::history::{Call, ShortVersion};
+use crate::core::check::violation::Violation;
 
 /// Consecutive versions of a key: a conditional put replaced each version with the next.
 pub(super) struct VersionChain {

@@ -22,7 +22,7 @@ use super::chains::{CallTimes, VersionChain, last_where};
 use super::facts::Facts;
 use super::graph::{CycleStep, Edge, EdgeReason, Graph, NodeId};
 use super::key_facts::{CallIndex, KeyFacts};
-use crate::check::violation::{CALLS_MAX, Violation};
+use crate::core::check::violation::{CALLS_MAX, Violation};
 
 /// Maximum number of direct edges into one [`KeyStatePeriod`] from others that overlap it in time.
 ///

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 
 use super::key_facts::{CallIndex, KeyFacts, ObservedEntry, Put};
-use crate::check::history::{Call, CallResult, History, Request, ReturnValue, ShortVersion};
-use crate::check::operations::{Effect, OperationRef, failed_operation_index, operations_of};
-use crate::check::spec::Rejection;
-use crate::check::violation::Violation;
-use crate::entry::{Condition, Entry, Key, ListQuery, OperationResult, Page, Version};
-use crate::error::ErrorKind;
-use crate::keyspace::Keyspace;
+use crate::core::check::history::{Call, CallResult, History, Request, ReturnValue, ShortVersion};
+use crate::core::check::operations::{Effect, OperationRef, failed_operation_index, operations_of};
+use crate::core::check::spec::Rejection;
+use crate::core::check::violation::Violation;
+use crate::core::types::entry::{Condition, Entry, Key, ListQuery, OperationResult, Page, Version};
+use crate::core::types::error::ErrorKind;
+use crate::core::types::keyspace::Keyspace;
 
 /// The calls of a history, grouped by the keys and versions that they wrote or observed.
 pub(super) struct Facts<'a> {

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::check::history::{Call, History, Observation, ShortVersion, is_same_value};
-use crate::check::violation::Violation;
-use crate::clock::UnixMillis;
-use crate::entry::{Condition, Entry, Key, Version};
-use crate::value::Value;
+use crate::core::check::history::{Call, History, Observation, ShortVersion, is_same_value};
+use crate::core::check::violation::Violation;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::{Condition, Entry, Key, Version};
+use crate::core::types::value::Value;
 
 /// Index into [`History::calls`].
 pub(super) type CallIndex = u32;

@@ -5,8 +5,8 @@
 
 use super::chains::{CallTimes, last_where};
 use super::key_facts::{CallIndex, KeyFacts};
-use crate::check::history::{Call, ShortVersion};
-use crate::check::violation::Violation;
+use crate::core::check::history::{Call, ShortVersion};
+use crate::core::check::violation::Violation;
 
 /// Checks that the recorded writes can explain each call that found the key absent or present.
 pub(super) fn check(key: &KeyFacts<'_>) -> Result<(), Violation> {

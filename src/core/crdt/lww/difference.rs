@@ -5,11 +5,11 @@ use std::collections::BinaryHeap;
 use std::ops::Bound;
 
 use super::LwwMap;
-use crate::crdt::entry::Entry;
-use crate::crdt::order::EntryByKey;
-use crate::crdt::trie_node::Changes;
-use crate::crdt::write_id_set::WriteIdSet;
-use crate::kv::QualifiedKey;
+use crate::core::crdt::entry::Entry;
+use crate::core::crdt::order::EntryByKey;
+use crate::core::crdt::trie_node::Changes;
+use crate::core::crdt::write_id_set::WriteIdSet;
+use crate::core::kv::QualifiedKey;
 
 /// Cost of finding one entry through an index, relative to visiting one entry in a full scan.
 const INDEX_LOOKUP_COST: u64 = 8;

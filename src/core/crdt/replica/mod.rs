@@ -27,12 +27,12 @@ use super::rule::{MemberList, ReplicaState};
 use super::saved_state::SavedState;
 use super::stamp::{Author, Incarnation, MemberId, Stamp, WriteId};
 use super::write_id_set::WriteIdSet;
-use crate::clock::{Now, UnixMillis};
-use crate::entry::Ttl;
-use crate::hlc::{HybridClock, PeerClocks};
-use crate::kv::{KeyRef, QualifiedKey};
-use crate::limits::{CRDT_TOMBSTONES_DEFAULT, crossed};
-use crate::value::Encoded;
+use crate::core::kv::{KeyRef, QualifiedKey};
+use crate::core::types::clock::{Now, UnixMillis};
+use crate::core::types::entry::Ttl;
+use crate::core::types::hlc::{HybridClock, PeerClocks};
+use crate::core::types::limits::{CRDT_TOMBSTONES_DEFAULT, crossed};
+use crate::core::types::value::Encoded;
 
 /// One node's copy of the replicated map. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

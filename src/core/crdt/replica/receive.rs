@@ -5,17 +5,17 @@
 //! write again until its own clock has caught up.
 
 use super::{MessageResult, Replica};
-use crate::clock::{Now, UnixMillis};
-use crate::crdt::entry::Entry;
-use crate::crdt::exchange::{self, Exchange, NextStep};
-use crate::crdt::lww::MergeResult;
-use crate::crdt::message::{
+use crate::core::crdt::entry::Entry;
+use crate::core::crdt::exchange::{self, Exchange, NextStep};
+use crate::core::crdt::lww::MergeResult;
+use crate::core::crdt::message::{
     Body, Envelope, ExchangeRequest, ExchangeResponse, PushedWrite, ReplicaReport, Summary,
 };
-use crate::crdt::rule::MessageKind;
-use crate::crdt::stamp::{Author, MemberId, WriteId};
-use crate::crdt::write_id_set::WriteIdSet;
-use crate::limits::{CRDT_REFUSED_MAX, reaches};
+use crate::core::crdt::rule::MessageKind;
+use crate::core::crdt::stamp::{Author, MemberId, WriteId};
+use crate::core::crdt::write_id_set::WriteIdSet;
+use crate::core::types::clock::{Now, UnixMillis};
+use crate::core::types::limits::{CRDT_REFUSED_MAX, reaches};
 
 impl Replica {
     /// Handles a message from another replica.

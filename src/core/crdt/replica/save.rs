@@ -6,8 +6,8 @@
 use bytes::Bytes;
 
 use super::Replica;
-use crate::clock::{Now, UnixMillis};
-use crate::crdt::saved_state::SavedState;
+use crate::core::crdt::saved_state::SavedState;
+use crate::core::types::clock::{Now, UnixMillis};
 
 impl Replica {
     /// Returns true if this replica knows another member's clock, and can check its own against it.

@@ -1,13 +1,15 @@
 //! Creates the messages to other replicas: pushes, digests, summaries and requests of exchanges.
 
 use super::Replica;
-use crate::clock::Now;
-use crate::crdt::entry::Entry;
-use crate::crdt::exchange::Exchange;
-use crate::crdt::message::{Body, Envelope, ExchangeId, PushedWrite};
-use crate::crdt::stamp::{MemberId, WriteId};
-use crate::kv::QualifiedKey;
-use crate::limits::{CRDT_QUEUE_KEYS_MAX, CRDT_QUEUED_IDS_PER_KEY_MAX, crossed, limit, reaches};
+use crate::core::crdt::entry::Entry;
+use crate::core::crdt::exchange::Exchange;
+use crate::core::crdt::message::{Body, Envelope, ExchangeId, PushedWrite};
+use crate::core::crdt::stamp::{MemberId, WriteId};
+use crate::core::kv::QualifiedKey;
+use crate::core::types::clock::Now;
+use crate::core::types::limits::{
+    CRDT_QUEUE_KEYS_MAX, CRDT_QUEUED_IDS_PER_KEY_MAX, crossed, limit, reaches,
+};
 
 /// Approximate size in bytes of a [`WriteId`] in a message.
 const WRITE_ID_BYTES: usize = 12;

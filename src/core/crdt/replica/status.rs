@@ -1,7 +1,7 @@
 //! State of a replica that `plimsoll status` and the metrics report.
 
 use super::Replica;
-use crate::crdt::stamp::{Author, MemberId};
+use crate::core::crdt::stamp::{Author, MemberId};
 
 /// State of a replica, for administrators.
 #[derive(Clone, Debug, PartialEq, Eq)]

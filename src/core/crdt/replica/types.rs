@@ -1,13 +1,15 @@
 //! Parameters and results of a replica's methods.
 
-use crate::clock::UnixMillis;
-use crate::crdt::entry::Entry;
-use crate::crdt::message::Envelope;
-use crate::crdt::rule::MemberList;
-use crate::crdt::stamp::{Incarnation, MemberId, Stamp, WriteId};
-use crate::crdt::write_id_set::WriteIdSet;
-use crate::hlc::ClockRejection;
-use crate::limits::{CRDT_CHUNK_BYTES, CRDT_CLOCK_BOUND_MS_DEFAULT, CRDT_TOMBSTONES_DEFAULT};
+use crate::core::crdt::entry::Entry;
+use crate::core::crdt::message::Envelope;
+use crate::core::crdt::rule::MemberList;
+use crate::core::crdt::stamp::{Incarnation, MemberId, Stamp, WriteId};
+use crate::core::crdt::write_id_set::WriteIdSet;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::hlc::ClockRejection;
+use crate::core::types::limits::{
+    CRDT_CHUNK_BYTES, CRDT_CLOCK_BOUND_MS_DEFAULT, CRDT_TOMBSTONES_DEFAULT,
+};
 
 /// Settings of a replica. All members must use the same settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -11,8 +11,8 @@
 use imbl::{OrdMap, OrdSet};
 
 use super::ReplicaState;
-use crate::crdt::message::ReplicaReport;
-use crate::crdt::stamp::{Author, Incarnation, MemberId};
+use crate::core::crdt::message::ReplicaReport;
+use crate::core::crdt::stamp::{Author, Incarnation, MemberId};
 
 /// Tracks which other members have not joined the cluster either, while this replica is joining.
 ///

@@ -7,11 +7,11 @@
 use std::collections::VecDeque;
 
 use super::metadata::ReplicaMetadata;
-use crate::crdt::Replica;
-use crate::limits::{CRDT_BATCH_BYTES, reaches};
-use crate::storage::{
+use crate::core::crdt::Replica;
+use crate::core::storage::{
     Batch, Disk, SnapshotMeta, SnapshotSaver, Storage, StorageError, StoredEntry,
 };
+use crate::core::types::limits::{CRDT_BATCH_BYTES, reaches};
 
 /// Work for the disk of the replicas.
 #[derive(Debug)]
@@ -184,8 +184,8 @@ impl SavedSnapshot {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::UnixMillis;
-    use crate::crdt::MemberId;
+    use crate::core::crdt::MemberId;
+    use crate::core::types::clock::UnixMillis;
 
     fn append(index: u64, bytes: usize) -> DiskCommand {
         let entry = StoredEntry { index, data: vec![0; bytes].into(), ..StoredEntry::default() };

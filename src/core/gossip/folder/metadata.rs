@@ -11,10 +11,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::clock::UnixMillis;
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::crdt::{MemberId, MemberList};
-use crate::storage::{Disk, Storage, StorageError, StorageOptions};
+use crate::core::crdt::{MemberId, MemberList};
+use crate::core::storage::{Disk, Storage, StorageError, StorageOptions};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::{DecodeError, Reader, Writer};
 
 const FORMAT_VERSION: u8 = 2;
 
@@ -149,7 +149,7 @@ fn read_set(reader: &mut Reader, what: &'static str) -> Result<BTreeSet<u64>, De
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::{CRDT_CLAIMS_MAX, IDENTITY_BYTES_MAX, RAFT_MEMBERS_MAX};
+    use crate::core::types::limits::{CRDT_CLAIMS_MAX, IDENTITY_BYTES_MAX, RAFT_MEMBERS_MAX};
 
     /// Returns metadata of member 7, with a value in every field.
     fn example_metadata() -> ReplicaMetadata {

@@ -17,12 +17,14 @@ use bytes::Bytes;
 use super::commands::{DiskCommand, DiskEvent, LogWrite, SnapshotSource};
 use super::metadata::ReplicaMetadata;
 use super::replay::{FolderContents, ReplayedLog};
-use crate::clock::{Now, UnixMillis};
-use crate::crdt::{Incarnation, MemberList, Options, Replica, SavedState, StartOptions};
-use crate::gossip::message::ReplicaKind;
-use crate::gossip::node::Node;
-use crate::limits::{CRDT_RECORD_BYTES_MAX, CRDT_SNAPSHOT_BYTES_MIN, crossed, reaches};
-use crate::storage::StoredEntry;
+use crate::core::crdt::{Incarnation, MemberList, Options, Replica, SavedState, StartOptions};
+use crate::core::gossip::message::ReplicaKind;
+use crate::core::gossip::node::Node;
+use crate::core::storage::StoredEntry;
+use crate::core::types::clock::{Now, UnixMillis};
+use crate::core::types::limits::{
+    CRDT_RECORD_BYTES_MAX, CRDT_SNAPSHOT_BYTES_MIN, crossed, reaches,
+};
 
 /// Epoch of the member list with which a cluster is created.
 pub const FIRST_LIST_EPOCH: u64 = 1;

@@ -1,10 +1,10 @@
 //! Reads the folder at a start: decodes the metadata, and replays the log of the durable replica.
 
 use super::metadata::ReplicaMetadata;
-use crate::codec::DecodeError;
-use crate::crdt::{Incarnation, MemberId, SavedState};
-use crate::error::{Error, Result};
-use crate::storage::Recovered;
+use crate::core::crdt::{Incarnation, MemberId, SavedState};
+use crate::core::storage::Recovered;
+use crate::core::types::codec::DecodeError;
+use crate::core::types::error::{Error, Result};
 
 /// Everything that a starting node finds in the folder of its replicas.
 #[derive(Debug)]
@@ -125,8 +125,8 @@ const fn expected(what: &'static str) -> DecodeError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::ErrorKind;
-    use crate::storage::{MemDisk, Storage, StorageOptions};
+    use crate::core::storage::{MemDisk, Storage, StorageOptions};
+    use crate::core::types::error::ErrorKind;
 
     #[test]
     fn directory_of_another_member_is_rejected() {

@@ -4,17 +4,17 @@
 //! The tests encode the snapshots themselves, because a state machine cannot write invalid ones.
 
 use super::*;
-use crate::entry::{EventKind, Key, Version};
-use crate::keyspace::Keyspace;
-use crate::kv::history::KeyEvent;
-use crate::kv::wire::encode_record;
-use crate::kv::wire::encode_result;
-use crate::kv::{CommandResult, Execution, Record, Rejection, RejectionReason, WriteResult};
-use crate::limits::{
+use crate::core::kv::history::KeyEvent;
+use crate::core::kv::wire::encode_record;
+use crate::core::kv::wire::encode_result;
+use crate::core::kv::{CommandResult, Execution, Record, Rejection, RejectionReason, WriteResult};
+use crate::core::types::entry::{EventKind, Key, Version};
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::limits::{
     HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX, REMOVALS_MAX, SESSION_REPLIES_MAX, TTL_MS_MAX,
     VALUE_BYTES_MAX,
 };
-use crate::value::Encoded;
+use crate::core::types::value::Encoded;
 
 const EPOCH: u64 = 7;
 const OLD_EPOCH: u64 = 6;

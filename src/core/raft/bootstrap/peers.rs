@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::clock::UnixMillis;
-use crate::raft::identity::BootstrapAgreement;
-use crate::raft::{ClusterId, Member, Now, RaftId};
+use crate::core::raft::identity::BootstrapAgreement;
+use crate::core::raft::{ClusterId, Member, Now, RaftId};
+use crate::core::types::clock::UnixMillis;
 
 /// Message in which a node introduces itself during bootstrap.
 ///

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
-use crate::raft::RaftId;
+use crate::core::raft::RaftId;
 
 const PEER_TIMEOUT_MS: u64 = 1_000;
 /// Time between two ticks of the simulated nodes.

@@ -9,10 +9,10 @@ use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
 use super::ready::CompletedMembershipChange;
 use super::{Node, StateChange};
-use crate::codec::{Reader, Writer};
-use crate::kv::{Action, ApplyResult, Execution, LogEntry};
-use crate::raft::request::{AppliedCommand, RequestId, RequestOrigin, Success};
-use crate::raft::wire::{read_origin, write_origin};
+use crate::core::kv::{Action, ApplyResult, Execution, LogEntry};
+use crate::core::raft::request::{AppliedCommand, RequestId, RequestOrigin, Success};
+use crate::core::raft::wire::{read_origin, write_origin};
+use crate::core::types::codec::{Reader, Writer};
 
 impl Node {
     /// Applies committed entries in log order.

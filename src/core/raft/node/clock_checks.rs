@@ -4,10 +4,10 @@
 //! clocks of a majority are close to each other and it is far from their median, the *agreed time*.
 
 use super::Node;
-use crate::clock::UnixMillis;
-use crate::limits::crossed;
-use crate::raft::clock::{ClockLimits, WallClocks};
-use crate::raft::{Now, RaftId};
+use crate::core::raft::clock::{ClockLimits, WallClocks};
+use crate::core::raft::{Now, RaftId};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::limits::crossed;
 
 /// The time that another member has reported stays usable for this many election timeouts.
 const CLOCK_READING_MAX_AGE_TIMEOUTS: u64 = 4;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::storage::{Batch, SnapshotMeta};
+use crate::core::storage::{Batch, SnapshotMeta};
 
 /// Data that a Raft node asks its caller to write to disk: an optional snapshot, then log entries.
 #[derive(Clone, Debug)]

@@ -12,10 +12,10 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{RawNode, StateRole};
 
 use super::{Node, Role};
-use crate::clock::UnixMillis;
-use crate::raft::log::Log;
-use crate::raft::message::Body;
-use crate::raft::{Now, RaftId};
+use crate::core::raft::log::Log;
+use crate::core::raft::message::Body;
+use crate::core::raft::{Now, RaftId};
+use crate::core::types::clock::UnixMillis;
 
 /// Election timeouts without a leader after which a node no longer insists on its priority.
 ///

@@ -12,7 +12,7 @@ use raft::eraftpb::Entry;
 use raft::{Progress, Raft};
 
 use super::Node;
-use crate::raft::log::Log;
+use crate::core::raft::log::Log;
 
 impl Node {
     /// Feeds the state of the node to a hasher. The caller must have polled all output.

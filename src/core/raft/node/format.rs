@@ -13,10 +13,10 @@
 use bytes::Bytes;
 
 use super::Node;
-use crate::kv::{LogEntry, NEWEST_FORMAT, decode_command, encode_command};
-use crate::limits::RAFT_MEMBERS_MAX;
-use crate::raft::message::ForwardRejection;
-use crate::raft::{Now, RaftId};
+use crate::core::kv::{LogEntry, NEWEST_FORMAT, decode_command, encode_command};
+use crate::core::raft::message::ForwardRejection;
+use crate::core::raft::{Now, RaftId};
+use crate::core::types::limits::RAFT_MEMBERS_MAX;
 
 impl Node {
     /// Reports the newest format version that a node knows: this one, or one that has connected.

@@ -17,16 +17,16 @@ use raft::eraftpb::{Entry, EntryType};
 use super::Node;
 use super::apply::encode_origin;
 use super::writes::ProposedEntry;
-use crate::clock::UnixMillis;
-use crate::kv::{Action, Command, LogEntry, encode_command};
-use crate::limits::{
+use crate::core::kv::{Action, Command, LogEntry, encode_command};
+use crate::core::raft::log_time::LeaderClock;
+use crate::core::raft::message::ForwardRejection;
+use crate::core::raft::request::{Failure, FailureReason, RequestId, RequestOrigin, Success};
+use crate::core::raft::{Now, RaftId};
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::limits::{
     RAFT_INFLIGHT_MESSAGES_MAX, RAFT_MESSAGE_BYTES_MAX, RAFT_STAMP_PERIOD_MS,
     RAFT_UNCOMMITTED_BYTES_MAX, crossed, limit, reaches,
 };
-use crate::raft::log_time::LeaderClock;
-use crate::raft::message::ForwardRejection;
-use crate::raft::request::{Failure, FailureReason, RequestId, RequestOrigin, Success};
-use crate::raft::{Now, RaftId};
 
 /// State of a node while it is the leader.
 #[derive(Clone, Copy, Debug)]

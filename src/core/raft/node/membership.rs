@@ -15,12 +15,12 @@ use super::Node;
 use super::apply::encode_origin;
 use super::raft_rs::member_ids;
 use super::writes::ProposedEntry;
-use crate::codec::{Reader, Writer};
-use crate::limits::{RAFT_MEMBERS_MAX, RAFT_PROMOTION_LAG_MAX, exceeds};
-use crate::raft::message::ForwardRejection;
-use crate::raft::request::{MemberChange, RequestOrigin};
-use crate::raft::state::{MEMBER_BYTES_MIN, read_member, write_member};
-use crate::raft::{Member, Now, RaftId};
+use crate::core::raft::message::ForwardRejection;
+use crate::core::raft::request::{MemberChange, RequestOrigin};
+use crate::core::raft::state::{MEMBER_BYTES_MIN, read_member, write_member};
+use crate::core::raft::{Member, Now, RaftId};
+use crate::core::types::codec::{Reader, Writer};
+use crate::core::types::limits::{RAFT_MEMBERS_MAX, RAFT_PROMOTION_LAG_MAX, exceeds};
 
 /// Leader's view of another member: whether it responds and keeps up with the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -45,9 +45,9 @@ use super::request::{
 };
 use super::state::SnapshotState;
 use super::{ClusterId, Member, Now, RaftId};
-use crate::kv::{StateMachine, encode_command};
-use crate::limits::{RAFT_REQUESTS_MAX, reaches};
-use crate::storage::Recovered;
+use crate::core::kv::{StateMachine, encode_command};
+use crate::core::storage::Recovered;
+use crate::core::types::limits::{RAFT_REQUESTS_MAX, reaches};
 
 pub(super) use apply::decode_change;
 pub use disk_write::DiskWrite;

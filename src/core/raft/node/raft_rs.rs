@@ -7,12 +7,12 @@ use raft::eraftpb::ConfState;
 use raft::{Config, Progress, ReadOnlyOption, StateRole};
 
 use super::Node;
-use crate::limits::{
+use crate::core::raft::RaftId;
+use crate::core::raft::clock::Voters;
+use crate::core::raft::options::Options;
+use crate::core::types::limits::{
     RAFT_INFLIGHT_MESSAGES_MAX, RAFT_MESSAGE_BYTES_MAX, RAFT_UNCOMMITTED_BYTES_MAX, limit,
 };
-use crate::raft::RaftId;
-use crate::raft::clock::Voters;
-use crate::raft::options::Options;
 
 /// Converts the options of a node to the settings of raft-rs.
 pub(super) fn raft_config(id: RaftId, options: &Options, applied_index: u64) -> Config {

@@ -15,10 +15,10 @@ use raft::eraftpb::Message;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::Node;
-use crate::codec::Writer;
-use crate::limits::crossed;
-use crate::raft::Now;
-use crate::raft::request::{Failure, FailureReason, RequestId, Success};
+use crate::core::raft::Now;
+use crate::core::raft::request::{Failure, FailureReason, RequestId, Success};
+use crate::core::types::codec::Writer;
+use crate::core::types::limits::crossed;
 
 /// If the leader does not confirm a read within this many heartbeat intervals, the node asks again.
 const READ_INDEX_TIMEOUT_HEARTBEATS: u64 = 2;

@@ -20,12 +20,12 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use super::disk_write::DiskWrite;
 use super::snapshot_receiver::ReceivedSnapshot;
 use super::{Node, StateChange};
-use crate::limits::{RAFT_UNSYNCED_WRITES_MAX, reaches};
-use crate::raft::log::{to_hard_state, to_stored};
-use crate::raft::message::Body;
-use crate::raft::request::{RequestId, Success};
-use crate::raft::{Now, RaftId};
-use crate::storage::{Batch, HardState};
+use crate::core::raft::log::{to_hard_state, to_stored};
+use crate::core::raft::message::Body;
+use crate::core::raft::request::{RequestId, Success};
+use crate::core::raft::{Now, RaftId};
+use crate::core::storage::{Batch, HardState};
+use crate::core::types::limits::{RAFT_UNSYNCED_WRITES_MAX, reaches};
 
 /// Work that the node postpones until a disk write is durable, such as sending a vote.
 ///

@@ -12,9 +12,9 @@ use bytes::Bytes;
 use raft::eraftpb::{Message, Snapshot};
 
 use super::Node;
-use crate::raft::message::{Body, SnapshotId};
-use crate::raft::state::SnapshotState;
-use crate::raft::{Now, RaftId};
+use crate::core::raft::message::{Body, SnapshotId};
+use crate::core::raft::state::SnapshotState;
+use crate::core::raft::{Now, RaftId};
 
 /// Collects the chunks of a snapshot that the leader sends to this node.
 #[derive(Debug, Default)]

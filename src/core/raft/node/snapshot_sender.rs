@@ -13,11 +13,13 @@ use raft::eraftpb::{ConfState, Message};
 
 use super::Node;
 use super::raft_rs::member_ids;
-use crate::limits::{RAFT_CHUNK_BYTES, RAFT_CHUNKS_MAX, RAFT_SNAPSHOT_KEPT_BYTES, crossed, limit};
-use crate::raft::log::SendableSnapshot;
-use crate::raft::message::{Body, SnapshotId};
-use crate::raft::{Now, RaftId};
-use crate::storage::SnapshotMeta;
+use crate::core::raft::log::SendableSnapshot;
+use crate::core::raft::message::{Body, SnapshotId};
+use crate::core::raft::{Now, RaftId};
+use crate::core::storage::SnapshotMeta;
+use crate::core::types::limits::{
+    RAFT_CHUNK_BYTES, RAFT_CHUNKS_MAX, RAFT_SNAPSHOT_KEPT_BYTES, crossed, limit,
+};
 
 /// The leader aborts a snapshot transfer if the follower is silent for this many election timeouts.
 const TRANSFER_ABORT_TIMEOUTS: u64 = 5;

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use raft::eraftpb::ConfState;
 
 use super::Node;
-use crate::limits::{RAFT_LOG_BYTES_MAX, crossed, exceeds};
-use crate::raft::Now;
-use crate::raft::state::SnapshotState;
-use crate::storage::SnapshotMeta;
+use crate::core::raft::Now;
+use crate::core::raft::state::SnapshotState;
+use crate::core::storage::SnapshotMeta;
+use crate::core::types::limits::{RAFT_LOG_BYTES_MAX, crossed, exceeds};
 
 /// Members are split into this many groups, so that they do not all take snapshots at the same
 /// time. Each group takes its snapshots at a slightly different log size.

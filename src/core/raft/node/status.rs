@@ -6,7 +6,7 @@ use raft::StateRole;
 
 use super::Node;
 use super::raft_rs::to_raft_ids;
-use crate::raft::{ClusterId, Now, RaftId};
+use crate::core::raft::{ClusterId, Now, RaftId};
 
 /// Role of a member in its current term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

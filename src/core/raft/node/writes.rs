@@ -13,11 +13,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Node;
-use crate::error::Outcome;
-use crate::kv::decode_command;
-use crate::raft::Now;
-use crate::raft::message::{Body, ForwardRejection};
-use crate::raft::request::{Failure, FailureReason, MemberChange, RequestId, RequestOrigin};
+use crate::core::kv::decode_command;
+use crate::core::raft::Now;
+use crate::core::raft::message::{Body, ForwardRejection};
+use crate::core::raft::request::{Failure, FailureReason, MemberChange, RequestId, RequestOrigin};
+use crate::core::types::error::Outcome;
 
 /// Retry time that is always in the past. A request with this retry time is due immediately.
 const ALREADY_DUE_MS: u64 = 0;

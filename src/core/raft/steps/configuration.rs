@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::raft::RaftId;
+use crate::core::raft::RaftId;
 
 /// Voters and learners of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

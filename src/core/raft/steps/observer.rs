@@ -10,8 +10,8 @@ use raft::eraftpb::{ConfChangeType, ConfState, Entry, EntryType, Message, Messag
 use super::configuration::{Change, Configuration};
 use super::log::EntryId;
 use super::step::{Action, Saved, Step};
-use crate::raft::node::decode_change;
-use crate::raft::{
+use crate::core::raft::node::decode_change;
+use crate::core::raft::{
     Body, DiskWrite, Envelope, Node, RaftId, Request, RequestId, Response, Role, StateChange,
     Success,
 };

@@ -5,7 +5,7 @@ use std::fmt;
 
 use super::configuration::{Change, Configuration};
 use super::log::EntryId;
-use crate::raft::{RaftId, RequestId};
+use crate::core::raft::{RaftId, RequestId};
 
 /// Action of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

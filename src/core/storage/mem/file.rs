@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::UnsyncedChange;
-use crate::storage::disk::SECTOR_BYTES;
+use crate::core::storage::disk::SECTOR_BYTES;
 
 /// File on the simulated disk, with its current content and the content that survives a power failure.
 #[derive(Clone, Debug, Default, Hash)]

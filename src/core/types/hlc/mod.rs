@@ -25,9 +25,9 @@ use std::fmt;
 
 pub use peers::PeerClocks;
 
-use crate::clock::UnixMillis;
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::limits::CLOCK_RESERVE_MS;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::codec::{DecodeError, Reader, Writer};
+use crate::core::types::limits::CLOCK_RESERVE_MS;
 
 pub use crate::old_names::hlc::*;
 

@@ -8,8 +8,8 @@
 //! estimate counts for each node. If the node's clock is slow, no newer report may ever exceed that
 //! one. So a successor is chosen from the messages that arrive in the second half of its lifetime.
 
-use crate::clock::{Now, UnixMillis};
-use crate::limits::{CLOCK_REPORT_MS_MAX, exceeds, limit};
+use crate::core::types::clock::{Now, UnixMillis};
+use crate::core::types::limits::{CLOCK_REPORT_MS_MAX, exceeds, limit};
 
 /// Estimates of other nodes' wall clocks, to detect a wrong local clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -5,8 +5,8 @@
 
 use std::fmt;
 
-use crate::error::Error;
-use crate::value_types::TableKey;
+use crate::core::types::error::Error;
+use crate::core::types::value_types::TableKey;
 
 /// Maximum length of the location in an error message, in bytes. A single table key can be very long.
 const PATH_BYTES_MAX: usize = 80;

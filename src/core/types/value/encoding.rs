@@ -27,10 +27,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Shape;
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::error::{Error, Result};
-use crate::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
-use crate::value_types::{Table, TableKey, Value, canonical_bits};
+use crate::core::types::codec::{DecodeError, Reader, Writer};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
+use crate::core::types::value_types::{Table, TableKey, Value, canonical_bits};
 
 const TAG_FALSE: u8 = 1;
 const TAG_TRUE: u8 = 2;

@@ -16,7 +16,7 @@ pub(crate) mod shape;
 #[cfg(feature = "serde")]
 mod typed;
 
-pub use crate::value_types::{Table, TableKey, Value};
+pub use crate::core::types::value_types::{Table, TableKey, Value};
 #[cfg(any(feature = "lua-api", feature = "serde"))]
 pub(crate) use conversion_error::ConversionError;
 pub use encoding::Encoded;

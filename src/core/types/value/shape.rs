@@ -10,8 +10,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::error::{Error, Result};
-use crate::value_types::{Table, TableKey, Value};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::value_types::{Table, TableKey, Value};
 
 /// Differences between a document and the one that its value implies.
 ///

@@ -11,14 +11,16 @@ use tokio::time::timeout;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{RunningRequest, rate_limited};
-use crate::codec::Writer;
-use crate::error::ErrorKind;
-use crate::gossip::ReplicaKind;
-use crate::kv::FIRST_FORMAT;
-use crate::limits::{BACKUP_CHUNK_BYTES, CLIENT_BACKUPS_MAX, crossed, exceeds, limit, reaches};
-use crate::node::backup::encode_replica_entry;
-use crate::protocol::{ClientResponse, time_left};
-use crate::raft::{Failure, FailureReason};
+use crate::core::gossip::ReplicaKind;
+use crate::core::kv::FIRST_FORMAT;
+use crate::core::raft::{Failure, FailureReason};
+use crate::core::types::codec::Writer;
+use crate::core::types::error::ErrorKind;
+use crate::core::types::limits::{
+    BACKUP_CHUNK_BYTES, CLIENT_BACKUPS_MAX, crossed, exceeds, limit, reaches,
+};
+use crate::network::node::backup::encode_replica_entry;
+use crate::network::protocol::{ClientResponse, time_left};
 
 type LastResponse = Result<ClientResponse, Failure>;
 

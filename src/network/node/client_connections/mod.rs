@@ -36,18 +36,18 @@ use super::handle::{NodeHandle, PublishedState};
 use super::metrics::ConnectionKind;
 use super::owned_task::OwnedTask;
 use super::replica_requests;
-use crate::error::{Error, ErrorKind};
-use crate::kv::{Command, FIRST_FORMAT, KeyRef, QualifiedKey, Record, StateMachine};
-use crate::limits::{
+use crate::adapters::transport::{FrameReceiver, FrameSender};
+use crate::core::kv::{Command, FIRST_FORMAT, KeyRef, QualifiedKey, Record, StateMachine};
+use crate::core::raft::{Failure, FailureReason, Request, Success};
+use crate::core::types::error::{Error, ErrorKind};
+use crate::core::types::limits::{
     CLIENT_REQUEST_BYTES_MAX, CLIENT_REQUESTS_MAX, CLIENT_TIMEOUT_MS_MAX, CLIENT_WATCHES_MAX,
     crossed, limit,
 };
-use crate::protocol::{
+use crate::network::protocol::{
     ClientFrame, ClientRequest, ClientResponse, GOODBYE_ID, Read, ReadPosition, rejection_for,
     time_left,
 };
-use crate::raft::{Failure, FailureReason, Request, Success};
-use crate::transport::{FrameReceiver, FrameSender};
 use quick::{QuickRequests, is_quick};
 use responses::{CloseConnection, ResponseQueue, reserve_bytes, send_responses};
 use watching::watch;

@@ -11,11 +11,13 @@ use tokio::sync::mpsc;
 
 use super::responses::ResponseQueue;
 use super::{RequestPermits, at_version, execute_read, execute_read_with_log_position};
-use crate::node::driver_inbox::{Input, PendingRequest, ResponseSender, TaggedResult, Ticket};
-use crate::node::handle::{NodeHandle, to_applied_write};
-use crate::node::metrics::RequestTimer;
-use crate::protocol::{ClientRequest, ClientResponse, Read, rejection_for};
-use crate::raft::{Failure, Request, Success};
+use crate::core::raft::{Failure, Request, Success};
+use crate::network::node::driver_inbox::{
+    Input, PendingRequest, ResponseSender, TaggedResult, Ticket,
+};
+use crate::network::node::handle::{NodeHandle, to_applied_write};
+use crate::network::node::metrics::RequestTimer;
+use crate::network::protocol::{ClientRequest, ClientResponse, Read, rejection_for};
 
 /// Requests of one connection that wait for the Raft node.
 pub(super) struct QuickRequests<'a> {

@@ -10,11 +10,11 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::timeout;
 
-use crate::limits::{CLIENT_ANSWER_BYTES_MAX, crossed, limit, reaches};
-use crate::node::handle::NodeHandle;
-use crate::node::metrics::{ConnectionKind, Metrics};
-use crate::protocol::{ClientResponse, LAG_ID, NodeFrame};
-use crate::transport::FrameSender;
+use crate::adapters::transport::FrameSender;
+use crate::core::types::limits::{CLIENT_ANSWER_BYTES_MAX, crossed, limit, reaches};
+use crate::network::node::handle::NodeHandle;
+use crate::network::node::metrics::{ConnectionKind, Metrics};
+use crate::network::protocol::{ClientResponse, LAG_ID, NodeFrame};
 
 /// Maximum number of responses that the node sends to a client in one batch.
 const RESPONSES_PER_BATCH_MAX: usize = 256;

@@ -15,15 +15,15 @@ use tokio::sync::watch::Receiver;
 use tokio::time::{Instant, timeout};
 
 use super::RunningRequest;
-use crate::entry::Version;
-use crate::error::{Error, Result};
-use crate::keyspace::Keyspace;
-use crate::kv::{KeyEvent, RevisionChange, StateMachine};
-use crate::limits::{limit, reaches};
-use crate::node::handle::PublishedState;
-use crate::protocol::ClientResponse;
-use crate::protocol::time_left;
-use crate::raft::{Failure, FailureReason};
+use crate::core::kv::{KeyEvent, RevisionChange, StateMachine};
+use crate::core::raft::{Failure, FailureReason};
+use crate::core::types::entry::Version;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::limits::{limit, reaches};
+use crate::network::node::handle::PublishedState;
+use crate::network::protocol::ClientResponse;
+use crate::network::protocol::time_left;
 
 /// Maximum number of changes that a watch (a client's subscription to key changes) reads at once.
 const BATCH_MAX: usize = 256;

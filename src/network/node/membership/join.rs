@@ -7,8 +7,8 @@
 
 use std::fmt;
 
-use crate::node::metadata::NodeMetadata;
-use crate::raft::{Member, Now};
+use crate::core::raft::{Member, Now};
+use crate::network::node::metadata::NodeMetadata;
 
 /// Time in milliseconds for which nodes remember a join request, or that a request was rejected.
 ///

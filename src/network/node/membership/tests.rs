@@ -11,16 +11,16 @@ use proptest::prelude::*;
 
 use super::rules::was_removed;
 use super::{JoinRejection, JoinRequest, JoinResponse, MembershipController};
-use crate::clock::{ManualClock, UnixMillis};
-use crate::limits::RAFT_MEMBERS_MAX;
-use crate::node::metadata::NodeMetadata;
-use crate::node::options::NodeOptions;
-use crate::raft::MemberChange::{AddLearner, Demote, Remove};
-use crate::raft::{
+use crate::core::raft::MemberChange::{AddLearner, Demote, Remove};
+use crate::core::raft::{
     ClusterId, DiskWrite, Identity, MemberChange, Node, Now, Options, RaftId, Request, RequestId,
     Role, first_snapshot,
 };
-use crate::storage::Recovered;
+use crate::core::storage::Recovered;
+use crate::core::types::clock::{ManualClock, UnixMillis};
+use crate::core::types::limits::RAFT_MEMBERS_MAX;
+use crate::network::node::metadata::NodeMetadata;
+use crate::network::node::options::NodeOptions;
 use cases::{Case, all_cases};
 use cluster::{Cluster, FAILURE_TIMEOUT_MS, member, namesake};
 use times::{MonitorCase, monitor_cases};

@@ -1,7 +1,7 @@
 //! Labels of the metrics.
 
-use crate::kv::CommandResult;
-use crate::raft::{Failure, FailureReason, Request, Success};
+use crate::core::kv::CommandResult;
+use crate::core::raft::{Failure, FailureReason, Request, Success};
 
 /// Kind of a request to the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

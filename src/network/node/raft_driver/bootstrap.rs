@@ -13,12 +13,12 @@ use tokio::time::{MissedTickBehavior, interval};
 use tracing::{error, info};
 
 use super::Driver;
-use crate::node::async_storage::run_blocking;
-use crate::node::driver_inbox::{DetailedStatus, Input, PendingRequest};
-use crate::node::events::NODE;
-use crate::node::frames::Frame;
-use crate::raft::{Bootstrap, BootstrapStatus, BootstrapWrite, Failure, FailureReason};
-use crate::storage::{Recovered, SharedDisk, Storage};
+use crate::core::raft::{Bootstrap, BootstrapStatus, BootstrapWrite, Failure, FailureReason};
+use crate::core::storage::{Recovered, SharedDisk, Storage};
+use crate::network::node::async_storage::run_blocking;
+use crate::network::node::driver_inbox::{DetailedStatus, Input, PendingRequest};
+use crate::network::node::events::NODE;
+use crate::network::node::frames::Frame;
 
 /// Time between two messages in which this node introduces itself to the others, in milliseconds.
 const HELLO_INTERVAL_MS: u64 = 100;

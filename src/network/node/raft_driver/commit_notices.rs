@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use crate::raft::{Body, Envelope, RaftId};
+use crate::core::raft::{Body, Envelope, RaftId};
 
 /// Longest wait of a commit notice. A watch on a follower sees a change that much later.
 const NOTICE_DELAY: Duration = Duration::from_millis(2);

@@ -16,13 +16,13 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::node::async_storage::AsyncStorage;
-use crate::node::health::DiskTimer;
-use crate::node::metrics::Metrics;
-use crate::node::options::NodeObserver;
-use crate::raft::disk::DiskWork;
-use crate::raft::{DiskWrite, SavedSnapshot};
-use crate::storage::{Disk, SharedDisk, Storage, StorageError};
+use crate::core::raft::disk::DiskWork;
+use crate::core::raft::{DiskWrite, SavedSnapshot};
+use crate::core::storage::{Disk, SharedDisk, Storage, StorageError};
+use crate::network::node::async_storage::AsyncStorage;
+use crate::network::node::health::DiskTimer;
+use crate::network::node::metrics::Metrics;
+use crate::network::node::options::NodeObserver;
 
 /// Notification that the disk-writing task sends to the task that runs Raft.
 #[derive(Debug)]

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::RunningMember;
-use crate::node::events::RAFT;
-use crate::raft::{RaftId, Role};
+use crate::core::raft::{RaftId, Role};
+use crate::network::node::events::RAFT;
 
 pub(super) struct Handover {
     deadline: Instant,

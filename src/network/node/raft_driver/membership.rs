@@ -3,10 +3,10 @@
 use tracing::{debug, info, warn};
 
 use super::RunningMember;
-use crate::node::events::NODE;
-use crate::node::frames::Frame;
-use crate::node::membership::{JoinRejection, JoinRequest, JoinResponse, ProposedChange};
-use crate::raft::{Body, Envelope, Hello, Member, Now, Request};
+use crate::core::raft::{Body, Envelope, Hello, Member, Now, Request};
+use crate::network::node::events::NODE;
+use crate::network::node::frames::Frame;
+use crate::network::node::membership::{JoinRejection, JoinRequest, JoinResponse, ProposedChange};
 
 impl RunningMember {
     /// Runs the periodic membership work. A leader proposes the next membership change, and a node

@@ -11,16 +11,16 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::error;
 
 use super::RunningMember;
-use crate::limits::RAFT_MEMBERS_MAX;
-use crate::node::driver_inbox::{Input, PendingRequest};
-use crate::node::events::NODE;
-use crate::node::owned_task::OwnedTask;
-use crate::protocol::{
+use crate::adapters::transport::{Greeting, Role, Secret, connect};
+use crate::core::raft::sole_member::{LOOK_MS, OtherCluster, Service, SoleMember};
+use crate::core::raft::{ClusterId, Member};
+use crate::core::types::limits::RAFT_MEMBERS_MAX;
+use crate::network::node::driver_inbox::{Input, PendingRequest};
+use crate::network::node::events::NODE;
+use crate::network::node::owned_task::OwnedTask;
+use crate::network::protocol::{
     ClientFrame, ClientRequest, ClientResponse, MET_ANOTHER_CLUSTER, NodeFrame, Phase,
 };
-use crate::raft::sole_member::{LOOK_MS, OtherCluster, Service, SoleMember};
-use crate::raft::{ClusterId, Member};
-use crate::transport::{Greeting, Role, Secret, connect};
 
 /// Time limit of a question, and the pause before the next one to the same address.
 const QUESTION_TIME: Duration = Duration::from_millis(LOOK_MS);

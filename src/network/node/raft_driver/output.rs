@@ -6,14 +6,14 @@ use std::sync::Arc;
 use tracing::info;
 
 use super::RunningMember;
-use crate::crdt::{MemberId, MemberList};
-use crate::node::events::{NODE, SNAPSHOT};
-use crate::node::format::FormatPhase;
-use crate::node::frames::Frame;
-use crate::node::handle::PublishedState;
-use crate::node::replica_driver::ClusterMembers;
-use crate::raft::disk::DiskWork;
-use crate::raft::{Envelope, RaftId, StateChange, Success};
+use crate::core::crdt::{MemberId, MemberList};
+use crate::core::raft::disk::DiskWork;
+use crate::core::raft::{Envelope, RaftId, StateChange, Success};
+use crate::network::node::events::{NODE, SNAPSHOT};
+use crate::network::node::format::FormatPhase;
+use crate::network::node::frames::Frame;
+use crate::network::node::handle::PublishedState;
+use crate::network::node::replica_driver::ClusterMembers;
 
 impl RunningMember {
     /// Does the work that the Raft node has queued: disk writes, messages, snapshots and responses.

@@ -1,10 +1,10 @@
 //! Status and metrics of a running member.
 
 use super::RunningMember;
-use crate::node::driver_inbox::DetailedStatus;
-use crate::protocol::{MET_ANOTHER_CLUSTER, MemberStatus, NodeStatus, Phase};
-use crate::raft::Now;
-use crate::raft::sole_member::Service;
+use crate::core::raft::Now;
+use crate::core::raft::sole_member::Service;
+use crate::network::node::driver_inbox::DetailedStatus;
+use crate::network::protocol::{MET_ANOTHER_CLUSTER, MemberStatus, NodeStatus, Phase};
 
 impl RunningMember {
     pub(super) fn detailed_status(&self, now: Now) -> DetailedStatus {

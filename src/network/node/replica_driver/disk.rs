@@ -13,13 +13,13 @@ use std::collections::VecDeque;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use crate::gossip::folder::{
+use crate::core::gossip::folder::{
     DiskCommand, DiskEvent, LogWrite, Persister, ReplicaMetadata, SavedSnapshot,
 };
-use crate::node::async_storage::{AsyncStorage, run_blocking};
-use crate::node::health::DiskTimer;
-use crate::node::options::NodeOptions;
-use crate::storage::{SharedDisk, Storage, StorageOptions};
+use crate::core::storage::{SharedDisk, Storage, StorageOptions};
+use crate::network::node::async_storage::{AsyncStorage, run_blocking};
+use crate::network::node::health::DiskTimer;
+use crate::network::node::options::NodeOptions;
 
 /// Disk of the CRDT replicas: a persister decides what to save, and a background task writes it.
 ///

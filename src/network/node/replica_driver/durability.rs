@@ -19,14 +19,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::crdt::MemberId;
-use crate::error::Error;
-use crate::gossip::ReplicaKind;
-use crate::keyspace::Keyspace;
-use crate::node::namespace_settings::{
+use crate::core::crdt::MemberId;
+use crate::core::gossip::ReplicaKind;
+use crate::core::types::error::Error;
+use crate::core::types::keyspace::Keyspace;
+use crate::network::node::namespace_settings::{
     NameHash, PackedSetting, hash_name, pack, published_settings, unpack, unpublished_namespaces,
 };
-use crate::protocol::DurabilityConflict;
+use crate::network::protocol::DurabilityConflict;
 
 #[cfg(test)]
 mod tests;

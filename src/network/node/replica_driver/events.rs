@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use tracing::{error, info, warn};
 
 use super::REPLICA_KINDS;
-use crate::clock::Now;
-use crate::crdt::{Incarnation, MemberId, Status};
-use crate::gossip::{KnownPeer, Node, ReplicaKind};
-use crate::node::events::{CLOCK, CRDT, DISK, GOSSIP};
-use crate::protocol::DurabilityConflict;
+use crate::core::crdt::{Incarnation, MemberId, Status};
+use crate::core::gossip::{KnownPeer, Node, ReplicaKind};
+use crate::core::types::clock::Now;
+use crate::network::node::events::{CLOCK, CRDT, DISK, GOSSIP};
+use crate::network::protocol::DurabilityConflict;
 
 /// Minimum time between two warnings about rejected writes, in milliseconds.
 const CLOCK_WARNING_INTERVAL_MS: u64 = 10_000;

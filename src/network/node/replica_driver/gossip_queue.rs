@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use crate::limits::{CRDT_INBOX_BYTES_MAX, exceeds};
+use crate::core::types::limits::{CRDT_INBOX_BYTES_MAX, exceeds};
 
 /// Memory that a queued message needs in addition to its data, in bytes.
 const OVERHEAD_BYTES: usize = 256;

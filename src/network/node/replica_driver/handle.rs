@@ -11,20 +11,20 @@ use tokio::time::{Instant, timeout};
 use super::durability::DurabilityDecisions;
 use super::gossip_queue::GossipSender;
 use super::writes::{Write, WriteAction};
-use crate::clock::{Clock, UnixMillis};
-use crate::crdt::{Replica, ReplicaRejection, WriteResult};
-use crate::entry::Ttl;
-use crate::error::{Error, Outcome, Result};
-use crate::gossip::ReplicaKind;
-use crate::hlc::ClockRejection;
-use crate::kv::QualifiedKey;
-use crate::limits::CRDT_CLOCK_BOUND_MS_DEFAULT;
-use crate::node::format::FormatPhase;
-use crate::node::health::Health;
-use crate::protocol::{CrdtStatus, time_left};
-use crate::raft::sole_member::Service;
-use crate::raft::{Failure, FailureReason};
-use crate::value::Encoded;
+use crate::core::crdt::{Replica, ReplicaRejection, WriteResult};
+use crate::core::gossip::ReplicaKind;
+use crate::core::kv::QualifiedKey;
+use crate::core::raft::sole_member::Service;
+use crate::core::raft::{Failure, FailureReason};
+use crate::core::types::clock::{Clock, UnixMillis};
+use crate::core::types::entry::Ttl;
+use crate::core::types::error::{Error, Outcome, Result};
+use crate::core::types::hlc::ClockRejection;
+use crate::core::types::limits::CRDT_CLOCK_BOUND_MS_DEFAULT;
+use crate::core::types::value::Encoded;
+use crate::network::node::format::FormatPhase;
+use crate::network::node::health::Health;
+use crate::network::protocol::{CrdtStatus, time_left};
 
 /// Handle through which a program uses the CRDT replicas of a running node. Clones refer to the
 /// same node.

@@ -66,17 +66,17 @@ use super::links::Links;
 use super::metadata::GossipView;
 use super::options::NodeOptions;
 use super::storage_error;
-use crate::crdt::{MemberId, MemberList};
-use crate::error::{Error, Result};
-use crate::gossip::ReplicaKind;
-use crate::gossip::folder::{FIRST_LIST_EPOCH, FolderContents, Persister, Settings};
-use crate::raft::sole_member::Service;
-use crate::raft::{ClusterId, FIRST_INDEX, Identity};
-use crate::storage::{Disk, SharedDisk, Storage, StorageOptions};
+use crate::core::crdt::{MemberId, MemberList};
+use crate::core::gossip::ReplicaKind;
+use crate::core::gossip::folder::{FIRST_LIST_EPOCH, FolderContents, Persister, Settings};
+use crate::core::raft::sole_member::Service;
+use crate::core::raft::{ClusterId, FIRST_INDEX, Identity};
+use crate::core::storage::{Disk, SharedDisk, Storage, StorageOptions};
+use crate::core::types::error::{Error, Result};
 
 // The epoch of a member list is the index of its Raft log entry.
 const _: () = assert!(FIRST_LIST_EPOCH == FIRST_INDEX);
-use crate::limits::{CRDT_INBOX_MAX, limit};
+use crate::core::types::limits::{CRDT_INBOX_MAX, limit};
 
 const REPLICA_KINDS: [ReplicaKind; 2] = [ReplicaKind::Volatile, ReplicaKind::Durable];
 

@@ -5,16 +5,16 @@
 
 use super::handle::rejection_error;
 use super::open_folder;
-use crate::clock::{Now, UnixMillis};
-use crate::crdt::{Incarnation, MemberId, MemberList, Options, Replica, StartOptions};
-use crate::entry::Ttl;
-use crate::error::Result;
-use crate::gossip::folder::FolderContents;
-use crate::limits::TTL_MS_MAX;
-use crate::node::backup::ReplicaEntry;
-use crate::node::storage_error;
-use crate::raft::Identity;
-use crate::storage::{Batch, Disk, SnapshotMeta, StorageOptions};
+use crate::core::crdt::{Incarnation, MemberId, MemberList, Options, Replica, StartOptions};
+use crate::core::gossip::folder::FolderContents;
+use crate::core::raft::Identity;
+use crate::core::storage::{Batch, Disk, SnapshotMeta, StorageOptions};
+use crate::core::types::clock::{Now, UnixMillis};
+use crate::core::types::entry::Ttl;
+use crate::core::types::error::Result;
+use crate::core::types::limits::TTL_MS_MAX;
+use crate::network::node::backup::ReplicaEntry;
+use crate::network::node::storage_error;
 
 /// Saves a replica that has exactly the given entries, except those that have expired by `wall`.
 pub(crate) fn rebuild_replica(

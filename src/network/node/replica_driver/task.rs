@@ -25,11 +25,11 @@ use super::events::EventLogger;
 use super::handle::Request;
 use super::writes::PendingWrites;
 use super::{Context, TaskChannels};
-use crate::clock::Now;
-use crate::gossip::folder::{DiskEvent, Progress};
-use crate::gossip::{Node, Peer};
-use crate::limits::{CRDT_INBOX_MAX, crossed, limit};
-use crate::node::driver_inbox;
+use crate::core::gossip::folder::{DiskEvent, Progress};
+use crate::core::gossip::{Node, Peer};
+use crate::core::types::clock::Now;
+use crate::core::types::limits::{CRDT_INBOX_MAX, crossed, limit};
+use crate::network::node::driver_inbox;
 
 /// Maximum number of client requests that the CRDT replicas handle in one batch.
 const REQUESTS_PER_BATCH_MAX: usize = 1_024;

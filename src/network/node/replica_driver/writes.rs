@@ -10,14 +10,14 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use crate::clock::Now;
-use crate::crdt::{ReplicaRejection, WriteResult};
-use crate::entry::Ttl;
-use crate::gossip::{self, ReplicaKind};
-use crate::hlc::ClockRejection;
-use crate::kv::QualifiedKey;
-use crate::node::options::NodeObserver;
-use crate::value::Encoded;
+use crate::core::crdt::{ReplicaRejection, WriteResult};
+use crate::core::gossip::{self, ReplicaKind};
+use crate::core::kv::QualifiedKey;
+use crate::core::types::clock::Now;
+use crate::core::types::entry::Ttl;
+use crate::core::types::hlc::ClockRejection;
+use crate::core::types::value::Encoded;
+use crate::network::node::options::NodeObserver;
 
 /// A client's request to put or delete a key in a CRDT replica, with the channel for the result.
 pub(super) struct Write {

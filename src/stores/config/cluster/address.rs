@@ -5,7 +5,7 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 
-use crate::error::{Error, Result};
+use crate::core::types::error::{Error, Result};
 
 /// Address of a node: a host name or an IP address, and a port.
 ///

@@ -10,11 +10,11 @@
 use std::path::{Path, PathBuf};
 
 use super::check_name;
-use crate::config::environment::Environment;
 #[cfg(feature = "node")]
-use crate::error::Error;
+use crate::adapters::private_files::file_options;
 #[cfg(feature = "node")]
-use crate::private_files::file_options;
+use crate::core::types::error::Error;
+use crate::stores::config::environment::Environment;
 
 /// Parent of the default data folders, relative to the home folder.
 const DATA_ROOT: &str = ".plimsoll/store";

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use super::options::{CrdtOptions, RaftOptions, RaftRole};
-use crate::config::duration::duration_text;
-use crate::config::fields::{FieldValue, Fields};
-use crate::config::nodes::YamlMapping;
-use crate::error::{Error, Result};
-use crate::limits::{RAFT_FOUNDERS_MAX, RAFT_MEMBERS_MAX};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::{RAFT_FOUNDERS_MAX, RAFT_MEMBERS_MAX};
+use crate::stores::config::duration::duration_text;
+use crate::stores::config::fields::{FieldValue, Fields};
+use crate::stores::config::nodes::YamlMapping;
 
 /// Reads the `cluster.raft` section. Leaves `data_dir` empty if it is not configured.
 pub(super) fn read_raft(fields: &mut Fields<'_>) -> RaftOptions {

@@ -4,9 +4,9 @@ use std::net::{Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use super::network::read_listener;
-use crate::config::fields::{Example, Fields};
-use crate::error::{Error, Result};
-use crate::policy::Actor;
+use crate::core::policy::Actor;
+use crate::core::types::error::{Error, Result};
+use crate::stores::config::fields::{Example, Fields};
 
 const DEFAULT_PORT: u16 = 7949;
 

@@ -19,8 +19,8 @@ mod options;
 use super::environment::Environment;
 use super::fields::{FieldValue, Fields};
 use super::nodes::YamlMapping;
-use crate::error::{Error, Result};
-use crate::limits::NODE_NAME_BYTES_MAX;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::NODE_NAME_BYTES_MAX;
 use network::Listener;
 use options::{CLIENT_PORT, HTTP_PORT};
 

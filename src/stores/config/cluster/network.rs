@@ -4,10 +4,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::address::HostAddress;
 use super::options::{ListenOptions, MEMBERSHIP_PORT, MembershipOptions};
-use crate::config::fields::{FieldValue, Fields};
-use crate::config::nodes::YamlMapping;
-use crate::error::{Error, Result};
-use crate::limits::RAFT_MEMBERS_MAX;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::RAFT_MEMBERS_MAX;
+use crate::stores::config::fields::{FieldValue, Fields};
+use crate::stores::config::nodes::YamlMapping;
 
 /// Reads the address in the section `client`, `http` or `grpc`.
 pub(super) fn read_listener(fields: &mut Fields<'_>, default_port: u16) -> ListenOptions {

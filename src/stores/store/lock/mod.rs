@@ -14,13 +14,13 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::{Backend, StoreHandle};
-use crate::boot_clock::Stopwatch;
-use crate::entry::{Key, Ttl};
-use crate::error::{Error, ErrorKind, Outcome, Result};
-use crate::limits::{
+use crate::adapters::boot_clock::Stopwatch;
+use crate::core::lock::{End, Holder, Obstacle, Phase, entry_ttl_ms};
+use crate::core::types::entry::{Key, Ttl};
+use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
+use crate::core::types::limits::{
     LOCK_RELEASE_MS_MAX, LOCK_TTL_MS_DEFAULT, LOCK_TTL_MS_MIN, RAFT_LAG_TOLERANCE_MS,
 };
-use crate::lock::{End, Holder, Obstacle, Phase, entry_ttl_ms};
 
 /// Longest time after a sleep of the computer until a lock notices it. Timers don't count sleep.
 const CLOCK_POLL_MS: u64 = 500;

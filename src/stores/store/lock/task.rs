@@ -6,12 +6,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::Shared;
-use crate::clock::Clock as _;
-use crate::entry::{Entry, PutOptions, Ttl};
-use crate::error::{Error, ErrorKind, Outcome, Result};
-use crate::lock::{Answer, End, Hint, Phase, Request};
-use crate::store::{Backend, RawWallClock, ResolvedWrite, StoreHandle, WatchQuery};
-use crate::value::Value;
+use crate::core::lock::{Answer, End, Hint, Phase, Request};
+use crate::core::types::clock::Clock as _;
+use crate::core::types::entry::{Entry, PutOptions, Ttl};
+use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
+use crate::core::types::value::Value;
+use crate::stores::store::{Backend, RawWallClock, ResolvedWrite, StoreHandle, WatchQuery};
 
 /// Time between the end of a watch and the start of the next one.
 const WATCH_PAUSE: Duration = Duration::from_millis(250);

@@ -12,16 +12,16 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::backup_file::BackupFile;
 use super::{TIMEOUT, client_of};
-use crate::cli::Exit;
-use crate::cli::args::BackupArgs;
-use crate::cli::output::{progress, say, warning};
-use crate::cli::signals::StopSignal;
-use crate::cli::stdout::write_all;
-use crate::client::{Backup, Client};
-use crate::error::{Error, Result};
-use crate::gossip::ReplicaKind;
-use crate::node::{BACKUP_HEAD, BACKUP_HEAD_WITH_REPLICA};
-use crate::protocol::NodeStatus;
+use crate::core::gossip::ReplicaKind;
+use crate::core::types::error::{Error, Result};
+use crate::network::client::{Backup, Client};
+use crate::network::node::{BACKUP_HEAD, BACKUP_HEAD_WITH_REPLICA};
+use crate::network::protocol::NodeStatus;
+use crate::tools::cli::Exit;
+use crate::tools::cli::args::BackupArgs;
+use crate::tools::cli::output::{progress, say, warning};
+use crate::tools::cli::signals::StopSignal;
+use crate::tools::cli::stdout::write_all;
 
 /// Runs `plimsoll backup`.
 pub async fn backup(args: BackupArgs) -> Result<Exit> {

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempPath;
 
-use crate::error::{Error, Result};
-use crate::quote::shell_path;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::quote::shell_path;
 
 /// Open target of a backup. Dropping it removes an unfinished file.
 pub(super) struct BackupFile {

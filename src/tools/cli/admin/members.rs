@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use super::{TIMEOUT, client_of};
-use crate::cli::Exit;
-use crate::cli::args::{MemberArgs, MemberCommand};
-use crate::cli::output::{say, table};
-use crate::client::Client;
-use crate::error::{Error, Result};
-use crate::protocol::{MemberStatus, Phase};
-use crate::raft::{Member, MemberChange, RaftId};
+use crate::core::raft::{Member, MemberChange, RaftId};
+use crate::core::types::error::{Error, Result};
+use crate::network::client::Client;
+use crate::network::protocol::{MemberStatus, Phase};
+use crate::tools::cli::Exit;
+use crate::tools::cli::args::{MemberArgs, MemberCommand};
+use crate::tools::cli::output::{say, table};
 
 /// Runs `plimsoll member`.
 pub async fn member(args: MemberArgs) -> Result<Exit> {

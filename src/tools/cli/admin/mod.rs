@@ -18,9 +18,9 @@ pub use status::status;
 
 use super::args::ClusterArgs;
 use super::secret_file;
-use crate::client::{Client, ClientOptions};
-use crate::error::{Error, Result};
-use crate::transport::Secret;
+use crate::adapters::transport::Secret;
+use crate::core::types::error::{Error, Result};
+use crate::network::client::{Client, ClientOptions};
 
 /// Returns a client for the nodes at these addresses, with the secret from the arguments.
 fn client_of(args: &ClusterArgs, addresses: Vec<String>) -> Result<Client> {

@@ -12,27 +12,27 @@ use futures_util::{TryStreamExt as _, stream};
 
 use super::TIMEOUT;
 use super::restore::{open_disk, raft_folder, replica_folder};
-use crate::cli::Exit;
-use crate::cli::args::RepairClockArgs;
-use crate::cli::output::say;
-use crate::client::{Client, ClientOptions};
-use crate::clock::{Clock as _, UnixMillis};
-use crate::config::{ClusterOptions, Config, LoadOptions};
-use crate::crdt::{self, Entry, Replica};
-use crate::entry::{Key, Ttl};
-use crate::error::{Error, Result};
-use crate::gossip::ReplicaKind::Durable;
-use crate::keyspace::Keyspace;
-use crate::kv::QualifiedKey;
-use crate::node::{
+use crate::adapters::storage_fs::is_unused;
+use crate::adapters::transport::Secret;
+use crate::core::crdt::{self, Entry, Replica};
+use crate::core::gossip::ReplicaKind::Durable;
+use crate::core::kv::QualifiedKey;
+use crate::core::storage::SharedDisk as _;
+use crate::core::types::clock::{Clock as _, UnixMillis};
+use crate::core::types::entry::{Key, Ttl};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::value::Value;
+use crate::network::client::{Client, ClientOptions};
+use crate::network::node::{
     NewCluster, RandomNumbers, SavedMachine, read_machine, read_replica, rebuild_replica,
 };
-use crate::protocol::Phase;
-use crate::storage::SharedDisk as _;
-use crate::storage_fs::is_unused;
-use crate::store::RawWallClock;
-use crate::transport::Secret;
-use crate::value::Value;
+use crate::network::protocol::Phase;
+use crate::stores::config::{ClusterOptions, Config, LoadOptions};
+use crate::stores::store::RawWallClock;
+use crate::tools::cli::Exit;
+use crate::tools::cli::args::RepairClockArgs;
+use crate::tools::cli::output::say;
 
 const CONCURRENT_WRITES: usize = 64;
 

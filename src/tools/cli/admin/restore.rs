@@ -6,18 +6,20 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use crate::cli::Exit;
-use crate::cli::args::{RecoverArgs, RestoreArgs};
-use crate::cli::input::read_file;
-use crate::cli::output::{progress, say};
-use crate::clock::Clock as _;
-use crate::config::{Config, LoadOptions};
-use crate::error::{Error, Result};
-use crate::node::{NewCluster, RandomNumbers, read_whole_backup, rebuild_replica, storage_error};
-use crate::raft::Member;
-use crate::storage::StorageError;
-use crate::storage_fs::{FsDisk, is_unused};
-use crate::store::RawWallClock;
+use crate::adapters::storage_fs::{FsDisk, is_unused};
+use crate::core::raft::Member;
+use crate::core::storage::StorageError;
+use crate::core::types::clock::Clock as _;
+use crate::core::types::error::{Error, Result};
+use crate::network::node::{
+    NewCluster, RandomNumbers, read_whole_backup, rebuild_replica, storage_error,
+};
+use crate::stores::config::{Config, LoadOptions};
+use crate::stores::store::RawWallClock;
+use crate::tools::cli::Exit;
+use crate::tools::cli::args::{RecoverArgs, RestoreArgs};
+use crate::tools::cli::input::read_file;
+use crate::tools::cli::output::{progress, say};
 
 /// Runs `plimsoll restore`: creates the data directory of a node from a backup.
 pub fn restore(args: &RestoreArgs) -> Result<Exit> {

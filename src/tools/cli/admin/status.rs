@@ -4,16 +4,18 @@ use std::collections::BTreeMap;
 
 use super::status_json::{role_of, status_json};
 use super::{TIMEOUT, client_of};
-use crate::cli::Exit;
-use crate::cli::args::{ClusterArgs, StatusArgs};
-use crate::cli::output::{say, table};
-use crate::clock::{Clock as _, UnixMillis};
-use crate::crdt::{MemberId, Status as ReplicaStatus};
-use crate::error::{Error, Result};
-use crate::gossip::{Lag, SUMMARY_INTERVAL_MS};
-use crate::protocol::{DurabilityConflict, MET_ANOTHER_CLUSTER, MemberStatus, NodeStatus, Phase};
-use crate::raft::RaftId;
-use crate::store::SystemClock;
+use crate::core::crdt::{MemberId, Status as ReplicaStatus};
+use crate::core::gossip::{Lag, SUMMARY_INTERVAL_MS};
+use crate::core::raft::RaftId;
+use crate::core::types::clock::{Clock as _, UnixMillis};
+use crate::core::types::error::{Error, Result};
+use crate::network::protocol::{
+    DurabilityConflict, MET_ANOTHER_CLUSTER, MemberStatus, NodeStatus, Phase,
+};
+use crate::stores::store::SystemClock;
+use crate::tools::cli::Exit;
+use crate::tools::cli::args::{ClusterArgs, StatusArgs};
+use crate::tools::cli::output::{say, table};
 
 /// Number of leading digits of a digest that the tables show.
 const DIGEST_DIGITS: usize = 8;

@@ -2,13 +2,13 @@
 
 use serde_json::{Value, json};
 
-use crate::crdt::MemberId;
-use crate::error::Result;
-use crate::gossip::Lag;
-use crate::protocol::{
+use crate::core::crdt::MemberId;
+use crate::core::gossip::Lag;
+use crate::core::raft::Role;
+use crate::core::types::error::Result;
+use crate::network::protocol::{
     DurabilityConflict, MemberStatus, NodeStatus, PeerStatus, Phase, ReplicaStatus,
 };
-use crate::raft::Role;
 
 /// Returns the status of one node as a JSON object.
 pub(super) fn status_json(address: &str, status: &Result<NodeStatus>) -> Value {

@@ -9,7 +9,7 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 
 use super::values::{Trimmed, parse_addresses, parse_path, split_list};
 use super::{ClusterArgs, LocationArgs};
-use crate::limits::{RAFT_FOUNDERS_MAX, RESTORED_TOKEN_MAX};
+use crate::core::types::limits::{RAFT_FOUNDERS_MAX, RESTORED_TOKEN_MAX};
 
 /// Arguments of `plimsoll init`.
 #[derive(Debug, Args)]

@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 
-use crate::config::trim_quotes;
+use crate::stores::config::trim_quotes;
 
 /// Makes each option ignore its environment variable if this variable is empty.
 pub(super) fn without_empty_variables(command: Command) -> Command {

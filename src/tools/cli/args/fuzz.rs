@@ -7,9 +7,9 @@ use clap::{Args, ValueEnum as _, ValueHint};
 
 use super::LocationArgs;
 use super::values::parse_path;
-use crate::config::parse_duration;
-use crate::fuzz::faults::Fault;
-use crate::fuzz::{Mode, Program, Promise};
+use crate::stores::config::parse_duration;
+use crate::tools::fuzz::faults::Fault;
+use crate::tools::fuzz::{Mode, Program, Promise};
 
 /// Longest run: a year.
 const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);

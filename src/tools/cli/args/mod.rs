@@ -17,10 +17,10 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueHint};
 use clap_complete::Shell;
 
-use crate::json;
-use crate::policy::Actor;
-use crate::quote::{shell_argument, shell_path, shell_word, visible};
-use crate::value::Value;
+use crate::adapters::json;
+use crate::core::policy::Actor;
+use crate::core::types::quote::{shell_argument, shell_path, shell_word, visible};
+use crate::core::types::value::Value;
 pub use cluster::{
     BackupArgs, BenchArgs, BenchOperation, InitArgs, LogArgs, LogFormat, MemberArgs, MemberCommand,
     NodeArgs, RecoverArgs, RepairClockArgs, RestoreArgs, StatusArgs,

@@ -7,8 +7,8 @@ use std::time::Duration;
 use clap::{Args, ValueHint};
 
 use super::ConfigArgs;
-use crate::config::parse_duration;
-use crate::quote::visible;
+use crate::core::types::quote::visible;
+use crate::stores::config::parse_duration;
 
 /// Arguments of `plimsoll run`.
 #[derive(Debug, Args)]

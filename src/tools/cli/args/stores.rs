@@ -7,8 +7,8 @@ use clap::{Arg, Args, Command, ValueHint};
 
 use super::values::{parse_number, parse_seconds};
 use super::{FormatArgs, LocationArgs, Target};
-use crate::error::{Error, Result};
-use crate::limits::LOCK_TTL_MS_DEFAULT;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::LOCK_TTL_MS_DEFAULT;
 
 /// Arguments of a command on one key.
 #[derive(Debug, Args)]

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-use crate::quote::{shell_word, visible};
+use crate::core::types::quote::{shell_word, visible};
 
 /// Returns true if clap may have mistaken a value with a leading dash for short options.
 ///
@@ -69,7 +69,7 @@ fn with_escaped_text(mut error: clap::Error) -> clap::Error {
 
 #[cfg(test)]
 mod tests {
-    use crate::cli::args::Cli;
+    use crate::tools::cli::args::Cli;
 
     fn error_message(words: &[&str]) -> String {
         let words = ["plimsoll"].iter().chain(words).map(Into::into).collect();

@@ -8,8 +8,8 @@ use std::str::FromStr;
 use clap::builder::{OsStringValueParser, PossibleValue, TypedValueParser};
 use clap::{Arg, Command};
 
-use crate::config::{parse_duration, trim_quotes};
-use crate::quote::visible;
+use crate::core::types::quote::visible;
+use crate::stores::config::{parse_duration, trim_quotes};
 
 /// The data that a command works on: either a store, or a namespace of the Lua `KV` API.
 #[derive(Clone, Debug, PartialEq, Eq)]

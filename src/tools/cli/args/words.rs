@@ -146,7 +146,7 @@ mod tests {
     use clap::CommandFactory as _;
 
     use super::*;
-    use crate::cli::args::Cli;
+    use crate::tools::cli::args::Cli;
 
     fn reorder(line: &str) -> String {
         let words = line.split(' ').map(OsString::from).collect();

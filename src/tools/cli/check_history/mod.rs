@@ -15,15 +15,15 @@ use super::Exit;
 use super::args::CheckHistoryArgs;
 use super::inherited::stdin;
 use super::output::say;
-use crate::check::history::{Call, History};
-use crate::check::reasons::with_guilty_writes;
-use crate::check::search::{self, Findings, Limits, SearchResult, ValueHistory};
-use crate::check::verdict::{Verdict, judge};
-use crate::check::violation::Violation;
-use crate::error::Error;
-use crate::history::file as history_file;
-use crate::history::formats::{self, Recording};
-use crate::history::jepsen::{self, INITIAL_CALL, JepsenHistory};
+use crate::adapters::history::file as history_file;
+use crate::adapters::history::formats::{self, Recording};
+use crate::adapters::history::jepsen::{self, INITIAL_CALL, JepsenHistory};
+use crate::core::check::history::{Call, History};
+use crate::core::check::reasons::with_guilty_writes;
+use crate::core::check::search::{self, Findings, Limits, SearchResult, ValueHistory};
+use crate::core::check::verdict::{Verdict, judge};
+use crate::core::check::violation::Violation;
+use crate::core::types::error::Error;
 
 pub fn check_history(args: &CheckHistoryArgs) -> Result<Exit, Error> {
     // The history is read first: with swapped arguments, the page would replace it.

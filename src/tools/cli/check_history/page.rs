@@ -2,12 +2,12 @@
 
 use std::fs::canonicalize;
 
-use crate::check::history::{Call, History};
-use crate::check::violation::Violation;
-use crate::cli::args::CheckHistoryArgs;
-use crate::error::{Error, Result};
-use crate::explain::{self, Contradiction, Page};
-use crate::quote::{shell_argument, shell_path};
+use crate::adapters::explain::{self, Contradiction, Page};
+use crate::core::check::history::{Call, History};
+use crate::core::check::violation::Violation;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::quote::{shell_argument, shell_path};
+use crate::tools::cli::args::CheckHistoryArgs;
 
 /// Number of violations in one file. The terminal lists all.
 const VIOLATIONS_MAX: usize = 5;

@@ -12,15 +12,15 @@ use tokio::task::JoinSet;
 
 use super::DemoResult;
 use super::cluster::{Cluster, NODES, Shared};
-use crate::check::history::{self, LogPosition};
-use crate::entry::{Condition, Key, ListQuery, PutOptions, Version};
-use crate::error::{ErrorKind, Outcome};
-use crate::history::recorder::answers;
-use crate::keyspace::Keyspace;
-use crate::kv::{Action, Command, CommandResult, QualifiedKey, SessionStamp, Write};
-use crate::node::NodeHandle;
-use crate::raft::{ClientSession, Failure, FailureReason, Request, Success};
-use crate::value::{Encoded, Value};
+use crate::adapters::history::recorder::answers;
+use crate::core::check::history::{self, LogPosition};
+use crate::core::kv::{Action, Command, CommandResult, QualifiedKey, SessionStamp, Write};
+use crate::core::raft::{ClientSession, Failure, FailureReason, Request, Success};
+use crate::core::types::entry::{Condition, Key, ListQuery, PutOptions, Version};
+use crate::core::types::error::{ErrorKind, Outcome};
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::value::{Encoded, Value};
+use crate::network::node::NodeHandle;
 
 /// The running clients.
 pub(super) struct Clients {

@@ -10,20 +10,20 @@ use std::time::{Duration, Instant};
 
 use super::super::init::write_secret;
 use super::DemoResult;
-use crate::check::history::History;
-use crate::error::{Error, ErrorKind, Result};
-use crate::gossip::ReplicaKind;
-use crate::history::recorder::Recorder;
-use crate::node::{
+use crate::adapters::history::recorder::Recorder;
+use crate::adapters::storage_fs::FsDisk;
+use crate::adapters::transport::Secret;
+use crate::core::check::history::History;
+use crate::core::gossip::ReplicaKind;
+use crate::core::raft::{Options, Role, StateChange};
+use crate::core::storage::StorageError;
+use crate::core::types::error::{Error, ErrorKind, Result};
+use crate::network::node::{
     ClusterNode, Disks, NetworkOptions, NodeHandle, NodeObserver, NodeOptions, RandomNumbers,
     storage_error,
 };
-use crate::protocol::{MemberStatus, Phase};
-use crate::raft::{Options, Role, StateChange};
-use crate::storage::StorageError;
-use crate::storage_fs::FsDisk;
-use crate::store::RawWallClock;
-use crate::transport::Secret;
+use crate::network::protocol::{MemberStatus, Phase};
+use crate::stores::store::RawWallClock;
 
 /// Number of nodes.
 pub(super) const NODES: usize = 3;

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::task::JoinSet;
 
 use super::DemoResult;
-use crate::engine::Plimsoll;
-use crate::lua::mlua::{Lua, MultiValue};
-use crate::lua::{install, run_script};
-use crate::value::Value;
+use crate::api::lua::mlua::{Lua, MultiValue};
+use crate::api::lua::{install, run_script};
+use crate::core::types::value::Value;
+use crate::stores::engine::Plimsoll;
 
 /// Running Lua scripts that all increment the same counter.
 pub(super) struct CounterScripts {
@@ -32,7 +32,7 @@ impl CounterScripts {
     pub async fn finish(self, engine: &Plimsoll) -> DemoResult<(i64, i64)> {
         self.is_over.store(true, Ordering::Relaxed);
         let counted = self.tasks.join_all().await.into_iter().sum::<DemoResult<i64>>()?;
-        let text = |error: crate::error::Error| error.to_string();
+        let text = |error: crate::core::types::error::Error| error.to_string();
         let store = engine.store("app:deployments").await.map_err(text)?;
         match store.get("counter").await.map_err(text)? {
             Some(Value::Integer(in_store)) => Ok((counted, in_store)),

@@ -25,17 +25,17 @@ use std::time::{Duration, Instant};
 use super::Exit;
 use super::args::DemoArgs;
 use super::signals::StopSignal;
-use crate::config::{
+use crate::adapters::private_files::file_options;
+use crate::adapters::sql::{Identifier, SqliteFile, SqliteOptions};
+use crate::core::raft::Request;
+use crate::core::types::error::Error;
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::quote::shell_path;
+use crate::stores::config::{
     ClusterOptions, Config, CrdtStoreOptions, HostAddress, RaftRole, RaftStoreOptions,
 };
-use crate::engine::Plimsoll;
-use crate::error::Error;
-use crate::keyspace::Keyspace;
-use crate::private_files::file_options;
-use crate::quote::shell_path;
-use crate::raft::Request;
-use crate::sql::{Identifier, SqliteFile, SqliteOptions};
-use crate::store::{MemoryOptions, SqlOptions};
+use crate::stores::engine::Plimsoll;
+use crate::stores::store::{MemoryOptions, SqlOptions};
 use clients::Clients;
 use cluster::{Cluster, NODES};
 use counter::CounterScripts;

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 
 use super::cluster::{Cluster, NODES};
 use super::{DemoResult, text};
-use crate::crdt::Entry;
-use crate::entry::Key;
-use crate::gossip::ReplicaKind;
-use crate::keyspace::Keyspace;
-use crate::kv::QualifiedKey;
-use crate::node::CrdtHandle;
-use crate::raft::Request;
-use crate::value::{Encoded, Value};
+use crate::core::crdt::Entry;
+use crate::core::gossip::ReplicaKind;
+use crate::core::kv::QualifiedKey;
+use crate::core::raft::Request;
+use crate::core::types::entry::Key;
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::value::{Encoded, Value};
+use crate::network::node::CrdtHandle;
 
 /// Part 4 of the demo: writes on both sides of a network partition, then heals the partition and
 /// checks that the replicas converge.

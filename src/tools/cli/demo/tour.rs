@@ -6,9 +6,9 @@
 //! also an ordinary script. If an `assert` of the tour fails, the demo ends.
 
 use super::{DemoResult, text};
-use crate::engine::Plimsoll;
-use crate::lua::mlua::{self, Function, Lua, LuaString, MultiValue, Value, Variadic};
-use crate::lua::{install, run_script};
+use crate::api::lua::mlua::{self, Function, Lua, LuaString, MultiValue, Value, Variadic};
+use crate::api::lua::{install, run_script};
+use crate::stores::engine::Plimsoll;
 
 /// One step of the demo's Lua tutorial, `tour.lua`.
 #[derive(Debug, PartialEq, Eq)]

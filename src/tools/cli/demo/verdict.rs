@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::{DemoResult, text};
-use crate::check::history::{Call, CallResult, History, Observation, Request, ReturnValue};
-use crate::check::verdict::{Verdict, judge};
-use crate::entry::Key;
-use crate::history::file as history_file;
+use crate::adapters::history::file as history_file;
+use crate::core::check::history::{Call, CallResult, History, Observation, Request, ReturnValue};
+use crate::core::check::verdict::{Verdict, judge};
+use crate::core::types::entry::Key;
 
 /// Part 5 of the demo: checks that the recorded history is linearizable. Also saves the history to
 /// `file`, if given.

@@ -1,8 +1,8 @@
 //! Writes the result of `plimsoll fuzz` as JUnit XML, with one test case.
 
-use crate::cli::args::FuzzArgs;
-use crate::error::{Error, Result};
-use crate::fuzz::drivers::without_secrets;
+use crate::core::types::error::{Error, Result};
+use crate::tools::cli::args::FuzzArgs;
+use crate::tools::fuzz::drivers::without_secrets;
 
 pub enum JunitResult {
     Passed {

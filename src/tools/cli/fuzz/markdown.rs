@@ -1,11 +1,11 @@
 //! The file of `--report`: each violation, for a maintainer of the store who does not know Plimsoll.
 
 use super::report::Report;
-use crate::cli::args::FuzzArgs;
-use crate::error::{Error, Result};
-use crate::fuzz::Failure;
-use crate::fuzz::drivers::without_secrets;
-use crate::quote::visible;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::quote::visible;
+use crate::tools::cli::args::FuzzArgs;
+use crate::tools::fuzz::Failure;
+use crate::tools::fuzz::drivers::without_secrets;
 
 /// Writes the file that `--report` names, if any.
 pub fn write_markdown(args: &FuzzArgs, text: impl FnOnce() -> String) -> Result<()> {

@@ -1,12 +1,12 @@
 //! The file of `--page`: each violation, with its calls on a time axis.
 
 use super::report::Report;
-use crate::check::history::Call;
-use crate::cli::args::FuzzArgs;
-use crate::error::{Error, Result};
-use crate::explain::{self, Contradiction, Event, Page};
-use crate::fuzz::Failure;
-use crate::fuzz::drivers::without_secrets;
+use crate::adapters::explain::{self, Contradiction, Event, Page};
+use crate::core::check::history::Call;
+use crate::core::types::error::{Error, Result};
+use crate::tools::cli::args::FuzzArgs;
+use crate::tools::fuzz::Failure;
+use crate::tools::fuzz::drivers::without_secrets;
 
 /// Writes the file that `--page` names, if any. Without a report, it says that there is no result.
 pub fn write_page(args: &FuzzArgs, report: Option<&Report>) -> Result<()> {

@@ -6,14 +6,14 @@ use serde_json::json;
 
 use super::failed_to_test;
 use super::junit::{JunitResult, write_junit};
-use crate::cli::Exit;
-use crate::cli::args::FuzzArgs;
-use crate::cli::output::say;
-use crate::error::Result;
-use crate::fuzz::drivers::{is_secret_name, without_secrets};
-use crate::fuzz::faults::Fault;
-use crate::fuzz::{Evidence, Failure, Finding, Mode, Obstacle, Promise, Totals, lock};
-use crate::quote::{shell_word, visible};
+use crate::core::types::error::Result;
+use crate::core::types::quote::{shell_word, visible};
+use crate::tools::cli::Exit;
+use crate::tools::cli::args::FuzzArgs;
+use crate::tools::cli::output::say;
+use crate::tools::fuzz::drivers::{is_secret_name, without_secrets};
+use crate::tools::fuzz::faults::Fault;
+use crate::tools::fuzz::{Evidence, Failure, Finding, Mode, Obstacle, Promise, Totals, lock};
 
 pub struct Report<'a> {
     pub args: &'a FuzzArgs,

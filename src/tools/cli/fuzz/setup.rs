@@ -6,18 +6,18 @@ use clap::ValueEnum as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::cli::args::{FaultList, FuzzArgs};
-use crate::cli::open_store::{CLIENT_PORT, OpenStore};
-use crate::cli::{output, secret_file};
-use crate::client::ClientOptions;
-use crate::config::HostAddress;
-use crate::error::{Error, Result};
-use crate::fuzz::drivers::{PlimsollDriver, Target};
-use crate::fuzz::faults::{Fault, Injector, Proxy, Server};
-use crate::fuzz::{CONNECT_TIMEOUT, Driver, Mode, wait_until_available};
-use crate::keyspace::Keyspace;
-use crate::store::Backend;
-use crate::transport::Secret;
+use crate::adapters::transport::Secret;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::keyspace::Keyspace;
+use crate::network::client::ClientOptions;
+use crate::stores::config::HostAddress;
+use crate::stores::store::Backend;
+use crate::tools::cli::args::{FaultList, FuzzArgs};
+use crate::tools::cli::open_store::{CLIENT_PORT, OpenStore};
+use crate::tools::cli::{output, secret_file};
+use crate::tools::fuzz::drivers::{PlimsollDriver, Target};
+use crate::tools::fuzz::faults::{Fault, Injector, Proxy, Server};
+use crate::tools::fuzz::{CONNECT_TIMEOUT, Driver, Mode, wait_until_available};
 
 /// An open store, with its servers and proxies.
 pub struct Setup {

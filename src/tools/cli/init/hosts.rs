@@ -8,14 +8,14 @@ use std::path::Path;
 
 use super::certificates::{SERVER_DAYS, issue};
 use super::{Node, fill_in, make_folder, new_secret, write};
-use crate::cli::Exit;
-use crate::cli::args::InitArgs;
-use crate::cli::output::say;
-use crate::config::HostAddress;
-use crate::error::{Error, Result};
-use crate::limits::RAFT_FOUNDERS_MAX;
-use crate::quote::shell_path;
-use crate::server::proto;
+use crate::api::server::proto;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::RAFT_FOUNDERS_MAX;
+use crate::core::types::quote::shell_path;
+use crate::stores::config::HostAddress;
+use crate::tools::cli::Exit;
+use crate::tools::cli::args::InitArgs;
+use crate::tools::cli::output::say;
 
 const PORTS_PER_NODE: u16 = 4;
 

@@ -14,12 +14,12 @@ use std::path::Path;
 use super::Exit;
 use super::args::InitArgs;
 use super::output::say;
-use crate::config::RaftOptions;
-use crate::error::{Error, Result};
-use crate::private_files::{file_options, folder_builder};
-use crate::quote::shell_path;
-use crate::server::proto;
-use crate::transport::Secret;
+use crate::adapters::private_files::{file_options, folder_builder};
+use crate::adapters::transport::Secret;
+use crate::api::server::proto;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::quote::shell_path;
+use crate::stores::config::RaftOptions;
 
 /// Runs `plimsoll init`.
 pub fn init(args: &InitArgs) -> Result<Exit> {

@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep};
 pub use super::signals::Signals;
 use super::supervisor::{self, Order};
 use super::{TIME_TO_STOP, TOKEN_VARIABLE};
-use crate::boot_clock;
-use crate::store::Lock;
+use crate::adapters::boot_clock;
+use crate::stores::store::Lock;
 
 /// Time between two orders to the supervisor. It is well below [`TIME_TO_STOP`].
 const ORDER_PERIOD: Duration = Duration::from_millis(500);

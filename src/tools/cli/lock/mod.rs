@@ -25,8 +25,8 @@ use super::args::{LockArgs, Target};
 use super::open_store::OpenStore;
 use super::verbs::{text_of, warn_if_key_ends_with_cr};
 use super::{Exit, output};
-use crate::error::{Error, ErrorKind};
-use crate::store::{Backend, Lock, LockOptions};
+use crate::core::types::error::{Error, ErrorKind};
+use crate::stores::store::{Backend, Lock, LockOptions};
 use job::Signals;
 
 /// Environment variable in which the command gets the fencing token.

@@ -6,8 +6,8 @@ use std::io;
 use tokio::process::Command;
 
 use super::{TOKEN_VARIABLE, report_failed_start};
-use crate::cli::signals::StopSignal;
-use crate::store::Lock;
+use crate::stores::store::Lock;
+use crate::tools::cli::signals::StopSignal;
 
 /// Ctrl-C, which the console also sends to the command.
 pub struct Signals;

@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::cli::open_store::OpenStore;
-use crate::config::{EntryKind, RaftRole, RegistryEntry};
-use crate::engine::{Plimsoll, Purpose};
-use crate::entry::{Entry, Key, ListQuery, Page, PutOptions, Version};
-use crate::error::Result;
-use crate::policy::Rights;
-use crate::store::{Info, RaftStore, Store, StoreHandle, Watch, WatchQuery};
-use crate::value::Value;
+use crate::core::policy::Rights;
+use crate::core::types::entry::{Entry, Key, ListQuery, Page, PutOptions, Version};
+use crate::core::types::error::Result;
+use crate::core::types::value::Value;
+use crate::stores::config::{EntryKind, RaftRole, RegistryEntry};
+use crate::stores::engine::{Plimsoll, Purpose};
+use crate::stores::store::{Info, RaftStore, Store, StoreHandle, Watch, WatchQuery};
+use crate::tools::cli::open_store::OpenStore;
 
 struct SharedFolder {
     engine: Plimsoll,

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 
-use crate::cli::inherited::ignores_hangup;
+use crate::tools::cli::inherited::ignores_hangup;
 
 /// Socket to which the handler writes one byte for each signal.
 static HANDLER_SOCKET: AtomicI32 = AtomicI32::new(-1);

@@ -31,9 +31,9 @@ use tokio::time::sleep;
 use super::relay::Relay;
 use super::signals::Signals;
 use super::{EXIT_LOST, TIME_TO_STOP, report_failed_start};
-use crate::boot_clock::now;
-use crate::cli::{Exit, output};
-use crate::error::Error;
+use crate::adapters::boot_clock::now;
+use crate::core::types::error::Error;
+use crate::tools::cli::{Exit, output};
 
 /// First argument of the supervisor. The number of its socket and the command follow.
 pub(super) const COMMAND: &str = "lock-supervisor";

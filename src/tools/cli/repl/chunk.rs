@@ -5,8 +5,8 @@
 //! unexpected end of the source, the chunk needs more lines.
 
 use super::variables::possible_locals;
-use crate::lua::mlua::chunk::ChunkMode;
-use crate::lua::mlua::{Error, Function, Lua, Table};
+use crate::api::lua::mlua::chunk::ChunkMode;
+use crate::api::lua::mlua::{Error, Function, Lua, Table};
 
 /// Result of compiling the Lua source that the user has entered so far.
 #[derive(Debug)]

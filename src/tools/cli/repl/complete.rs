@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use rustyline::completion::Pair;
 
 use super::literal::{KEYWORDS, is_name};
-use crate::engine::Plimsoll;
-use crate::limits::REPL_CANDIDATES_MAX;
-use crate::lua::handle_value;
-use crate::lua::mlua::{self, Lua, LuaString, MetaMethod, Table, Value};
-use crate::store::{MemoryOptions, MemoryStore, StoreHandle};
+use crate::api::lua::handle_value;
+use crate::api::lua::mlua::{self, Lua, LuaString, MetaMethod, Table, Value};
+use crate::core::types::limits::REPL_CANDIDATES_MAX;
+use crate::stores::engine::Plimsoll;
+use crate::stores::store::{MemoryOptions, MemoryStore, StoreHandle};
 
 /// Byte position at which the word under the cursor starts, and the candidates to replace it.
 type Completions = (usize, Vec<Pair>);
@@ -235,10 +235,10 @@ const INDEX_TABLES_MAX: usize = 16;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
-    use crate::kv_api::{Memory, Namespaces};
-    use crate::lua::{install, install_kv};
-    use crate::store::WallClock;
+    use crate::api::lua::{install, install_kv};
+    use crate::core::kv_api::{Memory, Namespaces};
+    use crate::stores::config::Config;
+    use crate::stores::store::WallClock;
     use std::sync::Arc;
 
     /// Runs `setup` in a Lua state with the built-in stores, and returns a completer for that
@@ -334,7 +334,7 @@ mod tests {
             {name: notes, kind: store.memory}, {name: secrets, kind: store.memory},
             {name: all, kind: security.policy,
              policy: {actions: store.get, resources: 'app:notes', effect: allow}}]}";
-        let options = crate::config::LoadOptions::default();
+        let options = crate::stores::config::LoadOptions::default();
         let config = Config::parse(config, ".", "app.yaml", options).unwrap();
         let engine = Plimsoll::open(config).await.unwrap();
         let lua = Lua::new();

@@ -16,9 +16,9 @@ use rustyline::validate::Validator;
 use rustyline::{CompletionType, Config, Context, Editor, Helper};
 
 use super::complete::Completer;
-use crate::cli::output;
-use crate::limits::REPL_HISTORY_CHUNKS_MAX;
-use crate::private_files::{file_options, folder_builder};
+use crate::adapters::private_files::{file_options, folder_builder};
+use crate::core::types::limits::REPL_HISTORY_CHUNKS_MAX;
+use crate::tools::cli::output;
 
 /// A line editor with history and completion.
 pub struct LineEditor {

@@ -1,6 +1,6 @@
 //! Commands that end a session, such as `exit`, `quit()` and `\q`. Users know them from other programs.
 
-use crate::lua::mlua::{self, Function, Lua, Table, Value};
+use crate::api::lua::mlua::{self, Function, Lua, Table, Value};
 
 /// Sets the globals `exit` and `quit` to `os.exit`, so that `exit(3)` works.
 pub fn define_exit_and_quit(lua: &Lua) -> mlua::Result<()> {

@@ -10,10 +10,12 @@
 
 use std::cmp::Ordering;
 
-use crate::limits::{REPL_SHOWN_DEPTH_MAX, REPL_SHOWN_FIELDS_MAX, REPL_SHOWN_STRING_BYTES_MAX};
-use crate::lua::mlua::{AnyUserData, Lua, MultiValue, Table, Value};
-use crate::lua::{describe, is_error};
-use crate::store::StoreHandle;
+use crate::api::lua::mlua::{AnyUserData, Lua, MultiValue, Table, Value};
+use crate::api::lua::{describe, is_error};
+use crate::core::types::limits::{
+    REPL_SHOWN_DEPTH_MAX, REPL_SHOWN_FIELDS_MAX, REPL_SHOWN_STRING_BYTES_MAX,
+};
+use crate::stores::store::StoreHandle;
 
 /// Formats a value as Lua source text, such as `{name = "Ann"}`.
 pub fn literal(lua: &Lua, value: &Value) -> String {

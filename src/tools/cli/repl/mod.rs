@@ -27,11 +27,11 @@ use tokio::task::block_in_place;
 
 use super::args::ReplArgs;
 use super::{Exit, namespaces, open_for, output, stdout};
-use crate::engine::{Plimsoll, Purpose};
-use crate::error::Error;
-use crate::kv_api::Namespaces;
-use crate::limits::REPL_CHUNK_BYTES_MAX;
-use crate::lua::source_text;
+use crate::api::lua::source_text;
+use crate::core::kv_api::Namespaces;
+use crate::core::types::error::Error;
+use crate::core::types::limits::REPL_CHUNK_BYTES_MAX;
+use crate::stores::engine::{Plimsoll, Purpose};
 use chunk::Chunk;
 use editor::{LineEditor, Typed};
 use session::Repl;
@@ -70,7 +70,7 @@ async fn run_session(engine: &Plimsoll, namespaces: &Namespaces) -> Result<Exit,
     Ok(Exit::Done)
 }
 
-fn lua_failed(error: crate::lua::mlua::Error) -> Error {
+fn lua_failed(error: crate::api::lua::mlua::Error) -> Error {
     Error::internal(format!("the Lua state could not be made: {error}"))
 }
 

@@ -1,7 +1,7 @@
 //! Text that a session prints after a chunk: the values of the chunk, or its error.
 
-use crate::lua::mlua::{AnyUserData, Lua, MultiValue, ObjectLike, Table, Value};
-use crate::lua::{describe, is_error};
+use crate::api::lua::mlua::{AnyUserData, Lua, MultiValue, ObjectLike, Table, Value};
+use crate::api::lua::{describe, is_error};
 
 use super::literal::literal;
 

@@ -11,15 +11,15 @@ use super::leave;
 use super::report::Report;
 use super::stop::{ChunkStopper, StoppedWhile};
 use super::variables::Variables;
-use crate::cli::inherited::check_stdout;
-use crate::cli::run::{
+use crate::api::lua::mlua::{self, Function, Lua, MultiValue, Table, Value};
+use crate::api::lua::{Interrupt, call_stoppable};
+use crate::core::kv_api::Namespaces;
+use crate::stores::engine::Plimsoll;
+use crate::tools::cli::inherited::check_stdout;
+use crate::tools::cli::run::{
     ScriptEnd, ScriptOutput, exit_process, open_state, prepare_finalizers, run_finalizers,
 };
-use crate::cli::{output, stdout};
-use crate::engine::Plimsoll;
-use crate::kv_api::Namespaces;
-use crate::lua::mlua::{self, Function, Lua, MultiValue, Table, Value};
-use crate::lua::{Interrupt, call_stoppable};
+use crate::tools::cli::{output, stdout};
 
 /// The Lua state in which the REPL runs the user's inputs.
 pub struct Repl {

@@ -15,9 +15,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::signal::unix::SignalKind;
 use tokio::sync::Notify;
 
-use crate::cli::output;
-use crate::error::{Error, ErrorKind};
-use crate::lua::Interrupt;
+use crate::api::lua::Interrupt;
+use crate::core::types::error::{Error, ErrorKind};
+use crate::tools::cli::output;
 
 /// Stops the running chunk when the user presses Ctrl-C. Clones control the same chunk.
 #[derive(Clone)]
@@ -135,18 +135,18 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::lua::call_stoppable;
-    use crate::lua::mlua::{Lua, Value};
+    use crate::api::lua::call_stoppable;
+    use crate::api::lua::mlua::{Lua, Value};
 
     fn stopper(lua: &Lua) -> ChunkStopper {
-        crate::lua::install_kv(lua, &namespaces()).unwrap();
+        crate::api::lua::install_kv(lua, &namespaces()).unwrap();
         ChunkStopper::new(Interrupt::install(lua).unwrap())
     }
 
-    fn namespaces() -> crate::kv_api::Namespaces {
-        let memory = crate::kv_api::Memory::new();
-        let clock = crate::store::WallClock::new();
-        crate::kv_api::Namespaces::new(Arc::new(memory), Arc::new(clock))
+    fn namespaces() -> crate::core::kv_api::Namespaces {
+        let memory = crate::core::kv_api::Memory::new();
+        let clock = crate::stores::store::WallClock::new();
+        crate::core::kv_api::Namespaces::new(Arc::new(memory), Arc::new(clock))
     }
 
     #[tokio::test]

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 
 use super::literal::is_name;
-use crate::lua::mlua::{self, Function, Lua, Table, Value};
+use crate::api::lua::mlua::{self, Function, Lua, Table, Value};
 
 /// The variables of the REPL: Lua's globals, and the locals of earlier inputs.
 #[derive(Clone)]

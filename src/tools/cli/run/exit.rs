@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 
 use super::finish::run_finalizers_blocking;
-use crate::cli::{output, stdout};
-use crate::lua::mlua::{self, Function, Lua};
+use crate::api::lua::mlua::{self, Function, Lua};
+use crate::tools::cli::{output, stdout};
 
 /// Exit code that a script has requested, or None. Clones share the request.
 #[derive(Clone, Default)]

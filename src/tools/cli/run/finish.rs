@@ -2,8 +2,8 @@
 //!
 //! When Lua closes its state, finalizers can't use stores any more. Therefore `finish.lua` runs them before.
 
-use crate::lua::mlua::{self, Function, Lua, MultiValue, Table};
-use crate::lua::{end_lock_warnings, run_script};
+use crate::api::lua::mlua::{self, Function, Lua, MultiValue, Table};
+use crate::api::lua::{end_lock_warnings, run_script};
 
 /// Sets up [`run_finalizers`]. Call this before the script runs: only values that are created
 /// afterwards get finalized.

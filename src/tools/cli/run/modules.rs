@@ -9,8 +9,8 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use crate::lua::mlua::{self, Function, Lua, LuaString, Table, Value};
-use crate::lua::source_text;
+use crate::api::lua::mlua::{self, Function, Lua, LuaString, Table, Value};
+use crate::api::lua::source_text;
 
 /// Adds the folders of installed modules to Lua's search paths. Also makes `require` explain why it
 /// cannot load a file that is not Lua source.

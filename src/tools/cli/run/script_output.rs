@@ -7,8 +7,8 @@
 use std::io;
 
 use super::exit::{ExitRequest, create_exit_function};
-use crate::cli::stdout;
-use crate::lua::mlua::{self, Function, Lua};
+use crate::api::lua::mlua::{self, Function, Lua};
+use crate::tools::cli::stdout;
 
 /// Standard output of a Lua state.
 pub struct ScriptOutput {

@@ -3,10 +3,10 @@
 use super::finish::prepare_finalizers;
 use super::script_output::ScriptOutput;
 use super::{modules, warnings};
-use crate::engine::Plimsoll;
-use crate::kv_api::Namespaces;
-use crate::lua::mlua::{self, Lua};
-use crate::lua::{allow_blocking, install, install_kv};
+use crate::api::lua::mlua::{self, Lua};
+use crate::api::lua::{allow_blocking, install, install_kv};
+use crate::core::kv_api::Namespaces;
+use crate::stores::engine::Plimsoll;
 
 /// Opens a state with the full standard library, the engine's modules and `KV`.
 pub fn open_state(engine: &Plimsoll, namespaces: &Namespaces) -> mlua::Result<(Lua, ScriptOutput)> {

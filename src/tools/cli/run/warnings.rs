@@ -6,8 +6,8 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use crate::cli::output;
-use crate::lua::mlua::Lua;
+use crate::api::lua::mlua::Lua;
+use crate::tools::cli::output;
 
 /// Collects the warnings of one Lua script, and tracks whether they are switched on.
 #[derive(Default)]

@@ -11,14 +11,14 @@ use serde_json::{Value as Json, json};
 
 use super::http::{HttpConnection, Server, header, status_error};
 use super::wire::parse_value;
-use crate::check::history::{Request, ReturnValue};
-use crate::entry::{Condition, Entry, Key, Operation, OperationResult};
-use crate::error::{Error, Result};
-use crate::fuzz::driver::{
+use crate::core::check::history::{Request, ReturnValue};
+use crate::core::types::entry::{Condition, Entry, Key, Operation, OperationResult};
+use crate::core::types::error::{Error, Result};
+use crate::tools::fuzz::driver::{
     Capabilities, Connection, Driver, condition_failed, entry_answer, new_entry, operations_of,
     page_answer, unavailable, value_number, version_number, write_answer,
 };
-use crate::fuzz::promise::Promise;
+use crate::tools::fuzz::promise::Promise;
 
 pub struct Consul {
     pub server: Server,

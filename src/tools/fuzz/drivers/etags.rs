@@ -17,14 +17,14 @@ use super::s3::{self, Bucket};
 use super::url::Url;
 use super::version_names::VersionNames;
 use super::wire::parse_value;
-use crate::check::history::{Request, ReturnValue};
-use crate::entry::{Condition, Key, ListQuery};
-use crate::error::{Error, Result};
-use crate::fuzz::driver::{
+use crate::core::check::history::{Request, ReturnValue};
+use crate::core::types::entry::{Condition, Key, ListQuery};
+use crate::core::types::error::{Error, Result};
+use crate::tools::fuzz::driver::{
     Capabilities, Connection, Driver, answer_from_value, condition_failed, new_entry, page_answer,
     unavailable, unsupported, value_number, without_effect,
 };
-use crate::fuzz::promise::{Promise, Promises};
+use crate::tools::fuzz::promise::{Promise, Promises};
 
 /// A store of objects may be far away, and may lock a key for each request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);

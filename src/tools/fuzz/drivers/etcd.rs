@@ -12,14 +12,14 @@ use hyper::{Method, StatusCode};
 use serde_json::{Value as Json, json};
 
 use super::http::{HttpConnection, Server};
-use crate::check::history::{Request, ReturnValue};
-use crate::entry::{Condition, Entry, Key, ListQuery, Operation, OperationResult};
-use crate::error::{Error, Result};
-use crate::fuzz::driver::{
+use crate::core::check::history::{Request, ReturnValue};
+use crate::core::types::entry::{Condition, Entry, Key, ListQuery, Operation, OperationResult};
+use crate::core::types::error::{Error, Result};
+use crate::tools::fuzz::driver::{
     Capabilities, Connection, Driver, Expiry, condition_failed, entry_answer, new_entry,
     operations_of, page_answer, unsupported, value_number, version_number, write_answer,
 };
-use crate::fuzz::promise::Promise;
+use crate::tools::fuzz::promise::Promise;
 
 /// Leases last at least two seconds, and etcd looks for expired ones only twice a second.
 const EXPIRY: Expiry = Expiry::in_real_time(2_000, 2_000);

@@ -15,17 +15,17 @@ use tokio::time::{Instant, timeout};
 use super::exec_messages::Codec;
 use super::version_names::VersionNames;
 use super::wire::{Endpoint, Endpoints, Transcript};
-use crate::check::history::{Request, ReturnValue};
-use crate::entry::Key;
-use crate::error::{Error, Result};
-use crate::fuzz::driver::{
+use crate::core::check::history::{Request, ReturnValue};
+use crate::core::types::entry::Key;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::TTL_MS_MAX;
+use crate::tools::fuzz::driver::{
     CALL_TIMEOUT, Capabilities, Connection, Driver, Expiry, START_TIMEOUT, unavailable, within,
     without_effect,
 };
-use crate::fuzz::process_group::{Signal, shell_command, signal_group};
-use crate::fuzz::promise::Promise;
-use crate::fuzz::totals::lock;
-use crate::limits::TTL_MS_MAX;
+use crate::tools::fuzz::process_group::{Signal, shell_command, signal_group};
+use crate::tools::fuzz::promise::Promise;
+use crate::tools::fuzz::totals::lock;
 
 const LINE_BYTES_MAX: u64 = 64 << 10;
 /// Number of different errors that a run shows as they occur.

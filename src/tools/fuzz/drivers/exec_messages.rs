@@ -3,14 +3,14 @@
 use serde_json::{Value as Json, json};
 
 use super::version_names::VersionNames;
-use crate::check::history::{Request, ReturnValue};
-use crate::entry::{Condition, Entry, Key, Operation, OperationResult, PutOptions};
-use crate::error::{Error, Result};
-use crate::fuzz::driver::{
+use crate::core::check::history::{Request, ReturnValue};
+use crate::core::types::entry::{Condition, Entry, Key, Operation, OperationResult, PutOptions};
+use crate::core::types::error::{Error, Result};
+use crate::tools::fuzz::driver::{
     Capabilities, condition_failed, entry_answer, new_entry, operations_of, page_answer,
     unsupported, value_number, version_number, write_answer,
 };
-use crate::fuzz::promise::Promise;
+use crate::tools::fuzz::promise::Promise;
 
 pub struct Codec<'a> {
     pub versions: &'a VersionNames,

@@ -16,8 +16,8 @@ use tokio_rustls::TlsConnector;
 
 use super::url::{is_secret_name, without_secrets};
 use super::wire::{ANSWER_BYTES_MAX, Endpoint, Endpoints, Transcript};
-use crate::error::{Error, Result};
-use crate::fuzz::driver::{unavailable, without_effect};
+use crate::core::types::error::{Error, Result};
+use crate::tools::fuzz::driver::{unavailable, without_effect};
 
 /// The endpoints of a store, and what all requests to them share.
 #[derive(Clone)]

@@ -4,10 +4,10 @@
 use async_trait::async_trait;
 
 use super::wire::{Endpoints, Lines, parse_value};
-use crate::check::history::{Request, ReturnValue};
-use crate::entry::Condition;
-use crate::error::{Error, Result};
-use crate::fuzz::driver::{
+use crate::core::check::history::{Request, ReturnValue};
+use crate::core::types::entry::Condition;
+use crate::core::types::error::{Error, Result};
+use crate::tools::fuzz::driver::{
     Capabilities, Connection, Driver, Expiry, condition_failed, entry_answer, new_entry,
     unavailable, unsupported, value_number, version_number,
 };

@@ -26,7 +26,7 @@ use hyper::HeaderMap;
 use tokio::time::{Instant, sleep};
 
 use super::driver::{CONNECT_TIMEOUT, Driver, RETRY_PAUSE, START_TIMEOUT, is_fatal, within};
-use crate::error::{Error, Result};
+use crate::core::types::error::{Error, Result};
 pub use plimsoll::PlimsollDriver;
 use url::Url;
 pub use url::{is_secret_name, without_secrets};

@@ -12,14 +12,14 @@ use serde_json::{Value as Json, json};
 
 use super::url::Url;
 use super::wire::{Endpoints, Lines, parse_value};
-use crate::check::history::{PutRequest, Request, ReturnValue};
-use crate::entry::{Condition, Key};
-use crate::error::{Error, Result};
-use crate::fuzz::driver::{
+use crate::core::check::history::{PutRequest, Request, ReturnValue};
+use crate::core::types::entry::{Condition, Key};
+use crate::core::types::error::{Error, Result};
+use crate::tools::fuzz::driver::{
     CONNECT_TIMEOUT, Capabilities, Connection, Driver, condition_failed, entry_answer, new_entry,
     unavailable, unsupported, value_number, version_number, within, without_effect,
 };
-use crate::fuzz::promise::Promise;
+use crate::tools::fuzz::promise::Promise;
 
 // Error codes of JetStream.
 const NO_MESSAGE: i64 = 10_037;

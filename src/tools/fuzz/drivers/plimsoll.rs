@@ -8,22 +8,22 @@ use async_trait::async_trait;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::check::history::{Request, ReturnValue};
-use crate::client::{Client, ClientOptions};
-use crate::clock::{Clock, UnixMillis};
-use crate::cluster::{ClusterAccess, ClusterSession};
-use crate::entry::{Entry, OperationResult, PutOptions};
-use crate::error::{Error, Result};
-use crate::fuzz::driver::{
+use crate::core::check::history::{Request, ReturnValue};
+use crate::core::types::clock::{Clock, UnixMillis};
+use crate::core::types::entry::{Entry, OperationResult, PutOptions};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::keyspace::Keyspace;
+use crate::network::client::{Client, ClientOptions};
+use crate::network::cluster::{ClusterAccess, ClusterSession};
+use crate::stores::store::{
+    Backend, Consistency, Info, MemoryOptions, MemoryStore, RaftStore, ResolvedWrite, StoreHandle,
+};
+use crate::tools::fuzz::driver::{
     Capabilities, Connection, Driver, Expiry, entry_answer, page_answer, unsupported, value_number,
     version_from_number,
 };
-use crate::fuzz::promise::{Promise, Promises};
-use crate::fuzz::workloads::CROWD_SIZE;
-use crate::keyspace::Keyspace;
-use crate::store::{
-    Backend, Consistency, Info, MemoryOptions, MemoryStore, RaftStore, ResolvedWrite, StoreHandle,
-};
+use crate::tools::fuzz::promise::{Promise, Promises};
+use crate::tools::fuzz::workloads::CROWD_SIZE;
 
 const SQL_EXPIRY: Expiry = Expiry::in_real_time(200, 0);
 /// Replicated stores judge expiry by timestamps that may lag behind the clock or run ahead of it.

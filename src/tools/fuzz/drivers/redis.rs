@@ -4,10 +4,10 @@ use async_trait::async_trait;
 
 use super::url::Url;
 use super::wire::{Endpoints, Lines};
-use crate::check::history::{PutRequest, Request, ReturnValue};
-use crate::entry::{Condition, Version};
-use crate::error::{Error, Result};
-use crate::fuzz::driver::{
+use crate::core::check::history::{PutRequest, Request, ReturnValue};
+use crate::core::types::entry::{Condition, Version};
+use crate::core::types::error::{Error, Result};
+use crate::tools::fuzz::driver::{
     Capabilities, Connection, Driver, Expiry, answer_from_value, unsupported, value_number,
     version_number, without_effect,
 };

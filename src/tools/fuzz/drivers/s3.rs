@@ -21,9 +21,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use super::http::{HttpConnection, status_error};
 use super::url::{Url, decode};
 use super::wire::Endpoints;
-use crate::entry::{Key, ListQuery};
-use crate::error::{Error, Result};
-use crate::fuzz::driver::is_fatal;
+use crate::core::types::entry::{Key, ListQuery};
+use crate::core::types::error::{Error, Result};
+use crate::tools::fuzz::driver::is_fatal;
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 /// The region in which a new bucket names no location.

@@ -10,10 +10,10 @@ use tokio_postgres::NoTls;
 use tokio_postgres::types::{ToSql, Type};
 
 use super::wire::{Endpoints, Transcript};
-use crate::check::history::{Request, ReturnValue};
-use crate::entry::Condition;
-use crate::error::{Error, Result};
-use crate::fuzz::driver::{
+use crate::core::check::history::{Request, ReturnValue};
+use crate::core::types::entry::Condition;
+use crate::core::types::error::{Error, Result};
+use crate::tools::fuzz::driver::{
     CONNECT_TIMEOUT, Capabilities, Connection, Driver, answer_from_value, unavailable, unsupported,
     value_number, version_number, within,
 };

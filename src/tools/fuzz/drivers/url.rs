@@ -3,7 +3,7 @@
 use percent_encoding::percent_decode_str;
 
 use super::wire::{Endpoint, Endpoints};
-use crate::error::{Error, Result};
+use crate::core::types::error::{Error, Result};
 
 #[derive(Clone)]
 pub struct Url {

@@ -7,9 +7,9 @@
 use std::collections::HashMap;
 use std::sync::Mutex;
 
-use crate::entry::{Key, Version};
-use crate::fuzz::driver::version_number;
-use crate::fuzz::totals::lock;
+use crate::core::types::entry::{Key, Version};
+use crate::tools::fuzz::driver::version_number;
+use crate::tools::fuzz::totals::lock;
 
 #[derive(Default)]
 pub struct VersionNames(Mutex<HashMap<Key, HashMap<i64, String>>>);

@@ -4,8 +4,8 @@ use hyper::http::uri::Authority;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
-use crate::error::{Error, Result};
-use crate::fuzz::driver::{unavailable, without_effect};
+use crate::core::types::error::{Error, Result};
+use crate::tools::fuzz::driver::{unavailable, without_effect};
 
 /// Longest line or body that a driver reads.
 pub const ANSWER_BYTES_MAX: usize = 1 << 20;

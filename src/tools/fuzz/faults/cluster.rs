@@ -3,14 +3,14 @@
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use crate::client::{Client, ClientOptions};
-use crate::error::Result;
-use crate::fuzz::driver::{CONNECT_TIMEOUT, START_TIMEOUT};
-use crate::kv::{Action, Command};
-use crate::limits::CLIENT_SESSIONS_MAX;
-use crate::protocol::{ClientFrame, ClientResponse, NodeFrame};
-use crate::raft::{Failure, FailureReason};
-use crate::transport::{self, Connection, Greeting, Role, Secret, TransportError};
+use crate::adapters::transport::{self, Connection, Greeting, Role, Secret, TransportError};
+use crate::core::kv::{Action, Command};
+use crate::core::raft::{Failure, FailureReason};
+use crate::core::types::error::Result;
+use crate::core::types::limits::CLIENT_SESSIONS_MAX;
+use crate::network::client::{Client, ClientOptions};
+use crate::network::protocol::{ClientFrame, ClientResponse, NodeFrame};
+use crate::tools::fuzz::driver::{CONNECT_TIMEOUT, START_TIMEOUT};
 
 /// Opens so many client sessions that the cluster evicts all older ones.
 pub async fn evict_sessions(options: &ClientOptions) -> Result<()> {

@@ -17,8 +17,8 @@ use tokio::time::sleep;
 
 use super::driver::{CALL_TIMEOUT, Driver, wait_until_available};
 use super::totals::Totals;
-use crate::client::ClientOptions;
-use crate::error::{Error, Result};
+use crate::core::types::error::{Error, Result};
+use crate::network::client::ClientOptions;
 pub use proxy::Proxy;
 pub use server::Server;
 

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{Fault, cluster};
-use crate::transport::Secret;
+use crate::adapters::transport::Secret;
 
 const DELAY_MS_MAX: u64 = 50;
 /// A fault hits the next message of each open connection, and then one of this many messages.

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::error::{Error, Result};
-use crate::fuzz::process_group::{
+use crate::core::types::error::{Error, Result};
+use crate::core::types::quote::{shell_path, visible};
+use crate::tools::fuzz::process_group::{
     Signal, adopt_orphans, reap_group, shell_command, signal_group, stop_all_groups,
 };
-use crate::quote::{shell_path, visible};
 
 /// Number of lines of a server's output that an error shows.
 const SHOWN_LOG_LINES: usize = 5;

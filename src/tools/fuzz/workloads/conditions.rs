@@ -1,13 +1,13 @@
 //! Workloads for conditions and versions. Each function is one round, with keys of its own.
 
 use super::crowd::{Crowd, Round, Stop, get, put};
-use crate::check::history::Request;
-use crate::check::search::SearchResult;
-use crate::entry::{Condition, Key, Operation, PutOptions};
-use crate::fuzz::client::Exchange;
-use crate::fuzz::driver::version_number;
-use crate::fuzz::linearize::linearize;
-use crate::fuzz::promise::Promise;
+use crate::core::check::history::Request;
+use crate::core::check::search::SearchResult;
+use crate::core::types::entry::{Condition, Key, Operation, PutOptions};
+use crate::tools::fuzz::client::Exchange;
+use crate::tools::fuzz::driver::version_number;
+use crate::tools::fuzz::linearize::linearize;
+use crate::tools::fuzz::promise::Promise;
 
 // All values of a key have the same length, which reveals a version that consists of the size and
 // a coarse time.

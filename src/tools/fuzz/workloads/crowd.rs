@@ -8,14 +8,14 @@ use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::check::history::Request;
-use crate::entry::{Condition, Key, Operation, PutOptions, Ttl, Version};
-use crate::error::{Error, Result};
-use crate::fuzz::client::{Client, Exchange};
-use crate::fuzz::driver::{Capabilities, Driver, START_TIMEOUT, operations_of};
-use crate::fuzz::promise::{Promise, Promises};
-use crate::fuzz::results::Contradiction;
-use crate::fuzz::totals::{Totals, lock};
+use crate::core::check::history::Request;
+use crate::core::types::entry::{Condition, Key, Operation, PutOptions, Ttl, Version};
+use crate::core::types::error::{Error, Result};
+use crate::tools::fuzz::client::{Client, Exchange};
+use crate::tools::fuzz::driver::{Capabilities, Driver, START_TIMEOUT, operations_of};
+use crate::tools::fuzz::promise::{Promise, Promises};
+use crate::tools::fuzz::results::Contradiction;
+use crate::tools::fuzz::totals::{Totals, lock};
 
 /// Reason why a round of a workload has ended early.
 pub enum Stop {
@@ -210,7 +210,7 @@ pub fn put_for(key: &Key, value: usize, condition: Condition, ttl_ms: u64) -> Re
     let ttl = Ttl::from_ms(ttl_ms).expect("the TTL is short");
     Request::put(
         key.clone(),
-        crate::value::Value::from(value as i64),
+        crate::core::types::value::Value::from(value as i64),
         PutOptions { ttl, condition },
     )
 }

@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use super::crowd::{Crowd, Round, Stop, get, put, put_for};
-use crate::check::history::Request;
-use crate::entry::{Condition, Key};
-use crate::fuzz::client::{Exchange, LONG_TTL_MS};
-use crate::fuzz::driver::{CLOCK_ERROR_MS, Expiry, let_pass};
-use crate::fuzz::promise::Promise;
-use crate::limits::TTL_MS_MAX;
+use crate::core::check::history::Request;
+use crate::core::types::entry::{Condition, Key};
+use crate::core::types::limits::TTL_MS_MAX;
+use crate::tools::fuzz::client::{Exchange, LONG_TTL_MS};
+use crate::tools::fuzz::driver::{CLOCK_ERROR_MS, Expiry, let_pass};
+use crate::tools::fuzz::promise::Promise;
 
 const ENTRIES: usize = 16;
 const READS_PER_LIFE: u64 = 20;

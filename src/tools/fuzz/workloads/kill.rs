@@ -11,12 +11,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::crowd::{Crowd, Round, Stop, get, key_in, put, put_for};
-use crate::check::history::Request;
-use crate::entry::{Condition, Key};
-use crate::fuzz::client::{Exchange, LONG_TTL_MS};
-use crate::fuzz::driver::{Capabilities, version_number};
-use crate::fuzz::faults::Injector;
-use crate::fuzz::promise::{Promise, Promises};
+use crate::core::check::history::Request;
+use crate::core::types::entry::{Condition, Key};
+use crate::tools::fuzz::client::{Exchange, LONG_TTL_MS};
+use crate::tools::fuzz::driver::{Capabilities, version_number};
+use crate::tools::fuzz::faults::Injector;
+use crate::tools::fuzz::promise::{Promise, Promises};
 
 /// Number of calls after which the kill comes. Each key costs a read and a delete afterwards.
 const CALLS_BEFORE_KILL: std::ops::Range<u64> = 100..300;

@@ -27,8 +27,8 @@ use super::faults::{Fault, Injector};
 use super::promise::{Promise, Promises};
 use super::results::Failure;
 use super::totals::Totals;
-use crate::entry::Condition;
-use crate::error::Result;
+use crate::core::types::entry::Condition;
+use crate::core::types::error::Result;
 use crowd::{Crowd, Round, Stop, get, put};
 
 /// Number of clients that take part in a race.

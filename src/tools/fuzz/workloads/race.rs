@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use super::conditions::{FIRST_RACER, OLD};
 use super::crowd::{Crowd, Round, Stop, get, put};
-use crate::entry::Condition;
-use crate::fuzz::client::Exchange;
-use crate::fuzz::promise::Promise;
+use crate::core::types::entry::Condition;
+use crate::tools::fuzz::client::Exchange;
+use crate::tools::fuzz::promise::Promise;
 
 const BUSY_THREADS_PER_PROCESSOR: usize = 2;
 /// Time for which the busy threads run before a race, so that all of them have started.

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::crowd::{Crowd, Round, get, put};
-use crate::check::history::{CallResult, Request, ReturnValue};
-use crate::entry::{Condition, Key, ListQuery};
-use crate::fuzz::client::Exchange;
-use crate::fuzz::driver::value_number;
-use crate::fuzz::promise::Promise;
+use crate::core::check::history::{CallResult, Request, ReturnValue};
+use crate::core::types::entry::{Condition, Key, ListQuery};
+use crate::tools::fuzz::client::Exchange;
+use crate::tools::fuzz::driver::value_number;
+use crate::tools::fuzz::promise::Promise;
 
 const LISTED_KEYS: usize = 5;
 

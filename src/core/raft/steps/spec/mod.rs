@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::configuration::{Change, Configuration};
 use super::log::{AbstractLog, EntryId};
 use super::step::{Action, Saved, Step};
-use crate::raft::RaftId;
+use crate::core::raft::RaftId;
 use node::{AbstractNode, Role, Verdict, require};
 
 /// Specification of one Raft cluster. The default is the state before any node has started.

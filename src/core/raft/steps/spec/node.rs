@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::raft::steps::log::{AbstractLog, EntryId};
-use crate::raft::steps::step::Saved;
-use crate::raft::{RaftId, RequestId};
+use crate::core::raft::steps::log::{AbstractLog, EntryId};
+use crate::core::raft::steps::step::Saved;
+use crate::core::raft::{RaftId, RequestId};
 
 /// Result of checking a step. The error is the rule that forbids the step.
 pub(super) type Verdict<T = ()> = Result<T, &'static str>;

@@ -10,8 +10,8 @@ use serde::de::{
 use serde::forward_to_deserialize_any;
 
 use super::{item_key, too_deep_error};
-use crate::limits::VALUE_DEPTH_MAX;
-use crate::value::{ConversionError, Table, TableKey, Value};
+use crate::core::types::limits::VALUE_DEPTH_MAX;
+use crate::core::types::value::{ConversionError, Table, TableKey, Value};
 
 /// The error for a table or value that does not describe an enum variant.
 const NO_VARIANT: &str =

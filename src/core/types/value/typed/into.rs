@@ -5,8 +5,8 @@
 use serde::ser::{self, Serialize};
 
 use super::{NO_VALUE, item_key, too_deep_error};
-use crate::limits::VALUE_DEPTH_MAX;
-use crate::value::{ConversionError, Table, TableKey, Value};
+use crate::core::types::limits::VALUE_DEPTH_MAX;
+use crate::core::types::value::{ConversionError, Table, TableKey, Value};
 
 type Result<T> = std::result::Result<T, ConversionError>;
 

@@ -16,9 +16,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::ConversionError;
-use crate::error::Result;
-use crate::limits::VALUE_DEPTH_MAX;
-use crate::value_types::{TableKey, Value};
+use crate::core::types::error::Result;
+use crate::core::types::limits::VALUE_DEPTH_MAX;
+use crate::core::types::value_types::{TableKey, Value};
 
 /// Error message for a `None` in a list or at the top level, where no key can be omitted instead.
 const NO_VALUE: &str = "None is not a value; omit the key instead";

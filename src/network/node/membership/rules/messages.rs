@@ -1,8 +1,8 @@
 //! Status messages that explain to operators what delays a membership change.
 
 use super::{ClusterView, describe_name_conflict};
-use crate::limits::RAFT_MEMBERS_MAX;
-use crate::raft::RaftId;
+use crate::core::raft::RaftId;
+use crate::core::types::limits::RAFT_MEMBERS_MAX;
 
 impl ClusterView<'_> {
     /// Describes for operators what is delaying membership changes. Returns None if nothing is.

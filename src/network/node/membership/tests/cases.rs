@@ -2,8 +2,8 @@
 //! property of the rules.
 
 use super::cluster::{Cluster, FAILURE_TIMEOUT_MS, member, namesake};
-use crate::raft::MemberChange::{AddLearner, Demote, Move, Promote, Remove};
-use crate::raft::{MemberChange, RaftId};
+use crate::core::raft::MemberChange::{AddLearner, Demote, Move, Promote, Remove};
+use crate::core::raft::{MemberChange, RaftId};
 
 /// Cluster and the membership change that its leader must propose next.
 pub struct Case {

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::node::membership::JoinRequest;
-use crate::node::membership::rules::{ClusterView, MembershipConfig, Reachability};
-use crate::node::metadata::NodeMetadata;
-use crate::raft::{Member, MemberChange, RaftId};
+use crate::core::raft::{Member, MemberChange, RaftId};
+use crate::network::node::membership::JoinRequest;
+use crate::network::node::membership::rules::{ClusterView, MembershipConfig, Reachability};
+use crate::network::node::metadata::NodeMetadata;
 
 /// Time after which the leader demotes an unreachable voter, in milliseconds.
 pub const FAILURE_TIMEOUT_MS: u64 = 600_000;

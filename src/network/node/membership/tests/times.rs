@@ -1,8 +1,8 @@
 //! Cases for [`MemberMonitor`]: for how long a leader considers another member unreachable.
 
-use crate::node::membership::monitor::{Configuration, MemberMonitor};
-use crate::node::metadata::{GossipPeer, GossipView};
-use crate::raft::{MemberActivity, RaftId};
+use crate::core::raft::{MemberActivity, RaftId};
+use crate::network::node::membership::monitor::{Configuration, MemberMonitor};
+use crate::network::node::metadata::{GossipPeer, GossipView};
 
 /// Result of the monitor after a scenario, and the expected result.
 ///

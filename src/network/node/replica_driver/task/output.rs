@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{ReplicaDisk, ReplicaDriver};
-use crate::clock::Now;
-use crate::limits::reaches;
-use crate::node::frames::Frame;
-use crate::node::replica_driver::REPLICA_KINDS;
-use crate::node::replica_driver::handle::PublishedReplicas;
+use crate::core::types::clock::Now;
+use crate::core::types::limits::reaches;
+use crate::network::node::frames::Frame;
+use crate::network::node::replica_driver::REPLICA_KINDS;
+use crate::network::node::replica_driver::handle::PublishedReplicas;
 
 /// Time in milliseconds for which a starting node waits to compare its clock with those of other nodes.
 ///

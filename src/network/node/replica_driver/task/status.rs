@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{ReplicaDisk, ReplicaDriver};
-use crate::clock::{Now, UnixMillis};
-use crate::crdt::MemberId;
-use crate::gossip::KnownPeer;
-use crate::node::metadata::{GossipPeer, GossipView, PublishedMetadata};
-use crate::node::namespace_settings::PackedSetting;
-use crate::node::replica_driver::REPLICA_KINDS;
-use crate::node::replica_driver::durability::MemberSettings;
-use crate::protocol::{CrdtStatus, PeerStatus, ReplicaStatus};
-use crate::raft::RaftId;
+use crate::core::crdt::MemberId;
+use crate::core::gossip::KnownPeer;
+use crate::core::raft::RaftId;
+use crate::core::types::clock::{Now, UnixMillis};
+use crate::network::node::metadata::{GossipPeer, GossipView, PublishedMetadata};
+use crate::network::node::namespace_settings::PackedSetting;
+use crate::network::node::replica_driver::REPLICA_KINDS;
+use crate::network::node::replica_driver::durability::MemberSettings;
+use crate::network::protocol::{CrdtStatus, PeerStatus, ReplicaStatus};
 
 impl ReplicaDriver {
     /// Sends the address, liveness and metadata of the other nodes to the Raft driver.
