@@ -78,7 +78,7 @@ cfg_if::cfg_if! {
     }
 }
 
-// Each module has its path at the root, without its wing.
+// Each module has its public path at the root, without its wing.
 #[allow(unused_imports, reason = "without its features, a wing is empty")]
 pub use self::{adapters::*, api::*, core::*, network::*, stores::*, tools::*};
 

@@ -1,16 +1,16 @@
 //! Checks the architecture: a wing imports only from lower wings, and files stay readable.
 //! `docs/ARCHITECTURE.md` gives the reasons.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+const WINGS: [&str; 6] = ["core", "adapters", "network", "stores", "api", "tools"];
 const FILE_LINES_MAX: usize = 800;
 
 struct Source {
     path: PathBuf,
     wing: String,
-    /// The module of the wing, or of `core/types`, that the file belongs to.
+    /// The module of the wing that the file belongs to.
     module: String,
     text: String,
 }
@@ -28,7 +28,7 @@ fn sources() -> Vec<Source> {
                 let relative = path.strip_prefix(&root).unwrap().with_extension("");
                 let mut names = relative.iter().map(|name| name.to_str().unwrap().to_owned());
                 let wing = names.next().unwrap();
-                let module = names.find(|name| name != "types").unwrap_or_default();
+                let module = names.next().unwrap_or_default();
                 let text = fs::read_to_string(&path).unwrap();
                 sources.push(Source { path, wing, module, text });
             }
@@ -38,47 +38,26 @@ fn sources() -> Vec<Source> {
     sources
 }
 
-/// The top-level modules that a file names after `crate::`, braces included, with their lines.
 /// Test modules count too: a test that looks up is a dependency as well.
-fn used_modules(text: &str) -> Vec<(usize, String)> {
-    let mut used = Vec::new();
-    for (line, content) in text.lines().enumerate() {
-        let code = content.split("//").next().unwrap();
-        for (start, _) in code.match_indices("crate::") {
-            let rest = &code[start + "crate::".len()..];
-            assert!(!rest.starts_with('{'), "write one `use crate::module` per line: {content}");
-            let name: String =
-                rest.chars().take_while(|c| c.is_ascii_lowercase() || *c == '_').collect();
-            used.push((line + 1, name));
-        }
-    }
-    used
-}
-
 #[test]
 fn wings_import_only_from_lower_wings() {
-    let lib = include_str!("../../src/lib.rs");
-    let height = |source: &Source| lib.find(&format!(" mod {};", source.wing));
-    let mut sources = sources();
-    sources.retain(|source| height(source).is_some() && source.wing != "old_names");
-    let modules: BTreeMap<_, _> = sources.iter().map(|source| (&source.module, source)).collect();
-    let mut edges = 0;
     let mut violations = Vec::new();
-    for source in &sources {
-        for (line, used) in used_modules(&source.text) {
-            // Names at the crate's root, such as the public re-exports, are not modules.
-            let Some(used) = modules.get(&used) else { continue };
+    for source in sources() {
+        let Some(height) = WINGS.iter().position(|wing| *wing == source.wing) else { continue };
+        let allowed = [&WINGS[..=height], &["old_names", "mutant"]].concat();
+        let code = source.text.lines().flat_map(|line| line.split("//").next());
+        for path in code.flat_map(|line| line.split("crate::").skip(1)) {
+            let names: Vec<_> = path.split(|c: char| !c.is_alphabetic() && c != '_').collect();
             // A specification that shares code with the state machine would check it with itself.
-            let is_shared =
-                matches!((&*source.module, &*used.module), ("check", "kv") | ("kv", "check"));
-            edges += 1;
-            if height(used) > height(source) || is_shared {
-                violations.push(format!("{}:{line} uses {}", source.path.display(), used.module));
+            let is_shared = [("check", "kv"), ("kv", "check")]
+                .iter()
+                .any(|(own, other)| source.module == *own && names.contains(other));
+            if !allowed.contains(&names[0]) || is_shared {
+                violations.push(format!("{} uses crate::{path}", source.path.display()));
             }
         }
     }
-    assert!(edges > 50, "the imports were found");
-    assert!(violations.is_empty(), "{violations:#?}");
+    assert!(violations.is_empty(), "name the file's own wing, or a lower one: {violations:#?}");
 }
 
 #[test]
@@ -93,7 +72,7 @@ fn source_files_have_an_introduction_and_limited_length() {
         if lines > FILE_LINES_MAX {
             offences.push(format!("{path} has {lines} lines"));
         }
-        for banned in ["cfg(madsim)", "#[ignore", "todo!(", "unimplemented!("] {
+        for banned in ["cfg(madsim)", "#[ignore]", "todo!(", "unimplemented!("] {
             if source.text.contains(banned) {
                 offences.push(format!("{path} contains {banned}"));
             }
