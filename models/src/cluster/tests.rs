@@ -71,7 +71,12 @@ fn walk_at_random(cache: &StepCache, bounds: &Bounds, seed: u64) -> usize {
             events.iter().filter(is_delivery).filter(|_| prefers_delivery).collect();
         let Some(event) = rng.choice(deliveries).or_else(|| rng.choice(&events)) else { break };
 
-        tick_count += usize::from(event.effect.steps[0].input == Input::Tick);
+        tick_count += match event.effect.steps[0].input {
+            Input::Tick => 1,
+            // A transfer restarts a leader's timer, which may then be a tick short of its end.
+            Input::Timeout if event.effect.steps[0].after.is_leader() => TICKS_PER_WALK,
+            _ => 0,
+        };
         event.effect.steps.iter().for_each(|step| compare(step));
         state = event.next_state();
         assert_eq!(state.cluster.abstraction.broken_rule(), None, "seed {seed}");
