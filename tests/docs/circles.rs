@@ -16,14 +16,6 @@ fn sibling_modules_import_each_other_one_way_only() {
     for folder in ["src", "sim/src", "models/src"] {
         let mut sources = BTreeMap::new();
         read_modules(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder), &[], &mut sources);
-        if folder == "src" {
-            // Imports name a module of the engine without its wing.
-            let without_wing = |(module, text): (Module, String)| {
-                (module.into_iter().skip(1).skip_while(|name| name == "types").collect(), text)
-            };
-            sources = sources.into_iter().map(without_wing).collect();
-            sources.remove(&Module::new());
-        }
         assert!(sources.len() > 20, "the sources in {folder} were found");
         for (parent, imports) in sibling_imports(&sources) {
             for sibling in in_circles(&imports) {
