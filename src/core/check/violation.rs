@@ -33,6 +33,11 @@ impl Violation {
         explanation: impl Into<String>,
         calls: impl IntoIterator<Item = &'a Call>,
     ) -> Self {
+        Self::of_calls(explanation.into(), &mut calls.into_iter())
+    }
+
+    /// Not generic, so that the compiler generates one sort for all callers.
+    fn of_calls(explanation: String, calls: &mut dyn Iterator<Item = &Call>) -> Self {
         let mut distinct_calls: Vec<&Call> = Vec::new();
         for call in calls {
             let is_new = distinct_calls.iter().all(|other| other.id != call.id);
@@ -42,10 +47,7 @@ impl Violation {
         }
 
         distinct_calls.sort_by_key(|call| (call.called_at, call.id));
-        Self {
-            explanation: explanation.into(),
-            calls: distinct_calls.into_iter().cloned().collect(),
-        }
+        Self { explanation, calls: distinct_calls.into_iter().cloned().collect() }
     }
 
     /// Returns the keys that the requests of the calls name.

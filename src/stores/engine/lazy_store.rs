@@ -11,6 +11,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::OnceCell;
 
+use super::boxed;
 use super::lazy_node::{LazyNode, WeakNode};
 use super::node::OpenNode;
 use super::polling_watch::PollingWatch;
@@ -94,8 +95,7 @@ impl LazyStore {
         self.node.check_folders()?;
         match self.live_store.get() {
             Some(store) => Ok(ReadSource::Live(store)),
-            // The future of this rare case is large. Without the box, every read would copy it.
-            None => Box::pin(self.find_read_source()).await,
+            None => boxed(self.find_read_source()).await,
         }
     }
 
@@ -168,9 +168,11 @@ impl LazyStore {
         if let Some(store) = self.live_store.get() {
             return Ok(store);
         }
-        let lazy_node = self.node.upgrade()?;
-        let running_node = lazy_node.get_or_open().await?;
-        Ok(self.live_store_for(running_node).await)
+        boxed(async {
+            let lazy_node = self.node.upgrade()?;
+            Ok(self.live_store_for(lazy_node.get_or_open().await?).await)
+        })
+        .await
     }
 
     async fn live_store_for(&self, node: &OpenNode) -> &Arc<dyn Store> {

@@ -146,7 +146,7 @@ impl Plimsoll {
         };
         let engine = Self { shared: Arc::new(shared), actor: Arc::new(Actor::anonymous()) };
         for entry in engine.config().entries().iter().filter(|entry| entry.auto_start()) {
-            match engine.shared.resources.start(entry).await {
+            match boxed(engine.shared.resources.start(entry)).await {
                 Ok(()) => {}
                 // The database may be unreachable only for now. The first use of the entry retries.
                 Err(error) if is_temporary(&error) => {}
@@ -228,7 +228,7 @@ impl Plimsoll {
             return;
         }
         *is_closed = true;
-        self.shared.resources.close().await;
+        boxed(self.shared.resources.close()).await;
     }
 
     /// Returns the configuration.
@@ -295,4 +295,14 @@ impl fmt::Debug for Plimsoll {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.config().entries().iter().map(RegistryEntry::id)).finish()
     }
+}
+
+/// Moves the large future of a rare case to the heap, and hides its type.
+///
+/// Otherwise every call would copy it, and the compiler would prove again that it is `Send` for each method of
+/// an async trait that leads to it.
+fn boxed<'a, T>(
+    future: impl Future<Output = T> + Send + 'a,
+) -> std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>> {
+    Box::pin(future)
 }

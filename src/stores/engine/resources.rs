@@ -113,7 +113,7 @@ impl Resources {
     /// Returns a configured store, and opens the store at the first call.
     pub(super) async fn store(&self, entry: &RegistryEntry) -> Result<Arc<dyn Store>> {
         let cell = self.stores.get(entry.id()).ok_or_else(|| not_a_store_error(entry))?;
-        let store = cell.get_or_try_init(|| self.open_store(entry)).await;
+        let store = cell.get_or_try_init(|| super::boxed(self.open_store(entry))).await;
         store.cloned().map_err(|error| add_entry_context(entry, error))
     }
 

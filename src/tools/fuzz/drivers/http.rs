@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{CONTENT_LENGTH, HOST, HeaderValue};
@@ -102,7 +103,7 @@ impl HttpConnection {
             None => false,
         };
         if !is_open {
-            self.link = Some(self.open().await?);
+            self.link = Some(self.open().boxed().await?);
         }
         let link = self.link.as_mut().expect("the connection is open");
         let mut response = pin!(link.sender.send_request(request.map(Full::new)));
