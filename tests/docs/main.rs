@@ -20,4 +20,5 @@ mod examples;
 mod guarantees;
 mod layering;
 mod limits;
+mod lock_files;
 mod msrv;
