@@ -4,6 +4,8 @@
 set -eu
 folder=$(dirname "$0")/../../target/clients
 mkdir -p "$folder"
-npm install --prefix "$folder" --no-audit --no-fund --ignore-scripts @grpc/grpc-js@1 @grpc/proto-loader@0.8 eventsource@4 eslint@9 @eslint/js@9
-[ -d "$folder/python/grpc_tools" ] || python3 -m pip install --quiet --target "$folder/python" 'grpcio==1.*' 'grpcio-tools==1.*'
-[ -d "$folder/linters/ruff" ] || python3 -m pip install --quiet --target "$folder/linters" 'ruff==0.*'
+npm install --prefix "$folder" --no-audit --no-fund --ignore-scripts \
+    @grpc/grpc-js@1.14.7 @grpc/proto-loader@0.8.1 eventsource@4.1.1 eslint@9.39.5 @eslint/js@9.39.5
+[ -d "$folder/python/grpc_tools" ] || python3 -m pip install --quiet --target "$folder/python" grpcio==1.86.1 grpcio-tools==1.86.1 protobuf==7.37.1
+[ -x "$folder/linters/bin/pip" ] || python3 -m venv --clear "$folder/linters"
+"$folder/linters/bin/pip" install --quiet --disable-pip-version-check mypy==2.5.0 ruff==0.17.8

@@ -40,7 +40,7 @@ fn correct_store_passes_in_both_modes() {
 
 #[cfg(deliberate_bugs)]
 #[test]
-fn concurrent_clients_reveal_a_transaction_that_is_not_atomic() {
+fn concurrent_clients_reveal_a_mutant_whose_transactions_are_not_atomic() {
     crate::mutant::set(Some("failed transaction keeps earlier writes"));
     let (_, failure) = fuzz_memory_store(Mode::Many, Duration::from_secs(60));
     assert!(failure.is_some());
