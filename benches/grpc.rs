@@ -11,6 +11,10 @@ mod grpc_client;
 mod ports;
 #[path = "../tests/support/processes/mod.rs"]
 mod processes;
+#[path = "../tests/support/program.rs"]
+mod program;
+#[path = "../tests/support/wait.rs"]
+mod wait;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -12,7 +12,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::helpers::transport::RawPeer;
-use crate::support::nodes::{Nodes, PATIENCE, STALL, Wall, eventually, open, value_of, write};
+use crate::support::nodes::{Nodes, PATIENCE, STALL, Wall, open, value_of, write};
+use crate::support::wait::eventually;
 use plimsoll::clock::Clock;
 use plimsoll::entry::{Condition, Key, Ttl};
 use plimsoll::error::ErrorKind;

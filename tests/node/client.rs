@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::helpers::client::{Cluster, Session, delete, key, keyspace, put, put_if};
 use crate::support::nodes::{PATIENCE, STALL};
+use crate::support::wait::eventually;
 use bytes::BytesMut;
 use plimsoll::client::{Client, ClientOptions};
 use plimsoll::config::{ClusterOptions, RaftStoreOptions};
@@ -77,7 +78,7 @@ async fn client_changes_membership_and_transfers_leadership() {
     let leader = cluster.nodes.leader().await;
     let other = cluster.nodes.status((leader + 1) % 3).await.unwrap().raft.id;
     // The leader abandons a transfer after one election timeout, so the client repeats it.
-    nodes::eventually("the other leads", async || {
+    eventually("the other leads", async || {
         client.transfer(other, PATIENCE).await.ok()?;
         let status = cluster.nodes.status((leader + 1) % 3).await?;
         (status.raft.role == Role::Leader).then_some(())

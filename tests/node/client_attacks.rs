@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use crate::helpers::client::{Cluster, Session, key, keyspace, put};
 use crate::helpers::transport::RawPeer;
 use crate::support::nodes::PATIENCE;
+use crate::support::wait::eventually;
 use bytes::Bytes;
 use plimsoll::error::ErrorKind;
 use plimsoll::limits::{
@@ -178,7 +179,7 @@ async fn watch_over_the_limit_is_rejected_until_another_one_ends() {
         assert_eq!(change.events[0].key, key("k"));
     }
     watches.pop();
-    nodes::eventually("a watch has a place again", async || {
+    eventually("a watch has a place again", async || {
         client.watch(&keyspace(), "", None, PATIENCE).await.ok()
     })
     .await;

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use crate::helpers::client::{Cluster, key, keyspace};
 use crate::support::false_node::FalseNode;
-use crate::support::nodes::{PATIENCE, STALL, eventually};
+use crate::support::nodes::{PATIENCE, STALL};
+use crate::support::wait::eventually;
 use plimsoll::client::{Client, ClientOptions};
 use plimsoll::clock::Clock as _;
 use plimsoll::cluster::ClusterAccess;

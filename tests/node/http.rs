@@ -7,7 +7,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::nodes::{Nodes, PATIENCE, STALL, Wall, eventually, free_address, open, write};
+use crate::support::nodes::{Nodes, PATIENCE, STALL, Wall, free_address, open, write};
+use crate::support::wait::eventually;
 use plimsoll::config::{ClusterOptions, Config, RaftStoreOptions};
 use plimsoll::error;
 use plimsoll::http::{HttpListener, HttpServer};

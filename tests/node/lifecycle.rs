@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use crate::support::nodes::{Nodes, PATIENCE, STALL, Wall, eventually, open, value_of, write};
+use crate::support::nodes::{Nodes, PATIENCE, STALL, Wall, open, value_of, write};
+use crate::support::wait::eventually;
 use plimsoll::clock::UnixMillis;
 use plimsoll::error::Outcome;
 use plimsoll::node::{ClusterNode, NodeHandle, NodeObserver, NodeOptions, RandomNumbers};

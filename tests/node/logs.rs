@@ -11,6 +11,8 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::support::ports::free_port;
+use crate::support::program::{Signal, plimsoll, signal};
+use crate::support::wait::retry;
 use plimsoll::json;
 use plimsoll::value::{Table, Value};
 use tokio::net::unix::pipe;
@@ -34,16 +36,8 @@ impl Node {
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_plimsoll"));
-        command
-            .args(["node", "--config", "plimsoll.yaml"])
-            .args(arguments)
-            .current_dir(self.folder.path())
-            .env_remove("PLIMSOLL_LOG")
-            .env_remove("PLIMSOLL_LOG_FORMAT")
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
+        let mut command = plimsoll(&self.folder, &["node", "--config", "plimsoll.yaml"]);
+        command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }
 
@@ -51,18 +45,14 @@ impl Node {
     fn run(&self, mut command: Command) -> Output {
         let mut child = command.spawn().unwrap();
         self.wait_until_ready(&mut child);
-        tell_to_stop(&child);
+        signal(&child, Signal::TERM);
         child.wait_with_output().unwrap()
     }
 
     fn wait_until_ready(&self, child: &mut Child) {
-        let deadline = Instant::now() + Duration::from_secs(20);
-        while !is_ready(self.port) {
-            if Instant::now() >= deadline {
-                child.kill().unwrap();
-                panic!("the node does not become ready");
-            }
-            std::thread::sleep(Duration::from_millis(50));
+        if retry(Duration::from_secs(20), || is_ready(self.port).then_some(()).ok_or(())).is_err() {
+            child.kill().unwrap();
+            panic!("the node does not become ready");
         }
     }
 }
@@ -72,10 +62,6 @@ fn is_ready(port: u16) -> bool {
     let _ = stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: n\r\n\r\n");
     let mut answer = String::new();
     stream.read_to_string(&mut answer).is_ok() && answer.starts_with("HTTP/1.1 200 OK")
-}
-
-fn tell_to_stop(child: &Child) {
-    assert!(Command::new("kill").arg(child.id().to_string()).status().unwrap().success());
 }
 
 fn stderr_of(output: &Output) -> String {
@@ -162,7 +148,7 @@ fn node_keeps_running_after_its_log_pipe_closes() {
     drop(child.stderr.take());
     drop(child.stdout.take());
     node.wait_until_ready(&mut child);
-    tell_to_stop(&child);
+    signal(&child, Signal::TERM);
     assert!(child.wait().unwrap().success());
 }
 
@@ -187,7 +173,7 @@ async fn node_does_not_wait_for_a_stalled_log_reader() {
     let mut child = command.stdout(Stdio::null()).stderr(full).spawn().unwrap();
     node.wait_until_ready(&mut child);
     let since = Instant::now();
-    tell_to_stop(&child);
+    signal(&child, Signal::TERM);
     let status = loop {
         if let Some(status) = child.try_wait().unwrap() {
             break status;

@@ -13,6 +13,8 @@ mod support {
     pub mod nodes;
     pub mod ports;
     pub mod processes;
+    pub mod program;
+    pub mod wait;
 }
 
 mod bad_input;

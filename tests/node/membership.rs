@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::support::nodes::{Nodes, PATIENCE, eventually, free_address, value_of, write};
+use crate::support::nodes::{Nodes, PATIENCE, free_address, value_of, write};
+use crate::support::wait::eventually;
 use plimsoll::node::NodeOptions;
 use plimsoll::protocol::{MemberRole, MemberStatus};
 use plimsoll::raft::{MemberChange, RaftId, Request};

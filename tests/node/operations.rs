@@ -6,6 +6,7 @@ use std::process::Command;
 
 use crate::support::ports::free_ports;
 use crate::support::processes::skipped;
+use crate::support::program::PLIMSOLL;
 
 fn run(module: &str, test: &str) {
     let has_tools = "command -v python3 && command -v cc && command -v curl && openssl req -help 2>&1 | grep -e -CAkey";
@@ -15,7 +16,7 @@ fn run(module: &str, test: &str) {
     let folder = tempfile::tempdir().unwrap();
     let output = Command::new("python3")
         .args(["-B", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/node/operations/hosts.py")])
-        .args([env!("CARGO_BIN_EXE_plimsoll"), &free_ports(30).to_string(), module, test])
+        .args([PLIMSOLL, &free_ports(30).to_string(), module, test])
         .current_dir(&folder)
         .output()
         .unwrap();

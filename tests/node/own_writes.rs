@@ -6,7 +6,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::support::nodes::{Nodes, PATIENCE, eventually, free_address};
+use crate::support::nodes::{Nodes, PATIENCE, free_address};
+use crate::support::wait::eventually;
 use plimsoll::client::{Client, ClientOptions};
 use plimsoll::clock::UnixMillis;
 use plimsoll::cluster::{ClusterAccess, ClusterSession, Replicas};

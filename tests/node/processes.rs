@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use crate::helpers::load::Load;
 use crate::support::processes::links::{CLIENTS, Links};
 use crate::support::processes::{NODES, PATIENCE, Processes, SNAPSHOT_THRESHOLD, skipped};
+use crate::support::program::Signal;
 use plimsoll::client::Client;
 use plimsoll::cluster::{ClusterAccess, ClusterSession};
 use plimsoll::keyspace::Keyspace;
@@ -74,9 +75,9 @@ impl Fault {
                 return processes.run(victim);
             }
             Self::Stop => {
-                processes.signal(victim, "-STOP");
+                processes.signal(victim, Signal::STOP);
                 std::thread::sleep(self.lasts());
-                return processes.signal(victim, "-CONT");
+                return processes.signal(victim, Signal::CONT);
             }
             Self::Isolate => links.cut(from_it.chain(to_it)),
             Self::Mute => links.hold(from_it),

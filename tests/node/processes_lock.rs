@@ -2,17 +2,18 @@
 #![cfg(unix)]
 
 use std::fs;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
 use crate::support::processes::{PATIENCE, Processes};
+use crate::support::program::plimsoll;
 
 /// Runs a shell script under a lock. The command tries the node `first` first.
 fn lock(cluster: &Processes, first: usize, options: &[&str], script: &str) -> Child {
     let nodes = (0..cluster.count()).map(|node| (first + node) % cluster.count());
     let addresses: Vec<_> = nodes.map(|node| cluster.client_address(node)).collect();
-    Command::new(env!("CARGO_BIN_EXE_plimsoll"))
-        .args([&["lock", "deployments", "k"], options, &["--", "sh", "-c", script]].concat())
-        .current_dir(cluster.folder.path())
+    plimsoll(&cluster.folder, &["lock", "deployments", "k"])
+        .args(options)
+        .args(["--", "sh", "-c", script])
         .env("PLIMSOLL_CLUSTER", addresses.join(","))
         .env("PLIMSOLL_SECRET_FILE", cluster.secret_file())
         .stderr(Stdio::piped())

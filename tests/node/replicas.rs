@@ -12,7 +12,8 @@ use crate::helpers::replicas::{
     open_on, put, read, released, value,
 };
 use crate::support::lent::Lent;
-use crate::support::nodes::{Nodes, PATIENCE, eventually};
+use crate::support::nodes::{Nodes, PATIENCE};
+use crate::support::wait::eventually;
 use plimsoll::clock::{Clock, UnixMillis};
 use plimsoll::error::{ErrorKind, Outcome};
 use plimsoll::gossip::ReplicaKind;

@@ -4,7 +4,8 @@
 use crate::support::nodes;
 use std::time::Duration;
 
-use crate::support::nodes::{Nodes, PATIENCE, eventually, value_of};
+use crate::support::nodes::{Nodes, PATIENCE, value_of};
+use crate::support::wait::eventually;
 use plimsoll::cluster::{ClusterAccess, ClusterSession};
 use plimsoll::error::{Error, Outcome};
 use plimsoll::kv::{Action, CommandResult, WriteResult};

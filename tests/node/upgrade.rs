@@ -3,15 +3,14 @@
 //! `PLIMSOLL_OLD` names the older program; `.ci/old-release` builds it.
 //! `PLIMSOLL_UPGRADE_FROM` names a program of any release for the upgrade under load.
 
-use std::process::Command;
 use std::time::Duration;
 
 use plimsoll::kv::NEWEST_FORMAT;
 
 use crate::helpers::load::Load;
 use crate::support::processes::{PATIENCE, Processes, skipped};
+use crate::support::program::{PLIMSOLL as NEW, command};
 
-const NEW: &str = env!("CARGO_BIN_EXE_plimsoll");
 const DOCUMENT: &str = r#"{"owner":null,"tags":[]}"#;
 /// The document without its shape.
 const PLAIN: &str = r#"{"tags":{}}"#;
@@ -155,8 +154,7 @@ fn older_client_gets_the_values_that_it_knows() {
         let backup = folder.path().join("backup");
         cluster.with(writer).succeed(0, &["backup", backup.to_str().unwrap()]);
         let run = |arguments: &[&str]| {
-            let output =
-                Command::new(restorer).args(arguments).current_dir(&folder).output().unwrap();
+            let output = command(restorer, &folder, arguments).output().unwrap();
             assert!(output.status.success(), "{output:?}");
             String::from_utf8(output.stdout).unwrap()
         };
@@ -199,8 +197,7 @@ fn first_write_to_an_older_folder_keeps_its_shape() {
     for store in ["app:deployments", "app:sessions", "app:records"] {
         let folder = tempfile::tempdir().unwrap();
         let run = |program: &str, arguments: &[&str]| {
-            let output =
-                Command::new(program).args(arguments).current_dir(&folder).output().unwrap();
+            let output = command(program, &folder, arguments).output().unwrap();
             assert!(output.status.success(), "{output:?}");
             String::from_utf8(output.stdout).unwrap()
         };

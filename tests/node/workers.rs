@@ -4,9 +4,9 @@ use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use plimsoll::Config;
 use plimsoll::blocking::{Plimsoll, Store};
@@ -18,7 +18,9 @@ use plimsoll::store::{LockOptions, WatchQuery};
 use plimsoll::value::Value;
 use tempfile::TempDir;
 
-use crate::support::processes::{PATIENCE, Processes};
+use crate::support::processes::Processes;
+use crate::support::program::plimsoll;
+use crate::support::wait::wait_until;
 
 const CONFIG: &str = r#"
 version: "1.0"
@@ -57,8 +59,8 @@ impl Site {
     }
 
     fn start(&self, arguments: &[&str]) -> Process {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_plimsoll"));
-        command.args(arguments).current_dir(&self.folder).stdout(Stdio::piped());
+        let mut command = plimsoll(&self.folder, arguments);
+        command.stdout(Stdio::piped());
         command.stderr(fs::File::create(self.folder.join("log")).unwrap());
         let mut process = Process(command.spawn().unwrap());
         let mut line = String::new();
@@ -90,14 +92,6 @@ impl Drop for Process {
 
 fn open(file: &Path) -> Plimsoll {
     Plimsoll::open(Config::load(file, LoadOptions::default()).unwrap()).unwrap()
-}
-
-fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !condition() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
-        thread::sleep(Duration::from_millis(10));
-    }
 }
 
 fn count(store: &Store) -> i64 {
@@ -308,10 +302,10 @@ fn engines_without_their_folder_answer_nothing_and_leave_the_next_node_alone() {
 #[test]
 fn idle_node_exits_when_its_folder_is_moved_away() {
     let site = Site::new();
-    let node = std::cell::RefCell::new(site.start(&["node", "--config", "c.yaml"]));
+    let mut node = site.start(&["node", "--config", "c.yaml"]);
     site.open().store("app:sessions").unwrap().set("n", 1, None).unwrap();
     fs::rename(site.folder.join("data"), site.folder.join("away")).unwrap();
-    wait_until("the node exits", || node.borrow_mut().0.try_wait().unwrap().is_some());
+    wait_until("the node exits", || node.0.try_wait().unwrap().is_some());
     assert!(fs::read_to_string(site.folder.join("log")).unwrap().contains("moved or replaced"));
 }
 

@@ -18,7 +18,9 @@ mod support {
     pub mod ports;
     pub mod postgres;
     pub mod processes;
+    pub mod program;
     pub mod reach;
+    pub mod wait;
     pub mod writes;
 }
 

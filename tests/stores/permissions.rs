@@ -3,6 +3,7 @@
 //! and over a client connection.
 
 use crate::support::ports::free_port;
+use crate::support::wait::eventually;
 use std::time::Duration;
 
 use plimsoll::config::{Config, LoadOptions};
@@ -524,11 +525,7 @@ async fn cluster(folder: &std::path::Path, cache: &str, policies: &str) -> [Plim
     };
     let engines = [open(&node).await, open(&client).await];
     let root = engines[0].as_actor(Actor::new("root")).store("app:cache").await.unwrap();
-    let until = std::time::Instant::now() + Duration::from_secs(20);
-    while let Err(error) = root.set("user:1", 1, None).await {
-        assert!(std::time::Instant::now() < until, "{error}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    eventually("the node serves", async || root.set("user:1", 1, None).await.ok()).await;
     engines
 }
 

@@ -18,8 +18,9 @@ use plimsoll::transport::Secret;
 use plimsoll::value::{Encoded, Value};
 
 pub use super::ports::free_address;
+use super::wait::eventually;
 
-/// Timeout for requests and for conditions that a test waits for.
+/// Timeout for requests.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Time that an upper bound on a duration allows for a stalled thread or a slow sync.
@@ -153,18 +154,6 @@ pub async fn member_status(handle: &NodeHandle) -> Option<MemberStatus> {
 pub async fn open(folder: &Path, options: NodeOptions) -> ClusterNode {
     let disk = FsDisk::open(folder).unwrap();
     ClusterNode::open(disk, options, RandomNumbers::from_system()).await.unwrap()
-}
-
-/// Waits until `look` returns a value. Panics after [`PATIENCE`]; `what` describes the condition.
-pub async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
-    loop {
-        if let Some(found) = look().await {
-            return found;
-        }
-        assert!(tokio::time::Instant::now() < deadline, "in {PATIENCE:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }
 
 pub fn put(key: &str, value: &str) -> Request {

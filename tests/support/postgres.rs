@@ -7,17 +7,17 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use plimsoll::sql::{Password, PostgresOptions, SslMode};
 use tokio_postgres::{Client, NoTls};
 
 use super::ports::free_port;
+use super::wait::retry;
 
 /// PostgreSQL server of the tests.
 pub struct Server {
@@ -99,16 +99,8 @@ impl Server {
     /// Starts a stopped server and waits until it accepts statements.
     pub fn resume(&self) {
         self.request("start");
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
-            let is_up = TcpStream::connect(("127.0.0.1", self.port)).is_ok()
-                && self.try_run(SUPERUSER, "SELECT 1").is_ok();
-            if is_up {
-                return;
-            }
-            assert!(Instant::now() < deadline, "the server does not start:\n{}", self.log());
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        let answer = retry(Duration::from_secs(60), || self.try_run(SUPERUSER, "SELECT 1"));
+        assert!(answer.is_ok(), "the server does not start:\n{}", self.log());
     }
 
     /// Returns the folder of the server. Tests put certificates there.

@@ -4,9 +4,11 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Command;
 
 use tempfile::TempDir;
+
+use crate::support::program::{finish, plimsoll};
 
 /// A module that uses much of what modules use of Lua: buffers, userdata with a metatable,
 /// references, calls, errors.
@@ -76,16 +78,9 @@ fn compile(folder: &Path) -> bool {
     }
 }
 
-fn run(folder: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> (Option<i32>, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_plimsoll"));
-    command.args(arguments).current_dir(folder).env("HOME", folder).env_remove("PLIMSOLL_CONFIG");
-    for name in ["LUA_PATH", "LUA_CPATH", "LUA_PATH_5_4", "LUA_CPATH_5_4"] {
-        command.env_remove(name);
-    }
-    let Output { status, stdout, stderr } =
-        command.envs(environment.iter().copied()).output().unwrap();
-    let text = String::from_utf8_lossy(&stdout) + String::from_utf8_lossy(&stderr);
-    (status.code(), text.into_owned())
+fn run(folder: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> (i32, String) {
+    let ran = finish(plimsoll(folder, arguments).envs(environment.iter().copied()), b"");
+    (ran.code, ran.stdout + &ran.stderr)
 }
 
 const SCRIPT: &str = "
@@ -114,7 +109,7 @@ fn module_in_c_is_found_where_it_is_installed() {
             return;
         }
         fs::write(place.join("s.lua"), SCRIPT).unwrap();
-        assert_eq!(run(place, &["run", "s.lua"], environment), (Some(0), PRINTED.to_owned()));
+        assert_eq!(run(place, &["run", "s.lua"], environment), (0, PRINTED.to_owned()));
         fs::remove_file(folder.join("answer.so")).unwrap();
     }
 }
@@ -133,7 +128,7 @@ fn sandbox_loads_no_module_in_c() {
     fs::write(place.join("s.lua"), script).unwrap();
     let (code, text) = run(place, &["run", "--sandbox", "s.lua"], &[("LUA_CPATH", "./?.so")]);
     let lines: Vec<_> = text.lines().collect();
-    assert_eq!((code, lines[0]), (Some(0), "nil\tnil\tnil\tnil\tnil\tnil\tnil"), "{text}");
+    assert_eq!((code, lines[0]), (0, "nil\tnil\tnil\tnil\tnil\tnil\tnil"), "{text}");
     for line in &lines[1..3] {
         assert!(line.starts_with("false\t") && line.contains("has no module"), "{text}");
     }

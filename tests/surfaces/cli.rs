@@ -1,42 +1,14 @@
 //! Tests the `plimsoll` command as a user runs it: output, exit codes and invalid input.
 
 use std::fs;
-use std::io::Write as _;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
 
 use tempfile::TempDir;
 
-/// Output and exit status of a command.
-#[derive(Debug)]
-struct Ran {
-    code: i32,
-    stdout: String,
-    stderr: String,
-}
+use crate::support::program::{Ran, finish, plimsoll, run};
 
 fn run_with(folder: &Path, arguments: &[&str], stdin: &[u8]) -> Ran {
-    let mut child = Command::new(env!("CARGO_BIN_EXE_plimsoll"))
-        .args(arguments)
-        .current_dir(folder)
-        .env_remove("PLIMSOLL_CONFIG")
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    // A program that reads no input may be gone already.
-    let _ = child.stdin.take().unwrap().write_all(stdin);
-    let Output { status, stdout, stderr } = child.wait_with_output().unwrap();
-    Ran {
-        code: status.code().unwrap_or(-1),
-        stdout: String::from_utf8_lossy(&stdout).into_owned(),
-        stderr: String::from_utf8_lossy(&stderr).into_owned(),
-    }
-}
-
-fn run(folder: &TempDir, arguments: &[&str]) -> Ran {
-    run_with(folder.path(), arguments, b"")
+    finish(&mut plimsoll(folder, arguments), stdin)
 }
 
 fn folder() -> TempDir {
@@ -131,8 +103,7 @@ fn standard_input_is_taken_byte_by_byte() {
     let folder = folder();
     let bytes = b"\xff\x00 text\n";
     assert_eq!(run_with(folder.path(), &["set", "app:records", "k", "-"], bytes).code, 0);
-    let mut command = Command::new(env!("CARGO_BIN_EXE_plimsoll"));
-    let output = command.args(["get", "app:records", "k"]).current_dir(&folder).output().unwrap();
+    let output = plimsoll(&folder, &["get", "app:records", "k"]).output().unwrap();
     assert_eq!(output.stdout, [&bytes[..], b"\n"].concat());
 }
 

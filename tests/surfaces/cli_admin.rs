@@ -6,7 +6,7 @@ use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
@@ -14,20 +14,13 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::executables::write_executable;
 use crate::support::false_node::FalseNode;
+use crate::support::program::{PLIMSOLL, Signal, command, plimsoll, signal};
+use crate::support::wait::wait_until;
 
 const ASK_BACKUP: u8 = 8;
 const ASK_REPLICA_BACKUP: u8 = 11;
 const CHUNK: u8 = 9;
 const BACKUP_END: u8 = 10;
-
-fn plimsoll(folder: &TempDir, arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_plimsoll"));
-    command.args(arguments).current_dir(folder).env("HOME", folder.path());
-    for name in ["PLIMSOLL_CONFIG", "PLIMSOLL_CLUSTER", "PLIMSOLL_SECRET_FILE"] {
-        command.env_remove(name);
-    }
-    command
-}
 
 fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o777
@@ -39,19 +32,6 @@ fn set_mode(path: &Path, mode: u32) {
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
-}
-
-fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let end = Instant::now() + Duration::from_secs(30);
-    while !holds() {
-        assert!(Instant::now() < end, "{what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
-fn interrupt(child: &Child) {
-    let killed = Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
-    assert!(killed.success());
 }
 
 /// A node whose backup has this many chunks of three bytes, one every 100 ms. It is complete only if
@@ -181,9 +161,9 @@ fn failed_or_interrupted_backup_leaves_the_older_one_alone() {
         fs::write(source.path("saved"), "older").unwrap();
         let mut backup = source.backup("saved");
         let child = backup.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        eventually("an unfinished file is there", || source.names().len() == 2);
+        wait_until("an unfinished file is there", || source.names().len() == 2);
         if ends {
-            interrupt(&child);
+            signal(&child, Signal::INT);
         }
         let ran = child.wait_with_output().unwrap();
         assert_eq!(ran.status.code(), Some(if ends { 130 } else { 3 }), "{ran:?}");
@@ -200,7 +180,7 @@ fn backups_to_one_file_at_the_same_time_do_not_mix() {
         .iter()
         .map(|source| source.backup(target.to_str().unwrap()).stdout(Stdio::null()).spawn())
         .collect();
-    eventually("the short one is complete", || target.exists());
+    wait_until("the short one is complete", || target.exists());
     assert!(is_backup(&fs::read(&target).unwrap()), "the long one is still under way");
     for child in children {
         assert!(child.unwrap().wait().unwrap().success());
@@ -213,11 +193,8 @@ fn backups_to_one_file_at_the_same_time_do_not_mix() {
 fn new_files_are_private_and_existing_ones_keep_their_mode() {
     let folder = TempDir::new().unwrap();
     let run = |script: &str| {
-        let mut shell = Command::new("sh");
-        shell.args(["-c", &format!("umask 0; {script}")]).current_dir(&folder);
-        shell.env("HOME", folder.path()).env("P", env!("CARGO_BIN_EXE_plimsoll"));
-        let ran =
-            shell.env_remove("PLIMSOLL_CONFIG").env_remove("PLIMSOLL_CLUSTER").output().unwrap();
+        let mut shell = command("sh", &folder, &["-c", &format!("umask 0; {script}")]);
+        let ran = shell.env("P", PLIMSOLL).output().unwrap();
         assert!(ran.status.success(), "{script}: {ran:?}");
     };
     run("\"$P\" set app:records k v && \"$P\" put kv:notes k v && \"$P\" set app:deployments k v");
@@ -283,8 +260,8 @@ fn load_test_removes_its_keys_also_after_ctrl_c() {
     }
     let mut command = plimsoll(&folder, &[&["bench", "put"], &bench[..], &["600"]].concat());
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    eventually("it writes", || entries(&folder, "app:records").lines().count() > 1);
-    interrupt(&child);
+    wait_until("it writes", || entries(&folder, "app:records").lines().count() > 1);
+    signal(&child, Signal::INT);
     let ran = child.wait_with_output().unwrap();
     assert_eq!(ran.status.code(), Some(130), "{ran:?}");
     assert!(text(&ran.stdout).starts_with("put clients=2 "), "{ran:?}");
@@ -305,7 +282,7 @@ fn interrupt_load_test_twice() -> String {
         ["bench", "put", "--store", "app:records", "--clients", "2", "--seconds", "600"];
     let mut command = plimsoll(&folder, &arguments);
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    eventually("it writes", || !entries(&folder, "app:records").is_empty());
+    wait_until("it writes", || !entries(&folder, "app:records").is_empty());
     // The clients can't finish their writes while another program has locked the file.
     let other = rusqlite::Connection::open(folder.path().join(".plimsoll/records.db")).unwrap();
     // The file is free only briefly between two writes, and SQLite's own retries are 100 ms apart.
@@ -315,12 +292,12 @@ fn interrupt_load_test_twice() -> String {
         assert!(Instant::now() < end, "{error}");
         std::thread::sleep(Duration::from_millis(1));
     }
-    interrupt(&child);
+    signal(&child, Signal::INT);
     let mut messages = BufReader::new(child.stderr.take().unwrap());
     let mut line = String::new();
     messages.read_line(&mut line).unwrap();
     assert_eq!(line, "stopping\n");
-    interrupt(&child);
+    signal(&child, Signal::INT);
     let mut rest = String::new();
     messages.read_to_string(&mut rest).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(130), "{rest}");
@@ -348,11 +325,10 @@ fn external_commands_run_the_installed_programs() {
     // The program is linked, not copied, so the folder has to be on the same file system.
     let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let own = folder.path().join("plimsoll");
-    fs::hard_link(env!("CARGO_BIN_EXE_plimsoll"), &own).unwrap();
+    fs::hard_link(PLIMSOLL, &own).unwrap();
     let run = |arguments: &[&str]| {
-        let mut command = Command::new(&own);
         let path = format!("{}:/usr/bin:/bin", folder.path().join("bin").display());
-        command.args(arguments).env("PATH", path).output().unwrap()
+        command(&own, &folder, arguments).env("PATH", path).output().unwrap()
     };
     let ran = run(&["sim", "--seed", "1"]);
     assert_eq!(ran.status.code(), Some(2));

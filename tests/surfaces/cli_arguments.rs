@@ -8,30 +8,16 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::lua_run::{self, Ran};
+use crate::support::program::{self, PLIMSOLL, Ran, command, plimsoll, run};
 
 fn finish(command: &mut Command) -> Ran {
-    lua_run::finish(command, b"")
-}
-
-fn plimsoll(folder: &TempDir) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_plimsoll"));
-    command.current_dir(folder);
-    for variable in ["PLIMSOLL_CONFIG", "PLIMSOLL_CLUSTER", "PLIMSOLL_SECRET_FILE"] {
-        command.env_remove(variable);
-    }
-    command
-}
-
-fn run(folder: &TempDir, arguments: &[&str]) -> Ran {
-    finish(plimsoll(folder).args(arguments))
+    program::finish(command, b"")
 }
 
 /// Runs a line in a shell, where `plimsoll` is the program.
 fn typed(folder: &TempDir, line: &str) -> Ran {
-    let mut shell = Command::new("bash");
-    shell.args(["-c", &format!("plimsoll() {{ \"$0\" \"$@\"; }}; {line}")]);
-    finish(shell.arg(env!("CARGO_BIN_EXE_plimsoll")).current_dir(folder))
+    let line = format!("plimsoll() {{ \"$0\" \"$@\"; }}; {line}");
+    finish(&mut command("bash", folder, &["-c", &line, PLIMSOLL]))
 }
 
 const CONFIG: &str = "version: '1.0'\nnamespace: app\nentries: [{name: own, kind: store.memory}]\n";
@@ -118,10 +104,10 @@ fn variables_may_have_quotes_and_line_ends() {
     let folder = TempDir::new().unwrap();
     fs::write(folder.path().join("c.yaml"), CONFIG).unwrap();
     for path in ["c.yaml\n", "\"c.yaml\"", "'c.yaml'\r", " c.yaml"] {
-        let ran = finish(plimsoll(&folder).args(["info", "app:own"]).env("PLIMSOLL_CONFIG", path));
+        let ran = finish(plimsoll(&folder, &["info", "app:own"]).env("PLIMSOLL_CONFIG", path));
         assert_eq!(ran.code, 0, "{path:?}: {ran:?}");
     }
-    let ran = finish(plimsoll(&folder).args(["info", "app:cache"]).env("PLIMSOLL_CONFIG", "\"\""));
+    let ran = finish(plimsoll(&folder, &["info", "app:cache"]).env("PLIMSOLL_CONFIG", "\"\""));
     assert_eq!(ran.code, 0, "quotes with nothing in them are an empty variable: {ran:?}");
     for option in ["--config", "--cluster"] {
         let ran = run(&folder, &["info", "app:cache", option, ""]);
@@ -139,12 +125,12 @@ fn option_wins_over_the_variable_of_the_other_place() {
         command.env("PLIMSOLL_CLUSTER", "127.0.0.1:1").env("PLIMSOLL_SECRET_FILE", "secret");
         finish(command.env("PLIMSOLL_CONFIG", "c.yaml"))
     };
-    let ran = set(plimsoll(&folder).args(["info", "app:own", "--config", "c.yaml"]));
+    let ran = set(plimsoll(&folder, &[]).args(["info", "app:own", "--config", "c.yaml"]));
     assert_eq!(ran.code, 0, "{ran:?}");
-    let ran = set(plimsoll(&folder).args(["get", "own", "k", "--cluster", "127.0.0.1:1"]));
+    let ran = set(plimsoll(&folder, &[]).args(["get", "own", "k", "--cluster", "127.0.0.1:1"]));
     assert_eq!(ran.code, 3, "the cluster is asked: {ran:?}");
     for both in [&["info", "app:own"][..], &["info", "own", "--config=c.yaml", "--cluster=a"]] {
-        let ran = set(plimsoll(&folder).args(both));
+        let ran = set(plimsoll(&folder, &[]).args(both));
         assert!(ran.code == 2 && ran.stderr.contains("exclude each other"), "{ran:?}");
     }
 }
@@ -172,11 +158,12 @@ fn scripts_and_sessions_warn_that_they_ignore_the_cluster() {
         (&["repl"], true),
         (&["run", "--config", "c.yaml", "s.lua"], false),
     ] {
-        let ran = finish(plimsoll(&folder).args(arguments).env("PLIMSOLL_CLUSTER", "127.0.0.1:1"));
+        let ran =
+            finish(plimsoll(&folder, &[]).args(arguments).env("PLIMSOLL_CLUSTER", "127.0.0.1:1"));
         assert_eq!(ran.code, 0, "{ran:?}");
         assert_eq!(ran.stderr.contains("PLIMSOLL_CLUSTER"), warns, "{ran:?}");
     }
-    let ran = finish(plimsoll(&folder).args(["run", "s.lua"]).env("PLIMSOLL_CLUSTER", "\"\""));
+    let ran = finish(plimsoll(&folder, &["run", "s.lua"]).env("PLIMSOLL_CLUSTER", "\"\""));
     assert_eq!((ran.code, &*ran.stderr), (0, ""));
 }
 

@@ -2,9 +2,9 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::Command;
 
 use crate::support::false_node::FalseNode;
+use crate::support::program::plimsoll;
 use xxhash_rust::xxh3::xxh3_64;
 
 const ASK_BACKUP: u8 = 8;
@@ -25,9 +25,8 @@ async fn backup_fails_if_the_node_does_not_send_its_crdt_stores() {
     let secret = folder.path().join("secret");
     fs::write(&secret, "07".repeat(32)).unwrap();
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o600)).unwrap();
-    let mut backup = Command::new(env!("CARGO_BIN_EXE_plimsoll"));
-    backup.args(["backup", "b.plimsoll", "--cluster", &node.address, "--secret-file", "secret"]);
-    backup.current_dir(folder.path()).env_remove("PLIMSOLL_CONFIG");
+    let mut backup = plimsoll(&folder, &["backup", "b.plimsoll", "--cluster", &node.address]);
+    backup.args(["--secret-file", "secret"]);
     let ran = tokio::task::spawn_blocking(move || backup.output().unwrap()).await.unwrap();
     assert_eq!(ran.status.code(), Some(3), "{ran:?}");
     assert!(!folder.path().join("b.plimsoll").exists());

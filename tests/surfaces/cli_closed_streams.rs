@@ -3,23 +3,16 @@
 #![cfg(unix)]
 
 use std::fs;
-use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Output, Stdio};
 
 use tempfile::TempDir;
 
-fn plimsoll(folder: &TempDir, arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_plimsoll"));
-    command.args(arguments).current_dir(folder).stdin(Stdio::null());
-    command.env_remove("PLIMSOLL_CONFIG").env_remove("PLIMSOLL_CLUSTER");
-    command
-}
+use crate::support::program::{PLIMSOLL, Signal, command, plimsoll, signal};
+use crate::support::wait::wait_until;
 
 /// Runs a command line of a shell, where `$0` is the program.
 fn typed(folder: &TempDir, line: &str) -> Output {
-    let mut shell = Command::new("sh");
-    shell.args(["-c", line, env!("CARGO_BIN_EXE_plimsoll")]).current_dir(folder);
-    shell.env_remove("PLIMSOLL_CONFIG").env_remove("PLIMSOLL_CLUSTER").output().unwrap()
+    command("sh", folder, &["-c", line, PLIMSOLL]).output().unwrap()
 }
 
 #[test]
@@ -79,15 +72,6 @@ fn session_continues_if_standard_error_cannot_be_written() {
     assert_eq!((output.status.code(), &*output.stdout), (Some(1), &b"2\n"[..]));
 }
 
-/// Waits until a condition holds.
-fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !holds() {
-        assert!(Instant::now() < deadline, "{what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
 /// Returns true if this process ignores hangups, for example because it runs under `nohup`. Its child
 /// processes then ignore them too.
 fn ignores_hangups() -> bool {
@@ -121,9 +105,8 @@ fn load_test_removes_its_keys_when_the_terminal_is_closed() {
         plimsoll(&folder, &arguments).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     wait_until("it writes", || !keys().is_empty());
     // The shell and the system may both report the end of the terminal.
-    let hang_up = || Command::new("kill").args(["-HUP", &bench.id().to_string()]).status().unwrap();
-    hang_up();
-    hang_up();
+    signal(&bench, Signal::HUP);
+    signal(&bench, Signal::HUP);
     let mut ended = None;
     wait_until("it ends", || {
         ended = bench.try_wait().unwrap();

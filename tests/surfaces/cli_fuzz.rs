@@ -10,13 +10,13 @@ use tempfile::{TempDir, tempdir};
 
 use crate::support::ports::{free_address, free_ports};
 use crate::support::postgres;
+use crate::support::program::{self, PLIMSOLL};
 
 #[cfg(deliberate_bugs)]
 mod mutants;
 mod promises;
 mod targets;
 
-const PLIMSOLL: &str = env!("CARGO_BIN_EXE_plimsoll");
 const PYTHON_DRIVER: &str = include_str!("../../examples/fuzz_driver.py");
 const ALL_OPERATIONS: [&str; 7] =
     ["get", "put", "delete", "conditions", "ttl", "transactions", "list"];
@@ -24,19 +24,8 @@ const ALL_OPERATIONS: [&str; 7] =
 const SERVER_FAULTS: &str = "--faults=kill,drop-answer,pause,late-request,cut,delay";
 
 fn plimsoll(folder: &TempDir, arguments: &[&str]) -> Output {
-    let mut command = Command::new(PLIMSOLL);
-    // No test may use an account of its machine, and each trusts only its own certificate.
-    for (name, _) in
-        std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"AWS_"))
-    {
-        command.env_remove(name);
-    }
-    command
-        .env("SSL_CERT_FILE", "trusted.pem")
-        .args(arguments)
-        .current_dir(folder)
-        .output()
-        .unwrap()
+    // Each test trusts only its own certificate.
+    program::plimsoll(folder, arguments).env("SSL_CERT_FILE", "trusted.pem").output().unwrap()
 }
 
 /// Runs `plimsoll fuzz --json`, requires an exit code, and returns the report.

@@ -1,25 +1,14 @@
 //! Tests `plimsoll check-history` as a user runs it: verdicts, exit codes and invalid input.
 
-use std::io::Write as _;
 use std::path::Path;
-use std::process::{Command, Stdio};
+
+use crate::support::program::{finish, plimsoll};
 
 /// Exit code, standard output, standard error.
 fn run(arguments: &[&str], stdin: &str) -> (i32, String, String) {
-    let mut child = Command::new(env!("CARGO_BIN_EXE_plimsoll"))
-        .arg("check-history")
-        .args(arguments)
-        .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/histories"))
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    // A program that reads no input may be gone already.
-    let _ = child.stdin.take().unwrap().write_all(stdin.as_bytes());
-    let output = child.wait_with_output().unwrap();
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/histories");
+    let ran = finish(plimsoll(folder, &["check-history"]).args(arguments), stdin.as_bytes());
+    (ran.code, ran.stdout, ran.stderr)
 }
 
 const RIGHT: &str = "history_with_every_operation_is_linearizable.jsonl";

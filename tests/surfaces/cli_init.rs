@@ -9,9 +9,12 @@ use std::process::{Command, Output};
 use plimsoll::config::{ClusterOptions, Config, EntryKind, LoadOptions};
 use tempfile::TempDir;
 
+use crate::support::program::{self, plimsoll};
+#[cfg(unix)]
+use crate::support::wait::wait_until;
+
 fn init(folder: &Path, arguments: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_plimsoll"));
-    command.arg("init").args(arguments).current_dir(folder).output().unwrap()
+    plimsoll(folder, &["init"]).args(arguments).output().unwrap()
 }
 
 /// Makes a cluster in the folder `c`; answers what was printed.
@@ -160,9 +163,7 @@ fn new_secret_is_random_and_readable_by_its_owner_only() {
 fn generated_configuration_passes_check_config() {
     let folder = TempDir::new().unwrap();
     made(folder.path(), &["--nodes", "2"]);
-    let mut command = Command::new(env!("CARGO_BIN_EXE_plimsoll"));
-    let output = command.args(["check-config", "c/n2/plimsoll.yaml"]).current_dir(&folder).output();
-    let stdout = String::from_utf8(output.unwrap().stdout).unwrap();
+    let stdout = program::run(&folder, &["check-config", "c/n2/plimsoll.yaml"]).stdout;
     let expected = "app:deployments  store.kv.raft\napp:sessions  store.kv.crdt\napp:cache  store.memory\ncluster: n2 at 127.0.0.1:7956\n3 entries, no error\n";
     assert_eq!(stdout, expected);
 }
@@ -183,15 +184,6 @@ fn write_program(folder: &Path, text: &str) -> String {
 }
 
 #[cfg(unix)]
-fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let end = std::time::Instant::now() + std::time::Duration::from_secs(30);
-    while !holds() {
-        assert!(std::time::Instant::now() < end, "{what}");
-        std::thread::sleep(std::time::Duration::from_millis(10));
-    }
-}
-
-#[cfg(unix)]
 #[test]
 fn start_script_starts_every_node_and_stops_it() {
     let folder = TempDir::new().unwrap();
@@ -205,12 +197,11 @@ fn start_script_starts_every_node_and_stops_it() {
     };
     for node in ["n1", "n2"] {
         let called = format!("called with node --config c/{node}/plimsoll.yaml\n");
-        eventually("every node runs", || file(node, "node.log") == called);
-        eventually("its process is known", || file(node, "node.pid").trim().parse::<u32>().is_ok());
+        wait_until("every node runs", || file(node, "node.log") == called);
+        wait_until("its process is known", || file(node, "node.pid").trim().parse::<u32>().is_ok());
     }
     assert!(script.try_wait().unwrap().is_none(), "it waits for them");
-    let killed = Command::new("kill").args(["-TERM", &script.id().to_string()]).status().unwrap();
-    assert!(killed.success());
+    program::signal(&script, program::Signal::TERM);
     assert_eq!(script.wait().unwrap().code(), Some(143));
     for node in ["n1", "n2"] {
         assert!(file(node, "node.log").ends_with("stopped\n"), "{}", file(node, "node.log"));

@@ -6,20 +6,13 @@ use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io::Write as _;
 use std::os::unix::ffi::OsStringExt as _;
-use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::lua_run::{Ran, finish};
-
-fn plimsoll(folder: &TempDir) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_plimsoll"));
-    command.current_dir(folder).env_remove("PLIMSOLL_CONFIG").env_remove("PLIMSOLL_CLUSTER");
-    command
-}
+use crate::support::program::{PLIMSOLL, Ran, command, finish, plimsoll, terminal_command};
 
 fn run<A: AsRef<OsStr>>(folder: &TempDir, arguments: &[A]) -> Ran {
-    finish(plimsoll(folder).args(arguments), b"")
+    finish(plimsoll(folder, &[]).args(arguments), b"")
 }
 
 /// Prints the output of a run that has to succeed.
@@ -58,9 +51,7 @@ fn namespaces_and_keys_accept_any_bytes() {
 
 /// Runs a command line in bash, as if it had been typed.
 fn typed(folder: &TempDir, line: &str) -> Ran {
-    let mut bash = Command::new("bash");
-    bash.args(["-c", &format!("\"$0\" {line}")]).arg(env!("CARGO_BIN_EXE_plimsoll"));
-    finish(bash.current_dir(folder).env_remove("PLIMSOLL_CONFIG"), b"")
+    finish(&mut command("bash", folder, &["-c", &format!("\"$0\" {line}"), PLIMSOLL]), b"")
 }
 
 #[test]
@@ -156,9 +147,8 @@ fn deleting_many_keys_asks_on_a_terminal() {
             ok(&folder, &["set", "app:records", key, "v"]);
         }
         let (mut pty, pts) = pty_process::blocking::open().unwrap();
-        let command = pty_process::blocking::Command::new(env!("CARGO_BIN_EXE_plimsoll"));
-        let command = command.args(["delete", "app:records", "--prefix", "job:"]);
-        let mut child = command.current_dir(folder.path()).spawn(pts).unwrap();
+        let arguments = ["delete", "app:records", "--prefix", "job:"];
+        let mut child = terminal_command(PLIMSOLL, &folder, &arguments).spawn(pts).unwrap();
         let (mut shown, mut buffer) = (String::new(), [0; 1_024]);
         while !shown.contains("[y/N]") {
             let count = std::io::Read::read(&mut pty, &mut buffer).unwrap();
@@ -177,7 +167,7 @@ fn json_keeps_its_numbers_or_is_rejected() {
     let json = r#"{"z":null,"b":[],"f":1.0,"n":12345678901234567890,"e":1E2}"#;
     let input = format!("\u{feff}{}\r\n", json.replace(',', ",\r\n  "));
     let put = ["put", "kv:notes", "k", "-", "--json", "--metadata", json];
-    assert_eq!(finish(plimsoll(&folder).args(put), input.as_bytes()).code, 0);
+    assert_eq!(finish(plimsoll(&folder, &[]).args(put), input.as_bytes()).code, 0);
     assert_eq!(ok(&folder, &["get", "kv:notes", "k", "--json"]), format!("{json}\n"));
     let about = format!(r#""metadata":{json}"#);
     assert!(ok(&folder, &["entry", "kv:notes", "k", "--json"]).contains(&about));
@@ -194,7 +184,8 @@ fn json_keeps_its_numbers_or_is_rejected() {
         2
     );
     let utf_16 = b"\xff\xfe1\0";
-    let ran = finish(plimsoll(&folder).args(["set", "app:records", "k", "-", "--json"]), utf_16);
+    let ran =
+        finish(plimsoll(&folder, &[]).args(["set", "app:records", "k", "-", "--json"]), utf_16);
     assert!(ran.code == 2 && ran.stderr.contains("is UTF-16"), "{ran:?}");
 }
 
@@ -204,21 +195,23 @@ fn settings_may_have_blanks_and_line_ends() {
     for variable in ["PLIMSOLL_CONFIG", "PLIMSOLL_CLUSTER", "PLIMSOLL_SECRET_FILE"] {
         for empty in ["", " ", "\r"] {
             let set = ["set", "app:records", "k", "v"];
-            let ran = finish(plimsoll(&folder).args(set).env(variable, empty), b"");
+            let ran = finish(plimsoll(&folder, &[]).args(set).env(variable, empty), b"");
             assert_eq!(ran.code, 0, "{variable}={empty:?} {ran:?}");
         }
     }
     let config = "version: '1.0'\nnamespace: app\nentries: [{name: c, kind: store.memory}]\n";
     fs::write(folder.path().join("app.yaml"), config).unwrap();
-    let info =
-        finish(plimsoll(&folder).args(["info", "app:c"]).env("PLIMSOLL_CONFIG", "app.yaml\r"), b"");
+    let info = finish(
+        plimsoll(&folder, &[]).args(["info", "app:c"]).env("PLIMSOLL_CONFIG", "app.yaml\r"),
+        b"",
+    );
     assert_eq!(info.code, 0, "{info:?}");
 
     fs::write(folder.path().join("secret"), format!("{}\r\n", "07".repeat(32))).unwrap();
     let private = std::os::unix::fs::PermissionsExt::from_mode(0o600);
     fs::set_permissions(folder.path().join("secret"), private).unwrap();
     for list in ["127.0.0.1:1, localhost:1", " 127.0.0.1:1 ,", "127.0.0.1:1,,127.0.0.1:2\r"] {
-        let mut status = plimsoll(&folder);
+        let mut status = plimsoll(&folder, &[]);
         status.args(["status", "--json"]).env("PLIMSOLL_CLUSTER", list);
         let ran = finish(status.env("PLIMSOLL_SECRET_FILE", "secret"), b"");
         let nodes: Vec<serde_json::Value> = serde_json::from_str(&ran.stdout).expect(&ran.stderr);

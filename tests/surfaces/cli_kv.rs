@@ -2,37 +2,11 @@
 //! `luat.toml`.
 
 use std::fs;
-use std::path::Path;
-use std::process::Command;
 
 use rusqlite::Connection;
 use tempfile::TempDir;
 
-/// Output and exit status of a command.
-#[derive(Debug)]
-struct Ran {
-    code: i32,
-    stdout: String,
-    stderr: String,
-}
-
-fn run_in(folder: &Path, arguments: &[&str]) -> Ran {
-    let output = Command::new(env!("CARGO_BIN_EXE_plimsoll"))
-        .args(arguments)
-        .current_dir(folder)
-        .env_remove("PLIMSOLL_CONFIG")
-        .output()
-        .unwrap();
-    Ran {
-        code: output.status.code().unwrap_or(-1),
-        stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
-    }
-}
-
-fn run(folder: &TempDir, arguments: &[&str]) -> Ran {
-    run_in(folder.path(), arguments)
-}
+use crate::support::program::run;
 
 fn folder() -> TempDir {
     TempDir::new().unwrap()
@@ -138,13 +112,13 @@ fn luat_toml_of_a_parent_folder_sets_the_kv_file() {
         "[site]\nname = 1\n[routing]\ndata_dir = 'data/kv'\n",
     )
     .unwrap();
-    assert_eq!(run_in(&below, &["put", "kv:ns", "k", "v"]).code, 0);
+    assert_eq!(run(&below, &["put", "kv:ns", "k", "v"]).code, 0);
     assert!(folder.path().join("data/kv/kv.db").is_file());
     assert_eq!(run(&folder, &["get", "kv:ns", "k"]).stdout, "v\n");
 
     // Without the setting the folder of luat.toml still is the project's.
     fs::write(folder.path().join("luat.toml"), "").unwrap();
-    assert_eq!(run_in(&below, &["put", "kv:ns", "k", "other"]).code, 0);
+    assert_eq!(run(&below, &["put", "kv:ns", "k", "other"]).code, 0);
     assert!(folder.path().join(".luat/data/kv.db").is_file());
 
     let elsewhere = TempDir::new().unwrap();

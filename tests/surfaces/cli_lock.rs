@@ -6,11 +6,13 @@ use std::io::{Read as _, Write as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tempfile::TempDir;
 
-const PLIMSOLL: &str = env!("CARGO_BIN_EXE_plimsoll");
+use crate::support::program::{PLIMSOLL, command, ended, plimsoll, terminal_command};
+use crate::support::wait::wait_until;
+
 const STORE: &str = "app:deployments";
 
 /// Starts a child and an orphan that both ignore SIGTERM, and writes the three process ids.
@@ -25,10 +27,8 @@ impl Folder {
     }
 
     fn spawn(&self, arguments: &[&str]) -> Child {
-        let mut command = Command::new(PLIMSOLL);
-        command.args(arguments).current_dir(&self.0).env("PLIMSOLL", PLIMSOLL);
-        command.process_group(0);
-        command.env_remove("PLIMSOLL_CONFIG").env_remove("PLIMSOLL_CLUSTER");
+        let mut command = plimsoll(&self.0, arguments);
+        command.env("PLIMSOLL", PLIMSOLL).process_group(0);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
     }
 
@@ -42,7 +42,7 @@ impl Folder {
     }
 
     fn wait_for(&self, file: &str) -> String {
-        eventually(file, || self.0.path().join(file).exists());
+        wait_until(file, || self.0.path().join(file).exists());
         fs::read_to_string(self.0.path().join(file)).unwrap()
     }
 
@@ -54,29 +54,20 @@ impl Folder {
     fn wait_for_stubborn_processes(&self) {
         let count = if cfg!(target_os = "linux") { 3 } else { 2 };
         for id in self.wait_for("ids").split_whitespace().take(count) {
-            eventually("a process ends", || !signal("-0", id));
+            wait_until("a process ends", || !signal("-0", id));
         }
     }
 }
 
 /// Returns the exit code, and standard output followed by standard error.
 fn finish(child: Child) -> (i32, String) {
-    let output = child.wait_with_output().unwrap();
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    (output.status.code().unwrap_or(-1), text)
+    let ran = ended(child);
+    (ran.code, ran.stdout + &ran.stderr)
 }
 
 fn signal(signal: &str, id: impl ToString) -> bool {
     let kill = format!("kill {signal} {}", id.to_string());
     Command::new("sh").args(["-c", &kill]).output().unwrap().status.success()
-}
-
-fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
-    let until = Instant::now() + Duration::from_secs(40);
-    while !is_true() {
-        assert!(Instant::now() < until, "waiting for: {what}");
-        sleep(Duration::from_millis(20));
-    }
 }
 
 #[test]
@@ -217,7 +208,7 @@ fn each_signal_arrives_once_from_the_group_or_from_the_holder() {
         signal("-TERM", target);
         sleep(Duration::from_millis(200));
         signal("-CONT", &holder);
-        eventually("the signal arrives", || folder.wait_for("count").len() > sent);
+        wait_until("the signal arrives", || folder.wait_for("count").len() > sent);
         sleep(Duration::from_secs(1));
     }
     signal("-USR1", holder);
@@ -241,8 +232,8 @@ fn ctrl_c_stops_the_surrounding_script_after_the_release() {
     let folder = Folder::new();
     let script = "$0 lock app:deployments k -- sh -c ': > up; exec sleep 60'; touch next";
     let (mut pty, pts) = pty_process::blocking::open().unwrap();
-    let command = pty_process::blocking::Command::new("bash").current_dir(&folder.0);
-    let mut child = command.args(["-c", script, PLIMSOLL]).spawn(pts).unwrap();
+    let mut child =
+        terminal_command("bash", &folder.0, &["-c", script, PLIMSOLL]).spawn(pts).unwrap();
     folder.wait_for("up");
     pty.write_all(b"\x03").unwrap();
     child.wait().unwrap();
@@ -265,9 +256,7 @@ fn sleep_of_the_computer_counts_for_the_supervisor() {
     fs::write(folder.0.path().join("clock.c"), clock).unwrap();
     let script = r#"cc -shared -fPIC -o clock.so clock.c && export LD_PRELOAD=$PWD/clock.so &&
         exec "$0" lock app:deployments k --ttl 600 -- sh -c "$1""#;
-    let mut shell = Command::new("sh");
-    let child =
-        shell.args(["-c", script, PLIMSOLL, STUBBORN]).current_dir(&folder.0).spawn().unwrap();
+    let child = command("sh", &folder.0, &["-c", script, PLIMSOLL, STUBBORN]).spawn().unwrap();
     folder.wait_for("ids");
     signal("-STOP", child.id());
     fs::write(folder.0.path().join("slept"), "").unwrap();
@@ -290,9 +279,10 @@ fn command_keeps_the_terminal_and_gets_ctrl_c_once() {
     let script = "trap 'echo caught' INT; test -t 1 && read line && touch \"$line\"
         for i in 1 2 3 4 5 6 7 8 9 10; do sleep 0.1 & wait; done; until read line; do :; done";
     let (mut pty, pts) = pty_process::blocking::open().unwrap();
-    let command = pty_process::blocking::Command::new(PLIMSOLL).current_dir(&folder.0);
     let mut child =
-        command.args(["lock", STORE, "k", "--", "sh", "-c", script]).spawn(pts).unwrap();
+        terminal_command(PLIMSOLL, &folder.0, &["lock", STORE, "k", "--", "sh", "-c", script])
+            .spawn(pts)
+            .unwrap();
     pty.write_all(b"typed\n").unwrap();
     folder.wait_for("typed");
     pty.write_all(b"\x03").unwrap();

@@ -4,7 +4,7 @@
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use plimsoll::config::Config;
@@ -16,27 +16,15 @@ use plimsoll::storage_fs::{FolderCopy, FsDisk};
 use plimsoll::store::WatchQuery;
 use tempfile::TempDir;
 
+use crate::support::program::{PLIMSOLL, command, finish, plimsoll};
+
 /// Stores of the built-in configuration that keep their data.
 const STORES: [&str; 3] = ["app:records", "app:deployments", "app:sessions"];
 
-fn command(program: &Path, folder: &Path, arguments: &[&str]) -> Command {
-    let mut command = Command::new(program);
-    command.args(arguments).current_dir(folder).stdin(Stdio::null());
-    for variable in ["PLIMSOLL_CONFIG", "PLIMSOLL_CLUSTER", "PLIMSOLL_SECRET_FILE"] {
-        command.env_remove(variable);
-    }
-    command
-}
-
-fn plimsoll(folder: &Path, arguments: &[&str]) -> Command {
-    command(Path::new(env!("CARGO_BIN_EXE_plimsoll")), folder, arguments)
-}
-
 /// The exit code and the output of a command.
 fn run(mut command: Command) -> (i32, String, String) {
-    let Output { status, stdout, stderr } = command.output().unwrap();
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    (status.code().unwrap_or(-1), text(stdout), text(stderr))
+    let ran = finish(&mut command, b"");
+    (ran.code, ran.stdout, ran.stderr)
 }
 
 fn succeed(command: Command) -> String {
@@ -210,9 +198,8 @@ fn reading_needs_no_room_on_the_disk() {
     for trap in ["trap '' XFSZ;", ""] {
         let limited = |arguments: &[&str]| {
             let script = format!("{trap} ulimit -f 0; exec \"$0\" \"$@\"");
-            let program = env!("CARGO_BIN_EXE_plimsoll");
-            let arguments = [&["-c", &script, program], arguments].concat();
-            succeed(command(Path::new("/bin/sh"), folder.path(), &arguments))
+            let arguments = [&["-c", &script, PLIMSOLL], arguments].concat();
+            succeed(command("sh", folder.path(), &arguments))
         };
         for store in stores.clone() {
             assert_eq!(limited(&["get", store, "k"]), "v\n", "{store}");
@@ -418,7 +405,7 @@ fn permission_to_read_is_enough_for_reading() {
     const NOBODY: u32 = 65_534;
     let folder = TempDir::new().unwrap();
     let program = folder.path().join("plimsoll");
-    crate::executables::copy_executable(env!("CARGO_BIN_EXE_plimsoll"), &program);
+    crate::executables::copy_executable(PLIMSOLL, &program);
     for store in STORES.into_iter().chain(["kv:notes"]) {
         succeed(plimsoll(folder.path(), &["put", store, "k", "v"]));
     }

@@ -4,16 +4,13 @@
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _};
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Child, Output, Stdio};
+use std::time::Duration;
 
 use tempfile::TempDir;
 
-fn plimsoll(folder: &TempDir, arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_plimsoll"));
-    command.args(arguments).current_dir(folder).env_remove("PLIMSOLL_CONFIG").stdin(Stdio::null());
-    command
-}
+use crate::support::program::{PLIMSOLL, plimsoll, terminal_command};
+use crate::support::wait::retry;
 
 fn run(folder: &TempDir, arguments: &[&str]) -> Output {
     let output = plimsoll(folder, arguments).output().unwrap();
@@ -23,15 +20,9 @@ fn run(folder: &TempDir, arguments: &[&str]) -> Output {
 
 /// Exit code of a program that has to end soon.
 fn exit_code(mut child: Child) -> Option<i32> {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while Instant::now() < deadline {
-        if let Some(status) = child.try_wait().unwrap() {
-            return status.code();
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let status = retry(Duration::from_secs(30), || child.try_wait().unwrap().ok_or(()));
     child.kill().unwrap();
-    panic!("the program goes on");
+    status.expect("the program ends by itself").code()
 }
 
 #[cfg(target_os = "linux")]
@@ -126,9 +117,7 @@ fn pipes_get_stored_bytes_unchanged() {
 /// Output of a command on a terminal.
 fn on_terminal(folder: &TempDir, arguments: &[&str]) -> String {
     let (mut pty, pts) = pty_process::blocking::open().unwrap();
-    let command = pty_process::blocking::Command::new(env!("CARGO_BIN_EXE_plimsoll"));
-    let command = command.args(arguments).current_dir(folder.path());
-    let child = command.env_remove("PLIMSOLL_CONFIG").spawn(pts).unwrap();
+    let child = terminal_command(PLIMSOLL, folder, arguments).spawn(pts).unwrap();
     let mut output = Vec::new();
     let mut buffer = [0; 4_096];
     // The terminal of a program that has ended returns an error.

@@ -1,9 +1,10 @@
 //! Tests the option `--actor` with every key command and with `run`.
 
 use std::fs;
-use std::process::Command;
 
 use tempfile::TempDir;
+
+use crate::support::program::{Ran, finish, plimsoll};
 
 const CONFIG: &str = "version: '1.0'
 namespace: app
@@ -40,12 +41,6 @@ entries:
         - {field: actor.id, operator: ne, value: root}
 ";
 
-struct Ran {
-    code: i32,
-    stdout: String,
-    stderr: String,
-}
-
 struct Program(TempDir);
 
 impl Program {
@@ -62,19 +57,8 @@ impl Program {
     }
 
     fn run(&self, arguments: &[&str], actor: &[&str]) -> Ran {
-        let output = Command::new(env!("CARGO_BIN_EXE_plimsoll"))
-            .args(&arguments[..1])
-            .args(actor)
-            .args(&arguments[1..])
-            .current_dir(self.0.path())
-            .env("PLIMSOLL_CONFIG", "app.yaml")
-            .output()
-            .unwrap();
-        Ran {
-            code: output.status.code().unwrap_or(-1),
-            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
-        }
+        let arguments = [&arguments[..1], actor, &arguments[1..]].concat();
+        finish(plimsoll(&self.0, &arguments).env("PLIMSOLL_CONFIG", "app.yaml"), b"")
     }
 }
 

@@ -2,38 +2,13 @@
 //! no prompt.
 
 use std::fs;
-use std::io::Write as _;
-use std::process::{Command, Output, Stdio};
 
 use tempfile::TempDir;
 
-/// Output and exit status of a REPL session.
-#[derive(Debug)]
-struct Ran {
-    code: i32,
-    stdout: String,
-    stderr: String,
-}
+use crate::support::program::{Ran, finish, plimsoll};
 
 fn run_with(folder: &TempDir, arguments: &[&str], input: &[u8]) -> Ran {
-    let mut child = Command::new(env!("CARGO_BIN_EXE_plimsoll"))
-        .arg("repl")
-        .args(arguments)
-        .current_dir(folder)
-        .env("HOME", folder.path())
-        .env_remove("PLIMSOLL_CONFIG")
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let _ = child.stdin.take().unwrap().write_all(input);
-    let Output { status, stdout, stderr } = child.wait_with_output().unwrap();
-    Ran {
-        code: status.code().unwrap_or(-1),
-        stdout: String::from_utf8(stdout).unwrap(),
-        stderr: String::from_utf8(stderr).unwrap(),
-    }
+    finish(plimsoll(folder, &["repl"]).args(arguments), input)
 }
 
 fn run(input: &str) -> Ran {

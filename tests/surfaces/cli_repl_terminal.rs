@@ -13,8 +13,11 @@ use std::time::{Duration, Instant};
 
 use plimsoll::limits::REPL_HISTORY_CHUNKS_MAX;
 use pty_process::Size;
-use pty_process::blocking::{Command, Pty, open};
+use pty_process::blocking::{Pty, open};
 use tempfile::TempDir;
+
+use crate::support::program::{PLIMSOLL, terminal_command};
+use crate::support::wait::retry;
 
 /// A session on a terminal.
 struct Terminal {
@@ -37,10 +40,8 @@ impl Terminal {
     fn start_unread(home: &Path) -> Self {
         let (pty, pts) = open().unwrap();
         pty.resize(Size::new(24, 80)).unwrap();
-        let command = Command::new(env!("CARGO_BIN_EXE_plimsoll")).arg("repl");
-        let command = command.current_dir(home.parent().unwrap()).env("HOME", home);
-        let command = command.env("TERM", "xterm").env_remove("PLIMSOLL_CONFIG");
-        let child = command.spawn(pts).unwrap();
+        let command = terminal_command(PLIMSOLL, home.parent().unwrap(), &["repl"]);
+        let child = command.env("HOME", home).env("TERM", "xterm").spawn(pts).unwrap();
         let pty = Arc::new(pty);
         let (sender, output) = channel();
         let reader = Arc::clone(&pty);
@@ -101,14 +102,8 @@ impl Terminal {
     }
 
     fn exit_code_within(&mut self, patience: Duration) -> Option<i32> {
-        let deadline = Instant::now() + patience;
-        while Instant::now() < deadline {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                return Some(status.code().unwrap_or(-1));
-            }
-            thread::sleep(Duration::from_millis(10));
-        }
-        None
+        let status = retry(patience, || self.child.try_wait().unwrap().ok_or(())).ok()?;
+        Some(status.code().unwrap_or(-1))
     }
 }
 

@@ -1,24 +1,17 @@
 //! Tests `plimsoll run --sandbox` as a user runs it.
 
 use std::fs;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
+use crate::support::program;
+
 /// Runs a script with options of `run`; exit code, standard output, standard error.
 fn run(folder: &TempDir, options: &[&str], script: &str) -> (i32, String, String) {
     fs::write(folder.path().join("script.lua"), script).unwrap();
-    let output = Command::new(env!("CARGO_BIN_EXE_plimsoll"))
-        .arg("run")
-        .args(options)
-        .args(["script.lua", "one", "--two"])
-        .current_dir(folder)
-        .env_remove("PLIMSOLL_CONFIG")
-        .output()
-        .unwrap();
-    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-    (output.status.code().unwrap_or(-1), text(&output.stdout), text(&output.stderr))
+    let ran = program::run(folder, &[&["run"], options, &["script.lua", "one", "--two"]].concat());
+    (ran.code, ran.stdout, ran.stderr)
 }
 
 #[test]

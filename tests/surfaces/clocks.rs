@@ -5,6 +5,8 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
+use crate::support::program::{PLIMSOLL, plimsoll};
+
 const PRELUDE: &str = r#"
     local store, time = require("store"), require("time")
     local raft = assert(store.get("app:deployments"))
@@ -37,9 +39,8 @@ impl Computer {
 
     fn run(&self, script: &str) {
         self.save("main.lua", script);
-        let program = env!("CARGO_BIN_EXE_plimsoll");
-        let mut command = Command::new(program);
-        command.args(["run", "main.lua"]).current_dir(&self.0).env_clear().env("PROGRAM", program);
+        let mut command = plimsoll(&self.0, &["run", "main.lua"]);
+        command.env("PROGRAM", PLIMSOLL);
         let output = command.env("LD_PRELOAD", self.0.path().join("clocks.so")).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }

@@ -4,21 +4,15 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
+use crate::support::program::{Ran, ended, finish, plimsoll};
+
 /// A folder with files, in which commands run.
 pub struct Place(TempDir);
-
-/// Output and exit code of a command.
-#[derive(Debug, PartialEq)]
-pub struct Ran {
-    pub code: i32,
-    pub stdout: String,
-    pub stderr: String,
-}
 
 impl Place {
     pub fn new(files: &[(&str, &str)]) -> Self {
@@ -38,11 +32,7 @@ impl Place {
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_plimsoll"));
-        command.args(arguments).current_dir(self.0.path()).env("HOME", self.0.path());
-        for name in ["PLIMSOLL_CONFIG", "LUA_PATH", "LUA_CPATH", "LUA_PATH_5_4", "LUA_CPATH_5_4"] {
-            command.env_remove(name);
-        }
+        let mut command = plimsoll(&self.0, arguments);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }
@@ -53,24 +43,6 @@ impl Place {
 
     pub fn run_with(&self, arguments: &[&str], stdin: &[u8]) -> Ran {
         finish(&mut self.command(arguments), stdin)
-    }
-}
-
-/// Runs a command with this standard input until it ends.
-pub fn finish(command: &mut Command, stdin: &[u8]) -> Ran {
-    let command = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().unwrap();
-    // A program that reads no input may have ended.
-    let _ = child.stdin.take().unwrap().write_all(stdin);
-    ended(child)
-}
-
-fn ended(child: Child) -> Ran {
-    let output = child.wait_with_output().unwrap();
-    Ran {
-        code: output.status.code().unwrap_or(-1),
-        stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
     }
 }
 

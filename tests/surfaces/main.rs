@@ -12,7 +12,9 @@ mod support {
     pub mod kv_host;
     pub mod ports;
     pub mod postgres;
+    pub mod program;
     pub mod reach;
+    pub mod wait;
 }
 
 mod c_modules;

@@ -13,7 +13,8 @@ use plimsoll::raft::ClientSession;
 use plimsoll::storage_fs::FsDisk;
 use plimsoll::value::{Encoded, Value};
 
-use crate::support::nodes::{Nodes, PATIENCE, eventually, free_address};
+use crate::support::nodes::{Nodes, PATIENCE, free_address};
+use crate::support::wait::eventually;
 
 /// Three nodes and their addresses for clients.
 pub struct Cluster {

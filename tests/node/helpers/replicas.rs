@@ -13,7 +13,8 @@ use plimsoll::node::{ClusterNode, CrdtHandle, Disks, NodeHandle, NodeOptions, Ra
 use plimsoll::value::{Encoded, Value};
 
 use crate::support::lent::Lent;
-use crate::support::nodes::{PATIENCE, Wall, eventually};
+use crate::support::nodes::{PATIENCE, Wall};
+use crate::support::wait::eventually;
 
 pub const SPACES: [ReplicaKind; 2] = [ReplicaKind::Volatile, ReplicaKind::Durable];
 

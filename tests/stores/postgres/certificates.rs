@@ -8,6 +8,7 @@ use std::process::Command;
 use plimsoll::sql::{PostgresDatabase, PostgresOptions, RootCertificates, SslMode};
 
 use crate::support::postgres::{DATABASE, PASSWORD, Server, skipped};
+use crate::support::wait::eventually;
 
 /// The file of the server's certificate, the user's file, and whether `verify-ca` and `verify-full`
 /// accept the server as `localhost`.
@@ -137,10 +138,7 @@ async fn preferred_encryption_is_skipped_if_the_server_rejects_it() {
         server.stop();
         // The helper that waits for a start connects without encryption.
         server.request("start");
-        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(20);
-        while !connects(options(SslMode::Prefer)).await {
-            assert!(std::time::Instant::now() < deadline, "{to}: {}", server.log());
-        }
+        eventually(to, async || connects(options(SslMode::Prefer)).await.then_some(())).await;
         assert_eq!(connects(options(SslMode::Require)).await, requires, "{to}");
         assert_eq!(connects(options(SslMode::Disable)).await, !requires, "{to}");
         assert!(agrees(&options(SslMode::Prefer), "prefer", true), "{to}");

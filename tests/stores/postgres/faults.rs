@@ -15,8 +15,8 @@ use plimsoll::sql::{Password, PoolOptions, PostgresDatabase, PostgresOptions, Sq
 use plimsoll::store::{SqlOptions, SqlStore, StoreHandle};
 
 use super::{Fixture, NOW_MS, SEED_DDL, name};
-use crate::support::nodes::eventually;
 use crate::support::postgres::{PASSWORD, Server};
+use crate::support::wait::{eventually, wait_until};
 
 #[track_caller]
 fn assert_down(error: &Error, outcome: Option<Outcome>) {
@@ -193,7 +193,7 @@ async fn blocked_write(
     );
     // Asked once for each look: the write may wait for a moment only.
     let pid = std::cell::RefCell::new(None);
-    fixture.eventually("the write waits", || {
+    wait_until("the write waits", || {
         *pid.borrow_mut() = fixture.value(&waiting);
         pid.borrow().is_some()
     });
@@ -238,12 +238,14 @@ async fn write_has_an_unknown_outcome_if_its_server_process_is_killed() {
 
     // The server closes all connections and restarts by itself, and the store recovers. Until then,
     // a write can also fail on a new connection.
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while let Err(error) = store.set("k", "later", None).await {
-        assert_down(&error, error.outcome());
-        assert!(Instant::now() < deadline, "{error}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    eventually("the store recovers", async || {
+        store
+            .set("k", "later", None)
+            .await
+            .map_err(|error| assert_down(&error, error.outcome()))
+            .ok()
+    })
+    .await;
     assert_eq!(store.get("k").await, Ok(Some("later".into())));
 }
 
@@ -346,9 +348,7 @@ async fn calls_over_the_limit_are_rejected_at_once() {
             tokio::spawn(async move { store.set("k", "after", None).await })
         })
         .collect();
-    fixture.eventually("some are refused", || {
-        calls.iter().filter(|call| call.is_finished()).count() >= 11
-    });
+    wait_until("some are refused", || calls.iter().filter(|call| call.is_finished()).count() >= 11);
     other.batch_execute("COMMIT").await.unwrap();
     assert_eq!(write.await.unwrap(), Ok(()));
     let mut refused = 0;
@@ -372,12 +372,10 @@ async fn a_server_without_free_connections_is_unavailable() {
     assert_down(&error, None);
     assert_eq!(error.detail("sqlstate"), Some(&"53300".into()), "{error}");
     drop(other);
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while let Err(error) = store.get("k").await {
-        assert_down(&error, None);
-        assert!(Instant::now() < deadline, "{error}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    eventually("the store recovers", async || {
+        store.get("k").await.map_err(|error| assert_down(&error, None)).ok()
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -21,10 +21,8 @@ mod table;
 mod tls;
 mod writes;
 
-use crate::support::nodes::eventually;
 use crate::support::postgres;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use plimsoll::clock::{ManualClock, UnixMillis};
 use plimsoll::entry::{ListQuery, Ttl};
@@ -34,6 +32,7 @@ use plimsoll::sql::{Identifier, PostgresDatabase, PostgresOptions, SqlClock};
 use plimsoll::store::{SqlOptions, SqlStore, StoreHandle};
 
 use crate::support::postgres::Server;
+use crate::support::wait::eventually;
 
 /// The table as the documents of the product define it.
 const SEED_DDL: &str = "
@@ -95,15 +94,6 @@ impl Fixture {
         let count = "SELECT count(*) FROM pg_stat_activity \
                      WHERE usename = current_user AND application_name = 'plimsoll'";
         self.value(count).unwrap().parse().unwrap()
-    }
-
-    /// Waits for what must come soon.
-    fn eventually(&self, what: &str, is_so: impl Fn() -> bool) {
-        let deadline = Instant::now() + Duration::from_secs(20);
-        while !is_so() {
-            assert!(Instant::now() < deadline, "not yet: {what}\n{}", self.server.log());
-            std::thread::sleep(Duration::from_millis(10));
-        }
     }
 
     fn postgres_options(&self) -> PostgresOptions {

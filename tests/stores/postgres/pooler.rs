@@ -6,7 +6,6 @@ use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 
 use plimsoll::error::{ErrorKind, Outcome};
 use plimsoll::sql::{PoolOptions, PostgresDatabase, PostgresOptions};
@@ -15,6 +14,7 @@ use plimsoll::store::StoreHandle;
 use super::Fixture;
 use crate::support::ports::free_port;
 use crate::support::postgres::{DATABASE, PASSWORD, skipped};
+use crate::support::wait::wait_until;
 
 /// PgBouncer's message for a server that is lost in the middle of a statement.
 const LOST_SERVER: &[u8] = b"SFATAL\0C08P01\0Mserver conn crashed?\0\0";
@@ -118,11 +118,7 @@ impl<'a> PgBouncer<'a> {
              >/dev/null 2>&1 &",
             fixture.role
         ));
-        let deadline = Instant::now() + Duration::from_secs(20);
-        while TcpStream::connect(("127.0.0.1", port)).is_err() {
-            assert!(Instant::now() < deadline, "{}", fixture.server.log());
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        wait_until("PgBouncer listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
         Some(Self { fixture, port })
     }
 
@@ -156,7 +152,7 @@ async fn write_that_pgbouncer_abandons_has_an_unknown_outcome() {
     let error = store.set("k", "after", None).await.unwrap_err();
     assert_eq!(error.outcome(), Some(Outcome::Unknown), "{error}");
     other.batch_execute("COMMIT").await.unwrap();
-    fixture.eventually("the server has finished the write", || {
+    wait_until("the server has finished the write", || {
         fixture.value("SELECT convert_from(value, 'UTF8') FROM kv_store").as_deref()
             == Some("\"after\"")
     });

@@ -10,8 +10,8 @@ use plimsoll::sql::{PostgresDatabase, PostgresOptions, RootCertificates, SslMode
 use plimsoll::store::{SqlOptions, SqlStore, StoreHandle};
 
 use super::name;
-use crate::support::nodes::eventually;
 use crate::support::postgres::{Server, skipped};
+use crate::support::wait::eventually;
 
 /// Makes two authorities in the folder of the server, and its certificate by the first.
 const CERTIFICATES: &str = "cd \"$folder\" && \

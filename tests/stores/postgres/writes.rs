@@ -14,6 +14,7 @@ use plimsoll::store::{SqlOptions, SqlStore, Store, StoreHandle};
 use plimsoll::value::{Table, TableKey, Value};
 
 use super::{Fixture, NOW_MS, all_keys, ttl_ms};
+use crate::support::wait::wait_until;
 
 #[tokio::test]
 async fn entry_is_absent_from_its_deadline_on() {
@@ -235,7 +236,7 @@ async fn canceled_write_is_atomic_and_releases_its_connection() {
         }
         // Abandoned statements are canceled, although the lock is still held.
         store.set("another", 1, None).await.unwrap();
-        fixture.eventually("no statement waits", || {
+        wait_until("no statement waits", || {
             let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' \
                            AND usename = current_user";
             fixture.value(waiting).as_deref() == Some("0")
@@ -286,14 +287,14 @@ async fn cleanup_deletes_only_expired_rows() {
     let interval = Some(Duration::from_millis(5));
     let options = SqlOptions { cleanup_interval: interval, ..fixture.options() };
     let store = SqlStore::open(fixture.database(), options).await.unwrap();
-    fixture.eventually("half is gone", || count_rows(&fixture) == "2501");
+    wait_until("half is gone", || count_rows(&fixture) == "2501");
     // A row that somebody works on is left for later, and does not hold up the others.
     let other = fixture.session().await;
     other.batch_execute("BEGIN; SELECT * FROM kv_store WHERE key = 'k1' FOR UPDATE").await.unwrap();
     fixture.clock.advance_ms(1);
-    fixture.eventually("all others are gone", || count_rows(&fixture) == "2");
+    wait_until("all others are gone", || count_rows(&fixture) == "2");
     other.batch_execute("COMMIT").await.unwrap();
-    fixture.eventually("it is gone too", || count_rows(&fixture) == "1");
+    wait_until("it is gone too", || count_rows(&fixture) == "1");
 
     // A closed store sweeps no more.
     store.close().await;
@@ -323,7 +324,7 @@ async fn closing_finishes_running_calls_and_rejects_new_ones() {
         assert!(error.message().contains("closed") && !error.retryable(), "{error}");
     }
     database.close().await;
-    fixture.eventually("no connection is left", || fixture.connections() == 0);
+    wait_until("no connection is left", || fixture.connections() == 0);
     assert_eq!(fixture.store().await.get("begun").await, Ok(Some(1.into())));
 }
 
@@ -340,7 +341,7 @@ async fn connection_pool_respects_its_limits() {
     assert!(before.is_some());
     tokio::time::sleep(Duration::from_millis(60)).await;
     store.set("k", 1, None).await.unwrap();
-    fixture.eventually("the old connection is closed", || fixture.value(pid) != before);
+    wait_until("the old connection is closed", || fixture.value(pid) != before);
 
     let other = fixture.session().await;
     other.batch_execute("BEGIN; SELECT * FROM kv_store FOR UPDATE").await.unwrap();
@@ -350,12 +351,12 @@ async fn connection_pool_respects_its_limits() {
             tokio::spawn(async move { store.set("k", i, None).await })
         })
         .collect();
-    fixture.eventually("all connections are in use", || fixture.connections() == 3);
+    wait_until("all connections are in use", || fixture.connections() == 3);
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert_eq!(fixture.connections(), 3);
     other.batch_execute("COMMIT").await.unwrap();
     for write in writes {
         write.await.unwrap().unwrap();
     }
-    fixture.eventually("one is kept", || fixture.connections() == 1);
+    wait_until("one is kept", || fixture.connections() == 1);
 }

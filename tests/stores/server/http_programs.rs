@@ -145,7 +145,7 @@ fn outlast_outages(mut processes: Processes, start: impl FnOnce(&Processes) -> P
     set(&processes, "first");
     watcher.expect("<changed first>");
 
-    processes.signal(0, "-TERM");
+    processes.signal(0, Signal::TERM);
     watcher.expect("<the server is stopping");
     processes.ended(0);
     set(&processes, "missed");

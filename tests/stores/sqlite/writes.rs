@@ -15,6 +15,7 @@ use plimsoll::store::{SqlOptions, SqlStore, Store, StoreHandle};
 use plimsoll::value::Value;
 
 use super::{Fixture, NOW_MS, SEED_DDL, all_keys, ttl_ms};
+use crate::support::wait::eventually;
 
 #[tokio::test]
 async fn entry_is_absent_from_its_deadline_on() {
@@ -236,11 +237,8 @@ async fn count_rows(fixture: &Fixture) -> i64 {
 }
 
 async fn rows_become(fixture: &Fixture, expected: i64) {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
-    while count_rows(fixture).await != expected {
-        assert!(tokio::time::Instant::now() < deadline, "{} rows", count_rows(fixture).await);
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    let look = async || (count_rows(fixture).await == expected).then_some(());
+    eventually(&format!("{expected} rows"), look).await;
 }
 
 #[tokio::test]

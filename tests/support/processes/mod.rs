@@ -9,8 +9,8 @@ use std::fs;
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Child, ExitStatus, Stdio};
+use std::time::Duration;
 
 use plimsoll::client::ClientOptions;
 use plimsoll::json;
@@ -20,6 +20,8 @@ use tempfile::TempDir;
 use tokio::runtime::Handle;
 
 use super::ports::free_ports;
+use super::program::{self, PLIMSOLL, command};
+use super::wait::retry;
 use links::Links;
 use small_disk::SmallDisk;
 
@@ -30,7 +32,6 @@ pub const SNAPSHOT_THRESHOLD: usize = 500;
 
 /// Longest time until a cluster serves requests, agrees or has caught up, on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(40);
-const LOOK: Duration = Duration::from_millis(100);
 
 /// Generator of random numbers that depend only on the seed.
 #[derive(Clone, Debug)]
@@ -93,12 +94,8 @@ impl Processes {
         let folder = TempDir::new().unwrap();
         let base_port = free_ports(10 * count as u16);
         let (nodes, port) = (count.to_string(), base_port.to_string());
-        let made = Command::new(env!("CARGO_BIN_EXE_plimsoll"))
-            .args(["init", "--nodes", &nodes, "--base-port", &port, "c"])
-            .current_dir(folder.path())
-            .output()
-            .unwrap();
-        assert!(made.status.success(), "{made:?}");
+        let made = program::run(&folder, &["init", "--nodes", &nodes, "--base-port", &port, "c"]);
+        assert_eq!(made.code, 0, "{made:?}");
         let running = (0..count).map(|_| None).collect();
         let processes = Self {
             folder,
@@ -109,7 +106,7 @@ impl Processes {
             small_disk: None,
             files_max: None,
             arguments: &[],
-            program: env!("CARGO_BIN_EXE_plimsoll").to_owned(),
+            program: PLIMSOLL.to_owned(),
         };
         for node in 0..count {
             let founders = if node < expect { expect } else { 0 };
@@ -205,12 +202,10 @@ impl Processes {
         let program = self.program.as_str();
         let mut command = match (&self.small_disk, self.files_max) {
             (Some((place, disk)), _) if *place == node => disk.command(program),
-            (_, None) => Command::new(program),
+            (_, None) => command(program, &self.folder, &[]),
             (_, Some(files_max)) => {
-                let mut command = Command::new("sh");
                 let script = format!("ulimit -n {files_max} && exec \"$0\" \"$@\"");
-                command.args(["-c", &script, program]);
-                command
+                command("sh", &self.folder, &["-c", &script, program])
             }
         };
         let child = command
@@ -242,15 +237,9 @@ impl Processes {
 
     /// Waits until a node ends by itself. Returns its exit status and its last log line.
     pub fn ended(&mut self, node: usize) -> (ExitStatus, String) {
-        let until = Instant::now() + Duration::from_secs(20);
         let child = self.running[node].as_mut().unwrap();
-        let status = loop {
-            if let Some(status) = child.try_wait().unwrap() {
-                break status;
-            }
-            assert!(Instant::now() < until, "n{} goes on\n{}", node + 1, self.logs());
-            std::thread::sleep(Duration::from_millis(50));
-        };
+        let status = retry(PATIENCE, || child.try_wait().unwrap().ok_or(()));
+        let status = status.unwrap_or_else(|()| panic!("n{} goes on\n{}", node + 1, self.logs()));
         self.running[node] = None;
         (status, self.log(node).lines().last().unwrap_or_default().to_owned())
     }
@@ -260,9 +249,9 @@ impl Processes {
         self.running[node].as_ref().unwrap().id()
     }
 
-    pub fn signal(&self, node: usize, signal: &str) {
-        let id = self.id(node).to_string();
-        assert!(Command::new("kill").args([signal, &id]).status().unwrap().success());
+    #[cfg(unix)]
+    pub fn signal(&self, node: usize, signal: program::Signal) {
+        program::signal(self.running[node].as_ref().unwrap(), signal);
     }
 
     fn config(&self, node: usize) -> String {
@@ -332,9 +321,7 @@ impl Processes {
         arguments: &[&str],
     ) -> (bool, String) {
         let addresses: Vec<_> = nodes.into_iter().map(|node| self.client_address(node)).collect();
-        let output = Command::new(&self.program)
-            .args(arguments)
-            .current_dir(self.folder.path())
+        let output = command(&self.program, &self.folder, arguments)
             .env("PLIMSOLL_CLUSTER", addresses.join(","))
             .env("PLIMSOLL_SECRET_FILE", self.secret_file())
             .output()
@@ -353,16 +340,9 @@ impl Processes {
     }
 
     /// Calls `look` repeatedly until it returns Ok. Panics with its last error after `patience`.
-    pub fn wait<T>(&self, patience: Duration, mut look: impl FnMut() -> Result<T, String>) -> T {
-        let until = Instant::now() + patience;
-        loop {
-            match look() {
-                Ok(there) => return there,
-                Err(why) if Instant::now() < until => drop(why),
-                Err(why) => panic!("after {patience:?}: {why}\n{}", self.logs()),
-            }
-            std::thread::sleep(LOOK);
-        }
+    pub fn wait<T>(&self, patience: Duration, look: impl FnMut() -> Result<T, String>) -> T {
+        retry(patience, look)
+            .unwrap_or_else(|why| panic!("after {patience:?}: {why}\n{}", self.logs()))
     }
 
     /// Waits until the cluster serves reads.

@@ -2,13 +2,12 @@
 //!
 //! A bug must be found in a memory store, unless one of the lists here names it.
 
-use std::process::Command;
-
 use plimsoll::mutant;
 use serde_json::Value as Json;
 use tempfile::{TempDir, tempdir};
 
-use super::{PLIMSOLL, new_cluster};
+use super::new_cluster;
+use crate::support::program::plimsoll;
 
 const STEPS_MAX: u64 = 6;
 
@@ -59,12 +58,9 @@ const INVISIBLE_BUGS: [(&str, &[&str]); 5] = [
 
 /// Runs `plimsoll fuzz` with a bug in all its processes. Returns the number of steps that show it.
 fn steps_to_show(bug: &str, folder: &TempDir, arguments: &[String]) -> u64 {
-    let mut fuzz = Command::new(PLIMSOLL);
     // The run ends at its first failure. The long time is for a busy machine.
-    fuzz.args(["fuzz", "--json", "--for", "120s", "--promise", "programs"])
-        .args(arguments)
-        .env(mutant::VARIABLE, bug);
-    let output = fuzz.current_dir(folder).output().unwrap();
+    let mut fuzz = plimsoll(folder, &["fuzz", "--json", "--for", "120s", "--promise", "programs"]);
+    let output = fuzz.args(arguments).env(mutant::VARIABLE, bug).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "not caught: {bug}: {output:?}");
 
     let Json::Object(report) = serde_json::from_slice(&output.stdout).unwrap() else { panic!() };
