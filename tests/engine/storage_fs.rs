@@ -88,13 +88,16 @@ fn file_of_another_program_is_rejected_by_name() {
 #[cfg(unix)]
 #[test]
 fn killed_process_loses_no_acknowledged_batch() {
+    if let Some(folder) = std::env::var_os(FOLDER) {
+        return write_until_killed(Path::new(&folder));
+    }
     let folder = tempfile::tempdir().unwrap();
     let mut acknowledged = 0;
     for life in 1..=6 {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args([
                 "--exact",
-                "storage_fs::helper_process_writes_until_it_is_killed",
+                "storage_fs::killed_process_loses_no_acknowledged_batch",
                 "--nocapture",
             ])
             .env(FOLDER, folder.path())
@@ -116,11 +119,9 @@ fn killed_process_loses_no_acknowledged_batch() {
     }
 }
 
-/// Not a test of its own: the other half of the test above, which runs it in a process.
-#[test]
-fn helper_process_writes_until_it_is_killed() {
-    let Some(folder) = std::env::var_os(FOLDER) else { return };
-    let files = FsDisk::open(Path::new(&folder)).unwrap();
+#[cfg_attr(not(unix), expect(dead_code))]
+fn write_until_killed(folder: &Path) {
+    let files = FsDisk::open(folder).unwrap();
     let (mut storage, recovered) = Storage::open(files, runs::OPTIONS).unwrap();
     for index in recovered.entries.len() as u64 + 1.. {
         let hard_state = Some(HardState { term: 1, vote: 1, commit: index });

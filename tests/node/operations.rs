@@ -5,14 +5,12 @@
 use std::process::Command;
 
 use crate::support::ports::free_ports;
-use crate::support::processes::skipped;
-use crate::support::program::PLIMSOLL;
+use crate::support::program::{PLIMSOLL, finish, require};
 
 fn run(module: &str, test: &str) {
-    let has_tools = "command -v python3 && command -v cc && command -v curl && openssl req -help 2>&1 | grep -e -CAkey";
-    if !Command::new("sh").args(["-c", has_tools]).output().unwrap().status.success() {
-        return skipped("python3, cc, curl or OpenSSL 3 is not installed");
-    }
+    require(&["python3", "curl", "openssl"]);
+    let help = finish(Command::new("openssl").args(["req", "-help"]), b"");
+    assert!((help.stdout + &help.stderr).contains("-CAkey"), "this test needs OpenSSL 3");
     let folder = tempfile::tempdir().unwrap();
     let output = Command::new("python3")
         .args(["-B", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/node/operations/hosts.py")])
@@ -24,36 +22,43 @@ fn run(module: &str, test: &str) {
 }
 
 #[test]
+#[ignore = "needs python3, curl and OpenSSL 3"]
 fn cluster_survives_the_steps_of_the_manual() {
     run("manual", "cluster_survives_the_steps_of_the_manual");
 }
 
 #[test]
+#[ignore = "needs python3, curl and OpenSSL 3"]
 fn tokens_grow_across_restores_and_recoveries() {
     run("cases", "tokens_grow_across_restores_and_recoveries");
 }
 
 #[test]
+#[ignore = "needs python3, curl and OpenSSL 3"]
 fn credentials_follow_their_files() {
     run("cases", "credentials_follow_their_files");
 }
 
 #[test]
+#[ignore = "needs python3, curl and OpenSSL 3"]
 fn lone_node_is_repaired_after_a_wrong_clock() {
     run("cases", "lone_node_is_repaired_after_a_wrong_clock");
 }
 
 #[test]
+#[ignore = "needs python3, curl and OpenSSL 3"]
 fn members_are_repaired_after_wrong_clocks() {
     run("cases", "members_are_repaired_after_wrong_clocks");
 }
 
 #[test]
+#[ignore = "needs python3, curl and OpenSSL 3"]
 fn init_rejects_unusable_hosts_before_it_writes() {
     run("cases", "init_rejects_unusable_hosts_before_it_writes");
 }
 
 #[test]
+#[ignore = "needs python3, curl and OpenSSL 3"]
 fn nodes_find_each_other_after_their_addresses_are_swapped() {
     run("cases", "nodes_find_each_other_after_their_addresses_are_swapped");
 }

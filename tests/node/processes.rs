@@ -7,15 +7,16 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::helpers::load::Load;
 use crate::support::processes::links::{CLIENTS, Links};
-use crate::support::processes::{NODES, PATIENCE, Processes, SNAPSHOT_THRESHOLD, skipped};
+use crate::support::processes::{NODES, PATIENCE, Processes, SNAPSHOT_THRESHOLD};
 use crate::support::program::Signal;
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use plimsoll::client::Client;
 use plimsoll::cluster::{ClusterAccess, ClusterSession};
 use plimsoll::keyspace::Keyspace;
@@ -52,10 +53,6 @@ const FAULTS: [Fault; 7] = [
 ];
 
 impl Fault {
-    const fn is_of_links(self) -> bool {
-        !matches!(self, Self::Kill | Self::Stop)
-    }
-
     const fn lasts(self) -> Duration {
         match self {
             // Longer than an operation waits: the outcomes of some are unknown.
@@ -99,6 +96,7 @@ impl Fault {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc/net/tcp")]
 fn history_stays_linearizable_while_processes_fail() {
     let seconds = std::env::var("PLIMSOLL_PROCESSES_SECONDS").map_or(20, |s| s.parse().unwrap());
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -107,7 +105,6 @@ fn history_stays_linearizable_while_processes_fail() {
     processes.snapshot_often();
     processes.run_all();
     processes.serves();
-    let are_told_apart = Links::are_told_apart();
     let until = Instant::now() + Duration::from_secs(seconds);
     let options = |number| processes.client_options(number % NODES);
     let load = Load::start(runtime.handle(), 6, options);
@@ -119,34 +116,28 @@ fn history_stays_linearizable_while_processes_fail() {
         // The leader in the first round, and another node in the second.
         let victim = (processes.settled_leader() + faults / FAULTS.len() % 2) % NODES;
         faults += 1;
-        if are_told_apart || !fault.is_of_links() {
-            fault.happen(&mut processes, &links, victim);
-        }
+        fault.happen(&mut processes, &links, victim);
     }
     let done = load.finish(runtime.handle(), || processes.logs());
     println!("{faults} faults, {:?}", links.counts());
     assert!(done.done > 300, "{done:?}\n{}", processes.logs());
     assert!(done.delivered > 100, "{done:?}\n{}", processes.logs());
-    if are_told_apart {
-        let counts = links.counts();
-        assert!(done.resolved > 0, "no outcome was unknown: {done:?}");
-        for (what, count) in [("cut", &counts.cut), ("held", &counts.held), ("torn", &counts.torn)]
-        {
-            assert!(count.load(Ordering::Relaxed) > 0, "no connection was {what}: {counts:?}");
-        }
+    let counts = links.counts();
+    assert!(done.resolved > 0, "no outcome was unknown: {done:?}");
+    for (what, count) in [("cut", &counts.cut), ("held", &counts.held), ("torn", &counts.torn)] {
+        assert!(count.load(Ordering::Relaxed) > 0, "no connection was {what}: {counts:?}");
     }
     processes.serves();
     processes.become_equal();
 }
 
 #[test]
+#[ignore = "needs unshare, nsenter and the right to mount"]
 fn node_with_a_full_disk_stops_and_catches_up_after_space_is_freed() {
     const FULL: usize = 0;
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let mut processes = Processes::made();
-    if let Err(why) = processes.on_small_disk(FULL, 48 << 20) {
-        return skipped(&format!("no small file system can be mounted here: {why}"));
-    }
+    processes.on_small_disk(FULL, 48 << 20).expect("this test needs to mount a tmpfs");
     processes.snapshot_often();
     processes.run_all();
     processes.serves();
@@ -211,8 +202,14 @@ fn logs_contain_no_secrets_keys_or_values() {
         processes.cli(&["watch", "deployments", "--after", &version, "--count", "2"]);
     assert!(is_done && text.contains(KEY) && text.contains(VALUE), "{text}");
     // The library for HTTP/2 would log the headers of this request.
-    let url = format!("{}/v1/stores/app:deployments/entries/{KEY}", processes.grpc_address(0));
-    _ = Command::new("curl").args(["--noproxy", "*", "--http2-prior-knowledge", &url]).output();
+    runtime.block_on(async {
+        let stream = tokio::net::TcpStream::connect(processes.grpc_address(0)).await.unwrap();
+        let (mut sender, connection) =
+            http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+        tokio::spawn(connection);
+        let url = format!("http://localhost/v1/stores/app:deployments/entries/{KEY}");
+        sender.send_request(hyper::Request::get(url).body(String::new()).unwrap()).await.unwrap();
+    });
     let secret = fs::read_to_string(processes.secret_file()).unwrap();
     fs::write(processes.secret_file(), secret.trim().chars().rev().collect::<String>()).unwrap();
     assert!(!processes.cli(&["get", "deployments", KEY]).0);

@@ -241,6 +241,7 @@ fn is(node: &Table, space: ReplicaKind, field: &str, value: impl Into<Value>) ->
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc/net/tcp")]
 fn replicas_converge_after_kills_partitions_and_replacements() {
     let from_environment = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let seconds = from_environment("PLIMSOLL_PROCESSES_SECONDS").unwrap_or(0);
@@ -252,7 +253,6 @@ fn replicas_converge_after_kills_partitions_and_replacements() {
     );
     let began = Instant::now();
     let mut cluster = Cluster::founded(seed);
-    let are_told_apart = Links::are_told_apart();
     // At the free place, too: it will be taken.
     let places = (0..=MEMBERS).flat_map(|node| [node; CLIENTS_OF_A_NODE]);
     let residents = places.map(|node| cluster.resident(node));
@@ -262,10 +262,8 @@ fn replicas_converge_after_kills_partitions_and_replacements() {
         let mut faults = FAULTS.to_vec();
         while !faults.is_empty() {
             let fault = faults.swap_remove(cluster.draw.below(faults.len() as u64) as usize);
-            if are_told_apart || !matches!(fault, Fault::Part | Fault::Tear) {
-                println!("after {:?}: {fault:?}", began.elapsed());
-                cluster.happen(fault);
-            }
+            println!("after {:?}: {fault:?}", began.elapsed());
+            cluster.happen(fault);
             std::thread::sleep(PAUSE);
         }
         if Instant::now() >= until {
@@ -288,7 +286,7 @@ fn replicas_converge_after_kills_partitions_and_replacements() {
     let counts = cluster.links.counts();
     println!("{judged:?}, {counts:?}");
     for (what, count) in [("parted", &counts.cut), ("torn", &counts.torn)] {
-        assert!(!are_told_apart || count.load(Ordering::Relaxed) > 0, "nothing was {what}");
+        assert!(count.load(Ordering::Relaxed) > 0, "nothing was {what}");
     }
     assert!(judged.acknowledged > 200 && judged.compared > 200 && judged.gone > 50, "{judged:?}");
 }

@@ -18,9 +18,14 @@ fn resident() -> Option<usize> {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc/self/status")]
 fn two_thousand_idle_connections_use_little_memory() {
+    if std::env::var_os(MEASURE).is_some() {
+        return measure_idle_connections();
+    }
+    let name = "transport_idle::two_thousand_idle_connections_use_little_memory";
     let measured = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "transport_idle::measure_idle_connections", "--nocapture"])
+        .args(["--exact", name, "--nocapture"])
         .env(MEASURE, "1")
         .output()
         .unwrap();
@@ -33,11 +38,8 @@ const MEASURE: &str = "PLIMSOLL_TEST_MEASURE_IDLE";
 /// Printed when the measurement took place.
 const MEASURED: &str = "idle connections measured";
 
-#[tokio::test]
+#[tokio::main(flavor = "current_thread")]
 async fn measure_idle_connections() {
-    if std::env::var_os(MEASURE).is_none() {
-        return;
-    }
     const CONNECTIONS: usize = 2_000;
     let before = resident();
     let waiting = Arc::new(AtomicUsize::new(0));
@@ -63,10 +65,9 @@ async fn measure_idle_connections() {
     while waiting.load(Ordering::Relaxed) < receivers.len() {
         tokio::task::yield_now().await;
     }
-    if let Some((before, now)) = before.zip(resident()) {
-        let each = now.saturating_sub(before) / CONNECTIONS;
-        assert!(each < 12 << 10, "a connection, with both of its ends, costs {each} bytes");
-    }
+    let (before, now) = before.zip(resident()).expect("this test needs /proc/self/status");
+    let each = now.saturating_sub(before) / CONNECTIONS;
+    assert!(each < 12 << 10, "a connection, with both of its ends, costs {each} bytes");
     for sender in senders {
         sender.finish().await.unwrap();
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use plimsoll::kv::NEWEST_FORMAT;
 
 use crate::helpers::load::Load;
-use crate::support::processes::{PATIENCE, Processes, skipped};
+use crate::support::processes::{PATIENCE, Processes};
 use crate::support::program::{PLIMSOLL as NEW, command};
 
 const DOCUMENT: &str = r#"{"owner":null,"tags":[]}"#;
@@ -21,12 +21,8 @@ cluster: {enabled: true, raft: {data_dir: data}}";
 const STORES: [&str; 2] = ["deployments", "crdt-durable:documents"];
 const SWITCHED: &str = "has switched to a new format version";
 
-fn old_program() -> Option<String> {
-    let program = std::env::var("PLIMSOLL_OLD").ok();
-    if program.is_none() {
-        skipped("PLIMSOLL_OLD names no older release");
-    }
-    program
+fn old_program() -> String {
+    std::env::var("PLIMSOLL_OLD").expect("this test needs PLIMSOLL_OLD; see .ci/old-release")
 }
 
 impl Processes {
@@ -62,8 +58,9 @@ impl Processes {
 }
 
 #[test]
+#[ignore = "needs an older release in PLIMSOLL_OLD"]
 fn cluster_switches_after_its_last_member_is_upgraded() {
-    let Some(old) = old_program() else { return };
+    let old = old_program();
     let mut cluster = Processes::made();
     cluster.with(&old).run_all();
     cluster.succeed(0, &["set", "deployments", "from before", "kept"]);
@@ -98,10 +95,9 @@ fn cluster_switches_after_its_last_member_is_upgraded() {
 }
 
 #[test]
+#[ignore = "needs an older release in PLIMSOLL_OLD"]
 fn history_stays_linearizable_during_an_upgrade() {
-    let Some(old) = std::env::var("PLIMSOLL_UPGRADE_FROM").ok().or_else(old_program) else {
-        return;
-    };
+    let old = std::env::var("PLIMSOLL_UPGRADE_FROM").unwrap_or_else(|_| old_program());
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let mut cluster = Processes::made();
     cluster.snapshot_often();
@@ -128,8 +124,9 @@ fn history_stays_linearizable_during_an_upgrade() {
 }
 
 #[test]
+#[ignore = "needs an older release in PLIMSOLL_OLD"]
 fn older_client_gets_the_values_that_it_knows() {
-    let Some(old) = old_program() else { return };
+    let old = old_program();
     let mut cluster = Processes::start();
     let before = cluster.succeed(0, &["list", "--position", "deployments"]);
     for store in STORES {
@@ -168,8 +165,9 @@ fn older_client_gets_the_values_that_it_knows() {
 }
 
 #[test]
+#[ignore = "needs an older release in PLIMSOLL_OLD"]
 fn older_node_is_refused_after_the_switch() {
-    let Some(old) = old_program() else { return };
+    let old = old_program();
     let mut cluster = Processes::places(4, 3);
     (0..3).for_each(|node| cluster.run(node));
     (0..3).for_each(|node| cluster.wait_for_log(node, SWITCHED));
@@ -192,8 +190,9 @@ fn older_node_is_refused_after_the_switch() {
 }
 
 #[test]
+#[ignore = "needs an older release in PLIMSOLL_OLD"]
 fn first_write_to_an_older_folder_keeps_its_shape() {
-    let Some(old) = old_program() else { return };
+    let old = old_program();
     for store in ["app:deployments", "app:sessions", "app:records"] {
         let folder = tempfile::tempdir().unwrap();
         let run = |program: &str, arguments: &[&str]| {

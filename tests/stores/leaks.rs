@@ -20,11 +20,10 @@ fn sqlite_store_reveals_no_denied_data() {
 
 #[cfg(all(feature = "postgres", unix))]
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn postgres_store_reveals_no_denied_data() {
-    if Kind::Postgres.is_available() {
-        // Fewer operations than on the others, too few to meet what is rare.
-        check(Kind::Postgres, 5_000, 3_000, &[]);
-    }
+    // Fewer operations than on the others, too few to meet what is rare.
+    check(Kind::Postgres, 5_000, 3_000, &[]);
 }
 
 /// Runs the property and checks that what it should meet has happened.

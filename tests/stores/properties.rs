@@ -20,10 +20,9 @@ fn sqlite_store_matches_the_specification() {
 
 #[cfg(all(feature = "postgres", unix))]
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn postgres_store_matches_the_specification() {
-    if Kind::Postgres.is_available() {
-        check(Kind::Postgres, 5_000, &["Invalid"]);
-    }
+    check(Kind::Postgres, 5_000, &["Invalid"]);
 }
 
 #[cfg(feature = "node")]

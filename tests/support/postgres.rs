@@ -33,18 +33,9 @@ struct Shell {
 }
 
 /// Returns the server that all tests of a program share.
-///
-/// If PostgreSQL is not installed, prints a message and returns None.
-pub fn shared() -> Option<&'static Server> {
-    static SERVER: OnceLock<Option<Server>> = OnceLock::new();
-    SERVER.get_or_init(|| Server::start(&[])).as_ref()
-}
-
-/// Prints to stderr that tests are skipped. The test harness hides the output of `eprintln` if a
-/// test passes.
-#[expect(clippy::explicit_write, reason = "see above")]
-pub fn skipped(reason: &str) {
-    writeln!(std::io::stderr(), "skipped: {reason}").unwrap();
+pub fn shared() -> &'static Server {
+    static SERVER: OnceLock<Server> = OnceLock::new();
+    SERVER.get_or_init(|| Server::start(&[]))
 }
 
 /// Returns a name that no other test of this process uses.
@@ -55,13 +46,9 @@ pub fn unique_name() -> String {
 
 impl Server {
     /// Starts a server with these settings.
-    ///
-    /// If PostgreSQL is not installed, prints a message and returns None.
-    pub fn start(settings: &[(&str, &str)]) -> Option<Self> {
-        let Some(binaries) = binaries() else {
-            skipped("no PostgreSQL server is installed (Debian: postgresql)");
-            return None;
-        };
+    pub fn start(settings: &[(&str, &str)]) -> Self {
+        let binaries = binaries()
+            .expect("this test needs PostgreSQL; install its server (Debian: postgresql)");
         let user = unprivileged_user();
         let folder = tempfile::Builder::new().prefix("plimsoll-pg-").tempdir().unwrap().keep();
         if let Some((_, uid, gid)) = user {
@@ -88,7 +75,7 @@ impl Server {
         let server = Self { folder, port, shell };
         server.request("init");
         server.resume();
-        Some(server)
+        server
     }
 
     /// Stops the server and closes its connections.

@@ -60,8 +60,8 @@ int luaopen_answer(lua_State *L) {
 }
 "#;
 
-/// Compiles the module into a folder. False if there is no C compiler.
-fn compile(folder: &Path) -> bool {
+/// Compiles the module into a folder.
+fn compile(folder: &Path) {
     let source = folder.join("answer.c");
     fs::write(&source, MODULE).unwrap();
     let mut compiler = Command::new("cc");
@@ -69,13 +69,8 @@ fn compile(folder: &Path) -> bool {
         compiler.args(["-undefined", "dynamic_lookup"]);
     }
     compiler.args(["-shared", "-fPIC", "-o"]).arg(folder.join("answer.so")).arg(source);
-    match compiler.output() {
-        Ok(output) => {
-            assert!(output.status.success(), "{output:?}");
-            true
-        }
-        Err(_) => false,
-    }
+    let output = compiler.output().expect("this test needs the C compiler cc");
+    assert!(output.status.success(), "{output:?}");
 }
 
 fn run(folder: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> (i32, String) {
@@ -105,9 +100,7 @@ fn module_in_c_is_found_where_it_is_installed() {
     ] {
         let folder = place.join(folder);
         fs::create_dir_all(&folder).unwrap();
-        if !compile(&folder) {
-            return;
-        }
+        compile(&folder);
         fs::write(place.join("s.lua"), SCRIPT).unwrap();
         assert_eq!(run(place, &["run", "s.lua"], environment), (0, PRINTED.to_owned()));
         fs::remove_file(folder.join("answer.so")).unwrap();
@@ -118,9 +111,7 @@ fn module_in_c_is_found_where_it_is_installed() {
 fn sandbox_loads_no_module_in_c() {
     let place = TempDir::new().unwrap();
     let place = place.path();
-    if !compile(place) {
-        return;
-    }
+    compile(place);
     let script = "
         print(package, debug, io, os.execute, load, loadfile, dofile)
         print(pcall(require, 'answer'))
@@ -157,18 +148,13 @@ const API: &str = "lua_absindex lua_arith lua_atpanic lua_callk lua_checkstack l
     luaL_pushresultsize luaL_ref luaL_requiref luaL_setfuncs luaL_setmetatable luaL_testudata
     luaL_tolstring luaL_traceback luaL_typeerror luaL_unref luaL_where";
 
-#[cfg(target_os = "linux")]
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
 #[test]
 fn program_exports_the_whole_api_of_lua() {
-    let Ok(listed) = Command::new("nm")
-        .args(["-D", "--defined-only"])
-        .arg(env!("CARGO_BIN_EXE_plimsoll"))
-        .output()
-    else {
-        return;
-    };
-    let listed = String::from_utf8(listed.stdout).unwrap();
-    let exported: Vec<_> = listed.lines().filter_map(|line| line.split(' ').next_back()).collect();
-    let missing: Vec<_> = API.split_whitespace().filter(|name| !exported.contains(name)).collect();
-    assert!(missing.is_empty(), "{missing:?}");
+    // For the dynamic loader, the empty path is the program itself.
+    let script = "for name in arg[1]:gmatch('%S+') do assert(package.loadlib('', name)) end";
+    let place = TempDir::new().unwrap();
+    fs::write(place.path().join("s.lua"), script).unwrap();
+    assert_eq!(run(place.path(), &["run", "s.lua", API], &[]), (0, String::new()));
+    assert_eq!(run(place.path(), &["run", "s.lua", "lua_absent"], &[]).0, 1);
 }

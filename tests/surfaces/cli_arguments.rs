@@ -8,16 +8,16 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::support::program::{self, PLIMSOLL, Ran, command, plimsoll, run};
+use crate::support::program::{self, PLIMSOLL, Ran, command, plimsoll, require, run};
 
 fn finish(command: &mut Command) -> Ran {
     program::finish(command, b"")
 }
 
 /// Runs a line in a shell, where `plimsoll` is the program.
-fn typed(folder: &TempDir, line: &str) -> Ran {
+fn typed(shell: &str, folder: &TempDir, line: &str) -> Ran {
     let line = format!("plimsoll() {{ \"$0\" \"$@\"; }}; {line}");
-    finish(&mut command("bash", folder, &["-c", &line, PLIMSOLL]))
+    finish(&mut command(shell, folder, &["-c", &line, PLIMSOLL]))
 }
 
 const CONFIG: &str = "version: '1.0'\nnamespace: app\nentries: [{name: own, kind: store.memory}]\n";
@@ -76,7 +76,9 @@ fn mistyped_option_is_not_stored() {
 }
 
 #[test]
+#[ignore = "needs bash"]
 fn hints_with_paths_can_be_pasted_into_a_shell() {
+    require(&["bash"]);
     for name in ["c5", "-c5", "a b", "it's", "$HOME", "\u{e9}\n\x1b[1m"] {
         let folder = TempDir::new().unwrap();
         let ran = run(&folder, &["init", "--", name]);
@@ -86,15 +88,15 @@ fn hints_with_paths_can_be_pasted_into_a_shell() {
             rest.lines().next().unwrap().to_owned()
         };
         let script = hint("  sh ");
-        assert_eq!(typed(&folder, &format!("sh -n {script}")).code, 0, "{script}");
+        assert_eq!(typed("bash", &folder, &format!("sh -n {script}")).code, 0, "{script}");
 
         let secret = folder.path().join(name).join("secret");
         fs::set_permissions(&secret, fs::Permissions::from_mode(0o644)).unwrap();
         let export = hint("export PLIMSOLL_SECRET_FILE=");
         let status = "plimsoll status --cluster 127.0.0.1:1";
-        let ran = typed(&folder, &format!("PLIMSOLL_SECRET_FILE={export} {status}"));
+        let ran = typed("bash", &folder, &format!("PLIMSOLL_SECRET_FILE={export} {status}"));
         let (_, chmod) = ran.stderr.trim_end().split_once("run: ").expect(&ran.stderr);
-        assert_eq!(typed(&folder, chmod).code, 0, "{chmod}");
+        assert_eq!(typed("bash", &folder, chmod).code, 0, "{chmod}");
         assert_eq!(fs::metadata(&secret).unwrap().permissions().mode() & 0o777, 0o600, "{chmod}");
     }
 }
@@ -170,7 +172,7 @@ fn scripts_and_sessions_warn_that_they_ignore_the_cluster() {
 #[test]
 fn empty_ttl_or_condition_is_an_error_in_commands_and_in_lua() {
     let folder = TempDir::new().unwrap();
-    assert_eq!(typed(&folder, "plimsoll set app:deployments k old").code, 0);
+    assert_eq!(typed("sh", &folder, "plimsoll set app:deployments k old").code, 0);
     for (line, problem) in [
         ("put app:deployments k new --ttl ''", "write seconds"),
         ("set app:deployments k new --ttl=", "write seconds"),
@@ -180,7 +182,7 @@ fn empty_ttl_or_condition_is_an_error_in_commands_and_in_lua() {
         ("put app:deployments k new --if-version ''", "not a version"),
         ("delete app:deployments k --if-version=", "not a version"),
     ] {
-        let ran = typed(&folder, &format!("plimsoll {line}"));
+        let ran = typed("sh", &folder, &format!("plimsoll {line}"));
         assert!(ran.code != 0 && ran.stderr.contains(problem), "{line}: {ran:?}");
     }
 

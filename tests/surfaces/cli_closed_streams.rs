@@ -3,6 +3,7 @@
 #![cfg(unix)]
 
 use std::fs;
+use std::os::unix::process::CommandExt as _;
 use std::process::{Output, Stdio};
 
 use tempfile::TempDir;
@@ -72,21 +73,8 @@ fn session_continues_if_standard_error_cannot_be_written() {
     assert_eq!((output.status.code(), &*output.stdout), (Some(1), &b"2\n"[..]));
 }
 
-/// Returns true if this process ignores hangups, for example because it runs under `nohup`. Its child
-/// processes then ignore them too.
-fn ignores_hangups() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let bits = ignored.and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok());
-    bits.is_some_and(|bits| bits & 1 == 1)
-}
-
 #[test]
 fn load_test_removes_its_keys_when_the_terminal_is_closed() {
-    if ignores_hangups() {
-        println!("skipped: this process ignores hangups");
-        return;
-    }
     let folder = TempDir::new().unwrap();
     let keys = || plimsoll(&folder, &["list", "app:records"]).output().unwrap().stdout;
     let arguments = [
@@ -101,8 +89,17 @@ fn load_test_removes_its_keys_when_the_terminal_is_closed() {
         "--keys",
         "50",
     ];
-    let mut bench =
-        plimsoll(&folder, &arguments).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let mut bench = plimsoll(&folder, &arguments);
+    // Under `nohup`, the child would inherit that hangups are ignored.
+    // SAFETY: `signal` may be called between `fork` and `exec`.
+    #[allow(unsafe_code)]
+    unsafe {
+        bench.pre_exec(|| {
+            libc::signal(libc::SIGHUP, libc::SIG_DFL);
+            Ok(())
+        });
+    }
+    let mut bench = bench.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     wait_until("it writes", || !keys().is_empty());
     // The shell and the system may both report the end of the terminal.
     signal(&bench, Signal::HUP);

@@ -1,4 +1,4 @@
-//! Tests `plimsoll fuzz` as a user runs it. Tests of servers that are not installed are skipped.
+//! Tests `plimsoll fuzz` as a user runs it.
 #![cfg(unix)]
 
 use std::fs;
@@ -10,7 +10,7 @@ use tempfile::{TempDir, tempdir};
 
 use crate::support::ports::{free_address, free_ports};
 use crate::support::postgres;
-use crate::support::program::{self, PLIMSOLL};
+use crate::support::program::{self, PLIMSOLL, require};
 
 #[cfg(deliberate_bugs)]
 mod mutants;
@@ -45,19 +45,6 @@ fn fuzz_error(folder: &TempDir, arguments: &[&str]) -> String {
     let output = plimsoll(folder, &[&["fuzz"], arguments].concat());
     assert_eq!(output.status.code(), Some(2), "{arguments:?}: {output:?}");
     String::from_utf8(output.stderr).unwrap()
-}
-
-fn is_installed(program: &str) -> bool {
-    let is_found = Command::new("sh")
-        .args(["-c", "command -v \"$0\"", program])
-        .output()
-        .unwrap()
-        .status
-        .success();
-    if !is_found {
-        postgres::skipped(&format!("{program} is not installed"));
-    }
-    is_found
 }
 
 /// Returns the URL of a Redis server, and the command that starts it.
@@ -124,8 +111,9 @@ fn raft_client_passes_if_its_retries_are_rejected() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn sql_store_on_postgres_passes_and_its_rows_are_removed() {
-    let Some(server) = postgres::shared() else { return };
+    let server = postgres::shared();
     let (role, folder) = (server.new_role(), tempdir().unwrap());
     let (port, database, password) = (server.port(), postgres::DATABASE, postgres::PASSWORD);
     let config = format!(
@@ -144,10 +132,9 @@ entries:
 }
 
 #[test]
+#[ignore = "needs python3"]
 fn driver_with_all_operations_passes_and_each_of_its_mistakes_is_found() {
-    if !is_installed("python3") {
-        return;
-    }
+    require(&["python3"]);
     let folder = tempdir().unwrap();
     let correct = include_str!("cli_fuzz/all_operations.py");
     let target = "exec:python3 driver.py test.db";
@@ -170,12 +157,15 @@ fn driver_with_all_operations_passes_and_each_of_its_mistakes_is_found() {
 }
 
 #[test]
-fn python_driver_of_the_manual_passes_and_its_keys_are_removed() {
+fn manual_shows_the_tested_driver() {
     assert!(include_str!("../../docs/drivers.md").contains(PYTHON_DRIVER));
     assert!(PYTHON_DRIVER.lines().count() <= 30);
-    if !is_installed("python3") {
-        return;
-    }
+}
+
+#[test]
+#[ignore = "needs python3"]
+fn python_driver_of_the_manual_passes_and_its_keys_are_removed() {
+    require(&["python3"]);
     let folder = tempdir().unwrap();
     fs::write(folder.path().join("driver.py"), PYTHON_DRIVER).unwrap();
     fuzz(&folder, &["exec:python3 driver.py test.db", "--for", "1s"], 0);
@@ -183,10 +173,9 @@ fn python_driver_of_the_manual_passes_and_its_keys_are_removed() {
 }
 
 #[test]
+#[ignore = "needs python3"]
 fn wrong_driver_gets_a_short_program_that_repeats_the_failure() {
-    if !is_installed("python3") {
-        return;
-    }
+    require(&["python3"]);
     let folder = tempdir().unwrap();
     let overwrites_always = PYTHON_DRIVER.replace("\"IGNORE\"", "\"REPLACE\"");
     fs::write(folder.path().join("driver.py"), overwrites_always).unwrap();
@@ -216,8 +205,9 @@ fn sqlite_table_passes_and_is_dropped() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn postgres_table_passes_with_network_faults() {
-    let Some(server) = postgres::shared() else { return };
+    let server = postgres::shared();
     let role = server.new_role();
     let report = fuzz(&tempdir().unwrap(), &[&server.url(&role), "--for", "2s"], 0);
     assert_ne!(report["faults"], 0);
@@ -226,10 +216,9 @@ fn postgres_table_passes_with_network_faults() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn redis_passes_if_it_syncs_every_write() {
-    if !is_installed("redis-server") {
-        return;
-    }
+    require(&["redis-server"]);
     let (url, start) = redis("--appendonly yes --appendfsync always");
     let arguments = [&url, "--start", &start, "--for", "2s", "--faults"];
     let report =
@@ -239,10 +228,9 @@ fn redis_passes_if_it_syncs_every_write() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn redis_login_needs_the_right_password_and_selects_the_database() {
-    if !is_installed("redis-server") {
-        return;
-    }
+    require(&["redis-server"]);
     let folder = tempdir().unwrap();
     let (url, start) = redis("--databases 2 --requirepass secret --user ann on '>p@ss' '~*' +@all");
     let url_with = |login: &str, path: &str| url.replace("//", &format!("//{login}")) + path;
@@ -261,10 +249,9 @@ fn redis_login_needs_the_right_password_and_selects_the_database() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn redis_with_default_settings_loses_a_write_when_it_is_killed() {
-    if !is_installed("redis-server") {
-        return;
-    }
+    require(&["redis-server"]);
     let (url, start) = redis("");
     let lock = "--program=put-long-ttl a if-absent; get a";
     for (limit, promise) in [("--promise=durability", "durability"), (lock, "long-ttl")] {
@@ -276,10 +263,9 @@ fn redis_with_default_settings_loses_a_write_when_it_is_killed() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn etcd_passes_with_all_faults() {
-    if !is_installed("etcd") {
-        return;
-    }
+    require(&["etcd"]);
     let (address, peer_address) = (free_address(), free_address());
     let start = format!(
         "etcd --data-dir {{dir}} --listen-client-urls http://{address} \

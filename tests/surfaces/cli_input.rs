@@ -9,7 +9,9 @@ use std::os::unix::ffi::OsStringExt as _;
 
 use tempfile::TempDir;
 
-use crate::support::program::{PLIMSOLL, Ran, command, finish, plimsoll, terminal_command};
+use crate::support::program::{
+    PLIMSOLL, Ran, command, finish, plimsoll, require, terminal_command,
+};
 
 fn run<A: AsRef<OsStr>>(folder: &TempDir, arguments: &[A]) -> Ran {
     finish(plimsoll(folder, &[]).args(arguments), b"")
@@ -55,7 +57,9 @@ fn typed(folder: &TempDir, line: &str) -> Ran {
 }
 
 #[test]
+#[ignore = "needs bash"]
 fn hints_can_be_pasted_into_a_shell() {
+    require(&["bash"]);
     let folder = TempDir::new().unwrap();
     let mut keys = [
         "-draft",

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::support::program::{PLIMSOLL, command, ended, plimsoll, terminal_command};
+use crate::support::program::{PLIMSOLL, command, ended, plimsoll, require, terminal_command};
 use crate::support::wait::wait_until;
 
 const STORE: &str = "app:deployments";
@@ -180,10 +180,14 @@ fn command_does_not_outlive_a_killed_or_paused_holder() {
 #[cfg(target_os = "linux")]
 #[test]
 fn program_in_another_group_does_not_outlive_a_killed_or_paused_job() {
+    let setsid = b"#include <unistd.h>
+        int main(int count, char **words) { return setsid() < 0 || execvp(words[1], words + 1); }";
     for (name, expected_code) in [("-KILL", -1), ("-TSTP", 75), ("-STOP", 75)] {
         let folder = Folder::new();
         fs::write(folder.0.path().join("stubborn"), STUBBORN).unwrap();
-        let child = folder.lock(&["--ttl", "5"], "setsid sh stubborn; true");
+        let mut compiler = command("cc", &folder.0, &["-o", "setsid", "-xc", "-"]);
+        assert_eq!(crate::support::program::finish(&mut compiler, setsid).code, 0);
+        let child = folder.lock(&["--ttl", "5"], "./setsid sh stubborn; true");
         let group = format!("-{}", child.id());
         folder.wait_for("ids");
         assert!(signal(name, &group));
@@ -228,7 +232,9 @@ fn program_of_a_shell_gets_the_sigterm_of_its_group_once() {
 }
 
 #[test]
+#[ignore = "needs bash"]
 fn ctrl_c_stops_the_surrounding_script_after_the_release() {
+    require(&["bash"]);
     let folder = Folder::new();
     let script = "$0 lock app:deployments k -- sh -c ': > up; exec sleep 60'; touch next";
     let (mut pty, pts) = pty_process::blocking::open().unwrap();

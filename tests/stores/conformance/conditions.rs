@@ -151,8 +151,8 @@ async fn single_writer_never_gets_a_conflict() {
 
 #[tokio::test]
 async fn a_version_is_never_used_twice_for_a_key() {
-    for kind in super::KINDS {
-        let mut store = Store::open(*kind, 0).await;
+    for kind in super::kinds() {
+        let mut store = Store::open(kind, 0).await;
         if !store.info.versioned {
             continue;
         }

@@ -27,13 +27,11 @@ use plimsoll::server::Server;
 use plimsoll::store::{Info, StoreHandle};
 use plimsoll::value::Value;
 
-/// Every kind that this build has, those of a cluster also through a client.
+/// Every kind that needs no outside server, those of a cluster also through a client.
 const KINDS: &[Kind] = &[
     Kind::Memory,
     #[cfg(feature = "sql")]
     Kind::Sqlite,
-    #[cfg(all(feature = "postgres", unix))]
-    Kind::Postgres,
     #[cfg(feature = "node")]
     Kind::Raft,
     #[cfg(feature = "node")]
@@ -57,9 +55,28 @@ enum Api {
     Http,
 }
 
-/// Every kind that can be had here.
+/// Variable that makes the tests of this module run on PostgreSQL instead of [`KINDS`].
+#[cfg(unix)]
+const ON_POSTGRES: &str = "PLIMSOLL_TEST_ON_POSTGRES";
+
 fn kinds() -> impl Iterator<Item = Kind> {
-    KINDS.iter().copied().filter(|kind| kind.is_available())
+    #[cfg(unix)]
+    if std::env::var_os(ON_POSTGRES).is_some() {
+        return [Kind::Postgres].iter().copied();
+    }
+    KINDS.iter().copied()
+}
+
+/// Runs all other tests of this module in a second process, so that no list of them can miss one.
+#[cfg(unix)]
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn postgres_store_keeps_the_whole_contract() {
+    use crate::support::program::finish;
+
+    let mut tests = std::process::Command::new(std::env::current_exe().unwrap());
+    let ran = finish(tests.args(["conformance::", "--show-output"]).env(ON_POSTGRES, "1"), b"");
+    assert!(ran.code == 0 && ran.stdout.contains("\nPostgres\n"), "{}{}", ran.stdout, ran.stderr);
 }
 
 /// A new store, what it claims, and a handle on it.
@@ -143,7 +160,7 @@ async fn for_every_kind(case: impl AsyncFn(&Store)) {
         println!("{kind:?}");
         case(&Store::open(kind, 0).await).await;
     }
-    for kind in SERVED_KINDS {
+    for kind in kinds().filter(|kind| SERVED_KINDS.contains(kind)) {
         for api in [Api::Grpc, Api::Http] {
             println!("{kind:?} through {api:?}");
             case(&Store::open(kind, 0).await.through(api).await).await;

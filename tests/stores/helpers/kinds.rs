@@ -62,23 +62,6 @@ pub enum Kind {
     DurableCrdtClient,
 }
 
-impl Kind {
-    /// Returns true if this kind can run on this machine. Otherwise prints the reason.
-    pub fn is_available(self) -> bool {
-        match self {
-            Self::Memory => true,
-            #[cfg(feature = "sql")]
-            Self::Sqlite => true,
-            #[cfg(all(feature = "postgres", unix))]
-            Self::Postgres => postgres::shared().is_some(),
-            #[cfg(feature = "node")]
-            Self::Raft | Self::RaftClient => true,
-            #[cfg(feature = "node")]
-            Self::Crdt | Self::DurableCrdt | Self::CrdtClient | Self::DurableCrdtClient => true,
-        }
-    }
-}
-
 /// Open store. Its files are deleted with the fixture.
 pub struct Fixture {
     pub clock: ManualClock,
@@ -124,11 +107,7 @@ impl Fixture {
             #[cfg(feature = "sql")]
             Kind::Sqlite => sql(Place::Folder(tempfile::tempdir().unwrap()), &clock).await,
             #[cfg(all(feature = "postgres", unix))]
-            Kind::Postgres => {
-                let server =
-                    postgres::shared().expect("the test has asked whether it is available");
-                sql(Place::Role(server.new_role()), &clock).await
-            }
+            Kind::Postgres => sql(Place::Role(postgres::shared().new_role()), &clock).await,
             #[cfg(feature = "node")]
             Kind::Raft => raft(reach::Reach::Node, &clock).await,
             #[cfg(feature = "node")]
@@ -274,7 +253,7 @@ async fn open_sql(place: &Place, clock: &ManualClock) -> (Arc<SqlStore>, Databas
         })),
         #[cfg(all(feature = "postgres", unix))]
         Place::Role(role) => {
-            let server = postgres::shared().expect("it was there when the role was made");
+            let server = postgres::shared();
             Database::from(plimsoll::sql::PostgresDatabase::open(server.options(role)))
         }
     };

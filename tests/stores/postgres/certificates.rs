@@ -1,13 +1,13 @@
 //! Tests certificates and TLS settings as users of PostgreSQL have them.
 //!
-//! The modes are those of libpq. Where `psql` is installed, each case is therefore compared with
-//! it.
+//! The modes are those of libpq, so each case is compared with `psql`.
 
 use std::process::Command;
 
 use plimsoll::sql::{PostgresDatabase, PostgresOptions, RootCertificates, SslMode};
 
-use crate::support::postgres::{DATABASE, PASSWORD, Server, skipped};
+use crate::support::postgres::{DATABASE, PASSWORD, Server};
+use crate::support::program::require;
 use crate::support::wait::eventually;
 
 /// The file of the server's certificate, the user's file, and whether `verify-ca` and `verify-full`
@@ -30,16 +30,13 @@ const CASES: [(&str, &str, bool, bool); 11] = [
 
 const SCRIPT: &str = include_str!("certificates.sh");
 
-/// A server with the certificates; None where PostgreSQL or openssl is not installed.
-fn server() -> Option<Server> {
-    if Command::new("openssl").arg("version").output().is_err() {
-        skipped("openssl is not installed");
-        return None;
-    }
-    let server = Server::start(&[])?;
+/// A server with the certificates.
+fn server() -> Server {
+    require(&["openssl", "psql"]);
+    let server = Server::start(&[]);
     std::fs::write(server.folder().join("certificates.sh"), SCRIPT).unwrap();
     server.request("cd \"$folder\" && sh certificates.sh");
-    Some(server)
+    server
 }
 
 /// Restarts a server with other settings of TLS.
@@ -57,15 +54,15 @@ fn use_certificate(server: &Server, name: &str) {
     restart(server, &[("ssl_cert_file", &certificate), ("ssl_key_file", &key), ("ssl", "on")]);
 }
 
-/// Returns whether `psql` connects, or None if it is not installed.
-fn psql_connects(options: &PostgresOptions, mode: &str, roots: &str) -> Option<bool> {
+/// Returns whether `psql` connects.
+fn psql_connects(options: &PostgresOptions, mode: &str, roots: &str) -> bool {
     let parameters = format!(
         "host={} port={} dbname={DATABASE} user={} sslmode={mode} sslrootcert={roots}",
         options.host, options.port, options.username
     );
     let mut psql = Command::new("psql");
     psql.args(["-X", "-c", "SELECT 1", &parameters]).env("PGPASSWORD", PASSWORD);
-    psql.output().ok().map(|output| output.status.success())
+    psql.output().unwrap().status.success()
 }
 
 async fn connects(options: PostgresOptions) -> bool {
@@ -76,8 +73,9 @@ async fn connects(options: PostgresOptions) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL, psql and openssl"]
 async fn certificate_is_accepted_exactly_where_libpq_accepts_it() {
-    let Some(server) = server() else { return };
+    let server = server();
     let role = server.new_role();
     let mut current = "";
     for (certificate, roots, is_trusted, is_for_host) in CASES {
@@ -97,9 +95,7 @@ async fn certificate_is_accepted_exactly_where_libpq_accepts_it() {
             let name = format!("{mode} {certificate} {}", file.display());
             // With a file that exists, libpq's require is verify-ca.
             let file = if mode == "require" { "none" } else { file.to_str().unwrap() };
-            if let Some(is_connected) = psql_connects(&options, mode, file) {
-                assert_eq!(is_connected, expected, "psql: {name}");
-            }
+            assert_eq!(psql_connects(&options, mode, file), expected, "psql: {name}");
             assert_eq!(connects(options).await, expected, "{name}");
         }
     }
@@ -115,13 +111,14 @@ async fn certificate_is_accepted_exactly_where_libpq_accepts_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL, psql and openssl"]
 async fn preferred_encryption_is_skipped_if_the_server_rejects_it() {
-    let Some(server) = server() else { return };
+    let server = server();
     let role = server.new_role();
     use_certificate(&server, "self");
     let options = |ssl_mode| PostgresOptions { ssl_mode, ..server.options(&role) };
     let agrees = |options: &PostgresOptions, mode, expected| {
-        psql_connects(options, mode, "none").is_none_or(|connects| connects == expected)
+        psql_connects(options, mode, "none") == expected
     };
     // A handshake that fails: the server has old versions of TLS only.
     restart(

@@ -34,8 +34,9 @@ async fn store_on(server: &Server, options: PostgresOptions) -> StoreHandle {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn store_is_unavailable_until_its_server_returns() {
-    let Some(server) = Server::start(&[]) else { return };
+    let server = Server::start(&[]);
     let role = server.new_role();
     server.stop();
 
@@ -94,8 +95,9 @@ async fn store_is_unavailable_until_its_server_returns() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn start_succeeds_with_server_down_but_fails_with_wrong_password() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let config = |port: u16, password: &str| {
         let text = format!(
             "version: \"1.0\"\nnamespace: app\nentries:\n  \
@@ -123,8 +125,9 @@ async fn start_succeeds_with_server_down_but_fails_with_wrong_password() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn rejected_login_names_the_wrong_option() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let good = fixture.postgres_options();
     let wrong = Some(Password::new("wrong"));
     for (options, field) in [
@@ -148,8 +151,9 @@ async fn rejected_login_names_the_wrong_option() {
 
 /// Answers that are no PostgreSQL server's, or none at all.
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn connecting_to_a_non_postgres_server_fails_in_time() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = PostgresOptions {
         port: listener.local_addr().unwrap().port(),
@@ -201,8 +205,9 @@ async fn blocked_write(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn terminated_statement_writes_nothing() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let store = fixture.store().await;
     for function in ["pg_terminate_backend", "pg_cancel_backend"] {
         let (write, other, pid) = blocked_write(&fixture, &store).await;
@@ -222,8 +227,9 @@ async fn terminated_statement_writes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn write_has_an_unknown_outcome_if_its_server_process_is_killed() {
-    let Some(server) = Server::start(&[]) else { return };
+    let server = Server::start(&[]);
     // For ever, as statics live; the shell ends with the process.
     let server: &'static Server = Box::leak(Box::new(server));
     let clock = ManualClock::new(UnixMillis(NOW_MS));
@@ -250,8 +256,9 @@ async fn write_has_an_unknown_outcome_if_its_server_process_is_killed() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn terminated_idle_connections_are_replaced_without_errors() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let store = fixture.store().await;
     let terminate = format!(
         "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
@@ -269,8 +276,9 @@ async fn terminated_idle_connections_are_replaced_without_errors() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn slow_statement_is_canceled_and_writes_nothing() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let timeout = Duration::from_millis(300);
     let options = PostgresOptions { statement_timeout: timeout, ..fixture.postgres_options() };
     let store = fixture.impatient_store(options).await;
@@ -285,8 +293,9 @@ async fn slow_statement_is_canceled_and_writes_nothing() {
 
 /// A suspended server keeps the connection open but does not respond.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn write_has_an_unknown_outcome_if_the_server_stops_responding() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let options = PostgresOptions {
         statement_timeout: Duration::from_millis(200),
         connect_timeout: Duration::from_millis(400),
@@ -312,8 +321,9 @@ async fn write_has_an_unknown_outcome_if_the_server_stops_responding() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn exhausted_pool_returns_an_error_in_time() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let options = PostgresOptions {
         pool: PoolOptions { max_open: 1, max_idle: 1, max_lifetime: None },
         connect_timeout: Duration::from_millis(200),
@@ -332,8 +342,9 @@ async fn exhausted_pool_returns_an_error_in_time() {
 
 /// More calls than there is room for are refused at once, and the others are not disturbed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn calls_over_the_limit_are_rejected_at_once() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let options = PostgresOptions {
         pool: PoolOptions { max_open: 2, max_idle: 2, max_lifetime: None },
         connect_timeout: Duration::from_secs(60),
@@ -363,8 +374,9 @@ async fn calls_over_the_limit_are_rejected_at_once() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_server_without_free_connections_is_unavailable() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     fixture.server.run(&format!("ALTER ROLE {} CONNECTION LIMIT 1", fixture.role));
     let other = fixture.session().await;
     let store = fixture.store().await;
@@ -379,8 +391,9 @@ async fn a_server_without_free_connections_is_unavailable() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn read_only_role_cannot_write() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     fixture.store().await.set("k", 1, None).await.unwrap();
     let reader = fixture.server.new_role();
     let (owner, server) = (&fixture.role, fixture.server);
@@ -411,8 +424,9 @@ async fn read_only_role_cannot_write() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn read_only_server_is_unavailable_for_writes() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let read_only = |on: &str| {
         let role = &fixture.role;
         fixture.server.run(&format!("ALTER ROLE {role} SET default_transaction_read_only = {on}"));
@@ -430,8 +444,9 @@ async fn read_only_server_is_unavailable_for_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn lock_conflict_is_a_retryable_error() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let role = &fixture.role;
     fixture.server.run(&format!("ALTER ROLE {role} SET lock_timeout = '1s'"));
     let store = fixture.store().await;

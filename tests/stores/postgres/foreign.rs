@@ -13,6 +13,7 @@ fn object(pairs: impl IntoIterator<Item = (&'static str, Value)>) -> Value {
 
 /// The literal that another program inserts into a column of a type, and what the store reads.
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn payloads_of_every_column_type_are_readable() {
     let list: Table = [(1, Value::from(true)), (2, "x".into())].into_iter().collect();
     for (declared, literal, value) in [
@@ -29,12 +30,10 @@ async fn payloads_of_every_column_type_are_readable() {
         ("JSONB", "'-7'", (-7).into()),
         ("JSONB", "'7.0'", 7.0.into()),
     ] {
-        let Some(fixture) = Fixture::with(&format!(
+        let fixture = Fixture::with(&format!(
             "CREATE TABLE kv_store (key TEXT PRIMARY KEY, value {declared}, expires_at BIGINT); \
              INSERT INTO kv_store VALUES ('k', {literal}, NULL)"
-        )) else {
-            return;
-        };
+        ));
         let store = fixture.store().await;
         assert_eq!(store.get("k").await.unwrap(), Some(value.clone()), "{declared} {literal}");
         let page = store.list(&ListQuery::new()).await.unwrap();
@@ -43,6 +42,7 @@ async fn payloads_of_every_column_type_are_readable() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn invalid_payload_is_reported_with_its_key_and_can_be_replaced() {
     for (declared, literal) in [
         ("BYTEA", "'hello'"),
@@ -54,13 +54,11 @@ async fn invalid_payload_is_reported_with_its_key_and_can_be_replaced() {
         ("JSON", "'null'"),
         ("JSONB", "'{\"$plimsoll\":\"x\"}'"),
     ] {
-        let Some(fixture) = Fixture::with(&format!(
+        let fixture = Fixture::with(&format!(
             "CREATE TABLE kv_store (key TEXT PRIMARY KEY, value {declared}, expires_at BIGINT); \
              INSERT INTO kv_store VALUES ('a', '1', NULL), ('bad', {literal}, NULL), \
              ('c', '3', NULL)"
-        )) else {
-            return;
-        };
+        ));
         let store = fixture.store().await;
         let error = store.get("bad").await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Internal, "{literal}");
@@ -86,8 +84,9 @@ async fn invalid_payload_is_reported_with_its_key_and_can_be_replaced() {
 
 /// The server does not send what is over a limit, nor more than a page may hold.
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn oversized_payloads_are_not_transferred() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let length = PAYLOAD_BYTES_MAX + 1;
     fixture.run(&format!(
         "INSERT INTO kv_store SELECT 'big' || i, convert_to(repeat(' ', {length}), 'UTF8'), NULL \
@@ -115,8 +114,9 @@ async fn oversized_payloads_are_not_transferred() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn deadlines_of_other_programs_are_understood() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let insert = |key: &str, deadline: i128| {
         fixture.run(&format!("INSERT INTO kv_store VALUES ('{key}', '1', {deadline})"));
     };
@@ -139,14 +139,13 @@ async fn deadlines_of_other_programs_are_understood() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn rows_with_invalid_keys_are_ignored() {
-    let Some(fixture) = Fixture::with(
+    let fixture = Fixture::with(
         "CREATE TABLE kv_store (key TEXT UNIQUE, value BYTEA, expires_at BIGINT); \
          INSERT INTO kv_store VALUES (NULL, '1', NULL), (NULL, '1', 5), ('', '1', NULL), \
          ('a', '1', NULL), (repeat('b', 1025), '1', NULL), ('c', '1', NULL)",
-    ) else {
-        return;
-    };
+    );
     let store = fixture.store().await;
     assert_eq!(all_keys(&store, ListQuery::new()).await, ["a", "c"]);
     assert_eq!(all_keys(&store, ListQuery::new().limit(1)).await, ["a", "c"]);
@@ -156,12 +155,11 @@ async fn rows_with_invalid_keys_are_ignored() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn key_longer_than_its_column_is_rejected_with_the_limit() {
-    let Some(fixture) = Fixture::with(
+    let fixture = Fixture::with(
         "CREATE TABLE kv_store (key VARCHAR(3) PRIMARY KEY, value BYTEA, expires_at BIGINT)",
-    ) else {
-        return;
-    };
+    );
     let store = fixture.store().await;
     store.set("éàü", 1, None).await.unwrap();
     assert_eq!(store.get("éàü").await, Ok(Some(1.into())));
@@ -171,8 +169,9 @@ async fn key_longer_than_its_column_is_rejected_with_the_limit() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn store_and_other_programs_see_each_others_writes_at_once() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let store = fixture.store().await;
     let other = fixture.session().await;
     for round in 0..20_i64 {

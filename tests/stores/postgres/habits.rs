@@ -7,8 +7,9 @@ use plimsoll::store::SqlOptions;
 use super::{Fixture, name};
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn table_name_may_have_a_schema() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let schema = format!("{}_shop", fixture.role);
     let table = |table: &str| Identifier::with_schema(&format!("{schema}.{table}")).unwrap();
     let options = SqlOptions { table: table("Orders"), create_table: true, ..fixture.options() };
@@ -26,8 +27,9 @@ async fn table_name_may_have_a_schema() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn missing_table_error_suggests_the_lower_case_name() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let options = SqlOptions { table: name("KV_Store"), ..fixture.options() };
     let error = fixture.open(fixture.database(), options).await.unwrap_err();
     assert_eq!(error.detail("field"), Some(&"table_name".into()), "{error}");
@@ -35,8 +37,9 @@ async fn missing_table_error_suggests_the_lower_case_name() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn read_only_role_can_read() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     fixture.store().await.set("k", 1, None).await.unwrap();
     let reader = fixture.server.new_role();
     fixture.run(&format!(

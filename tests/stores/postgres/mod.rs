@@ -1,9 +1,22 @@
 //! Tests `store.sql` on PostgreSQL through the Rust API, beside a second program with its own
 //! connection.
 //!
-//! The tests start their own server. If PostgreSQL is not installed, they print that they are
-//! skipped. The files of `tests/stores/sqlite` test what applies to every database.
+//! The tests start their own server. The files of `tests/stores/sqlite` test what applies to every
+//! database.
 #![cfg(unix)]
+
+/// Declares functions of a file that both databases share as tests on PostgreSQL.
+macro_rules! database_tests {
+    ($($name:ident),+) => {
+        mod tests {$(
+            #[test]
+            #[ignore = "needs PostgreSQL"]
+            fn $name() {
+                super::$name();
+            }
+        )+}
+    };
+}
 
 #[allow(clippy::duplicate_mod, reason = "these tests run on both databases")]
 #[path = "../sqlite/bad_input.rs"]
@@ -55,23 +68,23 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// The table of the documents; none where PostgreSQL is not installed.
-    fn available() -> Option<Self> {
+    /// The table of the documents.
+    fn seed() -> Self {
         Self::with(SEED_DDL)
     }
 
     /// A schema in which another program has run some statements.
-    fn with(ddl: &str) -> Option<Self> {
-        let fixture = Self::empty()?;
+    fn with(ddl: &str) -> Self {
+        let fixture = Self::empty();
         fixture.run(ddl);
-        Some(fixture)
+        fixture
     }
 
     /// A schema without a table.
-    fn empty() -> Option<Self> {
-        let server = postgres::shared()?;
+    fn empty() -> Self {
+        let server = postgres::shared();
         let clock = ManualClock::new(UnixMillis(NOW_MS));
-        Some(Self { server, role: server.new_role(), clock })
+        Self { server, role: server.new_role(), clock }
     }
 
     /// Has another program run statements.

@@ -3,7 +3,6 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -13,7 +12,8 @@ use plimsoll::store::StoreHandle;
 
 use super::Fixture;
 use crate::support::ports::free_port;
-use crate::support::postgres::{DATABASE, PASSWORD, skipped};
+use crate::support::postgres::{DATABASE, PASSWORD};
+use crate::support::program::require;
 use crate::support::wait::wait_until;
 
 /// PgBouncer's message for a server that is lost in the middle of a statement.
@@ -58,8 +58,9 @@ fn relay_answers(mut server: TcpStream, mut client: TcpStream, is_armed: &Atomic
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn write_that_a_pooler_loses_after_the_commit_is_not_retried() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     fixture.run(
         "CREATE TABLE log (value BYTEA); \
          CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql \
@@ -92,12 +93,9 @@ struct PgBouncer<'a> {
 }
 
 impl<'a> PgBouncer<'a> {
-    /// Starts PgBouncer with a further setting; None where it is not installed.
-    fn start(fixture: &'a Fixture, setting: &str) -> Option<Self> {
-        if Command::new("pgbouncer").arg("--version").output().is_err() {
-            skipped("pgbouncer is not installed");
-            return None;
-        }
+    /// Starts PgBouncer with a further setting.
+    fn start(fixture: &'a Fixture, setting: &str) -> Self {
+        require(&["pgbouncer"]);
         let port = free_port();
         let folder = fixture.server.folder();
         let users = folder.join(format!("{}.txt", fixture.role));
@@ -119,7 +117,7 @@ impl<'a> PgBouncer<'a> {
             fixture.role
         ));
         wait_until("PgBouncer listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
-        Some(Self { fixture, port })
+        Self { fixture, port }
     }
 
     async fn store(&self) -> StoreHandle {
@@ -140,9 +138,10 @@ impl Drop for PgBouncer<'_> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL and pgbouncer"]
 async fn write_that_pgbouncer_abandons_has_an_unknown_outcome() {
-    let Some(fixture) = Fixture::available() else { return };
-    let Some(pooler) = PgBouncer::start(&fixture, "query_timeout = 1") else { return };
+    let fixture = Fixture::seed();
+    let pooler = PgBouncer::start(&fixture, "query_timeout = 1");
     let store = pooler.store().await;
     store.set("k", "before", None).await.unwrap();
 
@@ -160,9 +159,10 @@ async fn write_that_pgbouncer_abandons_has_an_unknown_outcome() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL and pgbouncer"]
 async fn write_that_waits_in_pgbouncer_has_no_effect() {
-    let Some(fixture) = Fixture::available() else { return };
-    let Some(pooler) = PgBouncer::start(&fixture, "query_wait_timeout = 1") else { return };
+    let fixture = Fixture::seed();
+    let pooler = PgBouncer::start(&fixture, "query_wait_timeout = 1");
     let first = pooler.store().await;
     first.set("k", 1, None).await.unwrap();
     let options = PostgresOptions { port: pooler.port, ..fixture.postgres_options() };

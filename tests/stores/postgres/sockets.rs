@@ -9,8 +9,9 @@ use super::Fixture;
 use crate::support::postgres::PASSWORD;
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn socket_connects_whatever_the_sslmode() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let folder = fixture.server.folder().to_str().unwrap().to_owned();
     let encoded = folder.replace('/', "%2F");
     let missing = || RootCertificates("/nowhere/ca.pem".into());
@@ -35,8 +36,9 @@ async fn socket_connects_whatever_the_sslmode() {
 
 /// A statement over a socket is canceled over a socket too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn statement_over_a_socket_is_canceled() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let options = PostgresOptions {
         host: fixture.server.folder().to_str().unwrap().to_owned(),
         ssl_mode: SslMode::default(),
@@ -51,8 +53,9 @@ async fn statement_over_a_socket_is_canceled() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn configuration_names_the_folder_of_a_socket() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let text = format!(
         "version: \"1.0\"\nnamespace: app\nentries:\n  \
          - {{name: db, kind: db.sql.postgres, host: {}, port: {}, database: postgres, \

@@ -10,8 +10,9 @@ use plimsoll::value::Value;
 use super::{Fixture, NOW_MS, SEED_DDL, all_keys, name, ttl_ms};
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn documented_table_works() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let store = fixture.store().await;
     store.set("a", 1, None).await.unwrap();
     store.set("b", "text", ttl_ms(1_500)).await.unwrap();
@@ -27,8 +28,9 @@ async fn documented_table_works() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn create_table_adds_an_index_for_listings() {
-    let Some(fixture) = Fixture::empty() else { return };
+    let fixture = Fixture::empty();
     let options = SqlOptions {
         table: name("Order"),
         key_column: name("group"),
@@ -60,13 +62,12 @@ async fn create_table_adds_an_index_for_listings() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn table_and_column_names_are_case_sensitive() {
-    let Some(fixture) = Fixture::with(
+    let fixture = Fixture::with(
         "CREATE TABLE \"KV\" (\"Key\" TEXT PRIMARY KEY, key TEXT, \"Value\" BYTEA, expires_at BIGINT); \
          CREATE TABLE kv (key TEXT PRIMARY KEY, value BYTEA, expires_at BIGINT)",
-    ) else {
-        return;
-    };
+    );
     let upper = SqlOptions {
         table: name("KV"),
         key_column: name("Key"),
@@ -87,8 +88,9 @@ async fn table_and_column_names_are_case_sensitive() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn info_reports_whether_postgres_writes_are_durable() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let info = fixture.store().await.info().unwrap();
     assert_eq!((info.backend, info.consistency), (Backend::Sql, Consistency::Local));
     let supported: Vec<_> =
@@ -111,6 +113,7 @@ async fn info_reports_whether_postgres_writes_are_durable() {
 
 /// Tables of all kinds into which a row goes, and out of which it comes.
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn other_table_layouts_work() {
     for ddl in [
         "CREATE TABLE kv_store (key TEXT PRIMARY KEY, value TEXT, expires_at BIGINT)",
@@ -131,7 +134,7 @@ async fn other_table_layouts_work() {
          CREATE TABLE a PARTITION OF kv_store FOR VALUES WITH (MODULUS 2, REMAINDER 0); \
          CREATE TABLE b PARTITION OF kv_store FOR VALUES WITH (MODULUS 2, REMAINDER 1)",
     ] {
-        let Some(fixture) = Fixture::with(ddl) else { return };
+        let fixture = Fixture::with(ddl);
         let store = fixture.store().await;
         store.set("k", "old", ttl_ms(5)).await.unwrap();
         store.set("k", 1.5, None).await.unwrap();
@@ -146,13 +149,12 @@ async fn other_table_layouts_work() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn overwrite_leaves_unrelated_columns_unchanged() {
-    let Some(fixture) = Fixture::with(
+    let fixture = Fixture::with(
         "CREATE TABLE kv_store (key TEXT PRIMARY KEY, value BYTEA, expires_at BIGINT, note TEXT); \
          INSERT INTO kv_store VALUES ('k', '1', NULL, 'mine')",
-    ) else {
-        return;
-    };
+    );
     fixture.store().await.set("k", 2, None).await.unwrap();
     let note = fixture.value("SELECT note FROM kv_store WHERE value = '2'");
     assert_eq!(note.as_deref(), Some("mine"));
@@ -245,9 +247,10 @@ fn wrong_columns() -> Vec<Wrong> {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn unsuitable_table_is_rejected_when_the_store_opens() {
     for (ddl, field, message) in wrong_relations().into_iter().chain(wrong_columns()) {
-        let Some(fixture) = Fixture::with(&ddl) else { return };
+        let fixture = Fixture::with(&ddl);
         let error = fixture.open(fixture.database(), fixture.options()).await.expect_err(&ddl);
         assert_eq!(error.kind(), ErrorKind::Invalid, "{ddl}: {error}");
         assert!(!error.retryable());
@@ -257,8 +260,9 @@ async fn unsuitable_table_is_rejected_when_the_store_opens() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn database_with_another_encoding_is_rejected() {
-    let Some(fixture) = Fixture::empty() else { return };
+    let fixture = Fixture::empty();
     fixture.server.run(
         "CREATE DATABASE latin ENCODING 'LATIN1' LOCALE 'C' LOCALE_PROVIDER libc TEMPLATE template0",
     );
@@ -271,25 +275,28 @@ async fn database_with_another_encoding_is_rejected() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn suggested_ddl_creates_a_working_table() {
-    let Some(fixture) = Fixture::empty() else { return };
+    let fixture = Fixture::empty();
     let error = fixture.open(fixture.database(), fixture.options()).await.unwrap_err();
     fixture.run(error.detail("ddl").and_then(Value::as_str).unwrap());
     fixture.store().await.set("k", 1, None).await.unwrap();
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn one_column_for_two_purposes_is_rejected() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let options = SqlOptions { expire_column: name("KEY"), ..fixture.options() };
     let error = fixture.open(fixture.database(), options).await.unwrap_err();
     assert!(error.message().contains("id_column_name and expire_column_name"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn programs_can_create_the_table_at_the_same_time() {
     for _ in 0..5 {
-        let Some(fixture) = Fixture::empty() else { return };
+        let fixture = Fixture::empty();
         let options = SqlOptions { create_table: true, ..fixture.options() };
         let opening = (0..8).map(|i| {
             let (database, options) = (fixture.database(), options.clone());
@@ -307,8 +314,9 @@ async fn programs_can_create_the_table_at_the_same_time() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn changed_table_is_read_again_or_reported() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let store = fixture.store().await;
     store.set("k", 1, None).await.unwrap();
 

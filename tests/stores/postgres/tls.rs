@@ -2,7 +2,6 @@
 //! comes from a certificate authority that the tests create.
 
 use std::path::PathBuf;
-use std::process::Command;
 use std::time::Duration;
 
 use plimsoll::error::{Error, ErrorKind, Outcome};
@@ -10,7 +9,8 @@ use plimsoll::sql::{PostgresDatabase, PostgresOptions, RootCertificates, SslMode
 use plimsoll::store::{SqlOptions, SqlStore, StoreHandle};
 
 use super::name;
-use crate::support::postgres::{Server, skipped};
+use crate::support::postgres::Server;
+use crate::support::program::require;
 use crate::support::wait::eventually;
 
 /// Makes two authorities in the folder of the server, and its certificate by the first.
@@ -25,13 +25,10 @@ const CERTIFICATES: &str = "cd \"$folder\" && \
         -extfile server.ext -out server.pem && \
     chmod 600 server.key && chmod 755 . && chmod 644 ca.pem other.pem";
 
-/// A server with TLS; none, and a word on why, where it can't be had.
-fn server() -> Option<Server> {
-    if Command::new("openssl").arg("version").output().is_err() {
-        skipped("openssl is not installed");
-        return None;
-    }
-    let server = Server::start(&[])?;
+/// A server with TLS.
+fn server() -> Server {
+    require(&["openssl"]);
+    let server = Server::start(&[]);
     server.request(CERTIFICATES);
     let file = |file: &str| server.folder().join(file).display().to_string();
     server.run(&format!("ALTER SYSTEM SET ssl_cert_file = '{}'", file("server.pem")));
@@ -39,7 +36,7 @@ fn server() -> Option<Server> {
     server.run("ALTER SYSTEM SET ssl = on");
     server.stop();
     server.resume();
-    Some(server)
+    server
 }
 
 async fn open(options: PostgresOptions) -> Result<StoreHandle, Error> {
@@ -49,8 +46,9 @@ async fn open(options: PostgresOptions) -> Result<StoreHandle, Error> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL and openssl"]
 async fn every_sslmode_encrypts_and_verifies_as_documented() {
-    let Some(server) = server() else { return };
+    let server = server();
     let role = server.new_role();
     let roots = |file: &str| RootCertificates(server.folder().join(file));
     let options = |host: &str, ssl_mode| PostgresOptions {
@@ -99,8 +97,9 @@ async fn every_sslmode_encrypts_and_verifies_as_documented() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL and openssl"]
 async fn a_statement_is_canceled_over_an_encrypted_connection() {
-    let Some(server) = server() else { return };
+    let server = server();
     let role = server.new_role();
     let options = PostgresOptions {
         ssl_mode: SslMode::VerifyCa(RootCertificates(server.folder().join("ca.pem"))),

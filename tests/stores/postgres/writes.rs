@@ -17,8 +17,9 @@ use super::{Fixture, NOW_MS, all_keys, ttl_ms};
 use crate::support::wait::wait_until;
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn entry_is_absent_from_its_deadline_on() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let store = fixture.store().await;
     store.set("k", 1, ttl_ms(100)).await.unwrap();
     fixture.clock.advance_ms(99);
@@ -33,8 +34,9 @@ async fn entry_is_absent_from_its_deadline_on() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn write_without_ttl_clears_the_old_deadline() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let store = fixture.store().await;
     let options = PutOptions { ttl: ttl_ms(100), ..PutOptions::default() };
     let entry = store.put("k", 1, options).await.unwrap();
@@ -46,8 +48,9 @@ async fn write_without_ttl_clears_the_old_deadline() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn server_clock_decides_expiry_by_default() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let options = SqlOptions { clock: SqlClock::Server, ..fixture.options() };
     let store = fixture.open(fixture.database(), options).await.unwrap();
     let before = server_ms(&fixture);
@@ -69,8 +72,9 @@ fn server_ms(fixture: &Fixture) -> u64 {
 
 /// A deadline counts from when the row is written, not from when the write began to wait.
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn deadline_counts_from_the_end_of_a_lock_wait() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let options = SqlOptions { clock: SqlClock::Server, ..fixture.options() };
     let store = fixture.open(fixture.database(), options).await.unwrap();
     store.set("k", 1, None).await.unwrap();
@@ -91,10 +95,11 @@ async fn deadline_counts_from_the_end_of_a_lock_wait() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn acknowledged_writes_of_many_writers_are_stored() {
     const WRITERS: i64 = 32;
     const ROUNDS: i64 = 20;
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let database = fixture.database();
     let store = fixture.open(database.clone(), fixture.options()).await.unwrap();
     let writers = (0..WRITERS).map(|writer| {
@@ -157,12 +162,13 @@ fn delicate_values() -> Vec<Value> {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn values_round_trip_through_every_column_type() {
     for column in ["BYTEA", "TEXT", "VARCHAR(9000)", "JSON", "JSONB"] {
         let ddl = format!(
             "CREATE TABLE kv_store (key TEXT PRIMARY KEY, value {column} NOT NULL, expires_at BIGINT)"
         );
-        let Some(fixture) = Fixture::with(&ddl) else { return };
+        let fixture = Fixture::with(&ddl);
         let store = fixture.store().await;
         for (i, value) in delicate_values().into_iter().enumerate() {
             let key = format!("{i:02}");
@@ -178,6 +184,7 @@ async fn values_round_trip_through_every_column_type() {
 
 /// A constraint can fail a write at its statement or at its commit.
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn row_that_violates_a_constraint_is_rejected_and_not_written() {
     let table = "CREATE TABLE kv_store (key TEXT PRIMARY KEY, value BYTEA, expires_at BIGINT";
     let trigger = |body: &str| {
@@ -205,7 +212,7 @@ async fn row_that_violates_a_constraint_is_rejected_and_not_written() {
             "violates foreign key constraint",
         ),
     ] {
-        let Some(fixture) = Fixture::with(&ddl) else { return };
+        let fixture = Fixture::with(&ddl);
         let store = fixture.store().await;
         for _ in 0..2 {
             let error = store.set("bad", "long", None).await.unwrap_err();
@@ -219,8 +226,9 @@ async fn row_that_violates_a_constraint_is_rejected_and_not_written() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn canceled_write_is_atomic_and_releases_its_connection() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let pool = PoolOptions { max_open: 2, max_idle: 2, max_lifetime: None };
     let options = PostgresOptions { pool, ..fixture.postgres_options() };
     let store = fixture.open(PostgresDatabase::open(options), fixture.options()).await.unwrap();
@@ -255,8 +263,9 @@ async fn canceled_write_is_atomic_and_releases_its_connection() {
 
 /// Calls need no runtime of their own, and survive the one in which they were first made.
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn store_works_with_any_executor() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let runtime = || tokio::runtime::Builder::new_current_thread().build().unwrap();
     let store = runtime().block_on(fixture.store());
     runtime().block_on(store.set("k", 1, None)).unwrap();
@@ -278,8 +287,9 @@ fn count_rows(fixture: &Fixture) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn cleanup_deletes_only_expired_rows() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     fixture.run(&format!(
         "INSERT INTO kv_store SELECT 'k' || i, '1', {NOW_MS} + i % 2 FROM generate_series(1, 5000) i; \
          INSERT INTO kv_store VALUES ('stays', '1', NULL)"
@@ -306,8 +316,9 @@ async fn cleanup_deletes_only_expired_rows() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn closing_finishes_running_calls_and_rejects_new_ones() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let database = fixture.database();
     let store = fixture.open(Arc::clone(&database), fixture.options()).await.unwrap();
     let mut begun = Box::pin(store.set("begun", 1, None));
@@ -329,8 +340,9 @@ async fn closing_finishes_running_calls_and_rejects_new_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn connection_pool_respects_its_limits() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let pool =
         PoolOptions { max_open: 3, max_idle: 1, max_lifetime: Some(Duration::from_millis(50)) };
     let options = PostgresOptions { pool, ..fixture.postgres_options() };

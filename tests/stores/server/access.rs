@@ -17,7 +17,7 @@ use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
 use super::grpc_client::{Channel, origin};
 use super::{CACHE, Served};
-use crate::support::processes::skipped;
+use crate::support::program::require;
 
 pub(super) const TOKENS: &str = "tokens: [{actor: ann, file: ann.token, groups: [editors]}, \
                       {actor: bob, file: bob.token, meta: {level: 2}}, {actor: eve, file: eve.token}]";
@@ -173,13 +173,13 @@ async fn unusable_token_or_certificate_prevents_the_start() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs curl and openssl"]
 async fn server_with_a_certificate_accepts_only_tls() {
     let folder = folder_with_tokens();
     let certificate = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test \
                        -addext subjectAltName=IP:127.0.0.1 -keyout server.key -out server.crt";
-    if shell(folder.path(), &format!("curl --version && {certificate}")).is_none() {
-        return skipped("curl or openssl is not installed");
-    }
+    require(&["curl", "openssl"]);
+    shell(folder.path(), certificate).unwrap();
     let served = serve(folder, &format!("{TLS}, {TOKENS}")).await;
     let curl = |options: &str| {
         let (token, address) = (token("a"), served.address());

@@ -13,7 +13,8 @@ use tempfile::TempDir;
 use super::access::shell;
 use super::grpc_programs::run_scenario;
 use super::on_free_port;
-use crate::support::processes::{PATIENCE, Processes, skipped};
+use crate::support::processes::{PATIENCE, Processes};
+use crate::support::program::require;
 
 /// Shell functions. The server gets `c` as its certificate and `k` as its key; clients trust `ca`.
 const FUNCTIONS: &str = "set -e; exec 2>/dev/null
@@ -31,15 +32,12 @@ const FUNCTIONS: &str = "set -e; exec 2>/dev/null
         request k localhost | openssl x509 -req -CA middle -CAkey middle.key -out leaf
     }";
 
-/// Runs commands that create the files `c` and `k`. Returns None if the programs are missing.
-fn create(commands: &str) -> Option<TempDir> {
+/// Runs commands that create the files `c` and `k`.
+fn create(commands: &str) -> TempDir {
     let folder = TempDir::new().unwrap();
-    if shell(folder.path(), "curl --version && openssl version").is_none() {
-        skipped("curl or openssl is not installed");
-        return None;
-    }
+    require(&["curl", "openssl"]);
     assert!(shell(folder.path(), &format!("{FUNCTIONS}\n{commands}")).is_some(), "{commands}");
-    Some(folder)
+    folder
 }
 
 async fn serve(folder: &Path) -> Result<Server> {
@@ -63,6 +61,7 @@ fn documented_command() -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs curl and openssl"]
 async fn usual_forms_of_certificates_and_keys_work() {
     for commands in [
         "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout k -out c; cp c ca",
@@ -89,13 +88,14 @@ async fn usual_forms_of_certificates_and_keys_work() {
         "usual; openssl x509 -in ca -outform DER -out c; openssl pkey -in k -outform DER -out t; mv t k",
         "usual; openssl pkcs8 -topk8 -nocrypt -in k -outform DER -out t; mv t k",
     ] {
-        let Some(folder) = create(commands) else { return };
+        let folder = create(commands);
         let server = serve(folder.path()).await.unwrap_or_else(|it| panic!("{commands}: {it}"));
         assert!(is_accepted_by_curl(folder.path(), "localhost", &server), "{commands}");
     }
 }
 
 #[tokio::test]
+#[ignore = "needs curl and openssl"]
 async fn unusable_certificate_or_key_is_named_with_a_fix() {
     let unsupported = format!(
         "P-384, and Ed25519. Create a key and a certificate with: {}",
@@ -132,7 +132,7 @@ async fn unusable_certificate_or_key_is_named_with_a_fix() {
         ("openssl genpkey -algorithm RSA-PSS -out k; sign", "k", &unsupported),
         ("openssl genrsa -out k 1024; sign", "k", &unsupported),
     ] {
-        let Some(folder) = create(commands) else { return };
+        let folder = create(commands);
         let error = serve(folder.path()).await.expect_err(commands);
         let start = format!("cannot use {} for TLS: ", folder.path().join(file).display());
         let message = error.message();
@@ -141,9 +141,10 @@ async fn unusable_certificate_or_key_is_named_with_a_fix() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs curl, openssl and examples/clients/install.sh"]
 async fn documented_certificate_works_with_curl_grpcio_and_node() {
     let rename = "mv server.key k; cp server.crt c; cp c ca";
-    let Some(folder) = create(&format!("{}; {rename}", documented_command())) else { return };
+    let folder = create(&format!("{}; {rename}", documented_command()));
     let server = serve(folder.path()).await.unwrap();
     assert!(is_accepted_by_curl(folder.path(), "127.0.0.1", &server));
     assert!(is_accepted_by_curl(folder.path(), "localhost", &server));
@@ -152,6 +153,7 @@ async fn documented_certificate_works_with_curl_grpcio_and_node() {
 }
 
 #[test]
+#[ignore = "needs curl and openssl"]
 fn node_warns_about_a_certificate_that_clients_reject() {
     for (commands, warning) in [
         ("ec; sign", "no subjectAltName"),
@@ -161,7 +163,7 @@ fn node_warns_about_a_certificate_that_clients_reject() {
         ),
         ("openssl genpkey -algorithm ed25519 -out k; sign $san", "Ed25519"),
     ] {
-        let Some(folder) = create(commands) else { return };
+        let folder = create(commands);
         let mut processes = Processes::places(1, 1);
         for file in ["c", "k"] {
             fs::copy(folder.path().join(file), processes.folder.path().join("c/n1").join(file))

@@ -7,9 +7,10 @@ use plimsoll::server::Server;
 
 use super::access::{TOKENS, folder_with_tokens, serve, token};
 use super::http_client::Reply;
-use super::http_programs::{are_installed, chromium, nginx};
+use super::http_programs::{chromium, nginx};
 use super::{CACHE, Served, on_free_port};
 use crate::support::processes::Processes;
+use crate::support::program::require;
 
 const PAGE: &str = "https://app.example";
 
@@ -102,10 +103,9 @@ const SCRIPT: &str = r#"
     run().then((results) => console.log(`<${results}>`), (error) => console.log(`<${error.name}>`));"#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs nginx and chromium"]
 async fn chromium_lets_only_the_named_origin_use_the_api() {
-    if !are_installed(&["nginx", "chromium"]) {
-        return;
-    }
+    require(&["nginx", "chromium"]);
     let sites = [(); 2].map(|()| Processes::places(1, 1));
     let [(_first, named), (_second, other)] = sites.each_ref().map(|site| nginx(site, ""));
     let grpc = format!("{TOKENS}, cors_origins: ['http://{named}']");

@@ -9,7 +9,9 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
 
-use crate::support::processes::{NODES, PATIENCE, Processes, skipped};
+use super::grpc_programs::require_library;
+use crate::support::processes::{NODES, PATIENCE, Processes};
+use crate::support::program::require;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -69,9 +71,7 @@ fn cluster_with_examples(nodes: usize) -> Processes {
 
 /// Runs the lock, the watch and the counter of one language, while the first node dies.
 fn run_examples(program: &str, extension: &str, library: &str) {
-    if !Path::new(ROOT).join("target/clients").join(library).exists() {
-        return skipped(&format!("the examples for {program} need examples/clients/install.sh"));
-    }
+    require_library(program, library);
     let mut processes = cluster_with_examples(NODES);
     // All examples connect to the first node.
     processes.lead(0);
@@ -105,20 +105,21 @@ fn run_examples(program: &str, extension: &str, library: &str) {
 }
 
 #[test]
+#[ignore = "needs examples/clients/install.sh"]
 fn python_examples_survive_the_death_of_the_leader() {
     run_examples("python3", "py", "python/grpc_tools");
 }
 
 #[test]
+#[ignore = "needs examples/clients/install.sh"]
 fn node_examples_survive_the_death_of_the_leader() {
     run_examples("node", "cjs", "node_modules/@grpc/proto-loader");
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn curl_example_prints_the_documented_results() {
-    if Command::new("curl").arg("--version").output().is_err() {
-        return skipped("curl is not installed");
-    }
+    require(&["curl"]);
     let processes = cluster_with_examples(1);
     let mut curl = Example::start(&processes, "sh", "curl.sh");
     assert_eq!([(); 6].map(|()| curl.line()), ["201", "412", "200", "412", "201", "201"]);

@@ -21,7 +21,6 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
 use super::grpc_client::{Channel, GrpcStore, connect, origin};
-use crate::support::processes::links::Links;
 use crate::support::processes::{Draw, NODES, PATIENCE, Processes};
 
 const CLIENTS: u8 = 6;
@@ -156,6 +155,7 @@ impl Client {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc/net/tcp")]
 fn history_of_grpc_clients_stays_linearizable_while_nodes_die_and_links_are_cut() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let mut processes = Processes::made();
@@ -182,11 +182,9 @@ fn history_of_grpc_clients_stays_linearizable_while_nodes_die_and_links_are_cut(
     });
     let others = (0..NODES).filter(|node| *node != leader);
     links.cut(others.flat_map(|other| [(leader, other), (other, leader)]));
-    if Links::are_told_apart() {
-        assert_is_not_ready(&runtime, &processes, leader);
-        let error = runtime.block_on(watch.next(Some(PATIENCE))).unwrap_err();
-        assert!(error.message().contains("resume the watch on another node"), "{error}");
-    }
+    assert_is_not_ready(&runtime, &processes, leader);
+    let error = runtime.block_on(watch.next(Some(PATIENCE))).unwrap_err();
+    assert!(error.message().contains("resume the watch on another node"), "{error}");
     links.heal();
     for _ in 0..2 {
         let leader = processes.settled_leader();

@@ -6,24 +6,29 @@ use std::process::Command;
 
 use super::Served;
 use super::grpc_input::{documented_receive_limit, largest_value};
-use super::http_programs::{are_installed, nginx};
+use super::http_programs::nginx;
 use super::retries::{Failing, UNKNOWN_OUTCOMES};
 use crate::support::ports::free_address;
-use crate::support::processes::{Processes, skipped};
+use crate::support::processes::Processes;
+use crate::support::program::require;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-/// Runs a scenario with each library that is installed, and calls `check` after each.
+/// Fails the test unless a language and its library in `target/clients` are installed.
+pub(super) fn require_library(program: &str, library: &str) {
+    require(&[program]);
+    let is_installed = Path::new(ROOT).join("target/clients").join(library).exists();
+    assert!(is_installed, "this test needs {library}; run examples/clients/install.sh");
+}
+
+/// Runs a scenario with each library, and calls `check` after each.
 pub(super) fn run_scenario(arguments: &[&str], mut check: impl FnMut()) {
     let libraries = Path::new(ROOT).join("target/clients");
     for (program, file, library) in [
         ("python3", "scenarios.py", "python/grpc_tools"),
         ("node", "scenarios.cjs", "node_modules/@grpc/proto-loader"),
     ] {
-        if !libraries.join(library).exists() {
-            skipped(&format!("{file} needs examples/clients/install.sh"));
-            continue;
-        }
+        require_library(program, library);
         let output = Command::new(program)
             .arg(Path::new(ROOT).join("tests/stores/server/clients").join(file))
             .args(arguments)
@@ -46,16 +51,16 @@ fn one_node() -> Processes {
 }
 
 #[test]
+#[ignore = "needs examples/clients/install.sh"]
 fn clients_may_switch_on_compression() {
     let processes = one_node();
     run_scenario(&["compression", &processes.grpc_address(0).to_string()], || {});
 }
 
 #[test]
+#[ignore = "needs nginx and examples/clients/install.sh"]
 fn compressed_calls_and_watches_pass_nginx() {
-    if !are_installed(&["nginx"]) {
-        return;
-    }
+    require(&["nginx"]);
     let (processes, address) = (one_node(), free_address());
     let node = processes.grpc_address(0);
     let _nginx =
@@ -64,6 +69,7 @@ fn compressed_calls_and_watches_pass_nginx() {
 }
 
 #[test]
+#[ignore = "needs examples/clients/install.sh"]
 fn calls_that_time_out_during_a_stall_do_not_end_the_others() {
     let processes = one_node();
     let (address, id) = (processes.grpc_address(0).to_string(), processes.id(0).to_string());
@@ -71,6 +77,7 @@ fn calls_that_time_out_during_a_stall_do_not_end_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs examples/clients/install.sh"]
 async fn retry_policy_repeats_a_write_only_if_it_had_no_effect() {
     let (store, server) = Failing::serve().await;
     let address = server.address().to_string();
@@ -80,6 +87,7 @@ async fn retry_policy_repeats_a_write_only_if_it_had_no_effect() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs examples/clients/install.sh"]
 async fn largest_value_arrives_with_the_documented_receive_limit() {
     let served = Served::builtin().await;
     let store = served.engine.store("app:deployments").await.unwrap();

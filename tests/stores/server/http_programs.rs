@@ -20,8 +20,10 @@ use plimsoll::store::{Info, MemoryOptions, MemoryStore, Store, StoreHandle};
 use plimsoll::value::Value;
 use rustix::process::{Pid, Signal, kill_process_group};
 
+use super::grpc_programs::require_library;
 use crate::support::ports::free_address;
-use crate::support::processes::{NODES, PATIENCE, Processes, skipped};
+use crate::support::processes::{NODES, PATIENCE, Processes};
+use crate::support::program::require;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 const STORE: &str = "/v1/stores/app:deployments";
@@ -75,16 +77,6 @@ impl Drop for Program {
         _ = kill_process_group(Pid::from_child(&self.child), Signal::KILL);
         _ = self.child.wait();
     }
-}
-
-/// Returns true if all programs are installed. Otherwise reports that the test is skipped.
-pub(super) fn are_installed(programs: &[&str]) -> bool {
-    let is_found = |name: &str| {
-        let search = Command::new("sh").args(["-c", &format!("command -v {name}")]).output();
-        search.unwrap().status.success()
-    };
-    let missing = programs.iter().find(|name| !is_found(name));
-    missing.inspect(|name| skipped(&format!("{name} is not installed"))).is_none()
 }
 
 fn curl(arguments: &[&str]) -> Command {
@@ -169,11 +161,10 @@ fn outlast_outages(mut processes: Processes, start: impl FnOnce(&Processes) -> P
 }
 
 #[test]
+#[ignore = "needs examples/clients/install.sh"]
 fn event_source_of_node_outlasts_outages_and_stops_at_a_gap() {
     let modules = Path::new(ROOT).join("target/clients/node_modules");
-    if !modules.join("eventsource").exists() {
-        return skipped("the package eventsource needs examples/clients/install.sh");
-    }
+    require_library("node", "node_modules/eventsource");
     outlast_outages(Processes::made(), |processes| {
         let url = format!("http://{}{STORE}/changes", processes.grpc_address(0));
         // The package does not keep Node running while it waits to reconnect.
@@ -188,10 +179,9 @@ fn event_source_of_node_outlasts_outages_and_stops_at_a_gap() {
 }
 
 #[test]
+#[ignore = "needs nginx and chromium"]
 fn event_source_of_chromium_outlasts_outages_behind_the_documented_nginx() {
-    if !are_installed(&["nginx", "chromium"]) {
-        return;
-    }
+    require(&["nginx", "chromium"]);
     let processes = Processes::made();
     let manual = fs::read_to_string(Path::new(ROOT).join("docs/http.md")).unwrap();
     let directives = manual.split("```nginx").nth(1).unwrap().split("```").next().unwrap();
@@ -204,10 +194,9 @@ fn event_source_of_chromium_outlasts_outages_behind_the_documented_nginx() {
 }
 
 #[test]
+#[ignore = "needs nginx and curl"]
 fn events_and_conditions_pass_an_nginx_that_buffers_and_compresses() {
-    if !are_installed(&["nginx", "curl"]) {
-        return;
-    }
+    require(&["nginx", "curl"]);
     let mut processes = Processes::places(1, 1);
     processes.run_all();
     set(&processes, "k");
@@ -274,10 +263,9 @@ impl Store for Failing {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs curl"]
 async fn curl_repeats_a_write_only_if_it_had_no_effect() {
-    if !are_installed(&["curl"]) {
-        return;
-    }
+    require(&["curl"]);
     let store = Arc::new(Failing::default());
     let handle = StoreHandle::new("app:deployments", store.clone());
     let server = Server::start_with_store(handle, &super::on_free_port()).await.unwrap();

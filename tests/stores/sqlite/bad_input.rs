@@ -9,6 +9,8 @@ use plimsoll::value::{Table, Value};
 
 use super::Fixture;
 
+database_tests!(invalid_input_returns_an_error_and_changes_nothing);
+
 fn nested(depth: usize) -> Value {
     (1..depth).fold(Value::table(), |inner, _| Value::Table([(1, inner)].into_iter().collect()))
 }
@@ -56,7 +58,7 @@ async fn failures(store: &StoreHandle) -> Vec<(&'static str, Error)> {
     ]
 }
 
-#[tokio::test]
+#[tokio::main(flavor = "current_thread")]
 async fn invalid_input_returns_an_error_and_changes_nothing() {
     let expected = [
         ("get empty", "empty", None),
@@ -80,7 +82,7 @@ async fn invalid_input_returns_an_error_and_changes_nothing() {
         ("transact", "transactions", Some(Outcome::None)),
         ("watch", "watches", None),
     ];
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let store = fixture.store().await;
     store.set("k", "kept", None).await.unwrap();
     let actual = failures(&store).await;

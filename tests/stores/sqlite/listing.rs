@@ -13,6 +13,15 @@ use proptest::prelude::*;
 
 use super::{Fixture, all_keys, ttl_ms};
 
+database_tests!(
+    order_is_bytewise_and_prefixes_are_literal,
+    cursor_can_be_any_bytes,
+    expired_rows_neither_appear_nor_shorten_a_page,
+    a_page_ends_at_its_item_limit_and_at_4_mib,
+    restricted_actor_gets_full_pages_of_readable_keys,
+    all_pages_together_contain_every_key_with_the_prefix
+);
+
 async fn filled(fixture: &Fixture, keys: &[&str]) -> StoreHandle {
     let store = fixture.store().await;
     for key in keys {
@@ -21,9 +30,9 @@ async fn filled(fixture: &Fixture, keys: &[&str]) -> StoreHandle {
     store
 }
 
-#[tokio::test]
+#[tokio::main(flavor = "current_thread")]
 async fn order_is_bytewise_and_prefixes_are_literal() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let keys =
         ["%", "_", "A", "B", "Z%", "Za", "Zé", "_a", "a", "a%b", "a_b", "aXb", "b", "é", "éa", "ê"];
     let store = filled(&fixture, &keys).await;
@@ -55,9 +64,9 @@ async fn order_is_bytewise_and_prefixes_are_literal() {
     }
 }
 
-#[tokio::test]
+#[tokio::main(flavor = "current_thread")]
 async fn cursor_can_be_any_bytes() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let store = filled(&fixture, &["a", "b", "é"]).await;
     for (after, expected) in [
         (&b""[..], &["a", "b", "é"][..]),
@@ -79,9 +88,9 @@ async fn cursor_can_be_any_bytes() {
     assert_eq!((page.cursor.as_str(), page.has_more), ("é", false));
 }
 
-#[tokio::test]
+#[tokio::main(flavor = "current_thread")]
 async fn expired_rows_neither_appear_nor_shorten_a_page() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let store = fixture.store().await;
     for i in 0..30 {
         let ttl = if i % 3 == 0 { None } else { ttl_ms(5) };
@@ -97,9 +106,9 @@ async fn expired_rows_neither_appear_nor_shorten_a_page() {
     assert!(!page.has_more, "what follows has expired");
 }
 
-#[tokio::test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_page_ends_at_its_item_limit_and_at_4_mib() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     let store = fixture.store().await;
     let value = vec![b'x'; VALUE_BYTES_MAX - 4];
     for i in 0..6 {
@@ -127,9 +136,9 @@ async fn a_page_ends_at_its_item_limit_and_at_4_mib() {
 }
 
 /// Unreadable keys between the readable ones neither shorten a page nor hide a key.
-#[tokio::test]
+#[tokio::main(flavor = "current_thread")]
 async fn restricted_actor_gets_full_pages_of_readable_keys() {
-    let Some(fixture) = Fixture::available() else { return };
+    let fixture = Fixture::seed();
     fixture.run(
         "WITH RECURSIVE n(i) AS (SELECT 10000 UNION ALL SELECT i + 1 FROM n WHERE i < 15000) \
          INSERT INTO kv_store SELECT CAST(i AS TEXT), '1', NULL FROM n; \
@@ -175,7 +184,6 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
     /// All pages together are the filter by prefix, on a model with deadlines.
-    #[test]
     fn all_pages_together_contain_every_key_with_the_prefix(
         rows in prop::collection::btree_map(key(), prop::option::of(1..10_u64), 0..40),
         prefixes in prop::collection::vec((key(), 0..5_usize), 8),
@@ -184,7 +192,7 @@ proptest! {
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
-            let Some(fixture) = Fixture::available() else { return };
+            let fixture = Fixture::seed();
             let store = fixture.store().await;
             for (key, ttl) in &rows {
                 store.set(key, 1, ttl.and_then(ttl_ms)).await.unwrap();

@@ -1,6 +1,18 @@
 //! Tests `store.sql` on SQLite through the Rust API, beside a second program with its own
 //! connection.
 
+/// Declares functions of a file that both databases share as tests on SQLite.
+macro_rules! database_tests {
+    ($($name:ident),+) => {
+        mod tests {$(
+            #[test]
+            fn $name() {
+                super::$name();
+            }
+        )+}
+    };
+}
+
 mod bad_input;
 mod faults;
 mod foreign;
@@ -57,12 +69,6 @@ impl Fixture {
     /// A file with the table of the documents.
     fn seed() -> Self {
         Self::with(SEED_DDL)
-    }
-
-    /// The same, for tests that are shared with databases which may not be installed.
-    #[expect(clippy::unnecessary_wraps, reason = "SQLite is always there")]
-    fn available() -> Option<Self> {
-        Some(Self::seed())
     }
 
     /// Has another program run statements.

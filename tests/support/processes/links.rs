@@ -63,6 +63,7 @@ pub struct Counts {
 
 impl Links {
     pub fn new() -> Self {
+        assert!(fs::exists("/proc/net/tcp").unwrap(), "this test needs /proc/net/tcp of Linux");
         Self(Arc::new(Inner {
             faults: watch::Sender::new(Faults::default()),
             tears: Mutex::default(),
@@ -70,16 +71,6 @@ impl Links {
             sources: tokio::sync::Mutex::default(),
             counts: Counts::default(),
         }))
-    }
-
-    /// Returns true if the system reports which process has opened a connection. Otherwise prints
-    /// that link faults are skipped.
-    pub fn are_told_apart() -> bool {
-        let are_told_apart = fs::exists("/proc/net/tcp").unwrap_or(false);
-        if !are_told_apart {
-            super::skipped("faults of links, for nothing tells here whose a connection is");
-        }
-        are_told_apart
     }
 
     /// Records the process id of a node that has started.

@@ -6,7 +6,6 @@ pub mod links;
 pub mod small_disk;
 
 use std::fs;
-use std::io::Write;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Child, ExitStatus, Stdio};
@@ -423,13 +422,6 @@ impl Processes {
             if is_whole { Ok(()) } else { Err(format!("the members differ\n{text}")) }
         });
     }
-}
-
-/// Prints to stderr that something is skipped. The test harness hides the output of `eprintln` if a
-/// test passes.
-#[expect(clippy::explicit_write, reason = "see above")]
-pub fn skipped(reason: &str) {
-    writeln!(std::io::stderr(), "skipped: {reason}").unwrap();
 }
 
 impl Drop for Processes {

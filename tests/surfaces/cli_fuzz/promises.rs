@@ -5,8 +5,9 @@ use std::fs;
 use serde_json::{Value as Json, json};
 use tempfile::{TempDir, tempdir};
 
-use super::{PYTHON_DRIVER, fuzz, fuzz_error, is_installed, plimsoll};
+use super::{PYTHON_DRIVER, fuzz, fuzz_error, plimsoll};
 use crate::support::ports::free_address;
+use crate::support::program::require;
 
 /// Returns a folder, and the arguments that start and test the store with the given faults in it.
 fn planted(faults: &str) -> (TempDir, Vec<String>) {
@@ -27,10 +28,9 @@ pub(super) fn violated(report: &Json) -> Vec<&str> {
 }
 
 #[test]
+#[ignore = "needs python3"]
 fn default_run_of_a_correct_store_has_evidence_for_every_promise() {
-    if !is_installed("python3") {
-        return;
-    }
+    require(&["python3"]);
     let (folder, arguments) = planted("");
     let report = fuzz(&folder, &with(&arguments, &[]), 0);
     let promises = report["promises"].as_object().unwrap();
@@ -39,10 +39,9 @@ fn default_run_of_a_correct_store_has_evidence_for_every_promise() {
 }
 
 #[test]
+#[ignore = "needs python3"]
 fn each_planted_fault_violates_its_promise() {
-    if !is_installed("python3") {
-        return;
-    }
+    require(&["python3"]);
     let without_kill = "create compare-and-set old-version absent-key conditional-delete \
                         no-early-expiry no-late-expiry fresh-reads lists transactions";
     let plain = without_kill.split(' ').map(|fault| (fault, "--faults=none"));
@@ -55,10 +54,9 @@ fn each_planted_fault_violates_its_promise() {
 }
 
 #[test]
+#[ignore = "needs python3"]
 fn violation_hides_no_other_verdict_and_its_command_repeats_it() {
-    if !is_installed("python3") {
-        return;
-    }
+    require(&["python3"]);
     let (folder, arguments) = planted("fencing lists");
     let report =
         fuzz(&folder, &with(&arguments, &["--promise=durability,fencing,lists,absent-key"]), 1);
@@ -73,10 +71,9 @@ fn violation_hides_no_other_verdict_and_its_command_repeats_it() {
 }
 
 #[test]
+#[ignore = "needs python3"]
 fn store_passes_without_the_promises_that_it_does_not_make() {
-    if !is_installed("python3") {
-        return;
-    }
+    require(&["python3"]);
     let (folder, arguments) = planted("absent-key durability no-late-expiry");
     let options = ["--not-promised=absent-key,durability,no-late-expiry", "--for=3s"];
     let report = fuzz(&folder, &with(&arguments, &options), 0);
@@ -84,10 +81,9 @@ fn store_passes_without_the_promises_that_it_does_not_make() {
 }
 
 #[test]
+#[ignore = "needs python3"]
 fn shrinking_keeps_the_violated_promise() {
-    if !is_installed("python3") {
-        return;
-    }
+    require(&["python3"]);
     // Without its second put, the program would still fail, because of the other fault.
     let (folder, arguments) = planted("absent-key conditional-delete");
     let program = "--program=put a; put a; delete a if-older; delete a; put a if-latest";
@@ -97,10 +93,9 @@ fn shrinking_keeps_the_violated_promise() {
 }
 
 #[test]
+#[ignore = "needs python3"]
 fn report_has_the_messages_the_kill_and_the_log_as_text() {
-    if !is_installed("python3") {
-        return;
-    }
+    require(&["python3"]);
     let (folder, arguments) = planted("durability");
     fuzz(
         &folder,
@@ -162,10 +157,9 @@ fn run_without_enough_evidence_does_not_pass() {
 }
 
 #[test]
+#[ignore = "needs python3"]
 fn driver_can_have_text_versions_blind_deletes_and_fewer_operations() {
-    if !is_installed("python3") {
-        return;
-    }
+    require(&["python3"]);
     let greeting = json!({ "conditions": true, "delete_if_version": false, "blind_deletes": true, "timeout_ms": 20_000 });
     let (functions, _) = PYTHON_DRIVER.split_once("for line in sys.stdin").unwrap();
     let driver = format!(

@@ -6,17 +6,17 @@ use std::process::Command;
 use tempfile::tempdir;
 
 use super::promises::violated;
-use super::{PLIMSOLL, fuzz, fuzz_error, is_installed, new_cluster};
+use super::{PLIMSOLL, fuzz, fuzz_error, new_cluster};
 use crate::support::ports::free_ports;
+use crate::support::program::require;
 
 const MINIO: &str = "MINIO_ROOT_USER=dummy MINIO_ROOT_PASSWORD=dummy/secret MINIO_UPDATE=off \
                      MINIO_BROWSER=off MINIO_CALLHOME_ENABLE=off exec minio server --certs-dir certs";
 
 #[test]
+#[ignore = "needs memcached"]
 fn memcached_expires_entries_early_and_keeps_its_conditions() {
-    if !is_installed("memcached") {
-        return;
-    }
+    require(&["memcached"]);
     let (folder, port) = (tempdir().unwrap(), free_ports(1));
     let url = format!("memcached://127.0.0.1:{port}");
     let start = format!("--start=exec memcached -u nobody -l 127.0.0.1 -p {port} -U 0");
@@ -26,10 +26,9 @@ fn memcached_expires_entries_early_and_keeps_its_conditions() {
 }
 
 #[test]
+#[ignore = "needs nats-server"]
 fn nats_passes_with_a_token() {
-    if !is_installed("nats-server") {
-        return;
-    }
+    require(&["nats-server"]);
     let (folder, port) = (tempdir().unwrap(), free_ports(1));
     let start =
         format!("--start=exec nats-server -a 127.0.0.1 -p {port} --auth secret -js -sd {{dir}}");
@@ -40,10 +39,9 @@ fn nats_passes_with_a_token() {
 }
 
 #[test]
+#[ignore = "needs consul"]
 fn consul_deletes_an_absent_key_on_a_condition() {
-    if !is_installed("consul") {
-        return;
-    }
+    require(&["consul"]);
     let (folder, port) = (tempdir().unwrap(), free_ports(3));
     let start = format!(
         "--start=exec consul agent -dev -log-level warn -bind 127.0.0.1 -http-port {port} -dns-port -1 \
@@ -61,10 +59,9 @@ fn consul_deletes_an_absent_key_on_a_condition() {
 }
 
 #[test]
+#[ignore = "needs minio and openssl"]
 fn minio_ignores_two_conditions_and_needs_a_signature_and_trust() {
-    if !is_installed("minio") || !is_installed("openssl") {
-        return;
-    }
+    require(&["minio", "openssl"]);
     let (folder, port) = (tempdir().unwrap(), free_ports(1));
     let certificate = "mkdir certs && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
                        -subj /CN=test -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE \
@@ -116,10 +113,9 @@ fn json_api_passes_on_two_endpoints() {
 }
 
 #[test]
+#[ignore = "needs python3"]
 fn starting_server_may_leave_its_first_request_unanswered() {
-    if !is_installed("python3") {
-        return;
-    }
+    require(&["python3"]);
     let (folder, port) = (tempdir().unwrap(), free_ports(1));
     let server = format!(
         r#"import socket, time
@@ -136,10 +132,9 @@ time.sleep(60)"#
 }
 
 #[test]
+#[ignore = "needs etcd, curl and grep"]
 fn new_leader_of_etcd_may_renew_a_lease() {
-    if !is_installed("etcd") {
-        return;
-    }
+    require(&["etcd", "curl", "grep"]);
     // The server starts again during the first wait, and so begins a new term.
     let (folder, port) = (tempdir().unwrap(), free_ports(2));
     let url = format!("127.0.0.1:{port}");
