@@ -45,7 +45,7 @@ fn refuted_mutant_is_reported_after_its_counterexample() {
 
 #[cfg(deliberate_bugs)]
 #[test]
-fn counterexample_in_the_manual_is_printed_and_saved() {
+fn counterexample_of_the_manuals_mutant_is_printed_and_saved() {
     let (_, example) =
         include_str!("../../docs/models.md").split_once("$ plimsoll models ").unwrap();
     let (arguments, rest) = example.split_once('\n').unwrap();

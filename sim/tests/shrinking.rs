@@ -29,7 +29,7 @@ fn passing_run_is_drawn_on_request_even_if_it_is_weak() {
 }
 
 #[test]
-fn hints_name_commands_that_work_outside_a_clone() {
+fn hints_for_mutants_and_madsim_work_outside_a_clone() {
     let folder = tempdir().unwrap();
     let bugs =
         if cfg!(deliberate_bugs) { "--mutants --list" } else { "PLIMSOLL_BUGS=all cargo install" };
@@ -49,7 +49,7 @@ fn hints_name_commands_that_work_outside_a_clone() {
 }
 
 #[cfg(deliberate_bugs)]
-mod with_bugs {
+mod with_mutants {
     use super::*;
 
     const STALE_READ: &str = "plimsoll sim --mutant read-without-ReadIndex --replay \
