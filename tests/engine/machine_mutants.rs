@@ -14,7 +14,7 @@ const STEPS_MAX: u64 = 50_000;
 #[test]
 fn every_mutant_is_caught_and_unchanged_state_machine_passes() {
     let plan = Plan {
-        seed: explore::seed(Some(1)),
+        seed: explore::seed(),
         steps_min: STEPS_MAX,
         shrinks_max: 0,
         command: "PLIMSOLL_BUGS=all cargo test --test engine machine_mutants",

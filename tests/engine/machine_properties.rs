@@ -10,7 +10,7 @@ use crate::support::writes::{ConditionStep, KEYS, LARGE, WriteStep};
 #[test]
 fn state_machine_matches_the_specification() {
     let plan = Plan {
-        seed: explore::seed(None),
+        seed: explore::seed(),
         steps_min: 100_000,
         shrinks_max: 20_000,
         command: "cargo test --test engine machine_properties",

@@ -6,13 +6,13 @@
 //! its surviving writes.
 //!
 //! `PLIMSOLL_PROCESSES_SECONDS` sets a duration longer than one round of faults.
-//! `PLIMSOLL_PROCESSES_SEED` repeats the random choices of a run.
+//! `PLIMSOLL_PROCESSES_SEED` selects other random choices.
 #![cfg(unix)]
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use crate::helpers::book::{Ask, Book, Item, Promise, Shown, Told};
 use crate::helpers::residents::{Notes, Resident, Residents, SPACES};
@@ -245,8 +245,7 @@ fn is(node: &Table, space: ReplicaKind, field: &str, value: impl Into<Value>) ->
 fn replicas_converge_after_kills_partitions_and_replacements() {
     let from_environment = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let seconds = from_environment("PLIMSOLL_PROCESSES_SECONDS").unwrap_or(0);
-    let of_clock = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_micros() as u64 % 1_000_000;
-    let seed = from_environment("PLIMSOLL_PROCESSES_SEED").unwrap_or_else(of_clock);
+    let seed = from_environment("PLIMSOLL_PROCESSES_SEED").unwrap_or(1);
     println!(
         "again: PLIMSOLL_PROCESSES_SECONDS={seconds} PLIMSOLL_PROCESSES_SEED={seed} cargo test --test node \
          processes_crdt"

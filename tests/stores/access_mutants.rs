@@ -15,7 +15,7 @@ const STEPS_MAX: u64 = 60_000;
 #[test]
 fn every_mutant_is_caught() {
     let plan = Plan {
-        seed: explore::seed(Some(1)),
+        seed: explore::seed(),
         steps_min: STEPS_MAX,
         shrinks_max: 0,
         command: "PLIMSOLL_BUGS=all cargo test --test stores access_mutants",

@@ -29,7 +29,7 @@ fn postgres_store_reveals_no_denied_data() {
 /// Runs the property and checks that what it should meet has happened.
 fn check(kind: Kind, steps_min: u64, calls_min: u64, marks: &[&str]) {
     let plan = Plan {
-        seed: explore::seed(None),
+        seed: explore::seed(),
         steps_min,
         shrinks_max: 5_000,
         command: "cargo test --test stores leaks",

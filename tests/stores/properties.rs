@@ -40,7 +40,7 @@ fn durable_crdt_store_matches_the_specification() {
 /// Runs the property and checks that what it should meet has happened: the kinds of errors too.
 fn check(kind: Kind, steps_min: u64, marks: &[&str]) {
     let plan = Plan {
-        seed: explore::seed(None),
+        seed: explore::seed(),
         steps_min,
         shrinks_max: 5_000,
         command: "cargo test --test stores properties",

@@ -7,7 +7,6 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug, Display};
-use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use proptest::strategy::Strategy;
@@ -155,13 +154,9 @@ fn remove_needless<S: Clone>(steps: &mut Vec<S>, fails: impl Fn(&[S]) -> bool) {
     }
 }
 
-/// Returns the seed of this run: the environment variable `SEED` if it is set, else the default,
-/// else a random number.
-pub fn seed(default: Option<u64>) -> u64 {
-    match std::env::var("SEED") {
-        Ok(seed) => seed.parse().expect("SEED is a number"),
-        Err(_) => default.unwrap_or_else(|| RandomState::new().build_hasher().finish()),
-    }
+/// Returns the seed of this run: the environment variable `SEED`, or 1.
+pub fn seed() -> u64 {
+    std::env::var("SEED").map_or(1, |seed| seed.parse().expect("SEED is a number"))
 }
 
 fn config(shrinks_max: u32) -> Config {

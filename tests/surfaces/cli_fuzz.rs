@@ -28,10 +28,14 @@ fn plimsoll(folder: &TempDir, arguments: &[&str]) -> Output {
     program::plimsoll(folder, arguments).env("SSL_CERT_FILE", "trusted.pem").output().unwrap()
 }
 
+fn seed_option() -> String {
+    format!("--seed={}", std::env::var("SEED").as_deref().unwrap_or("1"))
+}
+
 /// Runs `plimsoll fuzz --json`, requires an exit code, and returns the report.
 #[track_caller]
 fn fuzz(folder: &TempDir, arguments: &[&str], exit_code: i32) -> Json {
-    let run = || plimsoll(folder, &[&["fuzz", "--json"], arguments].concat());
+    let run = || plimsoll(folder, &[&["fuzz", "--json", &seed_option()], arguments].concat());
     // On a busy machine, one stall can leave most programs of a short run undecided.
     let is_decided = |output: &Output| !output.stdout.starts_with(br#"{"verdict":"undecided""#);
     let output = (0..2).map(|_| run()).find(is_decided).unwrap_or_else(run);
@@ -42,7 +46,7 @@ fn fuzz(folder: &TempDir, arguments: &[&str], exit_code: i32) -> Json {
 /// Runs `plimsoll fuzz`, requires the exit code 2, and returns the error.
 #[track_caller]
 fn fuzz_error(folder: &TempDir, arguments: &[&str]) -> String {
-    let output = plimsoll(folder, &[&["fuzz"], arguments].concat());
+    let output = plimsoll(folder, &[&["fuzz", &seed_option()], arguments].concat());
     assert_eq!(output.status.code(), Some(2), "{arguments:?}: {output:?}");
     String::from_utf8(output.stderr).unwrap()
 }

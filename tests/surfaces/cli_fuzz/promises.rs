@@ -130,7 +130,7 @@ fn report_has_the_messages_the_kill_and_the_log_as_text() {
 fn limited_run_names_what_it_has_not_tested() {
     let folder = tempdir().unwrap();
     let arguments = ["app:cache", "--mode=one", "--for=300ms"];
-    let output = plimsoll(&folder, &[&["fuzz"], &arguments[..]].concat());
+    let output = plimsoll(&folder, &[&["fuzz", "--seed=1"], &arguments[..]].concat());
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success(), "{text}");
     assert!(text.lines().last().unwrap().contains("not tested: create, compare-and-set"), "{text}");
