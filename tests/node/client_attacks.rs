@@ -2,7 +2,6 @@
 //! client and serves all others as before.
 
 use crate::helpers::transport;
-use crate::support::nodes;
 use std::time::{Duration, Instant};
 
 use crate::helpers::client::{Cluster, Session, key, keyspace, put};

@@ -58,7 +58,7 @@ fn init_rejects_unusable_hosts_before_it_writes() {
 }
 
 #[test]
-#[ignore = "needs python3, curl and OpenSSL 3"]
+#[ignore = "needs python3, curl, OpenSSL 3, ip and network namespaces"]
 fn nodes_find_each_other_after_their_addresses_are_swapped() {
     run("cases", "nodes_find_each_other_after_their_addresses_are_swapped");
 }

@@ -202,14 +202,7 @@ fn logs_contain_no_secrets_keys_or_values() {
         processes.cli(&["watch", "deployments", "--after", &version, "--count", "2"]);
     assert!(is_done && text.contains(KEY) && text.contains(VALUE), "{text}");
     // The library for HTTP/2 would log the headers of this request.
-    runtime.block_on(async {
-        let stream = tokio::net::TcpStream::connect(processes.grpc_address(0)).await.unwrap();
-        let (mut sender, connection) =
-            http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
-        tokio::spawn(connection);
-        let url = format!("http://localhost/v1/stores/app:deployments/entries/{KEY}");
-        sender.send_request(hyper::Request::get(url).body(String::new()).unwrap()).await.unwrap();
-    });
+    runtime.block_on(get_over_http2(&processes, KEY));
     let secret = fs::read_to_string(processes.secret_file()).unwrap();
     fs::write(processes.secret_file(), secret.trim().chars().rev().collect::<String>()).unwrap();
     assert!(!processes.cli(&["get", "deployments", KEY]).0);
@@ -248,6 +241,15 @@ fn logs_contain_no_secrets_keys_or_values() {
         let shown = shown(&logs, hidden);
         assert_eq!(shown, None, "{} is in {logs}", hidden.escape_ascii());
     }
+}
+
+async fn get_over_http2(processes: &Processes, key: &str) {
+    let stream = tokio::net::TcpStream::connect(processes.grpc_address(0)).await.unwrap();
+    let (mut sender, connection) =
+        http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+    tokio::spawn(connection);
+    let url = format!("http://localhost/v1/stores/app:deployments/entries/{key}");
+    sender.send_request(hyper::Request::get(url).body(String::new()).unwrap()).await.unwrap();
 }
 
 /// A part of some bytes that a text shows: as they are, in digits, or as a list of numbers.

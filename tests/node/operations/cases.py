@@ -3,7 +3,7 @@
 import secrets
 import time
 
-from hosts import CLUSTER, CRDT, FAULTS, RAFT, replace, shell, until
+from hosts import CLUSTER, CRDT, FAULTS, HAS_NAMESPACES, RAFT, replace, shell, until
 
 DAY = 86_400
 RESTORE = "restore saved --config plimsoll.yaml"
@@ -159,6 +159,7 @@ def members_are_repaired_after_wrong_clocks(cluster):
 
 
 def nodes_find_each_other_after_their_addresses_are_swapped(cluster):
+    assert HAS_NAMESPACES, "this test needs root, ip, unshare and nsenter: on loopback, all hosts have one address"
     first, second, third = cluster.init(3)
     cluster.start()
     for host in [second, third]:
