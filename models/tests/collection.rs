@@ -2,6 +2,8 @@
 //! counterexample, and symmetry reduction loses no state.
 #![allow(clippy::unwrap_used)]
 
+#[path = "../../tests/support/search.rs"]
+mod search;
 mod support;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -13,6 +15,7 @@ use plimsoll_models::collection::rule;
 use plimsoll_models::collection::state::State;
 use plimsoll_models::collection::types::{Incarnation, Payload, Replica};
 use plimsoll_models::group::ModelGroup as _;
+use search::search;
 use stateright::Model;
 use support::{
     assert_bounds_are_rejected, assert_bug_files_match_the_list, assert_mutant_list_is_consistent,
@@ -58,10 +61,12 @@ const QUICK_MUTANTS: &[Mutant] = &[
     Mutant::ExpiryWritesDelete,
 ];
 
-#[test]
-fn every_weakened_tombstone_rule_has_a_shortest_counterexample() {
-    assert_mutants_are_detected::<TombstoneModel>(QUICK_MUTANTS);
+fn every_weakened_tombstone_rule_has_a_shortest_counterexample(events_max: usize) {
+    let mut mutants = QUICK_MUTANTS.to_vec();
+    mutants.retain(|mutant| TombstoneModel::mutant_test(*mutant).events <= events_max);
+    assert_mutants_are_detected::<TombstoneModel>(&mutants);
 }
+search!(every_weakened_tombstone_rule_has_a_shortest_counterexample, 4, usize::MAX);
 
 #[test]
 fn counterexample_is_printed_as_one_run() {

@@ -2,28 +2,30 @@
 //! has a shortest counterexample.
 #![allow(clippy::unwrap_used)]
 
+#[path = "../../tests/support/search.rs"]
+mod search;
 mod support;
 
 use plimsoll_models::group::ModelGroup as _;
 use plimsoll_models::lww_map::LwwMapModel;
 use plimsoll_models::lww_map::bounds::Bounds;
 use plimsoll_models::lww_map::mutants::Mutant;
+use search::search;
 use support::{
     assert_bounds_are_rejected, assert_bug_files_match_the_list, assert_mutant_list_is_consistent,
     assert_mutants_are_detected, bounds, check_model, printed_counterexample,
 };
 
-#[test]
-fn lww_map_keeps_its_guarantees_in_any_order_of_events() {
-    for (limits, expected_states) in
-        [("puts=1,leases=1,deletes=1", 2_912), ("puts=2,leases=1,deletes=1,faults=1", 9_824)]
-    {
+fn lww_map_keeps_its_guarantees_in_any_order_of_events(models: usize) {
+    let all = [("puts=1,leases=1,deletes=1", 2_912), ("puts=2,leases=1,deletes=1,faults=1", 9_824)];
+    for &(limits, expected_states) in &all[..models] {
         let result = check_model::<LwwMapModel>(None, bounds(limits));
         assert_eq!(result.violation, None, "{limits}");
         assert_eq!(result.unreached_situations, Vec::<&str>::new(), "{limits}");
         assert_eq!(result.unique_states, expected_states, "{limits}");
     }
 }
+search!(lww_map_keeps_its_guarantees_in_any_order_of_events, 1, 2);
 
 #[test]
 fn lww_map_keeps_its_guarantees_after_restarts_from_snapshots() {
@@ -32,11 +34,12 @@ fn lww_map_keeps_its_guarantees_after_restarts_from_snapshots() {
     assert_eq!(result.unique_states, 1_424);
 }
 
-#[test]
-fn every_weakened_lww_map_has_a_shortest_counterexample() {
-    let mutants: Vec<_> = LwwMapModel::MUTANTS.iter().map(|test| test.mutant).collect();
+fn every_weakened_lww_map_has_a_shortest_counterexample(events_max: usize) {
+    let tests = LwwMapModel::MUTANTS.iter().filter(|test| test.events <= events_max);
+    let mutants: Vec<_> = tests.map(|test| test.mutant).collect();
     assert_mutants_are_detected::<LwwMapModel>(&mutants);
 }
+search!(every_weakened_lww_map_has_a_shortest_counterexample, 3, usize::MAX);
 
 #[test]
 fn counterexample_is_printed_as_one_run() {

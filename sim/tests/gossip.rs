@@ -1,10 +1,14 @@
 //! Tests gossip on the network of `cargo sim convergence`. Every write reaches every node by the
 //! shortest open path, and the traffic is proportional to the changes.
 
+#[path = "../../tests/support/search.rs"]
+mod search;
+
 use plimsoll::gossip::Lag;
 use plimsoll_sim::convergence::repair::ReplicaPair;
 use plimsoll_sim::convergence::spread;
 use plimsoll_sim::convergence::swarm::{Sent, Swarm, key, value};
+use search::search;
 
 fn joined(nodes: u64, seed: u64) -> Swarm {
     let mut swarm = Swarm::new(nodes, seed);
@@ -36,12 +40,12 @@ fn write_right_after_another_one_is_not_delayed_until_the_next_round() {
     }
 }
 
-#[test]
-fn writes_arrive_despite_lost_messages() {
-    let spread = spread::measure(16, 30, 100, 4);
+fn writes_arrive_despite_lost_messages(nodes: u64) {
+    let spread = spread::measure(nodes, 30, 100, 4);
     let p99_ms = spread.percentile_ms(99);
     assert!(p99_ms <= 12_000, "{p99_ms} ms");
 }
+search!(writes_arrive_despite_lost_messages, 6, 16);
 
 #[test]
 fn large_value_is_sent_once_to_each_node() {
@@ -126,13 +130,12 @@ fn lag_is_unknown_until_a_new_or_restarted_member_reports() {
     assert_eq!(swarm.lag(3, 1), None, "it hears of nothing any more");
 }
 
-#[test]
-fn lag_stays_small_for_members_that_keep_up() {
+fn lag_stays_small_for_members_that_keep_up(writes: u64) {
     let mut swarm = joined(5, 14);
     // Each node sends one digest per second, to the four others in turn. Two digests show that a
     // member has caught up.
     let (told_ms, apart_ms) = (4_500, 9_000);
-    for number in 0..2_000 {
+    for number in 0..writes {
         swarm.put(1 + number % 5, &key(&format!("k{}", number % 100)), &value(64, 1));
         swarm.run(50);
         for (id, other) in swarm.ids().flat_map(|id| swarm.ids().map(move |other| (id, other))) {
@@ -143,6 +146,7 @@ fn lag_stays_small_for_members_that_keep_up() {
         }
     }
 }
+search!(lag_stays_small_for_members_that_keep_up, 500, 2_000);
 
 /// Returns true if every node reports zero lag for every other node.
 fn are_level(swarm: &Swarm) -> bool {
@@ -222,11 +226,9 @@ fn invalid_gossip_messages_change_nothing() {
     assert_eq!(*swarm.replica(1), before);
 }
 
-#[test]
-fn documented_gossip_costs_match_the_measured_ones() {
+fn documented_gossip_costs_match_the_measured_ones(rows: usize) {
     let page = include_str!("../../docs/design/gossip.md");
-    let mut found = 0;
-    for (nodes, loss) in [(3, 0), (3, 5), (16, 0), (16, 5)] {
+    for (nodes, loss) in [(3, 0), (3, 5), (16, 0), (16, 5)].into_iter().take(rows) {
         let spread = spread::measure(nodes, loss, 100, 1);
         let row = format!(
             "| {nodes} | {loss}% | {} ms | {} ms | {} ms | {:.0} | {:.0} | {:.0} |",
@@ -238,10 +240,9 @@ fn documented_gossip_costs_match_the_measured_ones() {
             spread.idle_bytes.1
         );
         assert!(page.contains(&row), "cargo sim convergence shows {row}");
-        found += 1;
     }
-    assert_eq!(found, 4);
 }
+search!(documented_gossip_costs_match_the_measured_ones, 2, 4);
 
 #[test]
 fn waiting_times_out_when_all_nodes_are_stopped() {

@@ -1,35 +1,48 @@
 //! Tests that a scenario decides which parts of a node run: Raft, the replicas, or both.
 #![allow(clippy::unwrap_used)]
 
-use plimsoll_sim::runner::{Job, Report, RunOptions, run};
-use plimsoll_sim::scenario::Scenario;
+#[path = "../../tests/support/search.rs"]
+mod search;
 
-fn run_seed(name: &str, seed: u64) -> Report {
-    let job = Job::Seed { scenario: Scenario::named(name).unwrap(), seed, nodes: Some(3) };
+use plimsoll_sim::choices::Schedule;
+use plimsoll_sim::runner::{Job, Report, RunOptions, run};
+use plimsoll_sim::scenario::{Plan, Scenario};
+use search::search;
+
+fn whole_run(scenario: Scenario, seed: u64) -> Job {
+    Job::Seed { scenario, seed, nodes: Some(3) }
+}
+
+fn one_second(scenario: Scenario, seed: u64) -> Job {
+    let plan = Plan { duration_ms: 1_000, ..scenario.plan(seed, Some(3)) };
+    Job::Schedule(Box::new(Schedule { plan, deviations: Default::default() }))
+}
+
+fn run_seed(job: fn(Scenario, u64) -> Job, name: &str, seed: u64) -> Report {
+    let job = job(Scenario::named(name).unwrap(), seed);
     let report = run(&job, &RunOptions::default());
     assert!(report.result.is_ok(), "{name}: {:?}", report.result);
     report
 }
 
-#[test]
-fn scenario_decides_which_parts_run() {
+fn scenario_decides_which_parts_run(job: fn(Scenario, u64) -> Job) {
     for (name, expected) in
         [("calm", (true, false)), ("crdt", (false, true)), ("whole-node", (true, true))]
     {
-        let overview = run_seed(name, 1).overview;
+        let overview = run_seed(job, name, 1).overview;
         let has_raft = overview.contains("Leader in term");
         let has_replicas = overview.contains("durable replica: entries");
         assert_eq!((has_raft, has_replicas), expected, "{name}: {overview}");
     }
 }
+search!(scenario_decides_which_parts_run, one_second, whole_run);
 
-#[test]
 #[allow(deprecated)]
-fn former_crdt_world_runs_to_its_end() {
+fn former_crdt_world_runs_to_its_end(job: fn(Scenario, u64) -> Job) {
     use plimsoll_sim::crdt::CrdtWorld;
     use plimsoll_sim::world::Deviations;
 
-    let recorded = run_seed("crdt", 2);
+    let recorded = run_seed(job, "crdt", 2);
     let plan = recorded.schedule.plan.clone();
     let mut world = CrdtWorld::new(plan, Deviations::Recorded(Box::new(recorded.schedule)), None);
     let mut steps = 1;
@@ -38,3 +51,4 @@ fn former_crdt_world_runs_to_its_end() {
     }
     assert_eq!(steps, recorded.steps);
 }
+search!(former_crdt_world_runs_to_its_end, one_second, whole_run);

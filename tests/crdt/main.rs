@@ -7,6 +7,7 @@ mod helpers;
 mod support {
     #[cfg(deliberate_bugs)]
     pub mod mutants;
+    pub mod search;
 }
 
 mod laws;

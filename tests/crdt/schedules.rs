@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 
 use crate::helpers::run::World;
 use crate::helpers::trials;
+use crate::support::search::search;
 
-#[test]
-fn replicas_converge_and_deleted_values_do_not_return() {
+fn replicas_converge_and_deleted_values_do_not_return(runs: u64) {
     let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
-    let (first, runs) = (number("SEED", 0), number("RUNS", RUNS));
+    let (first, runs) = (number("SEED", 0), number("RUNS", runs));
     let mut marks: BTreeMap<_, u64> = BTreeMap::new();
     for seed in first..first + runs {
         let seen = World::run(seed).unwrap_or_else(|wrong| {
@@ -28,6 +28,7 @@ fn replicas_converge_and_deleted_values_do_not_return() {
         assert!(runs < RUNS || marks.contains_key(mark), "never seen: {mark}");
     }
 }
+search!(replicas_converge_and_deleted_values_do_not_return, RUNS, 3_000);
 
 #[test]
 fn counterexamples_to_weaker_rules_do_not_break_the_engine() {
@@ -43,7 +44,8 @@ fn rare_schedules_keep_the_crdt_guarantees() {
     }
 }
 
-const RUNS: u64 = 3_000;
+/// Number of runs that reach all [`MARKS`].
+const RUNS: u64 = 300;
 
 /// Situations that the runs must reach; otherwise the test does not cover them.
 const MARKS: [&str; 18] = [

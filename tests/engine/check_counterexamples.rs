@@ -8,6 +8,7 @@ use crate::helpers::brute::{Rules, is_linearizable_under};
 use crate::helpers::histories::Dice;
 use crate::helpers::searches;
 use crate::helpers::tiny::show;
+use crate::support::search::search;
 
 /// Returns the listed calls, and this share of the other calls.
 fn with_others(history: &History, listed: &[Call], percent: usize, dice: &mut Dice) -> History {
@@ -16,10 +17,9 @@ fn with_others(history: &History, listed: &[Call], percent: usize, dice: &mut Di
     History { calls: calls.cloned().collect(), ..History::default() }
 }
 
-#[test]
-fn listed_calls_with_versions_have_no_order_by_brute_force() {
+fn listed_calls_with_versions_have_no_order_by_brute_force(count: usize) {
     let (mut listed, mut recorded) = (0, 0);
-    for seed in 0..10_000 {
+    for seed in 0..count as u64 {
         let history = searches::history(seed);
         let SearchResult::Violated(violation) = check(&history) else { continue };
         for percent in [0, 30, 70] {
@@ -30,8 +30,12 @@ fn listed_calls_with_versions_have_no_order_by_brute_force() {
         listed += violation.calls.len();
         recorded += history.calls.len();
     }
-    assert!(listed > 1_000 && listed < recorded / 2, "{listed} of {recorded} calls are listed");
+    assert!(
+        listed > count / 10 && listed < recorded / 2,
+        "{listed} of {recorded} calls are listed"
+    );
 }
+search!(listed_calls_with_versions_have_no_order_by_brute_force, 1_500, 10_000);
 
 /// Returns the `history.txt` of four processes and one register, whose read `lie` may be wrong.
 fn register_history(operations: usize, lie: usize, dice: &mut Dice) -> String {

@@ -4,6 +4,7 @@ use crate::helpers::tiny;
 use std::collections::BTreeMap;
 
 use crate::helpers::histories::{Shape, generate};
+use crate::support::search::search;
 use plimsoll::check::verdict::{Verdict, judge};
 use plimsoll::check::zones;
 
@@ -13,20 +14,19 @@ fn seeds(count: u64) -> impl Iterator<Item = u64> {
     (0..count).map(move |number| seed.wrapping_mul(1_000_003).wrapping_add(number))
 }
 
-#[test]
-fn linearizable_histories_pass_both_checkers() {
-    for seed in seeds(500) {
+fn linearizable_histories_pass_both_checkers(count: u64) {
+    for seed in seeds(count) {
         let history = generate(Shape::FULL, seed);
         let verdict = judge(&history);
         assert!(matches!(verdict, Verdict::Linearizable(_)), "seed {seed}: {verdict:?}");
         zones::check(&history).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
     }
 }
+search!(linearizable_histories_pass_both_checkers, 50, 500);
 
-#[test]
-fn checkers_agree_with_an_exhaustive_search_on_small_histories() {
+fn checkers_agree_with_an_exhaustive_search_on_small_histories(histories: u32) {
     let mut counts: BTreeMap<&str, [u32; 4]> = BTreeMap::new();
-    for seed in seeds(100_000) {
+    for seed in seeds(histories.into()) {
         let found = tiny::compare(seed).unwrap_or_else(|wrong| panic!("{wrong}"));
         let counts = counts.entry(found.damage.unwrap_or("none")).or_default();
         let flags = [true, found.is_wrong, found.by_zones, found.by_witness];
@@ -41,18 +41,19 @@ fn checkers_agree_with_an_exhaustive_search_on_small_histories() {
     let sum = |which: usize| counts.values().map(|counts| counts[which]).sum::<u32>();
     let (wrong, by_zones) = (sum(1), sum(2));
     println!("{wrong} are wrong, and the zones find {by_zones}");
-    assert!(wrong >= 5_000, "enough of them are wrong: {wrong}");
+    assert!(wrong >= histories / 20, "enough of them are wrong: {wrong}");
     assert!(by_zones * 100 >= wrong * 95, "the zones find most: {by_zones} of {wrong}");
     assert!(counts.len() >= 7, "each damage was done: {:?}", counts.keys());
 }
+search!(checkers_agree_with_an_exhaustive_search_on_small_histories, 5_000, 100_000);
 
-#[test]
-fn fast_replay_accepts_the_same_orders_as_the_specification() {
+fn fast_replay_accepts_the_same_orders_as_the_specification(count: u32) {
     let mut refused = 0;
-    for seed in seeds(3_000) {
+    for seed in seeds(count.into()) {
         let is_refused = tiny::compare_replays(seed).unwrap_or_else(|wrong| panic!("{wrong}"));
         refused += u32::from(is_refused);
     }
-    println!("{refused} of 3000 histories are refused");
-    assert!(refused >= 800, "enough of them are refused: {refused}");
+    println!("{refused} of {count} histories are refused");
+    assert!(refused >= count * 4 / 15, "enough of them are refused: {refused}");
 }
+search!(fast_replay_accepts_the_same_orders_as_the_specification, 300, 3_000);

@@ -9,6 +9,7 @@ use plimsoll::value::Value;
 
 use crate::helpers::histories::{Shape, generate, key, keyspace};
 use crate::helpers::searches;
+use crate::support::search::search;
 
 /// Leaves only the allowance for each call, so that the cost must be linear.
 const LINEAR: Limits = Limits { states_max: 0, steps_max: 0 };
@@ -53,7 +54,7 @@ fn sequential(calls: impl IntoIterator<Item = (Request, CallResult)>) -> History
     History { calls: (0..).zip(calls).map(call).collect(), ..History::default() }
 }
 
-fn compare_with_brute_force(count: u64) {
+fn search_agrees_with_brute_force(count: u64) {
     let first = std::env::var("SEED").map_or(0, |seed| seed.parse::<u64>().unwrap()) * 1_000_003;
     let (mut wrong, mut with_unknown) = (0, 0);
     for seed in first..first + count {
@@ -65,44 +66,24 @@ fn compare_with_brute_force(count: u64) {
     assert!((count / 6..count * 5 / 6).contains(&wrong), "both verdicts are frequent: {wrong}");
     assert!(with_unknown > count / 3, "unknown outcomes are frequent: {with_unknown}");
 }
+search!(search_agrees_with_brute_force, 2_000, 100_000);
 
-#[test]
-fn search_agrees_with_brute_force() {
-    compare_with_brute_force(10_000);
-}
-
-#[test]
-#[ignore = "slow in the dev profile"]
-fn search_agrees_with_brute_force_on_100_000_histories() {
-    compare_with_brute_force(100_000);
-}
-
-#[test]
-fn search_accepts_long_correct_histories() {
-    for seed in 0..100 {
+fn search_accepts_long_correct_histories(count: u64) {
+    for seed in 0..count {
         let result = check(&generate(Shape::FULL, seed));
         assert!(matches!(result, SearchResult::Linearizable), "seed {seed}: {result:?}");
     }
 }
+search!(search_accepts_long_correct_histories, 15, 100);
 
-fn check_sequential_calls(count: u64) {
+fn sequential_calls_take_linear_work(count: u64) {
     let calls = (0..count / 2).flat_map(|it| [(put(it), entry(it)), (get(), entry(it))]);
     let result = check_within(&sequential(calls.chain([(get(), entry(0))])), LINEAR);
     let SearchResult::Violated(violation) = result else { panic!("{result:?}") };
     let ids: Vec<u64> = violation.calls.iter().map(|call| call.id).collect();
     assert_eq!(ids, [0, count - 2, count]);
 }
-
-#[test]
-fn sequential_calls_take_linear_work() {
-    check_sequential_calls(50_000);
-}
-
-#[test]
-#[ignore = "slow in the dev profile"]
-fn million_sequential_calls_take_linear_work() {
-    check_sequential_calls(1_000_000);
-}
+search!(sequential_calls_take_linear_work, 20_000, 1_000_000);
 
 #[test]
 fn unseen_unknown_writes_take_linear_work() {

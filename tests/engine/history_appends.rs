@@ -4,8 +4,8 @@ use plimsoll::check::search::{Limits, SearchResult, check_values};
 use plimsoll::history::formats::{Recording, read};
 
 use crate::helpers::histories::Dice;
+use crate::support::search::search;
 
-const HISTORIES: u64 = 10_000;
 /// These texts are prefixes and concatenations of each other.
 const TEXTS: [&str; 5] = ["", "a", "b", "ab", "ba"];
 
@@ -81,10 +81,9 @@ fn search(edn: &str) -> SearchResult {
     check_values(&history.calls, Limits::default())
 }
 
-#[test]
-fn search_agrees_with_brute_force_on_appends() {
+fn search_agrees_with_brute_force_on_appends(count: u64) {
     let mut violation_count = 0;
-    for seed in 0..HISTORIES {
+    for seed in 0..count {
         let operations = draw_operations(&mut Dice::new(seed));
         let edn = to_edn(&operations);
         match (search(&edn), has_valid_order("", &operations)) {
@@ -104,8 +103,9 @@ fn search_agrees_with_brute_force_on_appends() {
             (result, expected) => panic!("{result:?}, but brute force finds {expected}:\n{edn}"),
         }
     }
-    assert!((HISTORIES / 10..HISTORIES / 2).contains(&violation_count), "{violation_count}");
+    assert!((count / 10..count / 2).contains(&violation_count), "{violation_count}");
 }
+search!(search_agrees_with_brute_force_on_appends, 1_500, 10_000);
 
 #[test]
 fn violation_names_the_last_append() {

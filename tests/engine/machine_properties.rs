@@ -5,23 +5,24 @@ use crate::helpers::machine::pair::Pair;
 use crate::helpers::machine::steps::{ActionStep, Step};
 use crate::support::explore;
 use crate::support::explore::{Plan, Recorder};
+use crate::support::search::search;
 use crate::support::writes::{ConditionStep, KEYS, LARGE, WriteStep};
 
-#[test]
-fn state_machine_matches_the_specification() {
+fn state_machine_matches_the_specification(steps: u64) {
     let plan = Plan {
         seed: explore::seed(),
-        steps_min: 100_000,
+        steps_min: steps,
         shrinks_max: 20_000,
         command: "cargo test --test engine machine_properties",
     };
     let report = machine::check(plan).unwrap_or_else(|failure| panic!("{failure}"));
     println!("{report}");
-    assert!(report.steps >= 100_000);
+    assert!(report.steps >= steps);
     for mark in MARKS {
         assert!(report.marks.contains_key(mark), "never seen: {mark}");
     }
 }
+search!(state_machine_matches_the_specification, 15_000, 100_000);
 
 /// Large values are too slow for every sequence: one of them passes the limits on bytes.
 #[test]

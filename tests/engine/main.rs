@@ -12,6 +12,7 @@ mod support {
     #[cfg(deliberate_bugs)]
     pub mod mutants;
     pub mod policies;
+    pub mod search;
     pub mod writes;
 }
 

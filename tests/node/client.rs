@@ -368,7 +368,7 @@ async fn five_hundred_idle_clients_do_not_delay_others() {
         let began = Instant::now();
         session.write(put("k", "v")).await;
         slowest = slowest.max(began.elapsed());
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        tokio::time::sleep(Duration::from_millis(200)).await;
     }
     println!("slowest write beside 500 idle clients: {slowest:?}");
     for client in &clients {

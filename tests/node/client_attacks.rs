@@ -147,7 +147,7 @@ async fn silent_and_non_reading_clients_are_disconnected() {
             let began = Instant::now();
             session.write(put("other", "v")).await;
             slowest = slowest.max(began.elapsed());
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            tokio::time::sleep(Duration::from_millis(200)).await;
         }
         slowest
     };

@@ -14,6 +14,7 @@ mod support {
     pub mod ports;
     pub mod processes;
     pub mod program;
+    pub mod search;
     pub mod wait;
 }
 

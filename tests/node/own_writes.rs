@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::support::nodes::{Nodes, PATIENCE, free_address};
+use crate::support::search::search;
 use crate::support::wait::eventually;
 use plimsoll::client::{Client, ClientOptions};
 use plimsoll::clock::UnixMillis;
@@ -134,10 +135,10 @@ fn has_stale_read(on_start: impl Fn() + Send + Sync + 'static, rounds: i64) -> b
     })
 }
 
-#[test]
-fn client_of_follower_sees_its_own_writes() {
-    assert!(!has_stale_read(|| {}, 400), "a read has missed the write before it");
+fn client_of_follower_sees_its_own_writes(rounds: i64) {
+    assert!(!has_stale_read(|| {}, rounds), "a read has missed the write before it");
 }
+search!(client_of_follower_sees_its_own_writes, 25, 400);
 
 #[cfg(deliberate_bugs)]
 #[test]

@@ -13,6 +13,7 @@ use crate::helpers::replicas::{
 };
 use crate::support::lent::Lent;
 use crate::support::nodes::{Nodes, PATIENCE};
+use crate::support::search::search;
 use crate::support::wait::eventually;
 use plimsoll::clock::{Clock, UnixMillis};
 use plimsoll::error::{ErrorKind, Outcome};
@@ -395,12 +396,11 @@ async fn failed_or_full_disk_stops_the_node_without_losing_writes() {
     fail_disk("full").await;
 }
 
-#[tokio::test]
-async fn acknowledged_writes_survive_a_crash_at_any_disk_operation() {
-    for bytes in [1, LARGE_RECORD] {
-        crash_everywhere(bytes).await;
-    }
+#[tokio::main(flavor = "current_thread")]
+async fn acknowledged_writes_survive_a_crash_at_any_disk_operation(bytes: usize) {
+    crash_everywhere(bytes).await;
 }
+search!(acknowledged_writes_survive_a_crash_at_any_disk_operation, 1, LARGE_RECORD);
 
 #[tokio::test]
 async fn timestamps_grow_despite_crashes_and_a_clock_set_back() {

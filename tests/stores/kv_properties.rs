@@ -2,6 +2,7 @@
 
 use crate::helpers::kv_model;
 use crate::support::kv_host::{KvFixture, KvKind};
+use crate::support::search::search;
 use proptest::prelude::*;
 
 fn check(kind: KvKind, cases: u32, steps_max: usize) {
@@ -21,27 +22,27 @@ fn check(kind: KvKind, cases: u32, steps_max: usize) {
         .unwrap();
 }
 
-#[test]
-fn kv_in_memory_matches_the_model() {
-    check(KvKind::Memory, 2_000, 60);
+fn kv_in_memory_matches_the_model(cases: u32) {
+    check(KvKind::Memory, cases, 60);
 }
+search!(kv_in_memory_matches_the_model, 200, 2_000);
 
-#[test]
-fn kv_in_a_memory_store_matches_the_model() {
-    check(KvKind::BoundToMemory, 1_000, 60);
+fn kv_in_a_memory_store_matches_the_model(cases: u32) {
+    check(KvKind::BoundToMemory, cases, 60);
 }
+search!(kv_in_a_memory_store_matches_the_model, 100, 1_000);
 
-#[test]
-fn kv_in_an_sql_store_matches_the_model() {
-    check(KvKind::BoundToSql, 60, 40);
+fn kv_in_an_sql_store_matches_the_model(cases: u32) {
+    check(KvKind::BoundToSql, cases, 40);
 }
+search!(kv_in_an_sql_store_matches_the_model, 15, 60);
 
-#[test]
-fn kv_in_a_crdt_store_matches_the_model() {
-    check(KvKind::BoundToCrdt, 30, 40);
+fn kv_in_a_crdt_store_matches_the_model(cases: u32) {
+    check(KvKind::BoundToCrdt, cases, 40);
 }
+search!(kv_in_a_crdt_store_matches_the_model, 10, 30);
 
-#[test]
-fn kv_in_an_sqlite_file_matches_the_model() {
-    check(KvKind::Sqlite, 30, 40);
+fn kv_in_an_sqlite_file_matches_the_model(cases: u32) {
+    check(KvKind::Sqlite, cases, 40);
 }
+search!(kv_in_an_sqlite_file_matches_the_model, 10, 30);

@@ -5,18 +5,18 @@ use crate::helpers::kinds::Kind;
 use crate::helpers::leaks;
 use crate::support::explore;
 use crate::support::explore::Plan;
+use crate::support::search::search;
 
-#[test]
-fn memory_store_reveals_no_denied_data() {
+fn memory_store_reveals_no_denied_data(steps: u64) {
     let marks = ["Conflict", "AlreadyExists", "changes told", "a write where nothing may be known"];
-    check(Kind::Memory, 60_000, 20_000, &marks);
+    check(Kind::Memory, steps, steps / 3, &marks);
 }
+search!(memory_store_reveals_no_denied_data, 10_000, 60_000);
 
-#[cfg(feature = "sql")]
-#[test]
-fn sqlite_store_reveals_no_denied_data() {
-    check(Kind::Sqlite, 30_000, 20_000, &["a write where nothing may be known"]);
+fn sqlite_store_reveals_no_denied_data(steps: u64) {
+    check(Kind::Sqlite, steps, steps * 2 / 3, &["a write where nothing may be known"]);
 }
+search!(sqlite_store_reveals_no_denied_data, 5_000, 30_000);
 
 #[cfg(all(feature = "postgres", unix))]
 #[test]

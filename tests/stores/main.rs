@@ -20,6 +20,7 @@ mod support {
     pub mod processes;
     pub mod program;
     pub mod reach;
+    pub mod search;
     pub mod wait;
     pub mod writes;
 }

@@ -5,18 +5,18 @@ use crate::helpers::kinds::Kind;
 use crate::helpers::stores;
 use crate::support::explore;
 use crate::support::explore::Plan;
+use crate::support::search::search;
 
-#[test]
-fn memory_store_matches_the_specification() {
+fn memory_store_matches_the_specification(steps: u64) {
     let errors = ["AlreadyExists", "Conflict", "Invalid", "NotFound", "Unavailable"];
-    check(Kind::Memory, 100_000, &errors);
+    check(Kind::Memory, steps, &errors);
 }
+search!(memory_store_matches_the_specification, 10_000, 100_000);
 
-#[cfg(feature = "sql")]
-#[test]
-fn sqlite_store_matches_the_specification() {
-    check(Kind::Sqlite, 20_000, &["Invalid"]);
+fn sqlite_store_matches_the_specification(steps: u64) {
+    check(Kind::Sqlite, steps, &["Invalid"]);
 }
+search!(sqlite_store_matches_the_specification, 3_000, 20_000);
 
 #[cfg(all(feature = "postgres", unix))]
 #[test]
@@ -25,17 +25,15 @@ fn postgres_store_matches_the_specification() {
     check(Kind::Postgres, 5_000, &["Invalid"]);
 }
 
-#[cfg(feature = "node")]
-#[test]
-fn crdt_store_matches_the_specification() {
-    check(Kind::Crdt, 5_000, &["Invalid"]);
+fn crdt_store_matches_the_specification(steps: u64) {
+    check(Kind::Crdt, steps, &["Invalid"]);
 }
+search!(crdt_store_matches_the_specification, 1_000, 5_000);
 
-#[cfg(feature = "node")]
-#[test]
-fn durable_crdt_store_matches_the_specification() {
-    check(Kind::DurableCrdt, 5_000, &["Invalid"]);
+fn durable_crdt_store_matches_the_specification(steps: u64) {
+    check(Kind::DurableCrdt, steps, &["Invalid"]);
 }
+search!(durable_crdt_store_matches_the_specification, 1_000, 5_000);
 
 /// Runs the property and checks that what it should meet has happened: the kinds of errors too.
 fn check(kind: Kind, steps_min: u64, marks: &[&str]) {

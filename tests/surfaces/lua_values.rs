@@ -2,6 +2,7 @@
 
 use crate::support::expressions::expression;
 use crate::support::host::{Host, KINDS};
+use crate::support::search::search;
 use plimsoll::value::{Encoded, Table, TableKey, Value};
 use proptest::prelude::*;
 use proptest::test_runner::{Config as RunnerConfig, TestRunner};
@@ -51,13 +52,12 @@ fn any_value() -> impl Strategy<Value = Value> {
     })
 }
 
-#[test]
-fn lua_values_round_trip_unchanged() {
+fn lua_values_round_trip_unchanged(cases: u32) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for &kind in KINDS {
         let host = runtime.block_on(Host::new(kind));
         let mut runner = TestRunner::new(RunnerConfig {
-            cases: 400,
+            cases,
             failure_persistence: None,
             ..RunnerConfig::default()
         });
@@ -69,6 +69,7 @@ fn lua_values_round_trip_unchanged() {
             .unwrap();
     }
 }
+search!(lua_values_round_trip_unchanged, 50, 400);
 
 #[tokio::test]
 async fn unusual_lua_values_round_trip_unchanged() {

@@ -14,6 +14,7 @@ mod support {
     pub mod postgres;
     pub mod program;
     pub mod reach;
+    pub mod search;
     pub mod wait;
 }
 

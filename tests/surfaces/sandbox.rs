@@ -33,6 +33,8 @@ enum End {
 }
 use End::{Fails, Memory, Returns, Time};
 
+use crate::support::search::search;
+
 const TIME: Duration = Duration::from_millis(250);
 const TIME_TO_SPARE: Duration = Duration::from_secs(60);
 const MEMORY_BYTES: usize = 16 << 20;
@@ -579,8 +581,8 @@ fn caller_gets_a_timeout_even_if_the_script_cannot_be_stopped() {
 }
 
 /// Wherever the memory runs out, it ends the script and nothing else.
-#[tokio::test]
-async fn running_out_of_memory_at_any_point_ends_only_the_script() {
+#[tokio::main(flavor = "current_thread")]
+async fn running_out_of_memory_at_any_point_ends_only_the_script(limits: usize) {
     let engine = engine().await;
     let script = "
         local cache, kept = require('store').get('app:cache'), {}
@@ -591,7 +593,7 @@ async fn running_out_of_memory_at_any_point_ends_only_the_script() {
             return {cache:get('k' .. k), (('a,b'):gsub('%w', {a = 'y'})), json.encode{k}, err}
           end)(i)
         end";
-    for step in 0..25 {
+    for step in 0..limits {
         let options =
             SandboxOptions::default().time(TIME_TO_SPARE).memory_bytes((1 << 20) + step * 2_117);
         let mut sandbox = Sandbox::open(&engine, options).unwrap();
@@ -599,6 +601,7 @@ async fn running_out_of_memory_at_any_point_ends_only_the_script() {
         assert!(error.message().contains("more memory than its limit"), "{step}: {error:?}");
     }
 }
+search!(running_out_of_memory_at_any_point_ends_only_the_script, 3, 25);
 
 #[tokio::test]
 async fn sandbox_frees_a_script_that_is_stopped_while_it_waits() {

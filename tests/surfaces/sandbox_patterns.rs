@@ -8,6 +8,8 @@ use plimsoll::lua::{Sandbox, SandboxOptions};
 use proptest::prelude::*;
 use proptest::test_runner::{Config as RunnerConfig, TestRunner};
 
+use crate::support::search::search;
+
 /// All functions on one subject and pattern, their answers in one string; errors as their message
 /// without the place.
 const ALL: &str = r##"
@@ -101,8 +103,7 @@ fn is_refused_earlier(plain: &str, guarded: &str) -> bool {
         || guarded.contains("|false|") && MALFORMED.iter().any(|part| guarded.contains(part))
 }
 
-#[test]
-fn pattern_functions_behave_as_in_standard_lua() {
+fn pattern_functions_behave_as_in_standard_lua(cases: u32) {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let text = "version: \"1.0\"\nnamespace: app\nentries: []\n";
     let config = Config::parse(text, ".", "app.yaml", LoadOptions::default()).unwrap();
@@ -113,7 +114,7 @@ fn pattern_functions_behave_as_in_standard_lua() {
     let in_sandbox: Function = sandbox.lua().unwrap().load(ALL).into_function().unwrap();
 
     let mut runner = TestRunner::new(RunnerConfig {
-        cases: 20_000,
+        cases,
         failure_persistence: None,
         ..RunnerConfig::default()
     });
@@ -137,3 +138,4 @@ fn pattern_functions_behave_as_in_standard_lua() {
         })
         .unwrap();
 }
+search!(pattern_functions_behave_as_in_standard_lua, 2_000, 20_000);

@@ -8,30 +8,33 @@
 mod collection;
 mod exchange;
 mod node;
+#[path = "../../../tests/support/search.rs"]
+mod search;
 
 use std::fmt::Debug;
 
 use plimsoll_models::exchange::ExchangeModel;
 use plimsoll_models::exchange::mutants::Rules;
 use plimsoll_models::group::ModelGroup as _;
+use search::search;
 
 const COLLECTION_WALKS: u64 = 500;
 const EXCHANGE_WALKS: u64 = 1_500;
 
-#[test]
-fn replicas_follow_the_model_of_tombstones() {
-    for seed in 0..COLLECTION_WALKS {
+fn replicas_follow_the_model_of_tombstones(walks: u64) {
+    for seed in 0..walks {
         collection::walk(seed).unwrap_or_else(|trace| panic!("seed {seed}:\n{trace}"));
     }
 }
+search!(replicas_follow_the_model_of_tombstones, 75, COLLECTION_WALKS);
 
-#[test]
-fn replicas_follow_the_model_of_an_exchange() {
-    for seed in 0..EXCHANGE_WALKS {
+fn replicas_follow_the_model_of_an_exchange(walks: u64) {
+    for seed in 0..walks {
         let result = exchange::walk(seed, Rules { mutant: None });
         result.unwrap_or_else(|trace| panic!("seed {seed}:\n{trace}"));
     }
 }
+search!(replicas_follow_the_model_of_an_exchange, 300, EXCHANGE_WALKS);
 
 #[test]
 fn replicas_differ_from_each_mutant_of_the_exchange_model() {

@@ -7,7 +7,8 @@ use plimsoll::limits::VALUE_BYTES_MAX;
 use plimsoll::store::WatchQuery;
 use plimsoll::value::{Shape, Value};
 
-use super::{Store, assert_refused, kinds};
+use super::{Sample, Store, assert_refused, kinds};
+use crate::support::search::search;
 
 /// Documents in the form in which stores print them.
 pub const DOCUMENTS: &[&str] = &[
@@ -83,11 +84,11 @@ async fn watch_reports_the_shapes_of_a_transaction() {
     }
 }
 
-#[tokio::test]
-async fn shape_is_rejected_if_it_does_not_fit_or_is_too_large() {
+#[tokio::main(flavor = "current_thread")]
+async fn shape_is_rejected_if_it_does_not_fit_or_is_too_large(sample: Sample) {
     let nulls = format!("[{}null]", "null,".repeat(VALUE_BYTES_MAX / 4));
     let (empty, too_large) = decode_shaped(nulls.as_bytes()).unwrap();
-    for kind in kinds() {
+    for kind in sample.kinds() {
         let store = Store::open(kind, 0).await;
         for (shape, problem) in [(&Shape::Bytes, "does not fit"), (&too_large, "too large")] {
             let result = store.put_shaped("k", empty.clone(), shape, PutOptions::default()).await;
@@ -97,3 +98,4 @@ async fn shape_is_rejected_if_it_does_not_fit_or_is_too_large() {
         assert!(!store.has("k").await.unwrap());
     }
 }
+search!(shape_is_rejected_if_it_does_not_fit_or_is_too_large, Sample::Few, Sample::All);

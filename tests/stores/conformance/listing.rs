@@ -3,7 +3,8 @@
 use plimsoll::entry::{ListQuery, Page};
 use plimsoll::limits::{PAGE_BYTES_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, VALUE_BYTES_MAX};
 
-use super::{Store, for_every_kind};
+use super::{Sample, Store, for_every_kind, for_kinds};
+use crate::support::search::search;
 
 fn keys(page: &Page) -> Vec<&str> {
     page.items.iter().map(|entry| entry.key.as_str()).collect()
@@ -78,9 +79,9 @@ async fn a_cursor_is_exclusive_and_need_not_exist() {
     .await;
 }
 
-#[tokio::test]
-async fn page_has_the_requested_number_of_items() {
-    for_every_kind(async |store| {
+#[tokio::main(flavor = "current_thread")]
+async fn page_has_the_requested_number_of_items(sample: Sample) {
+    for_kinds(sample, async |store| {
         // So many writes through a server would only cost time.
         let direct = store.fixture.acquire();
         for number in 0..=PAGE_ITEMS_MAX {
@@ -101,10 +102,11 @@ async fn page_has_the_requested_number_of_items() {
     })
     .await;
 }
+search!(page_has_the_requested_number_of_items, Sample::Few, Sample::All);
 
-#[tokio::test]
-async fn page_ends_at_its_byte_limit_and_reports_more() {
-    for_every_kind(async |store| {
+#[tokio::main(flavor = "current_thread")]
+async fn page_ends_at_its_byte_limit_and_reports_more(sample: Sample) {
+    for_kinds(sample, async |store| {
         let value = vec![b'x'; VALUE_BYTES_MAX / 2];
         let count = 2 * PAGE_BYTES_MAX / value.len();
         for number in 0..count {
@@ -128,6 +130,7 @@ async fn page_ends_at_its_byte_limit_and_reports_more() {
     })
     .await;
 }
+search!(page_ends_at_its_byte_limit_and_reports_more, Sample::Few, Sample::All);
 
 #[tokio::test]
 async fn expired_entries_neither_appear_nor_shorten_a_page() {

@@ -67,6 +67,21 @@ fn kinds() -> impl Iterator<Item = Kind> {
     KINDS.iter().copied()
 }
 
+/// Stores on which a case with much data runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sample {
+    /// Each backend and each protocol once. A client's calls also pass through its node.
+    Few,
+    All,
+}
+
+impl Sample {
+    fn kinds(self) -> impl Iterator<Item = Kind> {
+        let similar = [Kind::Raft, Kind::Crdt, Kind::DurableCrdt, Kind::DurableCrdtClient];
+        kinds().filter(move |kind| self == Self::All || !similar.contains(kind))
+    }
+}
+
 /// Runs all other tests of this module in a second process, so that no list of them can miss one.
 #[cfg(unix)]
 #[test]
@@ -156,11 +171,16 @@ impl Store {
 
 /// Runs a case on a new store of every kind, directly and through a server.
 async fn for_every_kind(case: impl AsyncFn(&Store)) {
-    for kind in kinds() {
+    for_kinds(Sample::All, case).await;
+}
+
+async fn for_kinds(sample: Sample, case: impl AsyncFn(&Store)) {
+    for kind in sample.kinds() {
         println!("{kind:?}");
         case(&Store::open(kind, 0).await).await;
     }
-    for kind in kinds().filter(|kind| SERVED_KINDS.contains(kind)) {
+    let served = if sample == Sample::All { &SERVED_KINDS[..] } else { &[Kind::Memory] };
+    for kind in kinds().filter(|kind| served.contains(kind)) {
         for api in [Api::Grpc, Api::Http] {
             println!("{kind:?} through {api:?}");
             case(&Store::open(kind, 0).await.through(api).await).await;

@@ -9,6 +9,7 @@ use super::promises::violated;
 use super::{PLIMSOLL, fuzz, fuzz_error, new_cluster};
 use crate::support::ports::free_ports;
 use crate::support::program::require;
+use crate::support::search::search;
 
 const MINIO: &str = "MINIO_ROOT_USER=dummy MINIO_ROOT_PASSWORD=dummy/secret MINIO_UPDATE=off \
                      MINIO_BROWSER=off MINIO_CALLHOME_ENABLE=off exec minio server --certs-dir certs";
@@ -93,8 +94,7 @@ fn minio_ignores_two_conditions_and_needs_a_signature_and_trust() {
     assert!(error.contains("SignatureDoesNotMatch"), "{error}");
 }
 
-#[test]
-fn json_api_passes_on_two_endpoints() {
+fn json_api_passes_on_two_endpoints(is_long: bool) {
     let folder = tempdir().unwrap();
     let cluster = new_cluster(&folder, 3);
     let starts = cluster.iter().filter(|argument| argument.contains(PLIMSOLL));
@@ -108,9 +108,12 @@ fn json_api_passes_on_two_endpoints() {
     );
     let arguments: Vec<_> = [&url].into_iter().chain(starts).map(String::as_str).collect();
     fuzz(&folder, &[&arguments[..], &["--for=3s", "--faults=drop-answer"]].concat(), 0);
-    let report = fuzz(&folder, &[&arguments[..], &["--promise=fresh-reads"]].concat(), 0);
-    assert_eq!(report["promises"]["fresh-reads"]["verdict"], "holds", "{report}");
+    if is_long {
+        let report = fuzz(&folder, &[&arguments[..], &["--promise=fresh-reads"]].concat(), 0);
+        assert_eq!(report["promises"]["fresh-reads"]["verdict"], "holds", "{report}");
+    }
 }
+search!(json_api_passes_on_two_endpoints, false, true);
 
 #[test]
 #[ignore = "needs python3"]
