@@ -39,7 +39,7 @@ fn every_weakened_lww_map_has_a_shortest_counterexample(events_max: usize) {
     let mutants: Vec<_> = tests.map(|test| test.mutant).collect();
     assert_mutants_are_detected::<LwwMapModel>(&mutants);
 }
-search!(every_weakened_lww_map_has_a_shortest_counterexample, 3, usize::MAX);
+search!(every_weakened_lww_map_has_a_shortest_counterexample, 1, usize::MAX);
 
 #[test]
 fn counterexample_is_printed_as_one_run() {

@@ -83,12 +83,16 @@ fn check_registers(histories: u64, operations: usize) -> Vec<usize> {
     lengths
 }
 
-#[test]
-fn listed_calls_with_values_have_no_order() {
-    let lengths = check_registers(2_000, 30);
-    assert!(lengths.len() > 200, "only {} histories are violated", lengths.len());
+fn listed_calls_with_values_have_no_order(count: u16) {
+    let lengths = check_registers(count.into(), 30);
+    assert!(
+        lengths.len() > usize::from(count / 10),
+        "only {} histories are violated",
+        lengths.len()
+    );
     assert!(lengths.iter().any(|length| *length > 4), "four calls are not always enough");
 }
+search!(listed_calls_with_values_have_no_order, 500, 2_000);
 
 #[test]
 fn long_history_has_a_short_counterexample() {

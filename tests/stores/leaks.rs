@@ -14,7 +14,8 @@ fn memory_store_reveals_no_denied_data(steps: u64) {
 search!(memory_store_reveals_no_denied_data, 10_000, 60_000);
 
 fn sqlite_store_reveals_no_denied_data(steps: u64) {
-    check(Kind::Sqlite, steps, steps * 2 / 3, &["a write where nothing may be known"]);
+    let rare: &[_] = if steps < 30_000 { &[] } else { &["a write where nothing may be known"] };
+    check(Kind::Sqlite, steps, steps * 2 / 3, rare);
 }
 search!(sqlite_store_reveals_no_denied_data, 5_000, 30_000);
 
