@@ -5,7 +5,7 @@
 //! - Between two instructions, it suspends the running coroutine. The coroutine that resumed it is
 //!   suspended in the same way, and so on up to the host, which does not resume the code. A script
 //!   can catch errors, but it can't prevent a suspension.
-//! - At a call, where Lua can't be suspended, it raises an error. Otherwise a script could create
+//! - At a call of C, where Lua can't be suspended, it raises an error. Otherwise a script could create
 //!   one coroutine after another, each with a fresh count of instructions until the next check.
 //!
 //! A coroutine inherits the hook from the coroutine that creates it. The host runs the code with
@@ -202,10 +202,15 @@ impl Interrupt {
 
         // Prefer suspending the script, because a script could catch an error. Lua can't suspend at a
         // function call, and ignores the attempt inside a C function.
-        let may_suspend = !is_function_call && *suspension_attempts < SUSPENSION_ATTEMPTS_MAX;
-        if may_suspend {
+        let may_suspend = *suspension_attempts < SUSPENSION_ATTEMPTS_MAX;
+        if may_suspend && !is_function_call {
             *suspension_attempts += 1;
             return Ok(VmState::Yield);
+        }
+        // A Lua function is suspended within a few instructions. After an error, Lua would call the
+        // next `__close`, and near the memory limit each of them costs a full garbage collection.
+        if may_suspend && debug.source().what != "C" {
+            return Ok(VmState::Continue);
         }
         Err(mlua::Error::external(error.clone()))
     }
@@ -262,3 +267,28 @@ const CALLS_PER_CLOCK_CHECK: u32 = 16;
 /// Each nested coroutine needs one attempt, and Lua nests at most 200 of them. So a script that is
 /// still running after this many attempts can't be suspended.
 const SUSPENSION_ATTEMPTS_MAX: u32 = 250;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stopped_script_is_suspended_before_it_has_closed_its_variables() {
+        let lua = Lua::new();
+        let interrupt = Interrupt::install(&lua).unwrap();
+        let stop = lua.create_function(move |_, ()| {
+            interrupt.stop(Error::timeout("stopped"));
+            Ok(())
+        });
+        let script = "
+            local stop, closable = ..., setmetatable({}, {__close = function() end})
+            local function descend(depth)
+                local _ <close> = closable
+                if depth > 0 then descend(depth - 1) else stop() type(0) end
+            end
+            pcall(descend, 1000)";
+        let thread = lua.create_thread(lua.load(script).into_function().unwrap()).unwrap();
+        thread.resume::<()>(stop.unwrap()).unwrap();
+        assert!(thread.is_resumable());
+    }
+}
