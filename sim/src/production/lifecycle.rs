@@ -126,6 +126,9 @@ impl RunState {
             disk_delay_us: Arc::clone(&host.disk_delay_us),
             batch_count: AtomicU64::new(0),
         }));
+        // In half of the starts, the limit on standbys leaves room for all hosts and no more.
+        options.standbys_max =
+            self.hosts.len().saturating_sub(options.voters_max) + rng.pick(&[0, 4]);
         let disks = Disks { raft: host.raft_disk.clone(), crdt: Some(host.replica_disk.clone()) };
         NodeConfig { disks, options, random_numbers }
     }
