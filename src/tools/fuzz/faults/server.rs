@@ -139,7 +139,8 @@ mod tests {
 
     #[tokio::test]
     async fn signals_reach_a_child_with_a_process_group_of_its_own() {
-        let server = Server::start("setsid sh -c 'echo $$; exec sleep 100' & wait").unwrap();
+        // `timeout` starts a process group.
+        let server = Server::start("timeout 100 sh -c 'echo $$; exec sleep 100' & wait").unwrap();
         let log = || fs::read_to_string(server.folder.path().join(LOG_FILE)).unwrap();
         wait_until(|| log().ends_with('\n')).await;
         let child = log().trim().to_owned();
