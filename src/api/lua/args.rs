@@ -250,6 +250,17 @@ pub(super) fn for_each_option(
     Ok(())
 }
 
+/// Rejects a condition after the arguments of `set`. Any other surplus argument is ignored, as usual in Lua.
+pub(super) fn no_condition(surplus: &LuaValue) -> Result<(), CallError> {
+    let LuaValue::Table(options) = surplus else { return Ok(()) };
+    for name in ["if_version", "only_if_absent"] {
+        if options.raw_get::<bool>(name)? {
+            return Err(Error::invalid(format!("set has no option {name}; use put")).into());
+        }
+    }
+    Ok(())
+}
+
 fn operation(item: &LuaValue) -> Result<Operation, CallError> {
     let LuaValue::Table(fields) = item else {
         let what = type_of(item);

@@ -110,12 +110,13 @@ fn has(lua: &Lua, (this, key): (StoreArgument, LuaValue)) -> CallResult {
 
 fn set(
     lua: &Lua,
-    (this, key, value, ttl): (StoreArgument, LuaValue, LuaValue, LuaValue),
+    (this, key, value, ttl, surplus): (StoreArgument, LuaValue, LuaValue, LuaValue, LuaValue),
 ) -> CallResult {
     let (handle, home) = args::store_handle(&this)?;
     let key = args::string("key", &key)?;
     let value = args::store_value(&value)?;
     let ttl = args::ttl(&ttl)?;
+    args::no_condition(&surplus)?;
     let operation = async move { handle.set(&key, value, ttl).await.map(|()| true) };
     run_operation(lua, home, operation, boolean_to_lua)
 }
