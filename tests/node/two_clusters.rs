@@ -177,3 +177,28 @@ fn restored_or_recovered_node_serves_while_former_members_run() {
     }
     assert!(!cluster.logs().contains(WAY_OUT));
 }
+
+#[test]
+fn copies_of_a_sole_member_refuse_calls() {
+    let mut cluster = Processes::made();
+    (0..2).for_each(|node| cluster.set_join_addrs(node, &[]));
+    cluster.run(0);
+    cluster.succeed(0, &["set", "deployments", "k", "v"]);
+    cluster.kill(0);
+    let mut copy = std::process::Command::new("cp");
+    copy.args(["-a", "c/n1/data", "c/n2"]).current_dir(&cluster.folder);
+    assert!(copy.status().unwrap().success());
+
+    // Nodes that don't know of each other show only in the status of both.
+    for node in 0..2 {
+        cluster.run(node);
+        cluster.succeed(node, &GET);
+    }
+    let (is_done, text) = cluster.cli_at(0..2, &["status"]);
+    assert!(!is_done && text.contains("copies of one data folder"), "{text}");
+
+    cluster.kill(1);
+    cluster.set_join_addrs(1, &[0]);
+    cluster.run(1);
+    cluster.assert_refused(&[1], &GET);
+}

@@ -1,8 +1,8 @@
 //! Decides whether the only member of a cluster may serve.
 //!
 //! A sole member is its own majority, so Raft does not stop one that exists by mistake: a founder
-//! that was replaced with an empty folder, or a backup that was restored on every node. Clients
-//! can't tell it from the real cluster, because both have the same secret.
+//! that was replaced with an empty folder, a copied folder, or a backup that was restored on every node.
+//! Clients can't tell it from the real cluster, because both have the same secret.
 //!
 //! 1. After its start, the member *looks* for other clusters, and calls wait. It asks the nodes that
 //!    it is configured to join. If there are none and it has no data, it waits to be contacted.

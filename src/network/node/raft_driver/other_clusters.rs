@@ -127,7 +127,10 @@ async fn cluster_at(
     let greeting =
         Greeting { role: Role::Client, cluster: None, id: None, name, address: String::new() };
     let mut connection = connect(address, secret, &greeting, QUESTION_TIME).await.ok()?;
-    if connection.peer.cluster? == own_cluster? {
+    // A copy of this node's folder has the same ids, and is its own majority too.
+    let peer = &connection.peer;
+    let is_copy = peer.id == Some(own.id) && (peer.name != own.name || peer.address != own.address);
+    if peer.cluster? == own_cluster? && !is_copy {
         return None;
     }
     let frame = ClientFrame::Request { id: 1, timeout_ms: LOOK_MS, request: ClientRequest::Status };
@@ -142,7 +145,7 @@ async fn cluster_at(
             return Some(OtherCluster {
                 revision: other.revision,
                 member_count: other.members.len(),
-                lists_this_node: other.members.values().any(is_this_node),
+                lists_this_node: !is_copy && other.members.values().any(is_this_node),
             });
         }
     }

@@ -52,10 +52,21 @@ fn check_one_cluster(nodes: &[NodeResponse]) -> Result<()> {
             groups.collect::<Vec<_>>().join("; ")
         )));
     }
-    match members().find(|(_, member)| member.refuses_calls()) {
-        Some((address, _)) => Err(Error::unavailable(MET_ANOTHER_CLUSTER).context(address)),
-        None => Ok(()),
+    if let Some((address, _)) = members().find(|(_, member)| member.refuses_calls()) {
+        return Err(Error::unavailable(MET_ANOTHER_CLUSTER).context(address));
     }
+    let mut names = BTreeMap::new();
+    for node in nodes {
+        if let Ok(NodeStatus { name, phase: Phase::Member(member), .. }) = &node.status
+            && let Some(other) = names.insert(member.raft.id, name).filter(|other| *other != name)
+        {
+            return Err(Error::unavailable(format!(
+                "{other:?} and {name:?} run on copies of one data folder; keep one, and let the \
+                 other join it with an empty folder"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Prints the nodes, their CRDT replicas, and the replicas that lag behind.
