@@ -72,7 +72,7 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
     NamedModel {
         name: "raft-clock",
         about: "one wall clock is an hour ahead",
-        standard: SearchScope { bounds: WRONG_CLOCK, unique_states: 56_261 },
+        standard: SearchScope { bounds: WRONG_CLOCK, unique_states: 1_154_339 },
         deep: SearchScope { bounds: Bounds { crashes: 1, ..WRONG_CLOCK }, unique_states: 457_356 },
     },
 ];
