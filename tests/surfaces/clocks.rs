@@ -102,3 +102,34 @@ fn downtime_counts_after_the_clock_was_set() {
         assert(raft:put("k", 2, { only_if_absent = true }))"#,
     );
 }
+
+#[test]
+fn memory_store_reports_deadlines_by_the_clock_that_was_set() {
+    Computer::new().run(
+        r#"local cache = assert(store.get("app:cache"))
+        assert(cache:set("before", 1, 3600))
+        local watch = assert(cache:watch({}))
+        for _, seconds in ipairs({ 86400, -86400 }) do
+            move("stepped", seconds)
+            lasts_an_hour(assert(cache:entry("before")))
+            lasts_an_hour(assert(cache:list({})).items[1])
+            lasts_an_hour(assert(cache:put("after", 1, { ttl = 3600 })))
+            lasts_an_hour(assert(watch:next(30)).events[1].entry)
+        end"#,
+    );
+}
+
+#[test]
+fn kv_follows_a_clock_that_was_set_right() {
+    Computer::new().run(
+        r#"local kv = KV.namespace("a")
+        move("stepped", 7200)
+        kv:put("at", "old")
+        move("stepped", 0)
+        kv:put("at", "new", { expiration = time.now() + 3600 })
+        kv:put("after", "new", { expirationTtl = 3600 })
+        assert(kv:get("at") == "new" and kv:get("after") == "new")
+        move("slept", 3602)
+        assert(#kv:list().keys == 0)"#,
+    );
+}

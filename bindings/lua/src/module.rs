@@ -12,7 +12,7 @@ use plimsoll::error::{Error, Result};
 use plimsoll::kv_api::{Backend, Namespaces};
 use plimsoll::lua::{Host, HostFuture, error_value, modules};
 use plimsoll::sql::SqliteNamespaces;
-use plimsoll::store::{StoreBackend, StoreHandle, WallClock};
+use plimsoll::store::{RawWallClock, StoreBackend, StoreHandle};
 use plimsoll_bindings::{Engine, Owned, block_signals, load_config};
 
 /// Returns the module to `require`.
@@ -101,7 +101,7 @@ fn start(path: Option<&Path>) -> Result<ScriptEngine> {
             }
             None => SqliteNamespaces::open(LuatProject::find(".")?.kv_file()),
         };
-        let namespaces = Namespaces::new(backend, Arc::new(WallClock::new()));
+        let namespaces = Namespaces::new(backend, Arc::new(RawWallClock));
         Ok(ScriptEngine { namespaces: engine.adopt(namespaces)?, engine })
     };
     thread::scope(|scope| {

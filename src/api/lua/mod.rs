@@ -160,9 +160,9 @@ pub fn install_with_host(lua: &Lua, host: Arc<dyn Host>) -> mlua::Result<()> {
 /// use std::sync::Arc;
 /// use plimsoll::lua::mlua::Lua;
 /// use plimsoll::kv_api::{Memory, Namespaces};
-/// use plimsoll::store::WallClock;
+/// use plimsoll::store::RawWallClock;
 ///
-/// let kv = Namespaces::new(Arc::new(Memory::new()), Arc::new(WallClock::new()));
+/// let kv = Namespaces::new(Arc::new(Memory::new()), Arc::new(RawWallClock));
 /// let lua = Lua::new();
 /// plimsoll::lua::install_kv(&lua, &kv)?;
 /// let name: String = lua

@@ -43,7 +43,7 @@ use crate::core::kv_api::Namespaces;
 use crate::core::policy::{Actor, Permission, Policies, Rights, Subject};
 use crate::core::types::error::{Error, ErrorKind, Result};
 use crate::stores::config::{Config, EntryKind, RegistryEntry, did_you_mean};
-use crate::stores::store::{LockContext, StoreBackend, StoreHandle, WallClock};
+use crate::stores::store::{LockContext, RawWallClock, StoreBackend, StoreHandle};
 
 #[cfg(feature = "node")]
 pub use node::OpenNode;
@@ -214,7 +214,7 @@ impl Plimsoll {
             let store_id = store_id.clone();
             Box::pin(async move { engine.store(store_id.as_str()).await })
         });
-        Some(Namespaces::new(backend, Arc::new(WallClock::new())))
+        Some(Namespaces::new(backend, Arc::new(RawWallClock)))
     }
 
     /// Closes all stores and databases, and stops the node. Further calls do nothing.

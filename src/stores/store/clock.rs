@@ -40,8 +40,7 @@ impl Clock for SystemClock {
 
 /// Clock that follows the system time but never goes back.
 ///
-/// If the system time is set back, this clock stands still until the system time has caught up. Use
-/// it for deadlines that other programs read too.
+/// If the system time is set back, this clock stands still until the system time has caught up.
 #[derive(Debug, Default)]
 pub struct WallClock {
     /// Greatest time that the clock has returned so far, in milliseconds since the Unix epoch.
@@ -68,7 +67,7 @@ impl Clock for WallClock {
 ///
 /// Nodes use this clock, because they detect wrong clocks themselves. They must
 /// notice when a wrong system time is corrected, and [`WallClock`] would hide a correction
-/// backwards.
+/// backwards. `KV` uses it too, because scripts compute expirations from the system time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RawWallClock;
 

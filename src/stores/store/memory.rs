@@ -7,7 +7,7 @@
 //! ([`MemoryOptions::cleanup_interval`]), by the next write of the same key, and by a write that
 //! finds the store full.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use std::time::Duration;
 
@@ -19,9 +19,10 @@ use super::state_machine::{
     repeatable_transaction_results, to_entry, to_put_write, to_transaction, unexpected_reply,
     was_deleted,
 };
+use super::wall_time::WithDeadlines as _;
 use super::watch::{ChangeSource, NextChange};
 use super::watch_cursor::{WatchCursor, closed_error};
-use super::{Backend, Consistency, Info, Store, SystemClock, Watch, WatchQuery};
+use super::{Backend, Consistency, Info, RawWallClock, Store, SystemClock, Watch, WatchQuery};
 use crate::core::kv::{
     Action, Command, CommandResult, FreeSpace, KeyRef, QualifiedKey, SessionId, SessionStamp,
     StateMachine, Write,
@@ -34,7 +35,7 @@ use crate::core::types::entry::{
 };
 use crate::core::types::error::{Error, Result};
 use crate::core::types::keyspace::Keyspace;
-use crate::core::types::limits::MEMORY_ENTRIES_DEFAULT;
+use crate::core::types::limits::{MEMORY_ENTRIES_DEFAULT, RAFT_LAG_TOLERANCE_MS};
 use crate::core::types::value::{Shape, Value};
 
 /// Options of a [`MemoryStore`].
@@ -74,6 +75,8 @@ pub struct MemoryStore {
     /// Capacity of the store, in entries. Expired entries do not count towards it.
     entries_max: usize,
     clock: Arc<dyn Clock>,
+    /// Milliseconds by which `clock` is behind the system time. None for a clock of the caller.
+    lag_ms: Option<AtomicI64>,
     machine: RwLock<StateMachine>,
     /// Number of the next command. It names client sessions, and orders them for eviction.
     next_log_index: AtomicU64,
@@ -98,7 +101,7 @@ impl MemoryStore {
     #[must_use]
     pub fn open(options: MemoryOptions) -> Arc<Self> {
         let epoch = getrandom::u64().expect("the system has random numbers");
-        Self::with_clock(options, epoch, Arc::new(SystemClock::new()))
+        Self::new(options, epoch, None)
     }
 
     /// Creates an empty store with a custom clock for expiry, for tests.
@@ -125,6 +128,10 @@ impl MemoryStore {
     /// If it is called outside a tokio runtime and `cleanup_interval` is set.
     #[must_use]
     pub fn with_clock(options: MemoryOptions, epoch: u64, clock: Arc<dyn Clock>) -> Arc<Self> {
+        Self::new(options, epoch, Some(clock))
+    }
+
+    fn new(options: MemoryOptions, epoch: u64, clock: Option<Arc<dyn Clock>>) -> Arc<Self> {
         // The epoch identifies this store. It is part of every entry's version, so that versions
         // from different stores never match.
         let mut machine = StateMachine::new(epoch);
@@ -136,7 +143,8 @@ impl MemoryStore {
             weak_self: weak_self.clone(),
             keyspace: Keyspace::new("memory").expect("a valid name"),
             entries_max: options.entries_max(),
-            clock,
+            lag_ms: clock.is_none().then(AtomicI64::default),
+            clock: clock.unwrap_or_else(|| Arc::new(SystemClock::new())),
             machine: RwLock::new(machine),
             next_log_index: AtomicU64::new(1),
             notifications: watch::Sender::new(Notification::default()),
@@ -212,7 +220,17 @@ impl MemoryStore {
             FreeSpace::None => return Err(self.full_error()),
         }
         let reply = self.apply(&mut machine, now, &command);
-        Ok((command.action, reply))
+        Ok((command.action, reply.in_wall_time(|| self.lag_ms())))
+    }
+
+    /// Returns what turns a deadline into a time of day. It changes only when the system time is set.
+    fn lag_ms(&self) -> i64 {
+        let Some(lag_ms) = &self.lag_ms else { return 0 };
+        let measured_ms = RawWallClock.now().0.wrapping_sub(self.clock.now().0).cast_signed();
+        if measured_ms.abs_diff(lag_ms.load(Ordering::Relaxed)) > RAFT_LAG_TOLERANCE_MS {
+            lag_ms.store(measured_ms, Ordering::Relaxed);
+        }
+        lag_ms.load(Ordering::Relaxed)
     }
 
     fn full_error(&self) -> Error {
@@ -270,7 +288,7 @@ impl Store for MemoryStore {
             let now = self.clock.now();
             machine.unpack(KeyRef::new(&self.keyspace, key), now)
         };
-        Ok(unpacked.map(|it| to_entry(key.clone(), it).0))
+        Ok(unpacked.map(|it| to_entry(key.clone(), it).0).in_wall_time(|| self.lag_ms()))
     }
 
     async fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
@@ -279,7 +297,8 @@ impl Store for MemoryStore {
             let now = self.clock.now();
             (machine.unpack(KeyRef::new(&self.keyspace, key), now), machine.position())
         };
-        Ok(Read::of_entry(unpacked.map(|it| to_entry(key.clone(), it)), Some(position)))
+        let read = Read::of_entry(unpacked.map(|it| to_entry(key.clone(), it)), Some(position));
+        Ok(read.in_wall_time(|| self.lag_ms()))
     }
 
     async fn has(&self, key: &Key) -> Result<bool> {
@@ -319,7 +338,8 @@ impl Store for MemoryStore {
             let machine = self.read_lock()?;
             (machine.clone(), self.clock.now())
         };
-        list_readable(machine, &self.keyspace, query, now, rights).await
+        let page = list_readable(machine, &self.keyspace, query, now, rights).await?;
+        Ok(page.in_wall_time(|| self.lag_ms()))
     }
 
     async fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
@@ -375,7 +395,7 @@ impl MemoryChangeSource {
     fn next_available(&mut self) -> Result<Option<Change>> {
         let store = self.store.upgrade().ok_or_else(closed_error)?;
         let machine = store.read_lock()?;
-        self.cursor.next(&machine)
+        Ok(self.cursor.next(&machine)?.map(|change| change.in_wall_time(|| store.lag_ms())))
     }
 }
 

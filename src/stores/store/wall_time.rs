@@ -1,4 +1,4 @@
-//! Converts the deadlines in the results of a Raft store from log time to the time of day.
+//! Converts the deadlines in the results of a Raft or memory store from log time to the time of day.
 //!
 //! The two differ by the [lag](crate::kv::StateMachine::lag_ms) once the wall clocks have stepped.
 
@@ -34,9 +34,15 @@ impl WithDeadlines for CommandResult {
     }
 }
 
+impl WithDeadlines for Option<Entry> {
+    fn deadlines(&mut self) -> impl Iterator<Item = &mut UnixMillis> {
+        self.iter_mut().filter_map(|entry| entry.expires_at.as_mut())
+    }
+}
+
 impl WithDeadlines for Read<Option<Entry>> {
     fn deadlines(&mut self) -> impl Iterator<Item = &mut UnixMillis> {
-        self.found.iter_mut().filter_map(|entry| entry.expires_at.as_mut())
+        self.found.deadlines()
     }
 }
 

@@ -27,7 +27,7 @@ use crate::core::types::quote::shell_word;
 use crate::core::types::value::{Encoded, Shape, Value};
 use crate::stores::config::Config;
 use crate::stores::engine::Plimsoll;
-use crate::stores::store::{StoreHandle, WallClock};
+use crate::stores::store::{RawWallClock, StoreHandle};
 
 /// Runs `plimsoll copy`.
 pub async fn copy(args: CopyArgs) -> Result<Exit> {
@@ -53,7 +53,7 @@ pub async fn copy(args: CopyArgs) -> Result<Exit> {
     let mut copy = Copy {
         source: opened.open_endpoint(&args.from).await?,
         target: opened.open_endpoint(&args.to).await?,
-        clock: WallClock::new(),
+        clock: RawWallClock,
         is_dry_run: args.dry_run,
         progress: Progress { cursor, ..Progress::default() },
     };
@@ -152,7 +152,7 @@ enum ConvertedEntry {
 struct Copy {
     source: Endpoint,
     target: Endpoint,
-    clock: WallClock,
+    clock: RawWallClock,
     is_dry_run: bool,
     progress: Progress,
 }

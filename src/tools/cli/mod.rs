@@ -50,7 +50,7 @@ use crate::core::types::error::{Error, ErrorKind};
 use crate::core::types::value::Value;
 use crate::stores::config::{Config, LoadOptions, LuatProject};
 use crate::stores::engine::{Plimsoll, Purpose};
-use crate::stores::store::WallClock;
+use crate::stores::store::RawWallClock;
 use args::{CheckConfigArgs, Cli, ClusterArgs, Command, ConfigArgs, is_set};
 use signals::StopSignal;
 
@@ -247,7 +247,7 @@ fn namespaces(engine: &Plimsoll) -> Result<Namespaces, Error> {
         return Ok(namespaces);
     }
     let file = SqliteNamespaces::open(LuatProject::find(".")?.kv_file());
-    Ok(Namespaces::new(file, Arc::new(WallClock::new())))
+    Ok(Namespaces::new(file, Arc::new(RawWallClock)))
 }
 
 /// Opens the engine with the configuration that the arguments name, or with the built-in one.
