@@ -40,10 +40,10 @@ local function settle(left)
 end
 
 -- Returns the function that scripts call, made from a Rust callback. No engine call has more than
--- four arguments, and a fixed number is faster than `...`.
+-- five arguments, and a fixed number is faster than `...`.
 local function wrap(call)
-  return function(a, b, c, d)
-    local result, err = call(a, b, c, d)
+  return function(a, b, c, d, e)
+    local result, err = call(a, b, c, d, e)
     if result == UNSETTLED then return settle(err) end
     if err == nil then return result end
     return result, err
