@@ -73,7 +73,10 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
         name: "raft-clock",
         about: "one wall clock is an hour ahead",
         standard: SearchScope { bounds: WRONG_CLOCK, unique_states: 1_154_339 },
-        deep: SearchScope { bounds: Bounds { crashes: 1, ..WRONG_CLOCK }, unique_states: 457_356 },
+        deep: SearchScope {
+            bounds: Bounds { crashes: 1, ..WRONG_CLOCK },
+            unique_states: 10_365_522,
+        },
     },
 ];
 
