@@ -133,3 +133,29 @@ fn kv_follows_a_clock_that_was_set_right() {
         assert(#kv:list().keys == 0)"#,
     );
 }
+
+#[test]
+fn crdt_store_follows_a_clock_that_was_set_right() {
+    let computer = Computer::new();
+    let open = r#"local sessions = assert(store.get("app:sessions"))"#;
+    let write = r#"lasts_an_hour(assert(sessions:put("after", 1, { ttl = 3600 })))"#;
+    computer.run(&format!(
+        r#"{open}
+        assert(sessions:set("before", 1))
+        move("stepped", 86400)
+        time.sleep(2)
+        move("stepped", 0)
+        {write}
+        assert(sessions:has("after"))"#
+    ));
+    computer.run(&format!(
+        r#"{open}
+        move("stepped", 86400)
+        assert(sessions:has("after") == false)
+        move("stepped", 0)
+        assert(sessions:has("after"))
+        {write}
+        move("stepped", -86400)
+        {write}"#
+    ));
+}

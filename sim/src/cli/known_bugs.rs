@@ -87,6 +87,11 @@ pub(super) const INVISIBLE_BUGS: &[InvisibleBug] = &[
         test: MACHINE_TEST,
     },
     InvisibleBug {
+        name: "replica keeps a clock that was ahead",
+        why_invisible: "it needs a replica that neither writes nor hears a peer while its clock is ahead",
+        test: CRDT_TEST,
+    },
+    InvisibleBug {
         name: "snapshot is not compared with its digest",
         why_invisible: "the checksums of the storage reject damaged snapshots first",
         test: MACHINE_TEST,

@@ -60,9 +60,9 @@ impl RunState {
         // clock an instant ago, so the time of the write is this millisecond or the previous one.
         let now = host.wall_time();
         let workload = &self.replica_workload;
-        let mut result = workload.check_put_deadline(key, value, deadline, now);
+        let mut result = workload.check_put_deadline(key, value, deadline, now, 0);
         if result.is_err() {
-            result = workload.check_put_deadline(key, value, deadline, UnixMillis(now.0 - 1));
+            result = workload.check_put_deadline(key, value, deadline, UnixMillis(now.0 - 1), 0);
         }
         self.record_any_violation(result);
     }

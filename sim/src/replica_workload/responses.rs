@@ -92,8 +92,14 @@ impl ReplicaWorkload {
         value: &Encoded,
         deadline: Option<UnixMillis>,
         written_at: UnixMillis,
+        excess_ms_max: u64,
     ) -> Result<(), Violation> {
         let ttl = self.requested_ttls.get(&ValueId::of(value)).copied();
+        if let Some((deadline, exact)) = deadline.zip(ttl.map(|ttl| written_at.after(ttl.as_ms())))
+            && (exact..=exact.after(excess_ms_max)).contains(&deadline)
+        {
+            return Ok(());
+        }
         check_deadline(key, deadline, ttl, written_at)
     }
 

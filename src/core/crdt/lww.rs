@@ -13,7 +13,7 @@
 //! contain large entries without their values; the hash trie has the full entries. Whether an entry
 //! contains its value has no effect on comparisons, hashes and merges.
 //!
-//! Invariants: all indexes contain the same entries. The expiry clock never goes back.
+//! Invariants: all indexes contain the same entries. Only a replica sets the expiry clock back.
 
 mod difference;
 
@@ -74,7 +74,7 @@ pub struct LwwMap {
     ///
     /// Values with a TTL are left out, because replicas expire them at different moments.
     permanent_values_hash: u128,
-    /// Time against which the deadlines of values are checked. It never goes back.
+    /// Time against which the deadlines of values are checked.
     expiry_clock: UnixMillis,
     /// Maximum difference between the clocks of two nodes, in milliseconds.
     clock_skew_max_ms: u64,
@@ -225,6 +225,13 @@ impl LwwMap {
         self.expire_values();
     }
 
+    /// Sets the clock back. The caller hides the values that have expired and are still stored.
+    pub(super) fn set_back(&mut self, now: UnixMillis) {
+        self.expiry_clock = now;
+        self.live_by_deadline.extend(std::mem::take(&mut self.expired_by_deadline));
+        self.expire_values();
+    }
+
     fn expire_values(&mut self) {
         // Mark a value as expired once its deadline has passed on this node's clock.
         while let Some((deadline, entry)) = self.live_by_deadline.get_min().cloned()
@@ -352,8 +359,6 @@ impl LwwMap {
     }
 
     /// Returns the map's current time, which decides whether a value has expired.
-    ///
-    /// This time never goes back.
     #[must_use]
     pub const fn expiry_clock(&self) -> UnixMillis {
         self.expiry_clock

@@ -218,9 +218,8 @@ impl ClusterNode {
         let (inbox, inputs) = mpsc::channel(limit!(NODE_INBOX_MAX));
         let published = watch::Sender::new(PublishedState::empty());
         let format_phase = watch::Sender::new(FormatPhase::at_start(recovered.identity.as_deref()));
-        let for_crdt = options.for_replicas();
         let (crdt, channels) = replica_driver::channels(
-            &for_crdt,
+            &options,
             replica_disk.is_some(),
             format_phase.subscribe(),
             monitor.health.subscribe(),
@@ -244,7 +243,7 @@ impl ClusterNode {
         log_node_start(&options, &identity);
         let listeners = start_listeners(&options, &identity, &handle, &members_receiver).await?;
         let context = replica_driver::Context {
-            options: for_crdt,
+            options: options.clone(),
             own_id,
             start_number: identity.start,
             seed: random.seed,

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::adapters::boot_clock::Stopwatch;
@@ -171,17 +170,6 @@ impl NodeOptions {
         self.may_found
     }
 
-    /// Returns the options for the node's CRDT replicas.
-    ///
-    /// Without peers, a replica can't detect a wrong clock, so it gets one that never goes back.
-    pub(super) fn for_replicas(&self) -> Self {
-        if self.network.as_ref().and_then(NetworkOptions::member_listen_address).is_some() {
-            return self.clone();
-        }
-        let clock = ForwardClock { wall: Arc::clone(&self.clock), latest_ms: AtomicU64::new(0) };
-        Self { clock: Arc::new(clock), ..self.clone() }
-    }
-
     /// Returns the hooks through which a simulator observes this node, or None in production.
     pub(super) fn observer(&self) -> Option<&Arc<dyn NodeObserver>> {
         self.probe.as_ref()
@@ -217,19 +205,6 @@ struct RuntimeClock {
 impl Clock for RuntimeClock {
     fn now(&self) -> UnixMillis {
         UnixMillis(u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX))
-    }
-}
-
-/// Wall clock that stands still while the system time is set back.
-struct ForwardClock {
-    wall: Arc<dyn Clock>,
-    latest_ms: AtomicU64,
-}
-
-impl Clock for ForwardClock {
-    fn now(&self) -> UnixMillis {
-        let now = self.wall.now();
-        now.max(UnixMillis(self.latest_ms.fetch_max(now.0, Ordering::Relaxed)))
     }
 }
 

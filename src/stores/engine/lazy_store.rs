@@ -17,7 +17,6 @@ use super::node::OpenNode;
 use super::polling_watch::PollingWatch;
 use crate::core::kv::{SessionId, SessionStamp};
 use crate::core::policy::Rights;
-use crate::core::types::clock::Clock as _;
 use crate::core::types::entry::{
     Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes, Version,
 };
@@ -27,8 +26,7 @@ use crate::core::types::value::{Shape, Value};
 use crate::network::node::SavedMachine;
 use crate::stores::config::{CrdtStoreOptions, RaftStoreOptions};
 use crate::stores::store::{
-    CrdtStore, Info, RaftStore, ResolvedWrite, SavedStore, Store, WallClock, Watch, WatchCursor,
-    WatchQuery,
+    CrdtStore, Info, RaftStore, ResolvedWrite, SavedStore, Store, Watch, WatchCursor, WatchQuery,
 };
 
 /// Maximum time to wait for a CRDT replica to receive the data of the other members.
@@ -41,7 +39,6 @@ pub(super) struct LazyStore {
     kind: ReplicatedKind,
     /// The store that sends requests to the running node. Empty until this process starts the node.
     live_store: OnceCell<Arc<dyn Store>>,
-    clock: WallClock,
 }
 
 /// Place from which a read takes its entries.
@@ -56,12 +53,7 @@ enum ReadSource<'a> {
 
 impl LazyStore {
     pub(super) fn new(node: &Arc<LazyNode>, kind: ReplicatedKind) -> Self {
-        Self {
-            node: WeakNode::new(node),
-            kind,
-            live_store: OnceCell::new(),
-            clock: WallClock::new(),
-        }
+        Self { node: WeakNode::new(node), kind, live_store: OnceCell::new() }
     }
 
     /// Loads the store's data from disk, to report damage before the first read.
@@ -196,7 +188,7 @@ impl Store for LazyStore {
     async fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
         match self.read_source().await? {
             ReadSource::Live(store) => store.read(key).await,
-            ReadSource::Disk(saved) => saved.read(key, self.clock.now()),
+            ReadSource::Disk(saved) => saved.read(key),
             ReadSource::Empty => Ok(self.nothing_found()),
         }
     }
@@ -230,7 +222,7 @@ impl Store for LazyStore {
     async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
         match self.read_source().await? {
             ReadSource::Live(store) => store.read_page(query, rights).await,
-            ReadSource::Disk(saved) => saved.list(query, rights, self.clock.now()).await,
+            ReadSource::Disk(saved) => saved.list(query, rights).await,
             ReadSource::Empty => Ok(self.nothing_found()),
         }
     }

@@ -27,12 +27,11 @@ pub(crate) enum SavedStore {
 
 impl SavedStore {
     /// Returns the entry of a key, or None if the key is absent or has expired.
-    ///
-    /// `now` is the time for a replica, whose clock must not go back.
-    pub(crate) fn read(&self, key: &Key, now: UnixMillis) -> Result<Read<Option<Entry>>> {
+    pub(crate) fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
+        let now = RawWallClock.now();
         match self {
             Self::Raft(machine, keyspace) => {
-                let (log_time, lag_ms) = LeaderClock::resume(machine, RawWallClock.now());
+                let (log_time, lag_ms) = LeaderClock::resume(machine, now);
                 let unpacked = machine.unpack(KeyRef::new(keyspace, key), log_time);
                 let entry = unpacked.map(|it| to_entry(key.clone(), it));
                 Ok(Read::of_entry(entry, Some(machine.position())).in_wall_time(|| lag_ms))
@@ -49,17 +48,13 @@ impl SavedStore {
     }
 
     /// Returns one page of the unexpired entries that the caller may read.
-    pub(crate) async fn list(
-        self,
-        query: &ListQuery,
-        rights: &Rights,
-        now: UnixMillis,
-    ) -> Result<Read<Page>> {
+    pub(crate) async fn list(self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
+        let now = RawWallClock.now();
         // We list the keys of one keyspace, from data that was loaded from a node's files. That
         // data is either a Raft state machine or a CRDT replica.
         match self {
             Self::Raft(state_machine, keyspace) => {
-                let (log_time, lag_ms) = LeaderClock::resume(&state_machine, RawWallClock.now());
+                let (log_time, lag_ms) = LeaderClock::resume(&state_machine, now);
                 let page =
                     list_readable(*state_machine, &keyspace, query, log_time, rights).await?;
                 Ok(page.in_wall_time(|| lag_ms))

@@ -203,6 +203,7 @@ pub const TRIALS: &[(&str, Trial)] = &[
     ("an entry whose time comes during an exchange", an_entry_whose_time_comes),
     ("an entry whose time comes without a tick", an_entry_whose_time_comes_without_a_tick),
     ("a clock that is a little ahead", a_clock_that_is_a_little_ahead),
+    ("a clock that is set right", a_clock_that_is_set_right),
     ("a wrong reading of the wall clock", a_wrong_reading_of_the_wall_clock),
     ("a deadline that has passed by one clock", a_deadline_that_has_passed_by_one_clock),
     ("equal stamps", equal_stamps),
@@ -462,6 +463,24 @@ fn a_wrong_reading_of_the_wall_clock() -> Result<(), String> {
         ensure(shown.is_some(), "the value was lost everywhere")?;
     }
     Ok(())
+}
+
+/// A replica that knows no other clock trusts its own, both when it is ahead and when it is set right.
+fn a_clock_that_is_set_right() -> Result<(), String> {
+    let mut world = settled()?;
+    let later_ms = world.ms + 3_600_000;
+    world.nodes[0].reserve(later_ms);
+    let now = world.nodes[0].now(later_ms);
+    let replica = &mut world.nodes[0].replica;
+    let put = replica.put(&key(0), value(1), Ttl::from_ms(600_000).unwrap(), now);
+    put.map_err(|refusal| format!("{refusal:?}"))?;
+    replica.handle_tick(Now { wall: now.wall.after(600_000), ..now });
+
+    let put = replica.put(&key(1), value(1), Ttl::from_ms(1_000).unwrap(), now);
+    let deadline = put.map_err(|refusal| format!("{refusal:?}"))?.deadline;
+    ensure(deadline == Some(now.wall.after(1_000)), "the deadline is that of a wrong clock")?;
+    ensure(replica.get(&key(1), now.wall).unwrap().is_some(), "the new value is absent")?;
+    ensure(replica.get(&key(0), now.wall).unwrap().is_none(), "an expired value has returned")
 }
 
 /// A replica that has seen writes from a clock slightly ahead can write after them.

@@ -53,7 +53,7 @@ pub(crate) struct NextTick {
 pub(crate) struct ObservedNode {
     /// For each of the node's replicas, what its peers have reported about their clocks.
     pub clock_reports: PerReplica<ClockReports>,
-    /// Time up to which the in-memory replica had expired values when the simulator last checked.
+    /// Latest time up to which the in-memory replica had expired values at any check.
     pub last_checked_expiry: UnixMillis,
     pub counters: PerReplica<ReplicaCounters>,
     /// Peers that the node considers failed.

@@ -179,7 +179,9 @@ impl ReplicaPart<'_> {
                 NodeName(host_index)
             )));
         }
-        self.hosts[host_index].replicas.observed.last_checked_expiry = expired_until;
+        if has_expired_more {
+            self.hosts[host_index].replicas.observed.last_checked_expiry = expired_until;
+        }
         Ok(())
     }
 

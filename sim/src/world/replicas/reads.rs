@@ -79,7 +79,9 @@ impl ReplicaPart<'_> {
         // `now`, because values stay expired when a fault sets the clock back.
         let host = &self.hosts[host_index];
         let expired_until = match kind {
-            ReplicaKind::Volatile => now.max(host.running_replica(kind).map().expiry_clock()),
+            ReplicaKind::Volatile => now
+                .max(host.running_replica(kind).map().expiry_clock())
+                .max(host.replicas.observed.last_checked_expiry),
             // A durable replica's expiry clock advances only after a disk sync, so we use the
             // host's highest clock reading as an upper bound.
             ReplicaKind::Durable => host.replicas.highest_clock_reading,

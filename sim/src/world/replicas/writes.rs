@@ -90,12 +90,11 @@ impl ReplicaPart<'_> {
         let Some(value) = value else { return Ok(()) };
         self.replicas.clients.workload.put_results.check_accepted(write_checker, key, value)?;
 
-        // We can predict the value's expiry deadline only if the node trusts its own clock.
-        if self.trusts_own_clock(host_index) {
-            let workload = &self.replicas.clients.workload;
-            workload.check_put_deadline(key, value, result.deadline, written_at)?;
-        }
-        Ok(())
+        // A replica does not follow a clock that was set back by less than the bound.
+        let excess_ms =
+            if self.trusts_own_clock(host_index) { 0 } else { self.run.plan.clock_bound_ms };
+        let workload = &self.replicas.clients.workload;
+        workload.check_put_deadline(key, value, result.deadline, written_at, excess_ms)
     }
 
     /// Acknowledges a write once it is synced to disk, or at once for an in-memory replica.

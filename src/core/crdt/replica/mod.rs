@@ -30,7 +30,7 @@ use super::write_id_set::WriteIdSet;
 use crate::core::kv::{KeyRef, QualifiedKey};
 use crate::core::types::clock::{Now, UnixMillis};
 use crate::core::types::entry::Ttl;
-use crate::core::types::hlc::{HybridClock, PeerClocks};
+use crate::core::types::hlc::{HybridClock, HybridTime, PeerClocks};
 use crate::core::types::limits::{CRDT_TOMBSTONES_DEFAULT, crossed};
 use crate::core::types::value::Encoded;
 
@@ -48,6 +48,8 @@ pub struct Replica {
     clock: HybridClock,
     /// Estimates of the other members' clocks, to detect a wrong local clock.
     peer_clocks: PeerClocks,
+    /// For each time that the wall clock was set back: the newest timestamp and the expiry clock until then.
+    steps_back: Vec<(HybridTime, UnixMillis)>,
     /// Journal that tracks which changes are on disk, or None for an in-memory replica.
     journal: Option<Journal>,
     /// Ids of the new writes that wait to be pushed to other members, by key.
@@ -145,6 +147,7 @@ impl Replica {
             write_counter: saved.write_counter,
             clock,
             peer_clocks: PeerClocks::default(),
+            steps_back: Vec::new(),
             push_queue: OrdMap::new(),
             exchange: None,
             exchanges_started: 0,
@@ -229,7 +232,7 @@ impl Replica {
         self.expire_values(now);
         self.check_tombstone_limit(key)?;
 
-        let had_value = self.state.map.get(key, now.wall).is_some();
+        let had_value = self.state.map.get(key, now.wall).is_some_and(|it| !self.had_expired(it));
         let entry = self.create_entry(key, value, ttl, now)?;
 
         // Apply the write locally. It has the latest timestamp so far, so it must win the merge.
@@ -278,9 +281,23 @@ impl Replica {
     ///
     /// Fails if the local clock is too far ahead of the other members' clocks.
     fn next_stamp(&mut self, now: Now) -> Result<Stamp, ReplicaRejection> {
+        let now = self.time_for_stamps(now);
         let peers_median = self.peer_clocks.median(now);
         let time = self.clock.now(now.wall, peers_median).map_err(ReplicaRejection::Clock)?;
         Ok(Stamp { time, author: self.state.author() })
+    }
+
+    /// Returns the clock reading from which new timestamps are made.
+    ///
+    /// If the clock of a sole member is set back, it goes on from its last timestamp, which no peer can reject.
+    fn time_for_stamps(&self, now: Now) -> Now {
+        if !self.state.is_only_member() {
+            return now;
+        }
+        let readings = self.steps_back.iter().map(|&(_, expired_until)| expired_until);
+        let highest_reading = readings.fold(self.state.map.expiry_clock(), Ord::max);
+        let last_used = UnixMillis(self.clock.first_unused_time().0 - 1);
+        Now { wall: now.wall.max(last_used.min(highest_reading)), ..now }
     }
 
     /// Returns the time at which a value expires if it is written now with this TTL.
@@ -300,7 +317,8 @@ impl Replica {
         now: UnixMillis,
     ) -> Result<Option<&Entry>, ReplicaRejection> {
         self.check_readable()?;
-        Ok(self.committed_state().map.get(key, self.read_time(now)))
+        let entry = self.committed_state().map.get(key, self.read_time(now));
+        Ok(entry.filter(|it| !self.had_expired(it)))
     }
 
     /// Returns the live entries from the key `start` onwards, sorted by key.
@@ -313,7 +331,8 @@ impl Replica {
         now: UnixMillis,
     ) -> Result<impl Iterator<Item = &Entry>, ReplicaRejection> {
         self.check_readable()?;
-        Ok(self.committed_state().map.range(start, self.read_time(now)))
+        let entries = self.committed_state().map.range(start, self.read_time(now));
+        Ok(entries.filter(|it| !self.had_expired(it)))
     }
 
     /// Checks that the replica accepts reads.
@@ -406,6 +425,13 @@ impl Replica {
     /// Expires the values whose deadlines have passed.
     fn expire_values(&mut self, now: Now) {
         let last_expiry_time = self.state.map.expiry_clock();
+
+        // Follow a clock that was set back, or new values would live too long by that step.
+        if now.wall.after(self.clock.bound_ms()) < last_expiry_time {
+            self.steps_back.retain(|&(_, expired_until)| expired_until > last_expiry_time);
+            self.steps_back.push((self.clock.latest(), last_expiry_time));
+            self.state.map.set_back(now.wall);
+        }
         if now.wall <= last_expiry_time {
             return;
         }
@@ -421,6 +447,13 @@ impl Replica {
 
         // The map expires all values that are due by that time.
         self.state.map.advance(trusted_time);
+    }
+
+    /// Returns true if a value had expired before the wall clock was set back.
+    fn had_expired(&self, entry: &Entry) -> bool {
+        self.steps_back.iter().any(|&(newest, expired_until)| {
+            entry.stamp().time <= newest && !entry.is_visible(expired_until)
+        })
     }
 
     /// Returns the current time for deciding whether a value has expired.

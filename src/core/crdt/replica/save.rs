@@ -25,6 +25,7 @@ impl Replica {
     /// reserved, or if the clock is wrong.
     #[must_use]
     pub fn wanted_reservation(&self, now: Now) -> Option<UnixMillis> {
+        let now = self.time_for_stamps(now);
         self.clock.wanted_reservation(now.wall, || self.peer_clocks.median(now))
     }
 
