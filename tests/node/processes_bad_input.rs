@@ -5,7 +5,6 @@
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
-use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -102,17 +101,10 @@ async fn idle(
     (taken, refused)
 }
 
-/// Returns this process's limit on open files, or None if it has no limit.
-fn files_max() -> Option<usize> {
-    let told = Command::new("sh").args(["-c", "ulimit -n"]).output().unwrap();
-    String::from_utf8(told.stdout).unwrap().trim().parse().ok()
-}
-
 #[test]
 fn node_memory_stays_low_with_two_thousand_idle_connections() {
-    // Where this process may not open so many files, as many as it may.
-    let connections = files_max().map_or(2_000, |files| files.saturating_sub(200)).min(2_000);
-    assert!(connections >= 300, "with so few files that may be opened, nothing is shown");
+    crate::support::program::require_open_files(4_096);
+    let connections = 2_000;
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let processes = Processes::start();
     processes.serves();
@@ -140,6 +132,7 @@ fn node_memory_stays_low_with_two_thousand_idle_connections() {
 #[test]
 fn process_with_few_file_handles_rejects_excess_connections() {
     const FILES_MAX: u32 = 400;
+    crate::support::program::require_open_files(4_096);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let mut processes = Processes::made();
     processes.files_max = Some(FILES_MAX);

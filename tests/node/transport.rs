@@ -307,6 +307,7 @@ async fn connection_matches_the_documented_bytes() {
 #[tokio::test]
 async fn two_hundred_idle_tcp_connections_close_cleanly() {
     const CONNECTIONS: usize = 200;
+    crate::support::program::require_open_files(1_024);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let acceptor = tokio::spawn(async move {

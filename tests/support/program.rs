@@ -13,8 +13,16 @@ pub use rustix::process::Signal;
 
 pub const PLIMSOLL: &str = env!("CARGO_BIN_EXE_plimsoll");
 
-const HIDDEN_PREFIXES: [&str; 6] =
-    ["PLIMSOLL_CONFIG", "PLIMSOLL_CLUSTER", "PLIMSOLL_SECRET_FILE", "PLIMSOLL_LOG", "LUA_", "AWS_"];
+const HIDDEN_PREFIXES: [&str; 8] = [
+    "PLIMSOLL_CONFIG",
+    "PLIMSOLL_CLUSTER",
+    "PLIMSOLL_SECRET_FILE",
+    "PLIMSOLL_LOG",
+    "LUA_",
+    "AWS_",
+    "CLICOLOR",
+    "NO_COLOR",
+];
 
 /// Output and exit code of a process. The code is -1 after a signal.
 #[derive(Debug, PartialEq)]
@@ -92,5 +100,19 @@ pub fn require(programs: &[&str]) {
     for program in programs {
         let is_found = std::env::split_paths(&path).any(|folder| folder.join(program).is_file());
         assert!(is_found, "this test needs {program}; install it, and add it to the PATH");
+    }
+}
+
+/// Raises this process's limit on open files, which all its tests share, and fails below `needed`.
+#[track_caller]
+pub fn require_open_files(needed: u64) {
+    #[cfg(unix)]
+    {
+        use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+        let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+        let allowed = maximum.unwrap_or(u64::MAX).min(needed.max(8_192));
+        assert!(allowed >= needed, "this test needs {needed} open files; raise `ulimit -Hn`");
+        setrlimit(Resource::Nofile, Rlimit { current: current.map(|it| it.max(allowed)), maximum })
+            .unwrap();
     }
 }

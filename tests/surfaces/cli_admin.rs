@@ -229,14 +229,16 @@ fn new_database_in_a_folder_with_a_shared_group_is_shared() {
   - {name: db, kind: db.sql.sqlite, file: team/data.db}
   - {name: data, kind: store.sql, database: app:db, table_name: t, create_table: true}\n";
     fs::write(folder.path().join("app.yaml"), config).unwrap();
-    let ran = plimsoll(&folder, &["set", "--config", "app.yaml", "app:data", "k", "v"]).output();
+    let script = r#"umask 022 && exec "$0" set --config app.yaml app:data k v"#;
+    let ran = crate::support::program::command(
+        "sh",
+        &folder,
+        &["-c", script, crate::support::program::PLIMSOLL],
+    )
+    .output();
     assert!(ran.unwrap().status.success());
     assert_eq!(mode(&folder.path().join("team/data.db")) & 0o607, 0o600);
-    assert_ne!(
-        mode(&folder.path().join("team/data.db")) & 0o040,
-        0,
-        "the umask of tests allows it"
-    );
+    assert_ne!(mode(&folder.path().join("team/data.db")) & 0o040, 0, "the umask allows it");
 }
 
 /// The entries of a store, a line each.

@@ -260,7 +260,7 @@ fn sleep_of_the_computer_counts_for_the_supervisor() {
             return result;
         }"#;
     fs::write(folder.0.path().join("clock.c"), clock).unwrap();
-    let script = r#"cc -shared -fPIC -o clock.so clock.c && export LD_PRELOAD=$PWD/clock.so &&
+    let script = r#"cc -shared -fPIC -o clock.so clock.c && export LD_PRELOAD=./clock.so &&
         exec "$0" lock app:deployments k --ttl 600 -- sh -c "$1""#;
     let child = command("sh", &folder.0, &["-c", script, PLIMSOLL, STUBBORN]).spawn().unwrap();
     folder.wait_for("ids");

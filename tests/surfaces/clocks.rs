@@ -41,7 +41,7 @@ impl Computer {
         self.save("main.lua", script);
         let mut command = plimsoll(&self.0, &["run", "main.lua"]);
         command.env("PROGRAM", PLIMSOLL);
-        let output = command.env("LD_PRELOAD", self.0.path().join("clocks.so")).output().unwrap();
+        let output = command.env("LD_PRELOAD", "./clocks.so").output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
 }

@@ -43,7 +43,7 @@ async fn output_of(script: &str, kind: Kind) -> String {
 
 #[tokio::test]
 async fn lua_scripts_print_the_expected_output() {
-    let is_update = std::env::var_os("UPDATE_GOLDENFILES").is_some();
+    let is_update = std::env::var_os("UPDATE_GOLDENFILES").is_some_and(|it| it == "1");
     let mut differences = Vec::new();
     let mut ran = 0;
     for path in scripts().iter().filter(|path| path.extension().is_some_and(|e| e == "lua")) {

@@ -102,7 +102,7 @@ async fn start_server(engine: &Plimsoll, config: PathBuf) -> Result<Option<Serve
 
 /// Raises the soft limit on open files, which is often only 1,024, towards the hard limit.
 #[cfg(unix)]
-fn allow_more_open_files() {
+pub(super) fn allow_more_open_files() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
     // This is enough for the connections of all listeners.

@@ -60,7 +60,7 @@ pub fn said(history: &History) -> String {
 /// Returns the expected verdicts for a history file.
 pub fn expected(file: &Path) -> String {
     let beside = file.with_extension("txt");
-    if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
+    if std::env::var_os("UPDATE_GOLDENFILES").is_some_and(|it| it == "1") {
         fs::write(&beside, said(&read(file))).unwrap();
     }
     fs::read_to_string(&beside).unwrap_or_else(|error| panic!("{beside:?}: {error}"))

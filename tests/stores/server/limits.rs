@@ -201,12 +201,7 @@ async fn watches_are_limited() {
 #[tokio::test]
 #[ignore = "needs a hard limit of 16,384 open files"]
 async fn thousands_of_idle_connections_cost_little_memory_and_stop_at_the_limit() {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let maximum = getrlimit(Resource::Nofile).maximum.map_or(16_384, |it| it.min(16_384));
-    assert_eq!(maximum, 16_384, "this test needs more open files; raise `ulimit -Hn`");
-    let limit = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: limit.current.max(Some(maximum)), ..limit })
-        .unwrap();
+    crate::support::program::require_open_files(16_384);
 
     let mut processes = Processes::places(1, 1);
     processes.run_all();

@@ -45,6 +45,8 @@ type DemoResult<T> = Result<T, String>;
 
 /// Runs `plimsoll demo`.
 pub async fn demo(args: DemoArgs) -> Exit {
+    #[cfg(unix)]
+    super::node::allow_more_open_files();
     let began = Instant::now();
     // The clients of the demo record their calls. `--history` saves this recording for another check.
     let opened = open_history(&args).and_then(|file| Ok((file, folder()?)));
