@@ -176,6 +176,39 @@ fn read_bool(reader: &mut Reader) -> Decoded<bool> {
     Ok(reader.byte("a flag")? == 1)
 }
 
+/// Numbers of the fields of a protobuf message that contain messages, and the same for those.
+pub(super) struct Nesting(&'static [(u64, Nesting)]);
+
+const FLAT: Nesting = Nesting(&[]);
+/// A message has entries and a snapshot, whose metadata has the members.
+const MESSAGE: Nesting = Nesting(&[(7, FLAT), (9, Nesting(&[(2, Nesting(&[(1, FLAT)]))]))]);
+pub(super) const CONF_CHANGE: Nesting = Nesting(&[(2, FLAT)]);
+
+/// Rejects protobuf's groups, which Raft does not use.
+///
+/// The parser skips them by a recursion without a limit, and would overflow the stack (RUSTSEC-2024-0437).
+pub(super) fn check_protobuf(bytes: Bytes, nesting: &Nesting) -> Decoded<()> {
+    const FIELD: &str = "a field of a message of Raft";
+    let mut reader = Reader::new(bytes);
+    while reader.remaining() > 0 {
+        let tag = reader.unsigned(FIELD)?;
+        match tag % 8 {
+            _ if tag > u32::MAX.into() => return Err(reader.expected(FIELD)),
+            0 => _ = reader.unsigned(FIELD)?,
+            1 => _ = reader.raw(8, FIELD)?,
+            2 => {
+                let content = reader.bytes(FIELD)?;
+                if let Some((_, inner)) = nesting.0.iter().find(|(field, _)| *field == tag / 8) {
+                    check_protobuf(content, inner)?;
+                }
+            }
+            5 => _ = reader.raw(4, FIELD)?,
+            _ => return Err(reader.expected(FIELD)),
+        }
+    }
+    Ok(())
+}
+
 /// Decodes the content of a message, which starts with its kind.
 fn read_body(reader: &mut Reader) -> Decoded<Body> {
     // A message body starts with a byte for its kind. The strings are labels for error messages.
@@ -183,6 +216,7 @@ fn read_body(reader: &mut Reader) -> Decoded<Body> {
         // raft-rs encodes its own messages, which take up the rest of the input.
         BODY_RAFT => {
             let rest = reader.raw(reader.remaining(), "a message of Raft")?;
+            check_protobuf(rest.clone(), &MESSAGE)?;
             // The state machine does not copy a large value, which would keep all of a long message.
             let message = if rest.len() <= SHARED_MESSAGE_BYTES {
                 Message::parse_from_carllerche_bytes(&rest)
@@ -335,6 +369,22 @@ const REJECTION_REFUSED: u8 = 3;
 mod tests {
     use super::*;
     use crate::core::raft::Member;
+
+    #[test]
+    fn deeply_nested_groups_are_an_error_at_every_level() {
+        for fields in [&[][..], &[7], &[9], &[2, 9], &[1, 2, 9]] {
+            // Each pair of bytes starts a group in the unknown field 100.
+            let groups = Bytes::from([0xa3, 0x06].repeat(400_000));
+            let message = fields.iter().fold(groups, |inner, field| {
+                let mut writer = Writer::new();
+                writer.unsigned(8 * field + 2);
+                writer.bytes(&inner);
+                writer.finish()
+            });
+            let body = [&[BODY_RAFT], &message[..]].concat();
+            assert!(read_body(&mut Reader::new(body.into())).is_err());
+        }
+    }
 
     /// Returns a message of every kind.
     fn sample_bodies() -> Vec<Body> {

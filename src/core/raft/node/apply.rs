@@ -11,7 +11,7 @@ use super::ready::CompletedMembershipChange;
 use super::{Node, StateChange};
 use crate::core::kv::{Action, ApplyResult, Execution, LogEntry};
 use crate::core::raft::request::{AppliedCommand, RequestId, RequestOrigin, Success};
-use crate::core::raft::wire::{read_origin, write_origin};
+use crate::core::raft::wire::{CONF_CHANGE, check_protobuf, read_origin, write_origin};
 use crate::core::types::codec::{Reader, Writer};
 
 impl Node {
@@ -152,6 +152,7 @@ pub(in crate::core::raft) fn decode_change(entry: &Entry) -> Option<ConfChangeV2
     if entry.get_entry_type() != EntryType::EntryConfChangeV2 {
         return None;
     }
+    check_protobuf(entry.data.clone(), &CONF_CHANGE).ok()?;
     ConfChangeV2::parse_from_bytes(&entry.data).ok()
 }
 
